@@ -78,6 +78,7 @@ use self::lease::LeaseHandler;
 pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailure};
 use self::moves::Moves;
 pub(crate) use self::moves::ShardCounts;
+#[cfg(feature = "histograms")]
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
 use self::queued::{QueueHandler, QueuedKeys};
@@ -438,7 +439,7 @@ impl<L: Layout> StateOwner for Engine<L> {
         self.table.reset_next(thread);
         while self.table.spill(thread) {}
         wake::wake_all(std::mem::take(&mut thread.wakes));
-        report::tell(std::mem::take(&mut thread.reports));
+        report::deliver(std::mem::take(&mut thread.reports));
         wake::discard(std::mem::take(&mut thread.waiters));
         let hands_on = self.capacity.account(thread);
         self.capacity.close(thread);

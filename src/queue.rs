@@ -43,7 +43,6 @@ mod entries;
 mod holders;
 mod lanes;
 mod light;
-mod line;
 mod part;
 mod ranges;
 mod request;
@@ -51,6 +50,7 @@ mod session_slots;
 mod session_state;
 mod signal;
 mod transaction;
+mod wait_list;
 mod waiter;
 
 use std::collections::{BTreeSet, HashMap};
@@ -64,9 +64,8 @@ use foldhash::fast::RandomState;
 pub(crate) use self::by_position::ByPosition;
 pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed};
-pub(crate) use self::lanes::{Lanes, Meetings, OpenLanes, Seat, Sharing};
+pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::Light;
-use self::line::{Class, Line};
 pub(crate) use self::part::{Part, Steps, fingerprint};
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, LeaseOptions, PlainRequest, WaitPolicy};
@@ -75,6 +74,7 @@ pub(crate) use self::signal::Signal;
 pub(crate) use self::transaction::{
     Age, HolderCache, Phase, Published, Rank, TransactionCore, Work,
 };
+use self::wait_list::{Class, WaitList};
 pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
@@ -211,9 +211,9 @@ pub(crate) struct KeyQueue {
     pub(crate) holders: Holders,
     /// While it has these, it has no waiter, and `holders` lacks their leases.
     pub(crate) lanes: Option<OpenLanes>,
-    waiters: Line,
+    waiters: WaitList,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
-    upgraders: Line,
+    upgraders: WaitList,
     /// The lease of one of many upgraders has ended, so all of them are tried when the queue is served.
     has_lapsed_upgrader: bool,
     /// The tick until which the key is in quarantine: kept free after a lease. It counts as a lease then, for
@@ -225,7 +225,7 @@ pub(crate) struct KeyQueue {
     /// What the first waiter waits for, if that is not the end of a lease or of a quarantine.
     pub(crate) wants: Option<Shortage>,
     /// The number under which the first waiter stands in the line for places.
-    pub(crate) in_line: Option<u64>,
+    pub(crate) slot_ticket: Option<u64>,
     /// The tick at which the first waiter is tried again, if no thread will report that there is what it
     /// wants.
     pub(crate) retry: Option<u64>,
@@ -257,7 +257,12 @@ impl KeyQueue {
     #[cold]
     #[inline(never)]
     fn close_lanes_slow(&mut self, key: Key) {
-        for lease in self.lanes.take().into_iter().flat_map(|it| it.close(key)) {
+        for lease in self
+            .lanes
+            .take()
+            .into_iter()
+            .flat_map(|lanes| lanes.close(key))
+        {
             self.holders.insert_light(lease);
         }
     }
@@ -274,7 +279,7 @@ impl KeyQueue {
     /// Whether that waiter still waits here.
     pub(crate) fn has(&self, waiter: &Arc<Waiter>) -> bool {
         self.waiter(waiter.number())
-            .is_some_and(|it| Arc::ptr_eq(it, waiter))
+            .is_some_and(|found| Arc::ptr_eq(found, waiter))
     }
 
     #[inline]
@@ -306,12 +311,12 @@ impl KeyQueue {
         }
         let mut some: Vec<_> = self.upgraders.firsts().cloned().collect();
         if self.has_lapsed_upgrader {
-            let is_lapsed = |it: &&Arc<Waiter>| self.upgraded_by(&it.request).is_none();
+            let is_lapsed = |waiter: &&Arc<Waiter>| self.upgraded_by(&waiter.request).is_none();
             let lapsed = self.upgraders.iter().find(is_lapsed).cloned();
             self.has_lapsed_upgrader = lapsed.is_some();
             some.extend(lapsed);
         }
-        some.sort_unstable_by_key(|it| it.number());
+        some.sort_unstable_by_key(|waiter| waiter.number());
         some
     }
 
@@ -338,7 +343,10 @@ impl KeyQueue {
     /// Of all that come before that waiter, the first of each class (`line.rs`).
     pub(crate) fn firsts_ahead_of(&self, waiter: &Waiter) -> impl Iterator<Item = &Arc<Waiter>> {
         let (number, is_behind) = (waiter.number(), waiter.request.upgrade.is_none());
-        let earlier = self.waiters.firsts().filter(move |it| it.number() < number);
+        let earlier = self
+            .waiters
+            .firsts()
+            .filter(move |waiter| waiter.number() < number);
         let ahead = self.upgraders.firsts().chain(earlier);
         ahead.take_while(move |_| is_behind)
     }
@@ -363,7 +371,7 @@ impl KeyQueue {
 
     /// Whether only its leases could keep out a new request at that tick, even if the queue is not served.
     #[inline]
-    pub(crate) fn is_calm(&self, now: u64) -> bool {
+    pub(crate) fn is_quiescent(&self, now: u64) -> bool {
         !self.has_waiters()
             && self.timer.is_none_or(|timer| timer.set_to > now)
             && !self.holders.has_sessions()
@@ -375,13 +383,13 @@ impl KeyQueue {
     /// look after.
     #[inline]
     pub(crate) fn plain_head(&self) -> Option<&Arc<Waiter>> {
-        let is_calm = !self.has_upgraders()
+        let is_quiescent = !self.has_upgraders()
             && !self.has_reentrants()
             && self.delayed_until.is_none()
             && self.wants.is_none();
         self.head().filter(|head| {
             let request = &head.request;
-            is_calm
+            is_quiescent
                 && request.mode == Mode::Exclusive
                 && request.fits_table()
                 && Arc::strong_count(head) > 1
@@ -392,7 +400,7 @@ impl KeyQueue {
     #[inline]
     pub(crate) fn is_closed_to(&self, mode: Mode, now: u64) -> bool {
         let first = self.head().map_or(mode, |head| head.request.mode);
-        !self.has_upgraders() && self.holders.lights().keep_out(first, now)
+        !self.has_upgraders() && self.holders.lights().blocks(first, now)
     }
 
     #[inline]
@@ -424,17 +432,17 @@ impl KeyQueue {
     /// afterwards.
     pub(crate) fn is_barred_by_own(&self, request: &Request) -> bool {
         let owner = request.plain.owner;
-        let upgrades = |it: &Arc<Waiter>| {
-            let token = it
+        let upgrades = |upgrader: &Arc<Waiter>| {
+            let token = upgrader
                 .request
                 .upgrade
-                .filter(|_| it.request.plain.owner == owner);
+                .filter(|_| upgrader.request.plain.owner == owner);
             token.is_some_and(|token| self.holders.get(token).is_some())
         };
         if self.upgraders.iter().any(upgrades) {
             return false;
         }
-        let mut own = self.holders.iter().filter(|it| it.owner == owner);
+        let mut own = self.holders.iter().filter(|holder| holder.owner == owner);
         let mut permits = 0;
         own.any(|holder| {
             permits += 1;
@@ -461,7 +469,7 @@ impl KeyQueue {
     }
 
     /// Keeps the key free until that tick. Returns whether it was not kept free before.
-    pub(crate) fn keep_until(&mut self, tick: u64) -> bool {
+    pub(crate) fn delay_until(&mut self, tick: u64) -> bool {
         let new = self.delayed_until.is_none();
         self.delayed_until = self.delayed_until.max(Some(tick));
         new
@@ -475,7 +483,7 @@ impl KeyQueue {
 
     /// Sets the signals of the guards of a lease that is over.
     #[inline]
-    pub(crate) fn tell(&mut self, token: u64, loss: Loss, wakes: &mut Vec<Waker>) {
+    pub(crate) fn signal_end(&mut self, token: u64, loss: Loss, wakes: &mut Vec<Waker>) {
         if self.watches.is_empty() {
             return;
         }
@@ -578,7 +586,7 @@ impl Stripe {
             return;
         };
         debug_assert!(queue.is_empty() && queue.timer.is_none());
-        (queue.wants, queue.in_line, queue.retry) = (None, None, None);
+        (queue.wants, queue.slot_ticket, queue.retry) = (None, None, None);
         queue.last = None;
         self.spare = Some(queue);
     }
@@ -642,10 +650,10 @@ impl Queues {
         if of_key >= self.max_per_key {
             return full(self.max_per_key);
         }
-        let room = |waiting| (waiting < self.max).then_some(waiting + 1);
+        let increment = |waiting| (waiting < self.max).then_some(waiting + 1);
         let counted = self
             .waiting
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, room);
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment);
         if counted.is_err() {
             return full(self.max);
         }
@@ -687,7 +695,7 @@ impl Queues {
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
         self.admit(waiter, queue.waiters.len())?;
-        let held = queue.upgraded_by(&waiter.request).map(|it| it.mode);
+        let held = queue.upgraded_by(&waiter.request).map(|holder| holder.mode);
         let class = Class::new(held, waiter.request.mode);
         queue.upgraders.insert(class, Arc::clone(waiter));
         Ok(())
@@ -696,11 +704,11 @@ impl Queues {
     /// Takes a waiter out, wherever it stands. False if it was not there.
     pub(crate) fn remove(&self, queue: &mut KeyQueue, waiter: &Arc<Waiter>) -> bool {
         let request = &waiter.request;
-        let line = match request.upgrade {
+        let wait_list = match request.upgrade {
             Some(_) => &mut queue.upgraders,
             None => &mut queue.waiters,
         };
-        let found = line.remove(waiter);
+        let found = wait_list.remove(waiter);
         if found {
             if request.reentrant {
                 let entry = (request.plain.owner, waiter.number());

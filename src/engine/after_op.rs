@@ -117,7 +117,7 @@ pub(super) fn between_keys<L: Layout>(engine: &Engine<L>, thread: &mut ThreadSta
 /// Puts the thread's state back at the end of an operation.
 #[inline(always)]
 pub(super) fn put(state: Box<ThreadState>) {
-    if state.has_news() {
+    if state.has_notifications() {
         notify(state);
     } else {
         thread_state::put(state);
@@ -149,7 +149,7 @@ fn notify(mut state: Box<ThreadState>) {
     // The user's code: it may use the manager.
     drop(wakes);
     if !reports.is_empty() {
-        report::tell(reports);
+        report::deliver(reports);
     }
 
     wake::discard(waiters);

@@ -184,7 +184,7 @@ impl Authority {
 
     /// Whether this is the keeper's thread, in a waker that it has called. If the waker blocks, the keeper goes
     /// on from there.
-    pub(super) fn is_kept_here(&self) -> bool {
+    pub(super) fn is_keeper_thread(&self) -> bool {
         let me = thread::current().id();
         let is_keeper = self.thread.get().is_some_and(|thread| thread.id() == me);
         // In a call of the backend, the step is under way.

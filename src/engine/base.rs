@@ -143,7 +143,7 @@ impl<L: Layout> Base<L> {
             let before = thread.now;
             let (found, marked) = self.table.all_live(thread, key, hash);
             now = now.max(thread.refresh_now(&self.time));
-            let is_over = |it: &Found<L>| it.contents.deadline <= thread.now;
+            let is_over = |lease: &Found<L>| lease.contents.deadline <= thread.now;
             if !found.iter().any(is_over) && over_in_queue(before) == over_in_queue(thread.now) {
                 return (found, marked, now);
             }

@@ -40,7 +40,7 @@ struct Touched {
 impl Touched {
     fn insert(&mut self, span: &Span, id: HolderId) {
         let number = *self.numbers.entry(span.clone()).or_insert_with(|| {
-            let number = self.ids.last_key_value().map_or(0, |it| it.0 + 1);
+            let number = self.ids.last_key_value().map_or(0, |last| last.0 + 1);
             (self.index).insert(Mode::Exclusive, &span.positions(), number, number);
             number
         });
@@ -123,7 +123,12 @@ impl<T> ById<T> {
         for stripe in &self.0 {
             let stripe = stripe.lock();
             for id in stripe.touched.overlapping(span) {
-                found.extend(stripe.holders.get(&id).map(|it| (id, Arc::clone(&it.0))));
+                found.extend(
+                    stripe
+                        .holders
+                        .get(&id)
+                        .map(|entry| (id, Arc::clone(&entry.0))),
+                );
             }
         }
         found
@@ -136,10 +141,15 @@ impl<T> ById<T> {
         goes: impl FnOnce(&Arc<T>) -> bool,
     ) -> bool {
         let stripe = &mut *self.stripe(id);
-        if !stripe.holders.get(&id).is_some_and(|it| goes(&it.0)) {
+        if !stripe.holders.get(&id).is_some_and(|entry| goes(&entry.0)) {
             return false;
         }
-        for span in stripe.holders.remove(&id).into_iter().flat_map(|it| it.1) {
+        for span in stripe
+            .holders
+            .remove(&id)
+            .into_iter()
+            .flat_map(|entry| entry.1)
+        {
             stripe.touched.remove(&span, id);
         }
         shrink(&mut stripe.holders);

@@ -66,29 +66,29 @@ use crate::table::{Counters, LENT_AT_ONCE, Local};
 use crate::types::Key;
 
 /// Added to `out` while the line is not empty. More than there can be places.
-const LINE: i64 = 1 << 40;
+const QUEUED: i64 = 1 << 40;
 
 /// The limit on the number of leases, and the line. Without a limit nothing is counted.
 #[derive(Debug)]
 pub(crate) struct Capacity {
     is_limited: bool,
     max: usize,
-    out: AtomicI64,
-    line: Mutex<Line>,
+    used: AtomicI64,
+    queue: Mutex<SlotQueue>,
 }
 
 /// At most one of the two has entries.
 #[derive(Debug, Default)]
-struct Line {
+struct SlotQueue {
     /// The keys of the waiters, by the number of the waiter.
-    waiters: BTreeMap<u64, Wanted>,
+    waiters: BTreeMap<u64, WantedKey>,
     /// The threads that have a loan.
     borrowers: Vec<Arc<Counters>>,
 }
 
 /// The key that a waiter in line waits for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
+pub(super) struct WantedKey {
     pub(super) key: Key,
     pub(super) hash: u64,
 }
@@ -104,8 +104,8 @@ impl Capacity {
         Self {
             is_limited: limit.is_some(),
             max: limit.unwrap_or(of_table),
-            out: AtomicI64::new(0),
-            line: Mutex::default(),
+            used: AtomicI64::new(0),
+            queue: Mutex::default(),
         }
     }
 
@@ -122,9 +122,9 @@ impl Capacity {
     /// Whether all places are taken. If an engine that is not full refuses with `CapacityExceeded`, it has no memory.
     pub(crate) fn is_full(&self) -> bool {
         self.is_limited && {
-            let mut line = self.line.lock();
-            self.recall(&mut line);
-            !self.has_room(self.out.load(Ordering::Acquire))
+            let mut queue = self.queue.lock();
+            self.recall(&mut queue);
+            !self.has_free_slot(self.used.load(Ordering::Acquire))
         }
     }
 
@@ -152,38 +152,38 @@ impl Capacity {
     #[cold]
     fn lend(&self, thread: &Arc<Counters>) {
         // A quarter, so that other threads can borrow too.
-        let share = |out: i64| {
-            let free = self.max.saturating_sub(usize::try_from(out).unwrap_or(0));
-            let free = if out < LINE / 2 { free as u64 } else { 0 };
+        let share = |used: i64| {
+            let free = self.max.saturating_sub(usize::try_from(used).unwrap_or(0));
+            let free = if used < QUEUED / 2 { free as u64 } else { 0 };
             free.div_ceil(4).min(LENT_AT_ONCE)
         };
-        if share(self.out.load(Ordering::Relaxed)) == 0 {
+        if share(self.used.load(Ordering::Relaxed)) == 0 {
             return;
         }
-        let mut line = self.line.lock();
-        if !line.waiters.is_empty() {
+        let mut queue = self.queue.lock();
+        if !queue.waiters.is_empty() {
             return;
         }
         if !self.end_loan(thread) {
-            line.borrowers.push(Arc::clone(thread));
+            queue.borrowers.push(Arc::clone(thread));
         }
-        let lent = |out: i64| Some(out + share(out).cast_signed());
-        let (Ok(out) | Err(out)) = self
-            .out
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, lent);
-        thread.loan.start(share(out));
+        let lent = |used: i64| Some(used + share(used).cast_signed());
+        let (Ok(used) | Err(used)) =
+            self.used
+                .fetch_update(Ordering::AcqRel, Ordering::Acquire, lent);
+        thread.loan.start(share(used));
     }
 
     /// False if the thread has no loan. The caller holds the line's lock. There is no waiter to hand the places on to.
     fn end_loan(&self, thread: &Counters) -> bool {
         let left = thread.loan.recall();
-        left.inspect(|left| _ = self.out.fetch_sub(left.cast_signed(), Ordering::AcqRel))
+        left.inspect(|left| _ = self.used.fetch_sub(left.cast_signed(), Ordering::AcqRel))
             .is_some()
     }
 
     /// Ends all loans. Until the lock is given up, `out` counts only places that are in use.
-    fn recall(&self, line: &mut Line) {
-        for thread in line.borrowers.drain(..) {
+    fn recall(&self, queue: &mut SlotQueue) {
+        for thread in queue.borrowers.drain(..) {
             self.end_loan(&thread);
         }
     }
@@ -191,9 +191,10 @@ impl Capacity {
     /// Ends the loan of a thread that makes no more operations.
     pub(super) fn close(&self, thread: &Local) {
         if self.is_limited {
-            let mut line = self.line.lock();
+            let mut queue = self.queue.lock();
             if self.end_loan(&thread.counters) {
-                line.borrowers
+                queue
+                    .borrowers
                     .retain(|other| !Arc::ptr_eq(other, &thread.counters));
             }
         }
@@ -228,42 +229,42 @@ impl Capacity {
         &self,
         thread: &mut Local,
         number: u64,
-        wanted: Wanted,
-        in_line: &mut Option<u64>,
+        wanted: WantedKey,
+        slot_ticket: &mut Option<u64>,
     ) -> bool {
-        let taken = self.take_turn(number, wanted, has_spare(thread), in_line);
+        let taken = self.take_turn(number, wanted, has_spare(thread), slot_ticket);
         thread.reserved += i64::from(taken == Some(true));
         taken.is_some()
     }
 
     /// Whether a new acquisition may take a place.
-    fn has_room(&self, out: i64) -> bool {
-        usize::try_from(out).unwrap_or(0) < self.max
+    fn has_free_slot(&self, used: i64) -> bool {
+        usize::try_from(used).unwrap_or(0) < self.max
     }
 
     /// Whether the line is not empty, and there is a place for it.
-    fn is_due(&self, out: i64) -> bool {
-        out >= LINE / 2 && self.has_room(out - LINE)
+    fn is_due(&self, used: i64) -> bool {
+        used >= QUEUED / 2 && self.has_free_slot(used - QUEUED)
     }
 
     /// Whether the line is not empty.
     fn is_awaited(&self) -> bool {
-        self.out.load(Ordering::Acquire) >= LINE / 2
+        self.used.load(Ordering::Acquire) >= QUEUED / 2
     }
 
     /// Takes a place for a new acquisition: none while the line is not empty.
     pub(super) fn reserve(&self) -> bool {
-        let take = || self.take(|out| self.has_room(out));
+        let take = || self.take(|used| self.has_free_slot(used));
         take() || {
-            let mut line = self.line.lock();
-            self.recall(&mut line);
+            let mut queue = self.queue.lock();
+            self.recall(&mut queue);
             take()
         }
     }
 
     fn take(&self, may: impl Fn(i64) -> bool) -> bool {
-        let taken = |out: i64| may(out).then_some(out + 1);
-        self.out
+        let taken = |used: i64| may(used).then_some(used + 1);
+        self.used
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, taken)
             .is_ok()
     }
@@ -273,12 +274,12 @@ impl Capacity {
         if by == 0 {
             return false;
         }
-        let out = self.out.fetch_add(by, Ordering::AcqRel) + by;
-        if by > 0 && !self.has_room(out - 1) {
+        let used = self.used.fetch_add(by, Ordering::AcqRel) + by;
+        if by > 0 && !self.has_free_slot(used - 1) {
             // An import has brought leases without asking for places. Those that were lent may not exist any more.
-            self.recall(&mut self.line.lock());
+            self.recall(&mut self.queue.lock());
         }
-        by < 0 && self.is_due(out)
+        by < 0 && self.is_due(used)
     }
 
     /// Takes a place for the first waiter of a queue, if it is its turn: the `spare` place of the caller's
@@ -289,87 +290,87 @@ impl Capacity {
     fn take_turn(
         &self,
         number: u64,
-        wanted: Wanted,
+        wanted: WantedKey,
         spare: bool,
-        in_line: &mut Option<u64>,
+        slot_ticket: &mut Option<u64>,
     ) -> Option<bool> {
-        let mut line = self.line.lock();
+        let mut queue = self.queue.lock();
         // The entry of an earlier waiter of this key, which has left. If it is still there, `LINE` is added
         // already, and stays for the new entry.
-        let old = in_line.take().filter(|&old| old != number);
+        let old = slot_ticket.take().filter(|&old| old != number);
         if let Some(old) = old
-            && line.waiters.remove(&old).is_some()
+            && queue.waiters.remove(&old).is_some()
         {
-            line.waiters.insert(number, wanted);
+            queue.waiters.insert(number, wanted);
         }
         loop {
-            let is_first = line
+            let is_first = queue
                 .waiters
                 .first_key_value()
                 .is_none_or(|(&first, _)| number <= first);
             if is_first {
-                let free = |out: i64| {
-                    self.has_room(if line.waiters.is_empty() {
-                        out
+                let free = |used: i64| {
+                    self.has_free_slot(if queue.waiters.is_empty() {
+                        used
                     } else {
-                        out - LINE
+                        used - QUEUED
                     })
                 };
                 if spare || self.take(free) {
-                    self.remove(&mut line, number);
-                    *in_line = None;
+                    self.remove(&mut queue, number);
+                    *slot_ticket = None;
                     return Some(!spare);
                 }
             }
-            if !line.borrowers.is_empty() {
-                self.recall(&mut line);
+            if !queue.borrowers.is_empty() {
+                self.recall(&mut queue);
                 continue;
             }
-            *in_line = Some(number);
-            let before = line.waiters.len();
-            line.waiters.insert(number, wanted);
+            *slot_ticket = Some(number);
+            let before = queue.waiters.len();
+            queue.waiters.insert(number, wanted);
             // The first waiter to join adds `LINE`. If a place has come free just before, that is still free,
             // and the loop takes it.
-            if before > 0 || !self.is_due(self.out.fetch_add(LINE, Ordering::AcqRel) + LINE) {
+            if before > 0 || !self.is_due(self.used.fetch_add(QUEUED, Ordering::AcqRel) + QUEUED) {
                 return None;
             }
         }
     }
 
     /// Puts the first waiter of a queue in line, or keeps it there, although it can't use a place yet.
-    pub(super) fn stand_by(&self, number: u64, wanted: Wanted, in_line: &mut Option<u64>) {
-        let mut line = self.line.lock();
-        self.recall(&mut line);
-        let was_empty = line.waiters.is_empty();
-        if let Some(old) = in_line.replace(number) {
-            line.waiters.remove(&old);
+    pub(super) fn stand_by(&self, number: u64, wanted: WantedKey, slot_ticket: &mut Option<u64>) {
+        let mut queue = self.queue.lock();
+        self.recall(&mut queue);
+        let was_empty = queue.waiters.is_empty();
+        if let Some(old) = slot_ticket.replace(number) {
+            queue.waiters.remove(&old);
         }
-        line.waiters.insert(number, wanted);
+        queue.waiters.insert(number, wanted);
         if was_empty {
-            self.out.fetch_add(LINE, Ordering::AcqRel);
+            self.used.fetch_add(QUEUED, Ordering::AcqRel);
         }
     }
 
     /// Takes out of the line a waiter that needs no place any more.
     pub(super) fn leave(&self, number: u64) {
-        self.remove(&mut self.line.lock(), number);
+        self.remove(&mut self.queue.lock(), number);
     }
 
-    fn remove(&self, line: &mut Line, number: u64) {
-        if line.waiters.remove(&number).is_some() && line.waiters.is_empty() {
-            self.out.fetch_sub(LINE, Ordering::AcqRel);
+    fn remove(&self, queue: &mut SlotQueue, number: u64) {
+        if queue.waiters.remove(&number).is_some() && queue.waiters.is_empty() {
+            self.used.fetch_sub(QUEUED, Ordering::AcqRel);
         }
     }
 
     /// The first in line, if there is a place for it.
-    pub(super) fn next(&self) -> Option<(u64, Wanted)> {
-        if !self.is_due(self.out.load(Ordering::Acquire)) {
+    pub(super) fn next(&self) -> Option<(u64, WantedKey)> {
+        if !self.is_due(self.used.load(Ordering::Acquire)) {
             return None;
         }
-        let line = self.line.lock();
-        let (&number, &wanted) = line.waiters.first_key_value()?;
+        let queue = self.queue.lock();
+        let (&number, &wanted) = queue.waiters.first_key_value()?;
         // Checked again under the lock: a waiter that joins later looks for a free place itself.
-        self.is_due(self.out.load(Ordering::Acquire))
+        self.is_due(self.used.load(Ordering::Acquire))
             .then_some((number, wanted))
     }
 }

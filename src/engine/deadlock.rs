@@ -114,7 +114,7 @@ impl Blocker {
 
 /// Which of a waiter's blockers are wanted.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Ask {
+pub(super) enum BlockerQuery {
     /// Enough to find each cycle. A wait for a permit has none: any of the holders may make room.
     Cycles,
     /// The same, with the holders of permits.
@@ -158,34 +158,39 @@ impl Detector {
 
     /// The index of the waiter that gives way. The first one has closed the cycle.
     fn choose(&self, cycle: &[Arc<Waiter>]) -> usize {
-        let age = |it: &Waiter| {
-            it.request
+        let age = |waiter: &Waiter| {
+            waiter
+                .request
                 .work
                 .as_ref()
-                .map(|it| it.age)
+                .map(|work| work.age)
                 .unwrap_or_default()
         };
-        let youth = |it: &Waiter| {
-            let Age { given, number, .. } = age(it);
+        let youth = |waiter: &Waiter| {
+            let Age { given, number, .. } = age(waiter);
 
             (
                 given.is_none(),
-                it.request.rank(),
-                number.unwrap_or_else(|| it.number()),
+                waiter.request.rank(),
+                number.unwrap_or_else(|| waiter.number()),
             )
         };
-        let locks = |it: &Waiter| it.request.work.as_ref().map_or(0, |work| work.locks);
+        let locks = |waiter: &Waiter| waiter.request.work.as_ref().map_or(0, |work| work.locks);
         // Without detection, other acquisitions do not expect to fail.
-        let may_fail = |it: &(usize, &Arc<Waiter>)| self.is_on() || it.1.request.work.is_some();
+        let may_fail =
+            |member: &(usize, &Arc<Waiter>)| self.is_on() || member.1.request.work.is_some();
         let all = || cycle.iter().enumerate().filter(may_fail);
         // A transaction that has an age of its own gives way only to older ones. So the oldest gets through.
-        let fresh = || all().filter(|it| age(it.1).given.is_none() && !age(it.1).was_restarted);
+        let fresh =
+            || all().filter(|member| age(member.1).given.is_none() && !age(member.1).was_restarted);
         let chosen = match self.policy.victim {
             Victim::Youngest => None,
             Victim::Requester => fresh().next(),
-            Victim::FewestLocks => fresh().min_by_key(|it| (locks(it.1), Reverse(youth(it.1)))),
+            Victim::FewestLocks => {
+                fresh().min_by_key(|member| (locks(member.1), Reverse(youth(member.1))))
+            }
         };
-        let chosen = chosen.or_else(|| all().max_by_key(|it| youth(it.1)));
+        let chosen = chosen.or_else(|| all().max_by_key(|member| youth(member.1)));
         chosen.map_or(0, |(index, _)| index)
     }
 
@@ -225,7 +230,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     #[inline]
     pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
         // No cycle leads to a waiter at the end of a queue, unless it has a lease.
-        let has_nothing = |it: &Work| it.core.is_none() && it.place.is_none();
+        let has_nothing = |work: &Work| work.core.is_none() && work.place.is_none();
         if !self.engine.detector.is_on() && waiter.request.work.as_ref().is_none_or(has_nothing) {
             return Ok(Entered::Waiting(waiter));
         }
@@ -282,7 +287,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         // A cycle that the next search finds again existed as a whole between the two.
         let mut last = None;
         while let Found::Cycle(waiters) = Search::new(self, waiter).find_cycle(usize::MAX) {
-            let numbers: Vec<u64> = waiters.iter().map(|it| it.number()).collect();
+            let numbers: Vec<u64> = waiters.iter().map(|member| member.number()).collect();
             if last.replace(numbers) != last {
                 continue;
             }
@@ -294,9 +299,13 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         // All that may wait for a transaction at the end of a queue are its locks. With `deadlock_detection`, its owner's
         // other leases count too.
         let work = waiter.request.work.as_ref();
-        let work = work.filter(|it| it.place.is_none() && !self.engine.detector.is_on());
+        let work = work.filter(|work| work.place.is_none() && !self.engine.detector.is_on());
         let is_awaited = || {
-            let mut locks = waiter.request.core().into_iter().flat_map(|it| it.locks());
+            let mut locks = waiter
+                .request
+                .core()
+                .into_iter()
+                .flat_map(|core| core.locks());
             locks.any(|lock| self.is_awaited(lock, waiter))
         };
         let edges = match work {
@@ -372,7 +381,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         let has_failed = self.fail(victim, error);
         if has_failed {
             self.engine.detector.keep(cycle);
-            report::tell(vec![self.engine.metrics.deadlock(cycle)]);
+            report::deliver(vec![self.engine.metrics.deadlock(cycle)]);
         }
         has_failed
     }
@@ -392,7 +401,12 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     /// What the waiter waits for, but not many more than `most`. `None` if it has its answer.
-    fn blockers(self, waiter: &Arc<Waiter>, what: Ask, most: usize) -> Option<Vec<Blocker>> {
+    fn blockers(
+        self,
+        waiter: &Arc<Waiter>,
+        what: BlockerQuery,
+        most: usize,
+    ) -> Option<Vec<Blocker>> {
         if waiter.request.is_in_space() {
             self.engine.spaces().blockers(waiter, what, most)
         } else {
@@ -408,7 +422,7 @@ fn waits_of(cycle: &[Arc<Waiter>]) -> impl Iterator<Item = (&Arc<Waiter>, &Arc<W
 
 /// What each of them waits for.
 fn cycle_of(waiters: &[Arc<Waiter>]) -> Cycle {
-    let wait = |it: &Arc<Waiter>| (OwnerId(it.request.plain.owner), it.key());
+    let wait = |waiter: &Arc<Waiter>| (OwnerId(waiter.request.plain.owner), waiter.key());
     Cycle {
         waits: waiters.iter().map(wait).collect(),
     }

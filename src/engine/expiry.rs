@@ -85,7 +85,7 @@ impl Timers {
     }
 
     /// Whether this thread is the driver.
-    fn is_driven_here(&self) -> bool {
+    fn is_driver_thread(&self) -> bool {
         let me = thread::current().id();
         self.driver.get().is_some_and(|driver| driver.id() == me)
     }

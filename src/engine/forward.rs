@@ -384,7 +384,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         sent.retain(|(_, call)| {
             let verdict = self.receive_if_here(call);
             verdict
-                .map(|it| self.answer(call.origin, call.number, it))
+                .map(|verdict| self.answer(call.origin, call.number, verdict))
                 .is_none()
         });
         call_each(sent, |(courier, call)| (courier.send)(call));
@@ -400,20 +400,25 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         calls.alarm = Some(due);
         drop(calls);
         self.engine.expiry().alarm(due, move |engine| {
-            engine.outbox.calls.lock().alarm.take_if(|it| *it == due);
+            engine
+                .outbox
+                .calls
+                .lock()
+                .alarm
+                .take_if(|alarm| *alarm == due);
             let tick = engine.time.tick_of(engine.time.precise_now());
             engine.forward().repeat(|calls| {
                 calls
                     .due
                     .range(..=(tick, u64::MAX))
-                    .map(|it| it.1)
+                    .map(|entry| entry.1)
                     .collect()
             });
         });
     }
 
     /// Tries the calls for a shard again that has just thawed, arrived or left.
-    pub(in crate::engine) fn hurry(self, span: &Span) {
+    pub(in crate::engine) fn retry_now(self, span: &Span) {
         self.repeat(|calls| {
             let mut numbers = calls.by_position.overlapping(&span.positions());
             numbers.sort_unstable();
@@ -435,7 +440,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         let (useless, numbers): (Vec<_>, Vec<_>) = due(&calls).into_iter().partition(is_useless);
         let useless: Vec<_> = useless
             .into_iter()
-            .filter_map(|it| calls.remove(it))
+            .filter_map(|number| calls.remove(number))
             .collect();
         drop(calls);
         for pending in useless {
@@ -484,7 +489,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         let next =
             next.filter(|_| until.is_ok() || !matches!(pending.call.op, Op::Check | Op::Prepare));
         let is_rest = |next: &Vec<u8>| {
-            *next > pending.call.position && pending.end.as_ref().is_some_and(|it| it.has(next))
+            *next > pending.call.position
+                && pending.end.as_ref().is_some_and(|range| range.has(next))
         };
         let Some(next) = next.filter(is_rest) else {
             drop(calls);

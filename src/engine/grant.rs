@@ -414,7 +414,7 @@ impl<L: Layout> Engine<L> {
     ) -> Result<Acquired, Conflict> {
         let (thread, mut wants_lanes) = (&mut *state, false);
         let may_join = || {
-            wants_lanes = mode.is_intention() && !self.counts_leases() && thread.meetings.count();
+            wants_lanes = mode.is_intention() && !self.counts_leases() && thread.contention.count();
             !wants_lanes
         };
         let answer = match self.try_beside(&mut thread.local, asked, (mode, given), may_join) {

@@ -79,7 +79,7 @@ pub(super) fn first_due(
 /// session has been closed since the lease was found live, it is the deadline that the session had. If
 /// the lease is one of an unfinished `acquire_all`, its time begins with the last key, so it is told as
 /// if that were granted now.
-pub(super) fn told_deadline(time: &Timeline, holder: &Holder) -> u64 {
+pub(super) fn reported_deadline(time: &Timeline, holder: &Holder) -> u64 {
     let deadline = holder.deadline();
     match &holder.session {
         Some(session) if deadline >= time.last_tick() => time
@@ -91,7 +91,7 @@ pub(super) fn told_deadline(time: &Timeline, holder: &Holder) -> u64 {
 
 /// How long the lease lasts, in nanoseconds, as other callers are told.
 pub(super) fn remaining(time: &Timeline, holder: &Holder, now: u64) -> u64 {
-    time.nanos_until(told_deadline(time, holder), now)
+    time.nanos_until(reported_deadline(time, holder), now)
 }
 
 /// The tick until which the key is kept free after a lease that has ended in that way.
@@ -126,13 +126,16 @@ pub(super) fn over_and_delayed(
         delayed_until(time, holder, loss, tick)
     };
     // A lease that is not swept yet keeps the key free as it will when it is swept.
-    let kept = over.iter().filter_map(left_by).chain(queue.delayed_until);
-    let kept = kept.filter(|&until| until > tick).max();
-    (over, kept)
+    let lock_delay_end = over.iter().filter_map(left_by).chain(queue.delayed_until);
+    let lock_delay_end = lock_delay_end.filter(|&until| until > tick).max();
+    (over, lock_delay_end)
 }
 
 /// Whether the holder has ended the lease itself, by a release or by closing its session.
 pub(super) fn is_clean(holder: &Holder, loss: Loss) -> bool {
-    let closed = holder.session.as_ref().is_some_and(|it| it.was_closed());
+    let closed = holder
+        .session
+        .as_ref()
+        .is_some_and(|session| session.was_closed());
     loss == Loss::Released || loss == Loss::SessionOver && closed
 }

@@ -68,8 +68,8 @@ impl Holders {
             && self
                 .transactions
                 .iter()
-                .all(|it| it.locks.is_sorted_by(|one, next| one.0.0 < next.0.0))
-            && self.sessions.iter().all(|it| it.leases.is_sorted())
+                .all(|saved| saved.locks.is_sorted_by(|one, next| one.0.0 < next.0.0))
+            && self.sessions.iter().all(|saved| saved.leases.is_sorted())
     }
 }
 
@@ -158,11 +158,11 @@ impl<L: Layout> NodeHandler<'_, L> {
             if epoch == gate.epoch() {
                 let open = gate.with_state(ShardState::Open);
                 self.routes
-                    .change(span, |map| map.update(span, |it| it.gate = open));
+                    .change(span, |map| map.update(span, |record| record.gate = open));
             } else {
                 self.raise(span, [span], epoch, journal.as_ref());
             }
-            self.engine.forward().hurry(span);
+            self.engine.forward().retry_now(span);
             #[expect(
                 clippy::redundant_closure_for_method_calls,
                 reason = "the path has one lifetime only"
@@ -195,7 +195,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 .gate
                 .epoch();
             self.check_epoch(epoch, source)?;
-            let frozen = all.get_mut(span).filter(|it| it.has_all_keys);
+            let frozen = all.get_mut(span).filter(|frozen| frozen.has_all_keys);
             Ok(self.mark_and_read(
                 span,
                 (source, epoch),
@@ -242,7 +242,9 @@ impl<L: Layout> NodeHandler<'_, L> {
                     Scanned::Queue(_, queue) => {
                         for holder in queue.holders.iter() {
                             last = last.max(holder.may_last_until());
-                            sessions.extend(holder.session.clone().map(|it| (it.id, it)));
+                            sessions.extend(
+                                holder.session.clone().map(|session| (session.id, session)),
+                            );
                         }
                     }
                 }
@@ -334,7 +336,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             .routes
             .map()
             .find(span.start())
-            .is_some_and(|it| it.exported_for > 0);
+            .is_some_and(|record| record.exported_for > 0);
         let loss = if is_exported {
             Loss::Moved
         } else {
@@ -349,7 +351,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             self.evict(key, loss);
         }
         self.engine.transactions().forget_guarded(&frozen.guarded);
-        self.engine.forward().hurry(span);
+        self.engine.forward().retry_now(span);
     }
 
     fn evict(self, key: Key, loss: Loss) {
@@ -396,9 +398,11 @@ impl<L: Layout> NodeHandler<'_, L> {
                 self.routes.count_over(lease[0].key, usize::MAX);
             }
         }
-        let mark = |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
+        let mark = |&(key, token): &(Key, u64)| {
+            self.with_key(key, |locked| locked.mark_transferred(token))
+        };
         let number = |((key, token), numbering): &(LockName, Numbering)| {
-            self.with_key(*key, |it| it.number_entries(*token, numbering))
+            self.with_key(*key, |locked| locked.number_entries(*token, numbering))
         };
         if import(engine, content).is_err()
             || !export.transferred.iter().all(mark)
@@ -409,7 +413,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 self.evict(key, Loss::Moved);
             }
             self.routes.change(span, |map| {
-                map.update(span, |it| self.routes.clear_count(it));
+                map.update(span, |record| self.routes.clear_count(record));
             });
             return Err(ShardError::OutOfMemory);
         }
@@ -422,7 +426,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         let (engine, span) = (self.engine, &export.span);
         let (transactions, sessions) = (engine.transactions(), engine.sessions());
         let leases = export.content.leases.iter();
-        let permits = leases.filter(|it| matches!(it.mode, Mode::Permit { .. }));
+        let permits = leases.filter(|lease| matches!(lease.mode, Mode::Permit { .. }));
         let permits: Vec<_> = permits.map(Saved::place).collect();
         let join = |saved| {
             if journal.is_some() {
@@ -442,9 +446,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         engine.forward().import_receipts(&export.holders.receipts);
         let open = self.open_gate(export.epochs.1);
         self.routes.change(span, |map| {
-            map.update(span, |it| {
-                (it.gate, it.is_imported, it.exported_for) = (open, true, 0);
-                it.journal = journal.map(|log| Arc::clone(log) as _);
+            map.update(span, |record| {
+                (record.gate, record.is_imported, record.exported_for) = (open, true, 0);
+                record.journal = journal.map(|log| Arc::clone(log) as _);
             });
         });
         for (saved, part) in parts {
@@ -453,7 +457,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         for (saved, core) in joined {
             sessions.settle_import(saved, &core);
         }
-        engine.forward().hurry(span);
+        engine.forward().retry_now(span);
         self.wake_awaiting(Some(span));
     }
 
@@ -486,35 +490,40 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.check_epoch(epoch, source)?;
         let last = routes.last_token(source);
         let (leases, ranges) = (&export.content.leases, &export.content.ranges);
-        if leases.iter().any(|it| it.token > last) || ranges.iter().any(|it| it.token > last) {
+        if leases.iter().any(|lease| lease.token > last)
+            || ranges.iter().any(|range| range.token > last)
+        {
             return Err(ShardError::malformed("a token is of a later epoch"));
         }
         let is_there = |key: &Key| {
-            let is_held = leases.binary_search_by_key(key, |it| it.key).is_ok();
+            let is_held = leases.binary_search_by_key(key, |lease| lease.key).is_ok();
             is_held
                 || export
                     .content
                     .kept
-                    .binary_search_by_key(key, |it| it.key)
+                    .binary_search_by_key(key, |delay| delay.key)
                     .is_ok()
         };
         let is_named = |(key, name): &(Key, Arc<[u8]>)| {
             routes.needs_name(*key) && !name.is_empty() && is_there(key)
         };
         if !export.names.iter().all(is_named)
-            || !export.holders.labels.iter().all(|it| is_there(&it.0))
+            || !export.holders.labels.iter().all(|label| is_there(&label.0))
         {
             return Err(ShardError::malformed(
                 "a key has a name that it does not need",
             ));
         }
         let is_inside = |key| {
-            let name = export.names.binary_search_by_key(&key, |it| it.0).ok();
+            let name = export
+                .names
+                .binary_search_by_key(&key, |named| named.0)
+                .ok();
             let name = name.map(|at| &*export.names[at].1);
             // The gate goes by the name that this node has, if it has one.
             let agrees = routes.name_of(key).is_none_or(|own| Some(&*own) == name);
             let is_routed = agrees && name.is_some() == routes.needs_name(key);
-            is_routed && routes.at(key, name, |it| export.span.has(it)) == Some(true)
+            is_routed && routes.at(key, name, |position| export.span.has(position)) == Some(true)
         };
         let fits = |range| self.engine.spaces().fits(&export.span, range);
         if !export.keys().all(is_inside) || !ranges.iter().all(fits) {
@@ -528,10 +537,11 @@ impl<L: Layout> NodeHandler<'_, L> {
                 leases[at].owner == owner || export.transferred.binary_search(lock).is_ok()
             }) && range.is_none_or(|at| ranges[at].owner == owner || ranges[at].was_transferred)
         };
-        let is_held = |it: &SavedTransaction| {
-            it.locks
+        let is_held = |saved: &SavedTransaction| {
+            saved
+                .locks
                 .iter()
-                .all(|(lock, _)| may_have(it.id.owner().0, lock))
+                .all(|(lock, _)| may_have(saved.id.owner().0, lock))
         };
         let is_leased = |lease| leases.binary_search_by_key(lease, Saved::place).is_ok();
         if !export.holders.transactions.iter().all(is_held)
@@ -539,7 +549,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 .holders
                 .sessions
                 .iter()
-                .flat_map(|it| &it.leases)
+                .flat_map(|saved| &saved.leases)
                 .all(is_leased)
         {
             return Err(ShardError::malformed(
@@ -547,12 +557,12 @@ impl<L: Layout> NodeHandler<'_, L> {
             ));
         }
         let is_numbered = |(lease, numbering): &(LockName, Numbering)| {
-            let first = leases.partition_point(|it| it.place() < *lease);
+            let first = leases.partition_point(|entry| entry.place() < *lease);
             numbering.fits(
                 lease.1,
                 leases[first..]
                     .iter()
-                    .take_while(|it| it.place() == *lease)
+                    .take_while(|entry| entry.place() == *lease)
                     .count(),
             )
         };
@@ -564,8 +574,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         let time = &self.engine.time;
         let longest = leases
             .iter()
-            .map(|it| it.remaining)
-            .chain(ranges.iter().map(|it| it.remaining))
+            .map(|lease| lease.remaining)
+            .chain(ranges.iter().map(|range| range.remaining))
             .max();
         let fits = time.resumed(time.now(), longest.unwrap_or(0)).map(drop);
         fits.ok_or_else(|| ShardError::malformed("a lease lasts longer than this node can count"))
@@ -581,7 +591,11 @@ impl Exported {
 
     /// The keys that are held or kept free. One may come several times.
     fn keys(&self) -> impl Iterator<Item = Key> {
-        let kept = self.content.kept.iter().map(|it| it.key);
-        self.content.leases.iter().map(|it| it.key).chain(kept)
+        let kept = self.content.kept.iter().map(|delay| delay.key);
+        self.content
+            .leases
+            .iter()
+            .map(|lease| lease.key)
+            .chain(kept)
     }
 }

@@ -99,8 +99,8 @@ impl Observers {
     }
 
     /// A new stream with room for `room` events. Either [`close`](Self::close) finds it, or it is closed here.
-    pub(super) fn subscribe(&self, room: usize, is_closed: impl Fn() -> bool) -> Arc<Stream> {
-        let stream = Stream::new(room);
+    pub(super) fn subscribe(&self, capacity: usize, is_closed: impl Fn() -> bool) -> Arc<Stream> {
+        let stream = Stream::new(capacity);
         let mut streams = self.streams.lock();
         if is_closed() {
             stream.close();

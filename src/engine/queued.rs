@@ -90,9 +90,9 @@ impl QueuedKeys {
     }
 
     /// Adds the keys with a queue that `is_meant` picks.
-    pub(super) fn keys(&self, is_meant: impl Fn(Key) -> bool, keys: &mut Vec<Key>) {
+    pub(super) fn keys(&self, is_selected: impl Fn(Key) -> bool, keys: &mut Vec<Key>) {
         for stripe in self.0.stripes() {
-            keys.extend(stripe.lock().queues.keys().filter(|&&key| is_meant(key)));
+            keys.extend(stripe.lock().queues.keys().filter(|&&key| is_selected(key)));
         }
     }
 

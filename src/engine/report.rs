@@ -30,7 +30,7 @@ pub(crate) enum Report {
 }
 
 impl Report {
-    fn tell(&self) {
+    fn deliver(&self) {
         #[cfg(feature = "metrics")]
         self.record();
         #[cfg(feature = "tracing")]
@@ -83,6 +83,6 @@ impl Report {
 
 /// Delivers reports to recorders and subscribers. If one of them panics, the others get theirs all the same.
 /// The caller holds no lock, or has postponed the user's code.
-pub(crate) fn tell(reports: Vec<Report>) {
-    call_each(reports, |report| report.tell());
+pub(crate) fn deliver(reports: Vec<Report>) {
+    call_each(reports, |report| report.deliver());
 }

@@ -1,6 +1,6 @@
 //! A lease as a caller sees it, wherever it stands.
 
-use super::lease_times::told_deadline;
+use super::lease_times::reported_deadline;
 use super::ticks::Timeline;
 use crate::queue::Holder;
 use crate::table::{Contents, FIRST_ENTRY, Found, Handle, Layout};
@@ -47,7 +47,7 @@ impl Seen {
     }
 
     /// The same with the deadline that other callers are told.
-    pub(in crate::engine) fn told(time: &Timeline, key: Key, holder: &Holder) -> Self {
-        Self::queued(key, holder, told_deadline(time, holder))
+    pub(in crate::engine) fn reported(time: &Timeline, key: Key, holder: &Holder) -> Self {
+        Self::queued(key, holder, reported_deadline(time, holder))
     }
 }

@@ -14,7 +14,7 @@ use foldhash::fast::RandomState;
 use scopeguard::{ScopeGuard, guard};
 
 use self::deferred::Deferred;
-pub(super) use self::leases::Keeper;
+pub(super) use self::leases::Backing;
 pub(super) use self::moves::EXPIRED;
 use super::by_id::ById;
 use super::thread_state::ThreadState;
@@ -161,7 +161,13 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
 
     /// Ends all sessions as if they had expired. An `acquire_all` that has no key yet keeps its place.
     pub(super) fn expire_all(self) {
-        for core in self.engine.sessions.all().iter().filter(|it| !it.gathers()) {
+        for core in self
+            .engine
+            .sessions
+            .all()
+            .iter()
+            .filter(|core| !core.gathers())
+        {
             self.end(core, true);
         }
     }

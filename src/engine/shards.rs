@@ -137,7 +137,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// Whether the key needs a name, and that has ended with its last lease.
     pub(in crate::engine) fn has_forgotten(self, key: Key) -> bool {
-        self.check(key).is_err_and(|it| self.is_nameless(key, it))
+        self.check(key)
+            .is_err_and(|refusal| self.is_nameless(key, refusal))
     }
 
     fn is_nameless(self, key: Key, refusal: NotServed) -> bool {
@@ -168,7 +169,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         // A key whose name was dropped has had no lease for some time.
         self.check(key)
             .err()
-            .filter(|it| !self.is_nameless(key, *it))
+            .filter(|refusal| !self.is_nameless(key, *refusal))
     }
 
     /// Fails if the token is of a later leader of the key's journal. This node knows nothing of that lease.
@@ -350,7 +351,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// On a node, a token that no lease is above.
     pub(super) fn highest_token(self) -> Option<u64> {
         let routes = self.routes()?;
-        let epoch = routes.map().iter().map(|it| it.gate.epoch()).max();
+        let epoch = routes.map().iter().map(|record| record.gate.epoch()).max();
         Some(epoch.map_or(0, |epoch| routes.last_token(epoch)))
     }
 }

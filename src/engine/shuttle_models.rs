@@ -102,9 +102,9 @@ mod blocks;
 mod capacity;
 mod deferred;
 mod endings;
-mod following;
+mod forwarding;
 mod freezes;
-mod handing;
+mod hand_over;
 mod indexed;
 mod journals;
 mod lanes;
@@ -112,9 +112,9 @@ mod late;
 mod light;
 mod modes;
 mod names;
+mod queries;
 mod ranges;
 mod resizes;
-mod telling;
 mod terms;
 mod together;
 mod transactions;
@@ -310,8 +310,8 @@ impl World {
 
     /// Acquisitions of the key that wait, in this order.
     fn queue<const N: usize>(&self, ttl: Duration) -> [Pin<Box<Acquire<'static>>>; N] {
-        std::array::from_fn(|place| {
-            let acquire = self.locks.acquire(KEY, 10 + place as u64, ttl);
+        std::array::from_fn(|index| {
+            let acquire = self.locks.acquire(KEY, 10 + index as u64, ttl);
             let mut acquire = Box::pin(acquire.into_owned());
             assert!(poll(&mut acquire).is_none(), "the key is held");
             acquire
@@ -390,7 +390,7 @@ impl World {
             self.engine
                 .queues
                 .stripes()
-                .all(|it| it.lock().get(key).is_none())
+                .all(|stripe| stripe.lock().get(key).is_none())
         );
         let has_mark = |thread: &mut ThreadState| self.engine.table.has_mark(thread, key, hash);
         let marked = self.engine.with(self.engine.time.now(), has_mark);

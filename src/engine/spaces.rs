@@ -163,7 +163,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         }
         let strays = stripe.strays.remove(&number).unwrap_or_default();
         let has_strays = !strays.is_empty();
-        let regions = node.map(|it| regions.add_space(number, name, it.routes.routing));
+        let regions = node.map(|node| regions.add_space(number, name, node.routes.routing));
         let state = SpaceState {
             strays,
             regions: regions.unwrap_or_default(),
@@ -252,7 +252,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         match span {
             Some(span) => self.in_span(span, f),
             None => self.with_each(|locked| {
-                let names = locked.state.table.locks().map(|it| it.0).collect();
+                let names = locked.state.table.locks().map(|entry| entry.0).collect();
                 f(locked, names);
             }),
         }
@@ -291,7 +291,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
                 .state
                 .table
                 .locks()
-                .filter(|it| !it.1.watches.is_empty());
+                .filter(|entry| !entry.1.watches.is_empty());
             let lapsed = watched.filter(|(_, lock)| is_over(locked.term_over(lock.intervals())));
             let signals: Vec<_> = lapsed.flat_map(|(_, lock)| lock.watches.clone()).collect();
             locked.thread.signal_loss(&signals, Loss::Expired);
@@ -308,7 +308,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
                 wakes.extend(waiter.answer(Err(AcquireError::Closed)));
             }
             let signals = table.locks().flat_map(|(_, lock)| &lock.watches);
-            wakes.extend(signals.filter_map(|it| it.upgrade()?.set(Loss::Closed)));
+            wakes.extend(signals.filter_map(|signal| signal.upgrade()?.set(Loss::Closed)));
         }
         wakes
     }
@@ -349,7 +349,11 @@ impl<L: Layout> LockedSpace<'_, L> {
                 self.end(name, Loss::Expired);
             }
         }
-        if self.state.retry.is_some_and(|it| it <= self.thread.now) {
+        if self
+            .state
+            .retry
+            .is_some_and(|retry| retry <= self.thread.now)
+        {
             self.retry();
         }
     }
@@ -417,7 +421,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// Sets the timer to the next tick at which something is due, or gives it back.
     fn set_timer(&mut self) {
         let (base, state) = (self.base, &mut *self.state);
-        let first = state.table.first_due().map(|it| it.0);
+        let first = state.table.first_due().map(|first| first.0);
         let due = first.into_iter().chain(state.retry).min();
         let set = match (due, state.timer) {
             (None, timer) => {

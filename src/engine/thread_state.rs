@@ -29,7 +29,7 @@ use std::thread;
 use super::identity::{self, NO_ENGINE, number};
 use super::report::Report;
 use super::ticks::Timeline;
-use crate::queue::{Meetings, SessionCore, Signal, Waiter};
+use crate::queue::{Contention, SessionCore, Signal, Waiter};
 use crate::sync::hint::unlikely;
 use crate::sync::{Arc, MODELLED, facade};
 use crate::table::Local;
@@ -67,7 +67,7 @@ pub(crate) struct ThreadState {
     pub(crate) session: Option<Arc<SessionCore>>,
     /// The lane in which it grants the leases of busy keys (`queue/lanes.rs`).
     pub(crate) lane: u32,
-    pub(crate) meetings: Meetings,
+    pub(crate) contention: Contention,
     /// The name of the key that it has locked last while the engine was observed. The event of an end comes after the label.
     pub(crate) named: Option<(Key, Arc<str>)>,
     id: u64,
@@ -104,7 +104,7 @@ impl ThreadState {
 
     /// Whether there is something to wake or to tell after the operation.
     #[inline]
-    pub(crate) fn has_news(&self) -> bool {
+    pub(crate) fn has_notifications(&self) -> bool {
         !(self.wakes.is_empty() & self.reports.is_empty() & self.waiters.is_empty())
     }
 }
@@ -145,7 +145,7 @@ impl Drop for ThreadState {
 #[derive(Debug)]
 struct List {
     /// By the engine's number, but for those that are near. Boxed, because a state is over a kilobyte and moves to and from the slot.
-    places: Vec<Place>,
+    entries: Vec<Entry>,
     /// [`identity::engines_gone`] at the last sweep.
     swept_at: u64,
 }
@@ -153,24 +153,24 @@ struct List {
 impl List {
     #[inline(always)]
     fn remove(&mut self, id: u64) -> Option<Box<ThreadState>> {
-        let take = |place: &mut Place| place.take_if(|state| state.id == id);
-        with_near(number(id), take).unwrap_or_else(|| take(self.places.get_mut(number(id))?))
+        let take = |entry: &mut Entry| entry.take_if(|state| state.id == id);
+        with_near(number(id), take).unwrap_or_else(|| take(self.entries.get_mut(number(id))?))
     }
 
     /// Returns a state that has to be dropped: a second one of the same engine, or one of an engine that is gone.
     fn insert(&mut self, state: Box<ThreadState>) -> Option<Box<ThreadState>> {
         let at = number(state.id);
-        let put = |place: &mut Place| match place {
+        let put = |entry: &mut Entry| match entry {
             Some(there) if there.id >= state.id => Some(state),
-            place => place.replace(state),
+            entry => entry.replace(state),
         };
         if at < NEAR {
             return with_near(at, put).flatten();
         }
-        if at >= self.places.len() {
-            self.places.resize_with(at + 1, || None);
+        if at >= self.entries.len() {
+            self.entries.resize_with(at + 1, || None);
         }
-        put(&mut self.places[at])
+        put(&mut self.entries[at])
     }
 
     /// Takes out the states of engines that are gone. Looks at the states only if an engine has gone since the last
@@ -180,13 +180,13 @@ impl List {
         if mem::replace(&mut self.swept_at, gone) == gone {
             return Vec::new();
         }
-        let take = |place: &mut Place| place.take_if(|state| state.engine.strong_count() == 0);
+        let take = |entry: &mut Entry| entry.take_if(|state| state.engine.strong_count() == 0);
         let near = (0..NEAR).filter_map(|at| with_near(at, take)?);
-        let dead = near.chain(self.places.iter_mut().filter_map(take));
+        let dead = near.chain(self.entries.iter_mut().filter_map(take));
         let dead = dead.map(|state| *state).collect();
-        let used = self.places.iter().rposition(Option::is_some);
-        self.places.truncate(used.map_or(0, |last| last + 1));
-        self.places.shrink_to(2 * self.places.len());
+        let used = self.entries.iter().rposition(Option::is_some);
+        self.entries.truncate(used.map_or(0, |last| last + 1));
+        self.entries.shrink_to(2 * self.entries.len());
         dead
     }
 }
@@ -211,12 +211,12 @@ facade::thread_local! {
         Slots { last: Cell::new(None), near: [const { Cell::new(None) }; NEAR] }
     };
     static OTHERS: Others = const {
-        Others(RefCell::new(List { places: Vec::new(), swept_at: 0 }))
+        Others(RefCell::new(List { entries: Vec::new(), swept_at: 0 }))
     };
 }
 
 type Slot = Cell<Option<ManuallyDrop<Box<ThreadState>>>>;
-type Place = Option<Box<ThreadState>>;
+type Entry = Option<Box<ThreadState>>;
 
 /// The number of near places.
 const NEAR: usize = if MODELLED { 1 } else { 32 };
@@ -236,12 +236,12 @@ fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
 }
 
 /// Runs `f` on the place of that number, if it is near.
-fn with_near<R>(at: usize, f: impl FnOnce(&mut Place) -> R) -> Option<R> {
+fn with_near<R>(at: usize, f: impl FnOnce(&mut Entry) -> R) -> Option<R> {
     with_slots(|slots| {
         let slot = slots.near.get(at)?;
-        let mut place = slot.take().map(ManuallyDrop::into_inner);
-        let result = f(&mut place);
-        slot.set(place.map(ManuallyDrop::new));
+        let mut entry = slot.take().map(ManuallyDrop::into_inner);
+        let result = f(&mut entry);
+        slot.set(entry.map(ManuallyDrop::new));
         Some(result)
     })
 }
@@ -418,7 +418,7 @@ fn find<E: StateOwner>(engine: &E, last: Option<Box<ThreadState>>) -> Box<Thread
             waiters: Vec::new(),
             session: None,
             lane: engine.lane(),
-            meetings: Meetings::default(),
+            contention: Contention::default(),
             named: None,
             id: engine.id(),
             transient,

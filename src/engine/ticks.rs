@@ -26,7 +26,7 @@ const _: () = assert!(LAST_TICK <= crate::wheel::LAST_NOW);
 const MAX_SECS: u64 = 1 << 33;
 
 /// How late a thread may notice that the machine was suspended.
-const LONGEST_NAP: Duration = Duration::from_secs(1);
+const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 
 /// A duration in nanoseconds, or `u64::MAX` if it is longer.
 #[inline]
@@ -125,12 +125,12 @@ impl Timeline {
         min_ttl: Duration,
         max_ttl: Duration,
     ) -> Self {
-        let resolution = u64::try_from(clock.resolution().as_nanos()).unwrap_or(u64::MAX);
+        let resolution = nanos(clock.resolution());
         let (ticking, source) = match clock.as_coarse() {
             Some(coarse) => (coarse.clone(), Source::Coarse(coarse.clone())),
             None => (CoarseClock::stopped(), Source::Other(clock)),
         };
-        let mut line = Self {
+        let mut time = Self {
             ticking,
             source,
             tick,
@@ -147,13 +147,13 @@ impl Timeline {
             min_nanos: min_ttl.as_nanos() as u64,
             max_nanos: max_ttl.as_nanos() as u64,
         };
-        line.start = line.tick_of(line.now());
+        time.start = time.tick_of(time.now());
         // To the end of that tick.
-        let last = line.start.saturating_add(LAST_TICK);
-        line.last_end = last.saturating_mul(tick).saturating_add(tick - 1);
-        line.last_tick = line.tick_of(line.last_end);
-        line.term = Term::endless(line.last_end);
-        line
+        let last = time.start.saturating_add(LAST_TICK);
+        time.last_end = last.saturating_mul(tick).saturating_add(tick - 1);
+        time.last_tick = time.tick_of(time.last_end);
+        time.term = Term::endless(time.last_end);
+        time
     }
 
     /// The same, for a clock that goes on while the machine is suspended.
@@ -163,11 +163,11 @@ impl Timeline {
     }
 
     /// How long a thread may sleep that has something to do after `left`.
-    pub(crate) fn nap(&self, left: Duration) -> Duration {
+    pub(crate) fn max_sleep(&self, left: Duration) -> Duration {
         // The system's timers stand still while the machine is suspended. With one long sleep, work that has
         // become due meanwhile would wait for the rest of that sleep.
         if self.counts_suspend {
-            left.min(LONGEST_NAP)
+            left.min(LONGEST_SLEEP)
         } else {
             left
         }

@@ -99,11 +99,14 @@ impl HolderCache {
             let own = stripe.cores.range((owner, 0)..=(owner, u64::MAX));
             self.holders.clear();
             self.holders
-                .extend(own.filter_map(|(_, it)| Some((it.token_of(key)?, Arc::clone(it)))));
-            self.holders.sort_unstable_by_key(|it| it.0);
+                .extend(own.filter_map(|(_, core)| Some((core.token_of(key)?, Arc::clone(core)))));
+            self.holders.sort_unstable_by_key(|holder| holder.0);
         }
-        let place = self.holders.binary_search_by_key(&token, |it| it.0).ok()?;
-        Some(Arc::clone(&self.holders[place].1))
+        let index = self
+            .holders
+            .binary_search_by_key(&token, |holder| holder.0)
+            .ok()?;
+        Some(Arc::clone(&self.holders[index].1))
     }
 }
 

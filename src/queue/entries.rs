@@ -163,12 +163,12 @@ impl Many {
         // What the entries ask for together that last beyond a tick. (Shared entries and permits exclude each
         // other. If both are left of an exclusive lease, it stays exclusive.)
         let mode_after = |tick| {
-            let lasting = last.iter().filter(|it| it.0 > tick);
-            let modes = lasting.filter_map(|it| Some(self.by_number.get(&it.1)?.mode));
+            let lasting = last.iter().filter(|longest| longest.0 > tick);
+            let modes = lasting.filter_map(|longest| Some(self.by_number.get(&longest.1)?.mode));
             modes.reduce(Mode::join)
         };
         let mode = mode_after(now).unwrap_or_default();
-        let ends = last.iter().map(|it| it.0);
+        let ends = last.iter().map(|longest| longest.0);
         let ends = ends.filter(|&tick| now < tick && tick < deadline);
         let weaker = ends.filter(|&tick| mode_after(tick) != Some(mode)).min();
         let longest = self.by_number.get(&number);
@@ -324,11 +324,14 @@ impl Entries {
     }
 
     /// Whether one more acquisition may enter. A checkpoint counts entries in 32 bits.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         let times = match self {
             Self::One(_, entry) => entry.times,
             // Only the first entry can stand for several acquisitions.
-            Self::Many(many) => many.by_number.first_key_value().map_or(0, |it| it.1.times),
+            Self::Many(many) => many
+                .by_number
+                .first_key_value()
+                .map_or(0, |first| first.1.times),
         };
         u32::try_from(self.len()).is_ok_and(|others| times.checked_add(others).is_some())
     }

@@ -115,7 +115,10 @@ impl Holder {
 
     /// The tick at which the lease is over, unless it is renewed.
     pub(crate) fn until(&self) -> u64 {
-        let session = self.session.as_ref().map_or(u64::MAX, |it| it.until());
+        let session = self
+            .session
+            .as_ref()
+            .map_or(u64::MAX, |session| session.until());
         self.deadline.min(session)
     }
 
@@ -127,7 +130,10 @@ impl Holder {
 
     /// The deadline, even if the lease was ended before it.
     pub(crate) fn deadline(&self) -> u64 {
-        let session = self.session.as_ref().map_or(u64::MAX, |it| it.deadline());
+        let session = self
+            .session
+            .as_ref()
+            .map_or(u64::MAX, |session| session.deadline());
         self.deadline.min(session)
     }
 
@@ -156,12 +162,15 @@ impl Holder {
         // In order, because the numbers rise.
         let at = self.offered.binary_search_by_key(&number, |offer| offer.0);
         let waiter = at.ok().and_then(|at| self.offered[at].1.upgrade());
-        waiter.is_some_and(|it| it.untaken().is_some())
+        waiter.is_some_and(|waiter| waiter.untaken().is_some())
     }
 
     /// The entries that callers have taken, in the order in which they were made.
     pub(crate) fn taken(&self) -> impl Iterator<Item = &Entry> {
-        let taken = self.entries.iter().filter(|it| !self.is_offered(it.0));
+        let taken = self
+            .entries
+            .iter()
+            .filter(|numbered| !self.is_offered(numbered.0));
         taken.map(|(_, entry)| entry)
     }
 
@@ -181,8 +190,8 @@ impl Holder {
     }
 
     /// Whether the lease may be entered once more.
-    pub(crate) fn has_room(&self) -> bool {
-        self.entries.has_room() && self.next_number + 2 < MAX_ENTRIES
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.entries.has_capacity() && self.next_number + 2 < MAX_ENTRIES
     }
 
     /// The entry with that number, if its guard is still good; see `entries.rs`.
@@ -203,14 +212,14 @@ impl Holder {
         if self.former.is_empty() {
             return Some(BY_TOKEN);
         }
-        let has_it = |number| *self.former.get(&number).unwrap_or(&self.token) == token;
+        let has_token = |number| *self.former.get(&number).unwrap_or(&self.token) == token;
         let own = self
             .entries
             .iter()
-            .filter(|it| it.1.deadline > now && has_it(it.0));
+            .filter(|numbered| numbered.1.deadline > now && has_token(numbered.0));
         let latest = own.max_by_key(|(number, entry)| (entry.unguarded, *number));
         latest
-            .map(|it| it.0)
+            .map(|numbered| numbered.0)
             .or((token == self.token).then_some(BY_TOKEN))
     }
 
@@ -364,7 +373,10 @@ impl Holder {
     /// Makes the lease end at that tick, or at the cap of its longest entry if that is earlier. It is not renewed by itself
     /// any more.
     pub(crate) fn set_deadline(&mut self, deadline: u64, now: u64) {
-        let lasting = self.entries.iter().filter(|it| it.1.deadline > now);
+        let lasting = self
+            .entries
+            .iter()
+            .filter(|numbered| numbered.1.deadline > now);
         let numbers: Vec<u64> = lasting.map(|(number, _)| number).collect();
         for number in numbers {
             self.entries.change(number, |entry| {
@@ -407,7 +419,7 @@ impl Holder {
         entry.times = 1;
         entry.extend(deadline);
         let (mut entries, mut former) = (Entries::One(number, entry), BTreeMap::new());
-        for (other, entry) in self.entries.iter().filter(|it| it.0 != number) {
+        for (other, entry) in self.entries.iter().filter(|numbered| numbered.0 != number) {
             if by_guard && self.is_good(other, now) {
                 entries.insert(other, *entry);
                 former.insert(other, *self.former.get(&other).unwrap_or(&self.token));
@@ -675,8 +687,8 @@ impl Holders {
         let mut later = self
             .upgraded
             .range(token..)
-            .filter_map(|it| self.by_token.get(it));
-        let named = later.find(|holder| holder.former.values().any(|&it| it == token));
+            .filter_map(|upgraded| self.by_token.get(upgraded));
+        let named = later.find(|holder| holder.former.values().any(|&former| former == token));
         named.map_or(token, |holder| holder.token)
     }
 
@@ -777,7 +789,7 @@ impl Holders {
 
     /// Whether another lease than that of the token keeps its holder from that mode.
     pub(crate) fn is_in_the_way(&self, token: u64, mode: Mode) -> bool {
-        let own = self.get(token).map(|it| it.mode.kind());
+        let own = self.get(token).map(|holder| holder.mode.kind());
         let others = |kind, count| count > usize::from(own == Some(kind));
         let mut kinds = (0..).zip(self.kinds);
         kinds.any(|(kind, count)| others(kind, count) && !are_compatible(mode.kind(), kind))
@@ -785,11 +797,16 @@ impl Holders {
 
     /// The leases in these kinds of modes, which are given as bits.
     pub(crate) fn of_kinds(&self, kinds: u64) -> impl Iterator<Item = &Holder> {
-        let is_meant = move |kind: u64| kinds >> kind & 1 == 1;
-        let indexed = self.index.iter().flat_map(|it| (0..).zip(&it.deadlines));
-        let indexed = indexed.filter(move |it| is_meant(it.0)).flat_map(|it| it.1);
+        let is_selected = move |kind: u64| kinds >> kind & 1 == 1;
+        let indexed = self
+            .index
+            .iter()
+            .flat_map(|index| (0..).zip(&index.deadlines));
+        let indexed = indexed
+            .filter(move |of_kind| is_selected(of_kind.0))
+            .flat_map(|of_kind| of_kind.1);
         let all = self.iter().take_while(|_| self.index.is_none());
-        let few = all.filter(move |it| is_meant(it.mode.kind()));
+        let few = all.filter(move |holder| is_selected(holder.mode.kind()));
         few.chain(indexed.filter_map(|due| self.get(due.1)))
     }
 
@@ -810,7 +827,10 @@ impl Holders {
     pub(crate) fn first(&self, count: usize) -> Vec<&Holder> {
         let mut holders: Vec<&Holder> = match &self.index {
             Some(index) => {
-                let first = index.deadlines.iter().flat_map(|it| it.iter().take(count));
+                let first = index
+                    .deadlines
+                    .iter()
+                    .flat_map(|deadlines| deadlines.iter().take(count));
                 first.filter_map(|due| self.get(due.1)).collect()
             }
             None => self.iter().collect(),
@@ -826,9 +846,9 @@ impl Holders {
             let others = self.of_kinds(kinds).filter(|holder| holder.token != but);
             return others.max_by_key(|holder| holder.until());
         };
-        let meant = (0..).zip(&index.deadlines);
-        let meant = meant.filter(|it| kinds >> it.0 & 1 == 1);
-        let last = meant.filter_map(|it| it.1.iter().rfind(|due| due.1 != but));
+        let selected = (0..).zip(&index.deadlines);
+        let selected = selected.filter(|of_kind| kinds >> of_kind.0 & 1 == 1);
+        let last = selected.filter_map(|of_kind| of_kind.1.iter().rfind(|due| due.1 != but));
         self.get(last.max()?.1)
     }
 
@@ -844,7 +864,7 @@ impl Holders {
         }
         let of_kinds = index.deadlines.iter();
         let mut over: Vec<_> = of_kinds
-            .flat_map(|it| it.range(..=(now, u64::MAX)))
+            .flat_map(|deadlines| deadlines.range(..=(now, u64::MAX)))
             .collect();
         over.sort_unstable();
         let over = over.into_iter();

@@ -42,9 +42,9 @@ const ONE_IN: u32 = if MODELLED { 2 } else { 8 };
 
 /// Counts the intention locks of a thread that have met another lease of their key.
 #[derive(Debug, Default)]
-pub(crate) struct Meetings(u32);
+pub(crate) struct Contention(u32);
 
-impl Meetings {
+impl Contention {
     /// Counts one. True if it should open lanes.
     #[inline]
     pub(crate) fn count(&mut self) -> bool {
@@ -132,13 +132,13 @@ impl Lanes {
         Seat(seat): Seat,
         is_live: impl Fn(u64) -> bool,
     ) -> bool {
-        let (mut lane, place) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
+        let (mut lane, index) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
         if let Some(open) = lane.0.get_mut(&key)
-            && let Some(lease) = open.seats.get_mut(place as usize)
+            && let Some(lease) = open.seats.get_mut(index as usize)
             && lease.token == token
             && is_live(lease.deadline)
         {
-            (lease.token, lease.deadline, open.free) = (0, open.free.into(), place);
+            (lease.token, lease.deadline, open.free) = (0, open.free.into(), index);
             return true;
         }
         false
@@ -146,8 +146,8 @@ impl Lanes {
 
     /// The deadline of the lease with that token, if it is in that seat.
     pub(crate) fn deadline(&self, (key, token): (Key, u64), Seat(seat): Seat) -> Option<u64> {
-        let (lane, place) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
-        let lease = lane.0.get(&key)?.seats.get(place as usize)?;
+        let (lane, index) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
+        let lease = lane.0.get(&key)?.seats.get(index as usize)?;
         (lease.token == token).then_some(lease.deadline)
     }
 }
@@ -156,8 +156,9 @@ impl Lane {
     /// The key, if it is open here for such a lease.
     #[inline(always)]
     pub(crate) fn open_for(&mut self, key: Key, mode: Mode, deadline: u64) -> Option<&mut OpenKey> {
-        let has_room = |open: &OpenKey| open.free < SEATS;
-        (self.0.get_mut(&key)).filter(|open| open.sharing.allows(mode, deadline) && has_room(open))
+        let has_free_seat = |open: &OpenKey| open.free < SEATS;
+        (self.0.get_mut(&key))
+            .filter(|open| open.sharing.allows(mode, deadline) && has_free_seat(open))
     }
 }
 
@@ -165,14 +166,14 @@ impl OpenKey {
     /// Holds a lease in the lane of that number.
     #[inline(always)]
     pub(crate) fn hold(&mut self, lane: u32, lease: Light) -> Seat {
-        let place = self.free;
-        if let Some(seat) = self.seats.get_mut(place as usize) {
+        let index = self.free;
+        if let Some(seat) = self.seats.get_mut(index as usize) {
             self.free = std::mem::replace(seat, lease).deadline as u32;
         } else {
             self.seats.push(lease);
             self.free += 1;
         }
-        Seat((place << LANE_BITS | lane) + 1)
+        Seat((index << LANE_BITS | lane) + 1)
     }
 }
 

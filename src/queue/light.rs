@@ -88,41 +88,49 @@ impl Lights {
 
     /// Whether the oldest of them keeps out that mode, and is live at that tick.
     #[inline]
-    pub(crate) fn keep_out(&self, mode: Mode, now: u64) -> bool {
-        let excludes = |it: &Light| mode.excluded_kinds() >> it.mode.kind() & 1 == 1;
+    pub(crate) fn blocks(&self, mode: Mode, now: u64) -> bool {
+        let excludes = |lease: &Light| mode.excluded_kinds() >> lease.mode.kind() & 1 == 1;
         self.due > now && self.by_token.front().is_some_and(excludes)
     }
 
     #[inline]
-    fn place_of(&self, token: u64) -> Option<usize> {
+    fn index_of(&self, token: u64) -> Option<usize> {
         if self.by_token.back()?.token == token {
             return Some(self.len() - 1);
         }
-        let place = self.by_token.binary_search_by_key(&token, |it| it.token);
-        place.ok()
+        let index = self
+            .by_token
+            .binary_search_by_key(&token, |lease| lease.token);
+        index.ok()
     }
 
     #[inline]
     pub(crate) fn get(&self, token: u64) -> Option<&Light> {
-        self.by_token.get(self.place_of(token)?)
+        self.by_token.get(self.index_of(token)?)
     }
 
     #[inline]
     pub(super) fn insert(&mut self, new: Light) {
         self.due = self.due.min(new.deadline);
-        if self.by_token.back().is_none_or(|it| it.token < new.token) {
+        if self
+            .by_token
+            .back()
+            .is_none_or(|lease| lease.token < new.token)
+        {
             self.by_token.push_back(new);
         } else {
-            let place = self.by_token.partition_point(|it| it.token < new.token);
-            self.by_token.insert(place, new);
+            let index = self
+                .by_token
+                .partition_point(|lease| lease.token < new.token);
+            self.by_token.insert(index, new);
         }
     }
 
     #[inline]
     pub(super) fn remove(&mut self, token: u64) -> Option<Light> {
-        let old = match self.place_of(token)? {
+        let old = match self.index_of(token)? {
             last if last + 1 == self.len() => self.by_token.pop_back(),
-            place => self.by_token.remove(place),
+            index => self.by_token.remove(index),
         };
         if self.is_empty() {
             self.due = u64::MAX;

@@ -83,13 +83,13 @@ impl Part {
     /// Takes little time for a new step, and for a recent one.
     pub(crate) fn has_step(&self, key: Key, step: (u64, Mode)) -> bool {
         let own = self.steps.get(&key).into_iter().flatten();
-        self.by_step.contains(&(step.0, key)) && own.rev().any(|it| *it == step)
+        self.by_step.contains(&(step.0, key)) && own.rev().any(|known| *known == step)
     }
 
     /// Takes out a step that has got no lock.
     pub(crate) fn remove_step(&mut self, key: Key, step: (u64, Mode)) {
         if let Entry::Occupied(mut own) = self.steps.entry(key) {
-            if let Some(at) = own.get().iter().rposition(|it| *it == step) {
+            if let Some(at) = own.get().iter().rposition(|known| *known == step) {
                 own.get_mut().remove(at);
             }
             if own.get().is_empty() {
@@ -140,7 +140,9 @@ impl Part {
             self.by_step.range((steps.start, Key::from_raw(0))..),
             steps.end,
         );
-        later.take_while(move |it| it.0 < end).map(|it| it.1)
+        later
+            .take_while(move |asked| asked.0 < end)
+            .map(|asked| asked.1)
     }
 
     /// What the steps that stand ask of a lock, if any of its steps was rolled back. The inner `None` is nothing.
@@ -198,7 +200,7 @@ impl Part {
         }
         if !is_new {
             let before = self.unreleased.remove(&lock).unwrap_or_default();
-            let common = |piece| before.iter().filter_map(move |it| it.within(piece));
+            let common = |piece| before.iter().filter_map(move |left| left.within(piece));
             rest = rest.iter().flat_map(common).collect();
         }
         if !rest.is_empty() {

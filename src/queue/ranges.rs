@@ -90,7 +90,7 @@ impl RangeLock {
             return vec![];
         }
         let without =
-            |rest: Vec<Interval>, part| rest.iter().flat_map(|it| it.without(part)).collect();
+            |rest: Vec<Interval>, part| rest.iter().flat_map(|piece| piece.without(part)).collect();
         self.intervals()
             .iter()
             .fold(vec![self.whole.clone()], without)
@@ -117,26 +117,22 @@ impl RangeTable {
     }
 
     pub(crate) fn get(&self, name: LockName) -> Option<&RangeLock> {
-        self.locks.get(&name).map(|it| &it.1)
+        self.locks.get(&name).map(|stored| &stored.1)
     }
 
     /// For changes of fields other than the transaction, the mode, the deadline and the intervals.
     pub(crate) fn get_mut(&mut self, name: LockName) -> Option<&mut RangeLock> {
-        self.locks.get_mut(&name).map(|it| &mut it.1)
+        self.locks.get_mut(&name).map(|stored| &mut stored.1)
     }
 
     /// In no order.
     pub(crate) fn locks(&self) -> impl Iterator<Item = (LockName, &RangeLock)> {
-        self.locks.iter().map(|(&name, it)| (name, &it.1))
+        self.locks.iter().map(|(&name, stored)| (name, &stored.1))
     }
 
     /// The names of the locks that overlap the interval, each once.
     pub(crate) fn overlapping(&self, interval: &Interval) -> Vec<LockName> {
-        let mut names = vec![];
-        self.held.find(u64::MAX, interval, |name| {
-            names.push(name);
-            None::<()>
-        });
+        let mut names = self.held.overlapping(interval);
         names.sort_unstable();
         names.dedup();
         names
@@ -211,7 +207,7 @@ impl RangeTable {
             .find(ask.mode.excluded_kinds(), &ask.interval, |name| {
                 let other = self
                     .get(name)
-                    .filter(|it| it.transaction != ask.transaction);
+                    .filter(|lock| lock.transaction != ask.transaction);
                 visit(name, other?)
             })
     }

@@ -9,7 +9,7 @@ use crate::types::Key;
 const SMALL: usize = 64;
 
 /// A list begins with room for so many leases.
-const FIRST_ROOM: usize = 16;
+const INITIAL_CAPACITY: usize = 16;
 
 /// The end of the list of free places.
 const NONE: u32 = u32::MAX;
@@ -55,21 +55,24 @@ impl Slots {
         if self.first_free != NONE {
             return self.first_free;
         }
-        self.all
-            .reserve(if self.all.is_empty() { FIRST_ROOM } else { 1 });
+        self.all.reserve(if self.all.is_empty() {
+            INITIAL_CAPACITY
+        } else {
+            1
+        });
         self.all.len() as u32
     }
 
     /// Adds a lease in the [`next`](Self::next) place.
     #[inline]
     pub(crate) fn add(&mut self, key: Key, token: u64, hash: u64) {
-        let place = SessionEntry { key, token, hash };
+        let slot = SessionEntry { key, token, hash };
         match self.all.get_mut(self.first_free as usize) {
             Some(free) => {
                 self.first_free = free.hash as u32;
-                *free = place;
+                *free = slot;
             }
-            None => self.all.push(place),
+            None => self.all.push(slot),
         }
         self.taken += 1;
     }
@@ -77,24 +80,24 @@ impl Slots {
     /// Notes that a lease has no guard any more. False if it is not there.
     pub(crate) fn unguard(&mut self, at: u32, lease: (Key, u64)) -> bool {
         let found = self.all.get_mut(at as usize);
-        let found = found.filter(|place| (place.key, place.token) == lease);
-        found.map(|place| place.token |= UNGUARDED).is_some()
+        let found = found.filter(|slot| (slot.key, slot.token) == lease);
+        found.map(|slot| slot.token |= UNGUARDED).is_some()
     }
 
     pub(crate) fn is_unguarded(&self, at: u32, token: u64) -> bool {
         let found = self.all.get(at as usize);
-        found.is_some_and(|place| place.token == token | UNGUARDED)
+        found.is_some_and(|slot| slot.token == token | UNGUARDED)
     }
 
     /// Takes a lease out. False if it is not there.
     #[inline]
     pub(crate) fn remove(&mut self, at: u32, token: u64) -> bool {
         let found = self.all.get_mut(at as usize);
-        let Some(place) = found.filter(|place| place.token & !UNGUARDED == token) else {
+        let Some(slot) = found.filter(|slot| slot.token & !UNGUARDED == token) else {
             return false;
         };
-        place.token = 0;
-        place.hash = u64::from(self.first_free);
+        slot.token = 0;
+        slot.hash = u64::from(self.first_free);
         self.first_free = at;
         self.taken -= 1;
         if self.taken == 0 && self.all.len() > SMALL {
@@ -105,8 +108,8 @@ impl Slots {
 
     /// All leases, by key and token, with the hashes of the keys.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, u64), u64)> {
-        let taken = self.all.iter().filter(|place| place.token != 0);
-        taken.map(|place| ((place.key, place.token & !UNGUARDED), place.hash))
+        let taken = self.all.iter().filter(|slot| slot.token != 0);
+        taken.map(|slot| ((slot.key, slot.token & !UNGUARDED), slot.hash))
     }
 }
 

@@ -122,10 +122,10 @@ impl Book {
     }
 
     /// A queue has taken over the lease in that place of the table. Returns whether the lease has no guard.
-    pub(crate) fn queue_lease(&mut self, place: u32, (key, token): (Key, u64), hash: u64) -> bool {
-        let is_unguarded = self.in_table.is_unguarded(place, token);
+    pub(crate) fn queue_lease(&mut self, slot: u32, (key, token): (Key, u64), hash: u64) -> bool {
+        let is_unguarded = self.in_table.is_unguarded(slot, token);
         // If the session is over, the thread that winds it up has the lease on its list.
-        if self.in_table.remove(place, token) {
+        if self.in_table.remove(slot, token) {
             self.held.insert((key, token), hash);
         }
         is_unguarded

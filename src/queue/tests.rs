@@ -6,54 +6,54 @@ use std::cell::Cell;
 #[test]
 fn a_list_is_seldom_searched_for_items_that_are_gone() {
     const STAY: usize = 1_000;
-    let looks = Cell::new(0);
+    let checks = Cell::new(0);
     let mut list: Vec<Weak<()>> = vec![];
     let add = |list: &mut Vec<Weak<()>>, new: &Arc<()>| {
-        add_weak(list, Arc::downgrade(new), |it| {
-            looks.set(looks.get() + 1);
-            it.strong_count() > 0
+        add_weak(list, Arc::downgrade(new), |item| {
+            checks.set(checks.get() + 1);
+            item.strong_count() > 0
         });
     };
     let stay: Vec<Arc<()>> = (0..STAY).map(|_| Arc::default()).collect();
-    for it in &stay {
-        add(&mut list, it);
+    for staying in &stay {
+        add(&mut list, staying);
     }
     for _ in 0..10 * STAY {
         add(&mut list, &Arc::default());
         assert!(list.len() <= 4 * STAY, "those that are gone are dropped");
     }
-    assert!(looks.get() <= 4 * 11 * STAY, "{} looks", looks.get());
-    let there = list.iter().filter(|it| it.strong_count() > 0).count();
+    assert!(checks.get() <= 4 * 11 * STAY, "{} looks", checks.get());
+    let there = list.iter().filter(|item| item.strong_count() > 0).count();
     assert_eq!(there, STAY);
 }
 
 /// I9: a lease that lasts may be watched many times.
 #[test]
-fn signals_that_are_gone_take_no_room_for_long() {
+fn signals_that_are_gone_take_no_memory_for_long() {
     let stay: Vec<_> = (0..20).map(|_| Signal::new()).collect();
     let (mut queue, mut holder) = (
         KeyQueue::default(),
         Holder::new(1, 1, None, Entry::plain(10)),
     );
-    for it in &stay {
+    for staying in &stay {
         for _ in 0..100 {
             queue.watch(1, &Signal::new());
             holder.watch(1, &Signal::new());
         }
-        queue.watch(1, it);
-        holder.watch(1, it);
+        queue.watch(1, staying);
+        holder.watch(1, staying);
     }
     let watches = queue.take_watches(1);
     for watches in [watches, holder.into_watches()] {
         assert!(watches.len() <= 4 * stay.len());
-        let there = watches.iter().filter(|it| it.strong_count() > 0);
+        let there = watches.iter().filter(|watch| watch.strong_count() > 0);
         assert_eq!(there.count(), stay.len());
     }
 }
 
 /// The lease was to move into the queue, and has not: its guards must still hear of its end.
 #[test]
-fn watches_that_are_put_back_are_told() {
+fn watches_that_are_put_back_are_signalled() {
     let (stays, goes) = (Signal::new(), Signal::new());
     let mut queue = KeyQueue::default();
     queue.watch(1, &stays);
@@ -63,9 +63,9 @@ fn watches_that_are_put_back_are_told() {
     queue.return_watches(1, taken);
     queue.unwatch(&goes);
     let mut wakes = vec![];
-    queue.tell(1, Loss::Released, &mut wakes);
+    queue.signal_end(1, Loss::Released, &mut wakes);
     assert_eq!(crate::Lost::new(stays).now(), Some(Loss::Released));
-    queue.tell(2, Loss::Released, &mut wakes);
+    queue.signal_end(2, Loss::Released, &mut wakes);
     assert_eq!(crate::Lost::new(goes).now(), None);
     assert!(queue.is_empty() && wakes.is_empty());
 }

@@ -101,7 +101,11 @@ impl TransactionCore {
     /// The keys and tokens of its locks.
     pub(crate) fn locks(&self) -> Vec<(Key, u64)> {
         let state = self.state.lock();
-        let mut locks: Vec<_> = state.locks.iter().map(|(&key, &it)| (key, it)).collect();
+        let mut locks: Vec<_> = state
+            .locks
+            .iter()
+            .map(|(&key, &token)| (key, token))
+            .collect();
         drop(state);
         // In an order that is the same in each run.
         locks.sort_unstable();

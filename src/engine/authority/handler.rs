@@ -241,7 +241,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             return;
         }
         let _postponed = postpone();
-        let unserved = guard(is_back, |it| it.store(true, Ordering::Release));
+        let unserved = guard(is_back, |flag| flag.store(true, Ordering::Release));
         self.engine.queues().serve_for_keeper();
         self.engine.spaces().serve_in(None);
         ScopeGuard::into_inner(unserved);

@@ -25,6 +25,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::engine::Engine;
+use crate::engine::ticks::nanos;
 use crate::reservation::{Block, Reservation, ReservationError};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
@@ -163,7 +164,6 @@ impl Keeper {
             let term = length;
             return Err(ReservationError::TermTooShort { term, margin });
         }
-        let nanos = |length: Duration| u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
         let ends = asked.saturating_add(nanos(length));
         Ok(Some(Term {
             ends,
@@ -225,7 +225,7 @@ impl Keeper {
         let waits = [
             renew,
             // Leases of an earlier term may still be live: check again soon.
-            (!self.is_open()).then_some(now.saturating_add(RESIGNING.as_nanos() as u64)),
+            (!self.is_open()).then_some(now.saturating_add(nanos(RESIGNING))),
             (self.is_open() && engine.authority.wants_block()).then_some(self.next_block),
         ];
         let next = waits.into_iter().flatten().min();
@@ -252,13 +252,13 @@ impl Keeper {
                 // hand.
                 engine.authority.record_result(None);
                 if !engine.authority().change_block(block) && !engine.authority.is_resigning() {
-                    self.next_block = now.saturating_add(RETRY.as_nanos() as u64);
+                    self.next_block = now.saturating_add(nanos(RETRY));
                     return Err(no_table());
                 }
             }
             Err(ReservationError::Lost) => return Err(ReservationError::Lost),
             Err(error) => {
-                self.next_block = now.saturating_add(RETRY.as_nanos() as u64);
+                self.next_block = now.saturating_add(nanos(RETRY));
                 engine.authority.record_result(Some(error));
             }
         }
@@ -429,7 +429,7 @@ pub(crate) fn step(engine: &Engine) -> Option<Duration> {
     match maintained {
         // A waker may park this thread, and so use up an unpark, but not the flag.
         Ok(_) if engine.authority.is_woken() => Some(Duration::ZERO),
-        Ok(next) => next.map(|next| engine.time.nap(next)),
+        Ok(next) => next.map(|next| engine.time.max_sleep(next)),
         Err(_) => {
             let reason = "its backend has panicked".to_owned();
             let error = ReservationError::Unavailable { reason };
@@ -469,7 +469,7 @@ pub(crate) fn end(engine: &Engine) {
     let keeper = engine
         .authority
         .maintain()
-        .and_then(|mut it| it.keeper.take());
+        .and_then(|mut maintenance| maintenance.keeper.take());
     if let Some(keeper) = keeper {
         let _ = panic::catch_unwind(AssertUnwindSafe(|| keeper.finish(engine)));
     }

@@ -79,7 +79,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         let (engine, time) = (self.engine, &self.engine.time);
         let (tick, safe) = (time.tick_of(time.precise_now()), time.safe_tick());
         let by_shard = engine.node().filter(|_| time.has_shard_terms());
-        let (has_lapsed, next) = by_shard.map_or((false, ENDLESS), |it| it.stop_lapsed(tick));
+        let (has_lapsed, next) = by_shard.map_or((false, ENDLESS), |node| node.stop_lapsed(tick));
         self.end_if_lost();
         if has_lapsed || safe <= tick {
             self.signal_lapse();
@@ -137,7 +137,9 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         let engine = self.engine;
         for &key in keys {
             let hash = engine.table.hash(key);
-            engine.queues().with_key(key, hash, |it| it.expire(end));
+            engine
+                .queues()
+                .with_key(key, hash, |locked| locked.expire(end));
         }
         engine.spaces().expire(span, end);
     }

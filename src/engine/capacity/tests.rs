@@ -7,24 +7,24 @@ use crate::{LockManager, ManualClock};
 
 /// A queue whose first waiter has just been given a place, before the others of the same key are served.
 #[test]
-fn a_stale_entry_in_line_does_not_lift_the_limit() {
+fn a_stale_entry_in_the_capacity_queue_does_not_lift_the_limit() {
     let (capacity, key) = (Capacity::new(Some(2), usize::MAX), crate::Key::from_raw(1));
-    let wanted = Wanted { key, hash: 1 };
-    for (number, place) in [(1, Some(true)), (2, Some(true)), (3, None)] {
-        let mut in_line = Some(0);
-        let taken = capacity.take_turn(number, wanted, false, &mut in_line);
-        assert_eq!(taken, place);
-        assert_eq!(in_line, place.is_none().then_some(number));
+    let wanted = WantedKey { key, hash: 1 };
+    for (number, expected) in [(1, Some(true)), (2, Some(true)), (3, None)] {
+        let mut slot_ticket = Some(0);
+        let taken = capacity.take_turn(number, wanted, false, &mut slot_ticket);
+        assert_eq!(taken, expected);
+        assert_eq!(slot_ticket, expected.is_none().then_some(number));
     }
     assert!(capacity.is_full() && capacity.is_awaited());
     capacity.leave(3);
     assert!(capacity.is_full() && !capacity.is_awaited());
-    assert_eq!(capacity.out.load(Ordering::Relaxed), 2);
+    assert_eq!(capacity.used.load(Ordering::Relaxed), 2);
 }
 
 /// I7: the authority is lost and won again, and a new acquisition comes before the line has been served.
 #[test]
-fn the_line_stands_while_the_authority_is_away() {
+fn the_capacity_queue_keeps_its_order_while_the_authority_is_lost() {
     let builder = LockManager::builder().clock(ManualClock::new());
     let locks = builder.reservation(Memory::new()).max_keys(2).build();
     let locks = locks.expect("in order");
@@ -33,10 +33,11 @@ fn the_line_stands_while_the_authority_is_away() {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let held = [1_u64, 2].map(|key| locks.try_acquire(key, 1, hour).expect("there is room"));
     // One waits for a place, and comes too late for one; another waits for a key.
-    let mut line = [3_u64, 1].map(|key| Box::pin(locks.acquire(key, 2, hour)));
+    let mut waiters = [3_u64, 1].map(|key| Box::pin(locks.acquire(key, 2, hour)));
     assert!(
-        line.iter_mut()
-            .all(|it| it.as_mut().poll(&mut context).is_pending())
+        waiters
+            .iter_mut()
+            .all(|waiter| waiter.as_mut().poll(&mut context).is_pending())
     );
     engine.authority().close_to_grants();
     drop(held);
@@ -51,7 +52,9 @@ fn the_line_stands_while_the_authority_is_away() {
     );
     let new = locks.try_acquire(5_u64, 3, hour).map(drop);
     assert_eq!(new, Err(AcquireError::CapacityExceeded { capacity: 2 }));
-    let granted = line.each_mut().map(|it| it.as_mut().poll(&mut context));
+    let granted = waiters
+        .each_mut()
+        .map(|waiter| waiter.as_mut().poll(&mut context));
     assert!(granted.iter().all(std::task::Poll::is_ready), "I7");
     assert!(late.as_mut().poll(&mut context).is_pending());
     drop(granted);
@@ -60,7 +63,7 @@ fn the_line_stands_while_the_authority_is_away() {
 
 /// I9: a key that was waited for and never held leaves neither a queue nor its name.
 #[test]
-fn a_waiter_that_leaves_the_line_leaves_nothing_behind() {
+fn a_waiter_that_leaves_the_capacity_queue_leaves_nothing_behind() {
     let builder = LockManager::builder().clock(ManualClock::new());
     let builder = builder.driver(false).introspection(true).max_keys(1);
     let locks = builder.build().expect("in order");

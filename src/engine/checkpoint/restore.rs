@@ -58,7 +58,7 @@ pub(in crate::engine) fn import<L: Layout>(
 }
 
 fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(), RestoreError> {
-    let kept_free = |key: Key| {
+    let delay_of = |key: Key| {
         let found = content.kept.binary_search_by_key(&key, |kept| kept.key);
         found.ok().map(|at| content.kept[at].remaining)
     };
@@ -67,7 +67,7 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
         if !restorer.is_import {
             restorer.engine.spaces().note_stray(key);
         }
-        match (leases, kept_free(key)) {
+        match (leases, delay_of(key)) {
             (leases, None) if Saved::fit_table(leases) => {
                 for lease in leases {
                     restorer.restore_plain(lease)?;
@@ -76,7 +76,7 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
             (_, kept) => restorer.restore_queue(key, leases, kept)?,
         }
     }
-    let held = |key| content.leases.binary_search_by_key(&key, |it| it.key);
+    let held = |key| content.leases.binary_search_by_key(&key, |lease| lease.key);
     for &SavedDelay { key, remaining } in &content.kept {
         if held(key).is_err() {
             restorer.restore_queue(key, &[], Some(remaining))?;

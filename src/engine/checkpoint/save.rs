@@ -81,7 +81,7 @@ impl<'e, L: Layout> Saver<'e, L> {
                     remaining: remaining(time, until, now),
                 }));
                 let holders = queue.holders.iter();
-                for holder in holders.filter(|it| !over.contains_key(&it.token)) {
+                for holder in holders.filter(|holder| !over.contains_key(&holder.token)) {
                     let before = self.leases.len();
                     self.save_holder(key, holder, tick);
                     if holder.was_transferred && self.leases.len() > before {
@@ -106,7 +106,9 @@ impl<'e, L: Layout> Saver<'e, L> {
             return;
         }
         let left = |tick| time.nanos_until(tick, now);
-        let lasting = holder.numbered().filter(|it| it.1.deadline > tick);
+        let lasting = holder
+            .numbered()
+            .filter(|numbered| numbered.1.deadline > tick);
         let lapsed = holder.entries().filter(|entry| entry.deadline <= tick);
         // The lock-delays and minimum holds of lapsed entries are saved with the first entry that lasts.
         let after = |tick, length| time.after(tick, length);
@@ -114,19 +116,24 @@ impl<'e, L: Layout> Saver<'e, L> {
         let mut kept = lapsed.map(kept).fold(holder.delayed_until, u64::max);
         let save = |(number, entry): (u64, &Entry)| {
             let is_untaken = holder.is_offered(number)
-                || entry.auto_renewal.is_some_and(|it| it.next == u64::MAX);
+                || entry
+                    .auto_renewal
+                    .is_some_and(|renewal| renewal.next == u64::MAX);
             let terms = SavedOptions {
                 lock_delay: nanos(entry.lock_delay),
                 min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
                 max_hold: (entry.cap < u64::MAX).then(|| left(entry.cap)),
-                renewal: entry.auto_renewal.filter(|_| is_export).map(|it| Renewal {
-                    ttl: nanos(it.ttl),
-                    due: if is_untaken {
-                        Renewal::UNTAKEN
-                    } else {
-                        left(it.next.min(entry.deadline))
-                    },
-                }),
+                renewal: entry
+                    .auto_renewal
+                    .filter(|_| is_export)
+                    .map(|renewal| Renewal {
+                        ttl: nanos(renewal.ttl),
+                        due: if is_untaken {
+                            Renewal::UNTAKEN
+                        } else {
+                            left(renewal.next.min(entry.deadline))
+                        },
+                    }),
             };
             Saved {
                 key,
@@ -141,7 +148,7 @@ impl<'e, L: Layout> Saver<'e, L> {
         self.leases.extend(lasting.map(save));
         let numbering = is_export.then(|| holder.numbering(tick)).flatten();
         self.numberings
-            .extend(numbering.map(|it| ((key, holder.token), it)));
+            .extend(numbering.map(|numbering| ((key, holder.token), numbering)));
     }
 
     /// The number of entries and kept keys so far.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Ask, WaitHandler, cycle_of};
+use super::{BlockerQuery, WaitHandler, cycle_of};
 use crate::snapshot::WaitEdge;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
@@ -14,10 +14,10 @@ impl<L: Layout> WaitHandler<'_, L> {
         let (_postponed, mut waiters, mut edges) = (postpone(), vec![], vec![]);
         self.engine.queues().all_waiters(&mut waiters);
         self.engine.spaces().all_waiters(&mut waiters);
-        waiters.sort_unstable_by_key(|it| it.number());
+        waiters.sort_unstable_by_key(|waiter| waiter.number());
         let now = self.engine.time.now();
         for waiter in &waiters {
-            let blockers = self.blockers(waiter, Ask::Edges, usize::MAX);
+            let blockers = self.blockers(waiter, BlockerQuery::Edges, usize::MAX);
             let mut owners: Vec<_> = blockers
                 .iter()
                 .flatten()
@@ -44,7 +44,9 @@ impl<L: Layout> WaitHandler<'_, L> {
             Some(space) => engine.spaces().waiter(&space, number),
             None => engine.queues().waiter(key, number),
         };
-        let waiter = waiter.filter(|it| it.key() == key);
-        waiter.is_some_and(|it| self.fail_victim(&it, &cycle_of(std::slice::from_ref(&it))))
+        let waiter = waiter.filter(|waiter| waiter.key() == key);
+        waiter.is_some_and(|waiter| {
+            self.fail_victim(&waiter, &cycle_of(std::slice::from_ref(&waiter)))
+        })
     }
 }

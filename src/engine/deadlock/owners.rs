@@ -43,8 +43,11 @@ impl Owners {
             waiters.retain(|waiter| waiter.strong_count() > 0);
             !waiters.is_empty()
         });
-        self.several
-            .retain(|it| self.waiters.get(it).is_some_and(|it| it.len() > 1));
+        self.several.retain(|owner| {
+            self.waiters
+                .get(owner)
+                .is_some_and(|waiters| waiters.len() > 1)
+        });
         self.cleared = self.waiters.len();
     }
 
@@ -58,7 +61,7 @@ impl Owners {
     pub(super) fn of(&self, owner: u64) -> Vec<Arc<Waiter>> {
         let waiters = self.waiters.get(&owner).into_iter().flatten();
         let waiters = waiters.filter_map(Weak::upgrade);
-        waiters.filter(|it| !it.is_answered()).collect()
+        waiters.filter(|waiter| !waiter.is_answered()).collect()
     }
 
     /// The other waiters of each owner that comes before this waiter in its key's queue, outside of a transaction.
@@ -67,19 +70,24 @@ impl Owners {
         if request.upgrade.is_some() {
             return others;
         }
-        let is_ahead = |it: &Arc<Waiter>| {
-            let is_earlier = it.request.upgrade.is_some() || it.number() < waiter.number();
-            it.request.work.is_none() && it.key() == waiter.key() && is_earlier
+        let is_ahead = |other: &Arc<Waiter>| {
+            let is_earlier = other.request.upgrade.is_some() || other.number() < waiter.number();
+            other.request.work.is_none() && other.key() == waiter.key() && is_earlier
         };
         let mut several = std::mem::take(&mut self.several);
         several.retain(|&owner| {
             let waiters = self.of(owner);
             // A reentrant acquisition enters its owner's lease.
             let enters = request.reentrant && request.plain.owner == owner;
-            if let Some(ahead) = waiters.iter().find(|it| !enters && is_ahead(it)) {
-                others.extend(waiters.iter().filter(|it| !Arc::ptr_eq(it, ahead)).cloned());
+            if let Some(ahead) = waiters.iter().find(|other| !enters && is_ahead(other)) {
+                others.extend(
+                    waiters
+                        .iter()
+                        .filter(|other| !Arc::ptr_eq(other, ahead))
+                        .cloned(),
+                );
             }
-            waiters.len() > 1 && waiters.iter().any(|it| it.request.work.is_none())
+            waiters.len() > 1 && waiters.iter().any(|other| other.request.work.is_none())
         });
         self.several = several;
         others

@@ -12,7 +12,7 @@
 //! Each side writes and reads under the mutexes of the queue and of the transaction, so one of them sees the other.
 //! Until then a search of a third thread may find a cycle with the forbidden wait. It applies the rule in their place.
 
-use super::{Ask, Blocker, WaitHandler, waits_of};
+use super::{Blocker, BlockerQuery, WaitHandler, waits_of};
 use crate::error::AcquireError;
 use crate::queue::{HolderCache, Phase, Rank, TransactionCore, Waiter};
 use crate::sync::Arc;
@@ -27,9 +27,9 @@ impl<L: Layout> WaitHandler<'_, L> {
         let (Some(rule), Some(rank), Some(core)) = (rule, request.rank(), request.core()) else {
             return;
         };
-        let is_indirect = |it: &Blocker| {
+        let is_indirect = |blocker: &Blocker| {
             matches!(
-                it,
+                blocker,
                 Blocker::Lease {
                     behind: Some(_),
                     ..
@@ -37,7 +37,7 @@ impl<L: Layout> WaitHandler<'_, L> {
             )
         };
         let rivals = || {
-            self.blockers(waiter, Ask::Rivals(rule), usize::MAX)
+            self.blockers(waiter, BlockerQuery::Rivals(rule), usize::MAX)
                 .unwrap_or_default()
         };
         let (indirect, direct): (Vec<_>, _) = rivals().into_iter().partition(is_indirect);
@@ -47,7 +47,10 @@ impl<L: Layout> WaitHandler<'_, L> {
         if !may_wait {
             return;
         }
-        let is_back = request.work.as_ref().is_some_and(|it| it.place.is_some());
+        let is_back = request
+            .work
+            .as_ref()
+            .is_some_and(|work| work.place.is_some());
         if is_back || request.upgrade.is_some() {
             let behind = if request.is_in_space() {
                 self.engine.spaces().behind(waiter)

@@ -18,7 +18,7 @@ use std::collections::{HashMap, HashSet};
 
 use foldhash::fast::RandomState;
 
-use super::{Ask, Blocker, WaitHandler};
+use super::{Blocker, BlockerQuery, WaitHandler};
 use crate::queue::{HolderCache, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
@@ -78,7 +78,7 @@ impl<'e, L: Layout> Search<'e, L> {
         while let Some(step) = self.steps.get(at) {
             let (waiter, depth) = (Arc::clone(&step.waiter), step.depth);
             let blockers = self
-                .blockers(&waiter, Ask::Cycles, edges)
+                .blockers(&waiter, BlockerQuery::Cycles, edges)
                 .unwrap_or_default();
             if blockers.len() >= edges {
                 return Found::TooFar;
@@ -86,11 +86,14 @@ impl<'e, L: Layout> Search<'e, L> {
             edges -= blockers.len();
             for blocker in blockers {
                 let (through, next) = self.follow(&waiter, blocker);
-                if through.as_ref().is_some_and(|it| Arc::ptr_eq(it, &start)) {
+                if through
+                    .as_ref()
+                    .is_some_and(|other| Arc::ptr_eq(other, &start))
+                {
                     return Found::Cycle(self.path(at));
                 }
                 let depth = depth + usize::from(through.is_some());
-                if depth <= max_depth && next.iter().any(|it| Arc::ptr_eq(it, &start)) {
+                if depth <= max_depth && next.iter().any(|other| Arc::ptr_eq(other, &start)) {
                     return Found::Cycle(self.path(at).into_iter().chain(through).collect());
                 }
                 if depth < max_depth {
@@ -112,7 +115,10 @@ impl<'e, L: Layout> Search<'e, L> {
         while let Some(step) = self.steps.get(stuck.len()) {
             let (waiter, mut edges) = (Arc::clone(&step.waiter), [vec![], vec![]]);
             let blockers = |what| self.blockers(&waiter, what, usize::MAX).unwrap_or_default();
-            let (excluding, all) = (blockers(Ask::Cycles), blockers(Ask::Knots));
+            let (excluding, all) = (
+                blockers(BlockerQuery::Cycles),
+                blockers(BlockerQuery::Knots),
+            );
             let tokens: HashSet<_> = excluding.iter().map(Blocker::token).collect();
             for blocker in all {
                 let is_permit = !tokens.contains(&blocker.token());
@@ -123,16 +129,17 @@ impl<'e, L: Layout> Search<'e, L> {
             stuck.insert(waiter.number(), edges);
         }
         loop {
-            let leads_on =
-                |next: &Vec<Arc<Waiter>>| next.iter().any(|it| stuck.contains_key(&it.number()));
+            let leads_on = |next: &Vec<Arc<Waiter>>| {
+                next.iter().any(|other| stuck.contains_key(&other.number()))
+            };
             let is_stuck = |[excluding, permits]: &[Vec<_>; 2]| {
                 excluding.iter().any(leads_on)
                     || !permits.is_empty() && permits.iter().all(leads_on)
             };
             let free: Vec<u64> = stuck
                 .iter()
-                .filter(|it| !is_stuck(it.1))
-                .map(|it| *it.0)
+                .filter(|entry| !is_stuck(entry.1))
+                .map(|entry| *entry.0)
                 .collect();
             if free.is_empty() {
                 break;
@@ -146,13 +153,13 @@ impl<'e, L: Layout> Search<'e, L> {
         let mut at = 0;
         while let Some(step) = self.steps.get(at) {
             let [excluding, permits] = stuck.get(&step.waiter.number())?;
-            let is_stuck = |it: &&Arc<Waiter>| stuck.contains_key(&it.number());
+            let is_stuck = |waiter: &&Arc<Waiter>| stuck.contains_key(&waiter.number());
             let is_full = permits
                 .iter()
-                .all(|next| next.iter().any(|it| is_stuck(&it)));
+                .all(|next| next.iter().any(|waiter| is_stuck(&waiter)));
             let edges = excluding.iter().chain(permits.iter().filter(|_| is_full));
             let next: Vec<_> = edges.flatten().filter(is_stuck).cloned().collect();
-            if next.iter().any(|it| it.number() == first) {
+            if next.iter().any(|waiter| waiter.number() == first) {
                 return Some(self.path(at));
             }
             self.add(next, at, None, 0);
@@ -168,7 +175,9 @@ impl<'e, L: Layout> Search<'e, L> {
         through: Option<&Arc<Waiter>>,
         depth: usize,
     ) {
-        let new = next.into_iter().filter(|it| self.seen.insert(it.number()));
+        let new = next
+            .into_iter()
+            .filter(|waiter| self.seen.insert(waiter.number()));
         self.steps.extend(new.map(|waiter| Step {
             waiter,
             from: Some(from),
@@ -177,7 +186,12 @@ impl<'e, L: Layout> Search<'e, L> {
         }));
     }
 
-    fn blockers(&self, waiter: &Arc<Waiter>, what: Ask, most: usize) -> Option<Vec<Blocker>> {
+    fn blockers(
+        &self,
+        waiter: &Arc<Waiter>,
+        what: BlockerQuery,
+        most: usize,
+    ) -> Option<Vec<Blocker>> {
         let (mut blockers, detector) = (
             self.waits.blockers(waiter, what, most)?,
             &self.waits.engine.detector,
@@ -211,9 +225,9 @@ impl<'e, L: Layout> Search<'e, L> {
         let enters = from.request.reentrant && from.request.plain.owner == owner;
         if engine.detector.is_on() && !enters {
             next = engine.detector.owners.lock().of(owner);
-            next.retain(|it| transaction.is_none() || it.request.work.is_none());
+            next.retain(|waiter| transaction.is_none() || waiter.request.work.is_none());
         }
-        next.extend(transaction.and_then(|it| it.waiter()));
+        next.extend(transaction.and_then(|core| core.waiter()));
         (behind, next)
     }
 

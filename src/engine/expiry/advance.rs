@@ -18,7 +18,7 @@ use crate::table::{GROUPS_A_STEP, Layout, Visit};
 
 /// Number of cells that a turn looks at between two readings of the clock. Each look takes some hundred
 /// nanoseconds.
-const LOOKS_A_READING: u64 = 256;
+const VISITS_PER_READING: u64 = 256;
 
 /// Turns the wheel.
 #[derive(Clone, Copy)]
@@ -64,7 +64,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
     pub(in crate::engine) fn turn(self, thread: &mut ThreadState) {
         let now = thread.now;
         let turned = self.engine.table.turned_by(thread);
-        let mut visits = LOOKS_A_READING;
+        let mut visits = VISITS_PER_READING;
         let advanced = self
             .engine
             .timers
@@ -74,7 +74,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
                 thread.now = thread.now.max(tick);
                 visits -= 1;
                 if visits == 0 {
-                    visits = LOOKS_A_READING;
+                    visits = VISITS_PER_READING;
                     self.read_clock(thread);
                 }
                 match self.engine.table.visit(thread, cell) {

@@ -50,7 +50,12 @@ struct DueJob<L: Layout> {
 impl<L: Layout> Wake for DueJob<L> {
     fn wake(self: Arc<Self>) {
         let job = self.job.lock().take();
-        if let Some((engine, job)) = self.engine.upgrade().filter(|it| !it.is_closed()).zip(job) {
+        if let Some((engine, job)) = self
+            .engine
+            .upgrade()
+            .filter(|engine| !engine.is_closed())
+            .zip(job)
+        {
             job(&engine);
         }
     }
@@ -77,8 +82,8 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     ) {
         let mut state = self.engine.alarms.0.lock();
         state.count += 1;
-        let place = (tick.min(self.engine.time.last_tick()), state.count);
-        state.jobs.insert(place, Box::new(job));
+        let order = (tick.min(self.engine.time.last_tick()), state.count);
+        state.jobs.insert(order, Box::new(job));
         self.set_alarm_timer(thread, &mut state);
     }
 

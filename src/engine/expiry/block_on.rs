@@ -100,7 +100,7 @@ impl Parker {
         while !self.woken.swap(false, Ordering::Acquire) {
             if left() == Some(Duration::ZERO) {
                 if slept {
-                    role.look_once_more();
+                    role.advance_once_more();
                 }
                 return false;
             }
@@ -167,12 +167,12 @@ impl Blocked {
 
     fn leave(&self, parker: &Arc<Parker>) {
         let mut blocked = self.0.lock();
-        let place = blocked.iter().position(|it| Arc::ptr_eq(it, parker));
-        if let Some(place) = place {
+        let index = blocked.iter().position(|other| Arc::ptr_eq(other, parker));
+        if let Some(index) = index {
             // The last thread of the list takes the free place. It came last, so it will probably wait for
             // longest.
-            blocked.swap_remove(place);
-            if place == 0
+            blocked.swap_remove(index);
+            if index == 0
                 && let Some(first) = blocked.first()
             {
                 first.thread.unpark();
@@ -205,8 +205,8 @@ impl<'e> Role<'e> {
                 engine.timers.blocked.0.lock().push(Arc::clone(parker));
                 Self::Listed(engine, parker)
             }
-            Some(engine) if engine.timers.is_driven_here() => Self::Driver(engine),
-            Some(engine) if engine.authority.is_kept_here() => Self::Keeper(engine),
+            Some(engine) if engine.timers.is_driver_thread() => Self::Driver(engine),
+            Some(engine) if engine.authority.is_keeper_thread() => Self::Keeper(engine),
             _ => Self::Driven,
         }
     }
@@ -232,7 +232,7 @@ impl<'e> Role<'e> {
         }
     }
 
-    fn look_once_more(&self) {
+    fn advance_once_more(&self) {
         if let Self::Listed(engine, _) | Self::Manual(engine) = self
             && !engine.is_closed()
         {

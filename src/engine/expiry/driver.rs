@@ -120,7 +120,7 @@ pub(super) fn turn(engine: &Engine, sleep: impl FnOnce(Option<Duration>)) {
                     // Due already: another thread is turning the wheel, or there was too much for one turn.
                     thread::yield_now();
                 } else {
-                    sleep(Some(engine.time.nap(left)));
+                    sleep(Some(engine.time.max_sleep(left)));
                 }
             }
         }

@@ -83,9 +83,9 @@ impl<L: Layout> ForwardHandler<'_, L> {
             number: 0,
         };
         let receipts = self.engine.outbox.receipts.lock();
-        let own = (receipts.all.range(first..)).take_while(|it| span.has(&it.0.position));
+        let own = (receipts.all.range(first..)).take_while(|entry| span.has(&entry.0.position));
         let own = own.map(|(receipt, &until)| (receipt.clone(), time.until(until, now)));
-        own.filter(|it| !it.1.is_zero()).collect()
+        own.filter(|entry| !entry.1.is_zero()).collect()
     }
 
     pub(in crate::engine) fn import_receipts(self, saved: &[(Receipt, Duration)]) {

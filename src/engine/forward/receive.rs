@@ -50,7 +50,8 @@ impl<L: Layout> ForwardHandler<'_, L> {
             let map = routes.map();
             let is_here = |state| matches!(state, ShardState::Open | ShardState::Frozen);
             let record = map.find(&call.position);
-            let record = record.filter(|it| is_here(it.gate.state()) && it.exported_for == 0)?;
+            let record =
+                record.filter(|record| is_here(record.gate.state()) && record.exported_for == 0)?;
             journal = Log::of(record).filter(|_| matches!(call.op, Op::Prepare | Op::Durable));
             let own = time.has_shard_terms().then(|| record.term());
             let term = time.safe_tick().min(own.unwrap_or(ENDLESS));

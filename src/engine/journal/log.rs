@@ -418,7 +418,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             row.is_free()
                 || is_named && routes.at(*key, row.name(), |at| span.has(at)) == Some(true)
         };
-        let mut ranges = section.ranges.iter().filter_map(|it| it.1.as_ref());
+        let mut ranges = section.ranges.iter().filter_map(|change| change.1.as_ref());
         if !section.rows.iter().all(is_inside)
             || !ranges.all(|range| range_within(range, span, routes).is_some())
         {

@@ -112,7 +112,12 @@ impl Row {
         match self {
             Self::Free => 0,
             Self::Plain(row) => row.deadline,
-            Self::Full(row) => row.leases.iter().map(|it| it.remaining).max().unwrap_or(0),
+            Self::Full(row) => row
+                .leases
+                .iter()
+                .map(|entry| entry.remaining)
+                .max()
+                .unwrap_or(0),
         }
     }
 

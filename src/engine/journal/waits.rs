@@ -317,8 +317,8 @@ impl<L: Layout> JournalHandler<'_, L> {
                 let (round, commit) = (inbox.rounds + 1, Arc::downgrade(&commit));
                 if inbox.waits.len() == inbox.waits.capacity() {
                     inbox.waits.retain(|wait| wait.commit.strong_count() > 0);
-                    let room = inbox.waits.len();
-                    inbox.waits.reserve(room);
+                    let remaining = inbox.waits.len();
+                    inbox.waits.reserve(remaining);
                 }
                 inbox.waits.push_back(Wait {
                     round,
@@ -392,7 +392,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let answer = |wait: Wait| {
             let mut wanted = wait.wanted.iter();
             let result = wanted.try_fold(u64::MAX, |until, wanted| {
-                Ok(until.min(judge(state, wanted, now)?))
+                Ok(until.min(durable_until(state, wanted, now)?))
             });
             wait.answer(result)
         };
@@ -411,22 +411,22 @@ fn closed(epoch: u64, lock: Option<LockName>) -> CommitFailure {
 }
 
 /// Until when the images have a lock.
-fn judge(state: &State, wanted: &Wanted, now: u64) -> Result<u64, CommitFailure> {
+fn durable_until(state: &State, wanted: &Wanted, now: u64) -> Result<u64, CommitFailure> {
     let lock = wanted.lock();
     match wanted {
         Wanted::At(position, _) => {
             let is_led = state.led.find(position).is_some();
-            judge_by(state.images.find(position).into_iter(), is_led, lock, now)
+            durable_until_in(state.images.find(position).into_iter(), is_led, lock, now)
         }
         Wanted::In(span, _) => {
             let led = state.led.overlapping(span).map(|(own, _)| own);
             let is_led = span.without_all(led).is_empty();
-            judge_by(state.images.overlapping(span), is_led, lock, now)
+            durable_until_in(state.images.overlapping(span), is_led, lock, now)
         }
     }
 }
 
-fn judge_by<'s>(
+fn durable_until_in<'s>(
     images: impl Iterator<Item = &'s (Span, Image)>,
     is_led: bool,
     lock: Option<LockName>,

@@ -64,8 +64,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         }
         let tick = || self.engine.time.tick_of(self.engine.time.now());
         self.engine.with(now, |thread| {
-            let terms = (request.mode, deadline);
-            let (lease, handle) = self.engine.table.upgrade(thread, &name, terms, tick)?;
+            let wanted = (request.mode, deadline);
+            let (lease, handle) = self.engine.table.upgrade(thread, &name, wanted, tick)?;
             self.engine.table.note_change(thread, plain.key);
             Some(Acquired {
                 handle,

@@ -164,7 +164,7 @@ impl Interventions {
             .fetch_sub(1, Ordering::SeqCst);
         let mut watches = self.watches.lock();
         match watches.get_mut(&watch.owner) {
-            Some(own) if own.len() > 1 => own.retain(|it| !Arc::ptr_eq(it, &watch.watched)),
+            Some(own) if own.len() > 1 => own.retain(|other| !Arc::ptr_eq(other, &watch.watched)),
             _ => _ = watches.remove(&watch.owner),
         }
     }

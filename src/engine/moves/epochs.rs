@@ -25,7 +25,7 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     pub(super) fn open_empty(self, span: &Span, epoch: u64, journal: Option<&Arc<Log>>) {
         self.put(span, [span], (self.open_gate(epoch), 0), journal);
-        self.engine.forward().hurry(span);
+        self.engine.forward().retry_now(span);
         self.wake_awaiting(Some(span));
     }
 
@@ -81,10 +81,10 @@ impl<L: Layout> NodeHandler<'_, L> {
             let old = map.take(whole);
             let here = || {
                 old.iter()
-                    .filter(|it| it.gate.state() != ShardState::Closed)
+                    .filter(|record| record.gate.state() != ShardState::Closed)
             };
             let term = here().map(Record::term).min();
-            let is_stopped = term.is_none() || here().any(|it| it.is_stopped);
+            let is_stopped = term.is_none() || here().any(|record| record.is_stopped);
             for span in spans {
                 let mut record = Record::new(span.clone(), gate);
                 record.extend_term(term.unwrap_or(0));

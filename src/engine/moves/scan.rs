@@ -20,7 +20,7 @@ pub(crate) struct ShardCounts {
 /// Which of these sorted spans has that position.
 fn index_of(spans: &[Span], position: &[u8]) -> Option<usize> {
     let at = spans
-        .partition_point(|it| it.start() <= position)
+        .partition_point(|span| span.start() <= position)
         .checked_sub(1)?;
     spans[at].has(position).then_some(at)
 }
@@ -91,14 +91,14 @@ impl<L: Layout> NodeHandler<'_, L> {
     fn scan_for(
         self,
         stops: bool,
-        is_meant: impl Fn(Key, Option<&[u8]>) -> bool,
+        is_selected: impl Fn(Key, Option<&[u8]>) -> bool,
     ) -> Result<Vec<Key>, ShardError> {
         let sweep = || if stops { self.sweep_all() } else { Ok(()) };
-        let mut keys = self.engine.table.scan_keys(sweep, &is_meant)?;
+        let mut keys = self.engine.table.scan_keys(sweep, &is_selected)?;
         // After the cells: a lease gets its queue before it leaves the table, and never goes back.
         self.engine
             .queues
-            .keys(|key| is_meant(key, None), &mut keys);
+            .keys(|key| is_selected(key, None), &mut keys);
         Ok(keys)
     }
 

@@ -1,7 +1,7 @@
 //! Turns changes of leases into events. The caller of each `emit` holds the lock of the key's queue.
 
 use super::Observers;
-use super::metrics::{HEARD, Metrics};
+use super::metrics::{HAS_REPORTERS, Metrics};
 use crate::engine::Seen;
 use crate::engine::shards::ShardHandler;
 use crate::engine::thread_state::ThreadState;
@@ -136,7 +136,8 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     /// The key's name, if any event may show it.
     #[inline]
     pub(in crate::engine) fn name_of(self, key: Key) -> Option<Arc<str>> {
-        let is_shown = self.shards.table.labels_all() && (HEARD || self.observers.has_streams());
+        let is_shown =
+            self.shards.table.labels_all() && (HAS_REPORTERS || self.observers.has_streams());
         is_shown.then(|| self.shards.table.shown_name(key))?
     }
 

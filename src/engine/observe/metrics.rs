@@ -8,7 +8,7 @@ use crate::sync::{AtomicU64, Ordering};
 use crate::types::Key;
 
 /// Whether there can be a recorder or a subscriber.
-pub(super) const HEARD: bool = cfg!(any(feature = "metrics", feature = "tracing"));
+pub(super) const HAS_REPORTERS: bool = cfg!(any(feature = "metrics", feature = "tracing"));
 
 /// The engine's own counts.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl Metrics {
     }
 
     pub(crate) fn events(&self, thread: &mut ThreadState, events: impl Iterator<Item = Event>) {
-        if HEARD {
+        if HAS_REPORTERS {
             thread.reports.extend(events.map(Report::Event));
         }
         let _ = self;
@@ -80,7 +80,7 @@ impl Metrics {
 }
 
 fn later(thread: &mut ThreadState, report: impl FnOnce() -> Report) {
-    if HEARD {
+    if HAS_REPORTERS {
         thread.reports.push(report());
     }
 }

@@ -66,9 +66,9 @@ impl<'e, L: Layout> Scan<'e, L> {
             engine.table.collect(thread, class, bits, collected);
             thread.refresh_now(&engine.time);
             let Collected { leases, marked } = &mut *collected;
-            let over = leases.iter().filter(|it| it.deadline <= thread.now);
-            let over = over.filter(|it| it.mode != Mode::Exclusive.into());
-            marked.extend(over.map(|it| it.key));
+            let over = leases.iter().filter(|lease| lease.deadline <= thread.now);
+            let over = over.filter(|lease| lease.mode != Mode::Exclusive.into());
+            marked.extend(over.map(|lease| lease.key));
             marked.sort_unstable();
             marked.dedup();
             let Collected { leases, marked } = &*collected;
@@ -114,10 +114,13 @@ impl<'e, L: Layout> Scan<'e, L> {
                 Scanned::Queue(key, queue) => {
                     let tick = self.engine.time.tick_of(now);
                     // This ends a session whose deadline has passed, so that no late keep-alive revives the lease (I4).
-                    let holders = queue.holders.iter().filter(|it| it.over(tick).is_none());
+                    let holders = queue
+                        .holders
+                        .iter()
+                        .filter(|holder| holder.over(tick).is_none());
                     seen.extend(holders.map(|holder| Seen {
                         mode: holder.mode_at(tick),
-                        ..Seen::told(&self.engine.time, key, holder)
+                        ..Seen::reported(&self.engine.time, key, holder)
                     }));
                 }
             },

@@ -42,7 +42,7 @@ impl<L: Layout> Scan<'_, L> {
     fn queue_snapshot(self, key: Key, queue: &KeyQueue, now: u64) -> KeySnapshot {
         let tick = self.engine.time.tick_of(now);
         let age = |since: u64| Duration::from_nanos(now.saturating_sub(since));
-        let (over, kept) = lease_times::over_and_delayed(&self.engine.time, queue, tick);
+        let (over, lock_delay_end) = lease_times::over_and_delayed(&self.engine.time, queue, tick);
         let holders = queue.holders.iter();
         let holders = holders.filter(|holder| !over.contains_key(&holder.token));
         let holders = holders.map(|holder| HolderSnapshot {
@@ -66,7 +66,7 @@ impl<L: Layout> Scan<'_, L> {
             range: None,
             holders: holders.collect(),
             waiters: waiters.collect(),
-            delayed: kept.map(|until| self.engine.time.until(until, now)),
+            delayed: lock_delay_end.map(|until| self.engine.time.until(until, now)),
         }
     }
 

@@ -5,7 +5,7 @@
 //! next. The other is a sharer of a crowded key. The queue holds any other lease too, with a token from the table.
 
 use super::LockedQueue;
-use crate::engine::capacity::Wanted;
+use crate::engine::capacity::WantedKey;
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
 use crate::engine::observe::Change;
@@ -101,11 +101,11 @@ impl<L: Layout> LockedQueue<'_, L> {
             ..plain.ask(self.hash, deadline, request.mode)
         };
         let refused = |refused| obstacle(base.denial(refused, base.capacity.max(), now));
-        let kept = base.capacity.is_limited() && self.find_place(&ask, arrival, now)?;
+        let reuses_slot = base.capacity.is_limited() && self.find_slot(&ask, arrival, now)?;
         if in_table {
             match base.grant_and_schedule(self.thread, &ask) {
                 Ok(granted) => {
-                    self.thread.vacated -= i64::from(kept);
+                    self.thread.vacated -= i64::from(reuses_slot);
                     self.emit_ends();
                     self.emit(&Change::of_plain(
                         EventKind::Granted,
@@ -146,7 +146,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         failpoint!("queue/issued");
         if is_light {
             let acquired = self.hold_light(&ask, token);
-            self.thread.vacated -= i64::from(kept);
+            self.thread.vacated -= i64::from(reuses_slot);
             if is_one_too_many {
                 self.take_over_crowd();
             }
@@ -165,7 +165,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             }
         }
         self.thread.counters.add_grant();
-        self.thread.vacated -= i64::from(kept);
+        self.thread.vacated -= i64::from(reuses_slot);
         self.emit_ends();
         self.emit(&Change::of_holder(EventKind::Granted, self.key, &holder));
         self.queue.holders.insert(holder);
@@ -175,10 +175,10 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Finds a place for a new lease within the limit on the number of leases (`capacity.rs`). Returns true if it is
     /// the place of a lease of this very key that has just ended: so a key that passes on to its next waiter is never
     /// short of a place.
-    fn find_place(&mut self, ask: &Ask, arrival: Arrival, now: u64) -> Result<bool, Obstacle> {
+    fn find_slot(&mut self, ask: &Ask, arrival: Arrival, now: u64) -> Result<bool, Obstacle> {
         let (base, thread) = (self.base, &mut *self.thread);
         let held = |lease: Contents| Obstacle::Denied(Denied::held(&base.time, &lease, now));
-        let no_place = Obstacle::Wants(Shortage::Capacity);
+        let no_slot = Obstacle::Wants(Shortage::Capacity);
         if base.capacity.has_vacated(thread) {
             return Ok(true);
         }
@@ -186,7 +186,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             if base.capacity.take_for_new(thread) {
                 return Ok(false);
             }
-            return Err(base.table.in_the_way(thread, ask).map_or(no_place, held));
+            return Err(base.table.in_the_way(thread, ask).map_or(no_slot, held));
         };
         // While the key is held, its next waiter waits for the end of that lease, and does not stand in line.
         if let Some(lease) = base.table.in_the_way(thread, ask) {
@@ -196,10 +196,10 @@ impl<L: Layout> LockedQueue<'_, L> {
         let taken = base.capacity.take_for_waiter(
             thread,
             number,
-            Wanted { key, hash },
-            &mut self.queue.in_line,
+            WantedKey { key, hash },
+            &mut self.queue.slot_ticket,
         );
-        taken.then_some(false).ok_or(no_place)
+        taken.then_some(false).ok_or(no_slot)
     }
 
     /// Why the request is not admitted.
@@ -208,13 +208,13 @@ impl<L: Layout> LockedQueue<'_, L> {
             return denied.into();
         }
         // If the first waiter is tried again at a tick, this caller is not granted the key before that either.
-        let kept = self.queue.delayed_until.max(self.queue.retry);
-        match (kept, self.queue.wants) {
+        let reuses_slot = self.queue.delayed_until.max(self.queue.retry);
+        match (reuses_slot, self.queue.wants) {
             (Some(until), _) => {
                 // Another thread may have ended a rival by a later reading of the clock. The answer is of that time.
                 let now = self.refresh_now();
                 let remaining = self.base.time.nanos_until(until, now);
-                let is_over = self.queue.delayed_until == kept && until <= self.thread.now;
+                let is_over = self.queue.delayed_until == reuses_slot && until <= self.thread.now;
                 Obstacle::Denied(if is_over {
                     Denied::Again
                 } else {
@@ -238,12 +238,12 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.queue.holders.inflate();
         let (time, queue) = (&self.base.time, &*self.queue);
         let (mut found, _) = self.base.table.all_live(self.thread, self.key, self.hash);
-        found.retain(|it| it.contents.token != but);
+        found.retain(|lease| lease.contents.token != but);
         let rival = |kinds: u64| {
             let queued = queue.holders.last_of(kinds, but).map(Rival::Queued);
-            let others = found.iter().map(|it| &it.contents);
+            let others = found.iter().map(|lease| &lease.contents);
             let others = others
-                .filter(|it| kinds >> it.mode.kind() & 1 == 1)
+                .filter(|lease| kinds >> lease.mode.kind() & 1 == 1)
                 .map(Rival::InTable);
             others.chain(queued).max_by_key(Rival::rank)
         };
@@ -253,7 +253,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 let out = queue.holders.len() + found.len();
                 let too_many = out.saturating_sub(of as usize);
                 let queued = queue.holders.first(too_many + 1).into_iter();
-                let others = found.iter().map(|it| Rival::InTable(&it.contents));
+                let others = found.iter().map(|lease| Rival::InTable(&lease.contents));
                 let mut all: Vec<Rival<'_>> = queued.map(Rival::Queued).chain(others).collect();
                 all.sort_by_key(Rival::rank);
                 all.into_iter().nth(too_many)

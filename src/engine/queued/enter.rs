@@ -287,7 +287,10 @@ impl<L: Layout> LockedKey<'_, L> {
             queued.admit_reentrants(request.plain.owner, now);
         }
         // With its old place, the waiter may be the first, and free to go on.
-        let is_back = request.work.as_ref().is_some_and(|it| it.place.is_some());
+        let is_back = request
+            .work
+            .as_ref()
+            .is_some_and(|work| work.place.is_some());
         if wants || is_back || marked == Marked::Ended {
             self.serve();
         }

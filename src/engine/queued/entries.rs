@@ -117,7 +117,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let (shards, key) = (self.base.shards(), self.key);
         let prepare = |holder: &mut Holder| {
             holder.skip_numbers(|| shards.journal_epoch(key));
-            holder.has_room()
+            holder.has_capacity()
         };
         if self.queue.holders.change(token, prepare) == Some(false) {
             let capacity = u32::MAX as usize;

@@ -56,12 +56,16 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Sets the signals of all leases of the keys that are `meant`. The leases stay.
-    pub(in crate::engine) fn signal_all(self, is_meant: impl Fn(Key) -> bool, loss: Loss) {
+    pub(in crate::engine) fn signal_all(self, is_selected: impl Fn(Key) -> bool, loss: Loss) {
         for stripe in self.engine.queues.0.stripes() {
             let mut wakes = vec![];
             for (&key, queue) in &stripe.lock().queues {
-                if queue.signals().next().is_some() && is_meant(key) {
-                    wakes.extend(queue.signals().filter_map(|it| it.upgrade()?.set(loss)));
+                if queue.signals().next().is_some() && is_selected(key) {
+                    wakes.extend(
+                        queue
+                            .signals()
+                            .filter_map(|signal| signal.upgrade()?.set(loss)),
+                    );
                 }
             }
             wake_all(wakes);
@@ -110,7 +114,10 @@ impl<L: Layout> LockedKey<'_, L> {
         self.take_over(|_| true);
         if let Some(queued) = self.queue() {
             let holders = &mut queued.queue.holders;
-            let leases: Vec<_> = holders.iter().map(|it| (it.token, it.owner)).collect();
+            let leases: Vec<_> = holders
+                .iter()
+                .map(|holder| (holder.token, holder.owner))
+                .collect();
             for (token, owner) in leases {
                 drop(queued.base.interventions.begin(owner, queued.key));
                 holders.change(token, |holder| holder.set_deadline(end, end));

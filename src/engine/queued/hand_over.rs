@@ -13,7 +13,7 @@
 //! 6. `notify` (`after_op.rs`) wakes the waiters, when no lock is held.
 
 use super::admit::{Arrival, Obstacle};
-use super::upgrade::Served;
+use super::upgrade::UpgradeOutcome;
 use super::{LockedKey, LockedQueue};
 use crate::engine::grant::Denied;
 use crate::engine::ticks::BadTtl;
@@ -30,7 +30,7 @@ impl<L: Layout> LockedKey<'_, L> {
     pub(in crate::engine) fn lease_ended(&mut self, end: &mut LeaseEnd) {
         self.base.events().emit_end(self.thread, end);
         if let Some(queue) = self.stripe.get_light(self.key) {
-            queue.tell(end.token, end.loss, &mut self.thread.wakes);
+            queue.signal_end(end.token, end.loss, &mut self.thread.wakes);
         }
         self.thread.vacated += 1;
         failpoint!("queue/hearing");
@@ -117,9 +117,9 @@ impl<L: Layout> LockedQueue<'_, L> {
             if self.queue.has_upgraders() {
                 self.queue.holders.inflate();
                 let (waiter, answer) = match self.serve_upgraders(now) {
-                    Served::Answered(waiter, answer) => (waiter, answer),
-                    Served::Wants(want) => return Some(want),
-                    Served::No => return None,
+                    UpgradeOutcome::Answered(waiter, answer) => (waiter, answer),
+                    UpgradeOutcome::Wants(want) => return Some(want),
+                    UpgradeOutcome::No => return None,
                 };
                 self.answer(&waiter, answer, now);
                 // Also after a grant: while the upgrade was in the queue, they could still hope to enter its lease.

@@ -19,7 +19,7 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(mut queued) = self.queue() {
             // It may have been transferred since it was taken out of the session's book.
             let holder = queued.queue.holders.get(token);
-            if holder.is_some_and(|it| it.session.is_some()) {
+            if holder.is_some_and(|holder| holder.session.is_some()) {
                 queued.end_holder(token, Loss::SessionOver);
             }
             failpoint!("session/winding");
@@ -165,7 +165,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Keeps the key free until that tick. Meanwhile it takes the place of a lease.
     pub(super) fn delay_until(&mut self, tick: u64) {
-        if self.queue.keep_until(tick) {
+        if self.queue.delay_until(tick) {
             self.base.capacity.count_delayed(self.thread, 1);
         }
     }

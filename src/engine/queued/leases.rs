@@ -89,7 +89,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             let is_exported = self.engine.shards().is_exported(name.key);
             // As in `release`, an exported entry ends here only without a courier.
             let stays = is_exported && self.engine.forward().is_on();
-            if stays || holder.is_none_or(|it| it.was_transferred) {
+            if stays || holder.is_none_or(|holder| holder.was_transferred) {
                 return false;
             }
             queued.leave_entry(name, dropped) != LeaveOutcome::Lapsed && !is_exported
@@ -129,7 +129,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         if !holder.is_good(name.entry, locked.thread.now) {
             return None;
         }
-        let seen = Seen::told(&self.engine.time, name.key, holder);
+        let seen = Seen::reported(&self.engine.time, name.key, holder);
         Some(match name.entry {
             BY_TOKEN => seen,
             // The guard that asks gets the number of its own entry back.
@@ -173,7 +173,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 queue
                     .holders
                     .iter()
-                    .map(|holder| Seen::told(&base.time, key, holder)),
+                    .map(|holder| Seen::reported(&base.time, key, holder)),
             );
             seen.sort_unstable_by_key(|seen| seen.contents.token);
         }

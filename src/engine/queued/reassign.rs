@@ -171,8 +171,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             .queue
             .holders
             .get(name.token)
-            .filter(|it| it.owner != owner);
-        if let Some(deadline) = holder.map(|holder| lease_times::told_deadline(time, holder))
+            .filter(|holder| holder.owner != owner);
+        if let Some(deadline) = holder.map(|holder| lease_times::reported_deadline(time, holder))
             && let Some(mut holder) = self.queue.holders.remove(name.token)
         {
             self.base.table.keep_name_of_lost(name.key);

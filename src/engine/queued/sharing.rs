@@ -62,7 +62,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         is_live: impl Fn(u64) -> bool,
     ) -> bool {
         let lanes = &self.engine.queues.0.lanes;
-        let is_released = (handle.seat()).is_some_and(|it| lanes.release(lease, Seat(it), is_live));
+        let is_released =
+            (handle.seat()).is_some_and(|seat| lanes.release(lease, Seat(seat), is_live));
         if is_released {
             thread.counters.add_end();
             self.engine.table.note_change(thread, lease.0);
@@ -85,7 +86,10 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     fn open_lane(&mut self, mode: Mode, deadline: u64) -> Option<()> {
         let (base, key) = (self.base, self.key);
-        let open = self.stripe.get_open(key).and_then(|it| it.lanes.as_ref());
+        let open = self
+            .stripe
+            .get_open(key)
+            .and_then(|queue| queue.lanes.as_ref());
         if !open.is_some_and(|lanes| lanes.sharing.allows(mode, deadline)) {
             let is_new = !self.has_queue();
             if is_new
@@ -119,14 +123,14 @@ impl<L: Layout> LockedQueue<'_, L> {
         let (base, now) = (self.base, self.thread.now);
         // Readers and writers often take turns at a key, so a few readers are no reason.
         let is_worth_it = is_new || mode != Mode::Shared || self.queue.is_crowded();
-        if !is_worth_it || !self.queue.is_calm(now) {
+        if !is_worth_it || !self.queue.is_quiescent(now) {
             return None;
         }
         let in_table = base.table.all_live(self.thread, self.key, self.hash).0;
         let fits = |strongest: &Mode| {
             (mode == *strongest || mode == Mode::IntentionShared)
                 && self.queue.holders.admit(*strongest)
-                && (in_table.iter()).all(|it| strongest.is_compatible(it.contents.mode.get()))
+                && (in_table.iter()).all(|found| strongest.is_compatible(found.contents.mode.get()))
         };
         let mode = [Mode::IntentionExclusive, Mode::Shared]
             .into_iter()

@@ -136,7 +136,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         request: impl Fn() -> Request,
     ) -> Result<Entered, Denied> {
         let joined = self.with_key_fast(plain.key, |locked, now| {
-            let has_to_wait = locked.keeps_out(plain, mode, conflict);
+            let has_to_wait = locked.blocks(plain, mode, conflict);
             let waiter = has_to_wait.then(|| Waiter::new(request(), locked.hash, now))?;
             let joined = locked.join(&waiter, false);
             joined.map(|waits| waits.then_some(waiter)).transpose()
@@ -187,7 +187,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Whether a new request has to wait, even if the queue is served.
     #[inline(always)]
-    fn keeps_out(&mut self, plain: &PlainRequest, mode: Mode, conflict: Conflict) -> bool {
+    fn blocks(&mut self, plain: &PlainRequest, mode: Mode, conflict: Conflict) -> bool {
         let first = match self.stripe.get_light(self.key) {
             Some(queue) if queue.is_closed_to(mode, self.thread.now) => return true,
             Some(queue) if queue.has_upgraders() || queue.has_reentrants() => return false,

@@ -9,7 +9,7 @@
 
 use super::{LockedQueue, QueueHandler};
 use crate::engine::after_op;
-use crate::engine::capacity::{Capacity, Wanted};
+use crate::engine::capacity::{Capacity, WantedKey};
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::queue::{KeyQueue, Request, Shortage};
@@ -55,10 +55,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         // Set until this is done: if a panic comes, the thread goes on with it on the way out.
         thread.hands_on = true;
         let mut served = None;
-        while let Some((number, Wanted { key, hash })) = capacity.next() {
+        while let Some((number, WantedKey { key, hash })) = capacity.next() {
             let mut locked = self.lock(thread, key, hash);
             let stands_by = |queue: &mut KeyQueue| {
-                queue.in_line.is_some() && queue.wants != Some(Shortage::Capacity)
+                queue.slot_ticket.is_some() && queue.wants != Some(Shortage::Capacity)
             };
             if served == Some(number) && locked.stripe.get(key).is_some_and(stands_by) {
                 // So do all others. When the manager grants again, the keeper hands the places on. This must be
@@ -121,16 +121,16 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Notes what the first waiter waits for, after the queue was served.
     pub(super) fn set_wants(&mut self, wants: Option<Shortage>) {
-        let is_told = matches!(wants, None | Some(Shortage::Capacity | Shortage::Authority));
-        self.queue.retry = (!is_told).then_some(self.thread.now + 1);
+        let is_notified = matches!(wants, None | Some(Shortage::Capacity | Shortage::Authority));
+        self.queue.retry = (!is_notified).then_some(self.thread.now + 1);
         self.queue.wants = wants;
         if self.base.capacity.is_limited() {
-            self.keep_in_line();
+            self.update_slot_ticket();
         }
     }
 
     /// Updates the queue's entry in the line for places.
-    fn keep_in_line(&mut self) {
+    fn update_slot_ticket(&mut self) {
         let stands_by = match self.queue.wants {
             Some(Shortage::Capacity) => return,
             Some(Shortage::Authority) => true,
@@ -142,8 +142,12 @@ impl<L: Layout> LockedQueue<'_, L> {
         };
         let (capacity, key, hash) = (&self.base.capacity, self.key, self.hash);
         if let Some(head) = self.queue.head().filter(|_| stands_by) {
-            capacity.stand_by(head.number(), Wanted { key, hash }, &mut self.queue.in_line);
-        } else if let Some(number) = self.queue.in_line.take() {
+            capacity.stand_by(
+                head.number(),
+                WantedKey { key, hash },
+                &mut self.queue.slot_ticket,
+            );
+        } else if let Some(number) = self.queue.slot_ticket.take() {
             capacity.leave(number);
         }
     }

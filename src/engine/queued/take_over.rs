@@ -4,7 +4,7 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::{LockedKey, LockedQueue};
 use crate::engine::observe::Change;
-use crate::engine::session::Keeper;
+use crate::engine::session::Backing;
 use crate::events::EventKind;
 use crate::queue::{Entry, Holder, KeyQueue, Light};
 use crate::sync::failpoint::failpoint;
@@ -14,11 +14,11 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Moves the key's live leases that are `meant` from the table into its queue. Token, owner, mode and
     /// deadline stay the same, and no other caller can be granted the key in between. False if there is no
     /// memory for it.
-    pub(super) fn take_over(&mut self, meant: impl Fn(&Contents) -> bool) -> bool {
+    pub(super) fn take_over(&mut self, selected: impl Fn(&Contents) -> bool) -> bool {
         if self
             .base
             .table
-            .live_of(self.thread, (self.key, self.hash), &meant)
+            .live_of(self.thread, (self.key, self.hash), &selected)
             .is_err()
         {
             return true;
@@ -31,7 +31,7 @@ impl<L: Layout> LockedKey<'_, L> {
                     Marked::Full => return false,
                 }
             }
-            let taken = locked.queue_or_new().take_over(meant);
+            let taken = locked.queue_or_new().take_over(selected);
             locked.tidy();
             taken
         })
@@ -57,7 +57,7 @@ impl<L: Layout> LockedKey<'_, L> {
     fn take_over_session_lease_slow(&mut self) {
         let (base, key, hash) = (self.base, self.key, self.hash);
         while let Some(lease) = base.table.session_lease(self.thread, key, hash) {
-            let Some((keeper, holder)) = self.sessions.holder_of(base, key, &lease) else {
+            let Some((backing, holder)) = self.sessions.holder_of(base, key, &lease) else {
                 // It has just ended, its session has gone with the manager, or a panic has interrupted its grant.
                 base.table.end_session_lease(self.thread, &lease, key, hash);
                 continue;
@@ -66,16 +66,16 @@ impl<L: Layout> LockedKey<'_, L> {
             self.stripe.get_or_insert(key).holders.insert(holder);
             if base.table.mark_session_lease(&lease) {
                 let (mut queued, name) = (self.queue_or_new(), (key, lease.token));
-                match keeper {
-                    Keeper::Session(session, place) => {
-                        if session.book.lock().queue_lease(place, name, hash) {
+                match backing {
+                    Backing::Session(session, slot) => {
+                        if session.book.lock().queue_lease(slot, name, hash) {
                             let unguard = |holder: &mut Holder| holder.unguard(FIRST_ENTRY);
                             queued.queue.holders.change(lease.token, unguard);
                         }
                     }
                     // Without a cell for a timer, the record stays, and has the queue served.
-                    Keeper::Record if queued.need_timer().is_err() => {}
-                    Keeper::Record => self.sessions.forget_options(lease.holder, name),
+                    Backing::Record if queued.need_timer().is_err() => {}
+                    Backing::Record => self.sessions.forget_options(lease.holder, name),
                 }
                 return;
             }
@@ -92,7 +92,7 @@ impl<L: Layout> LockedKey<'_, L> {
     pub(in crate::engine) fn restore(
         &mut self,
         holders: Vec<Holder>,
-        kept: Option<u64>,
+        lock_delay_end: Option<u64>,
         emits: bool,
     ) -> Result<(), Refused> {
         let (base, key, hash) = (self.base, self.key, self.hash);
@@ -112,7 +112,7 @@ impl<L: Layout> LockedKey<'_, L> {
             }
             queued.queue.holders.insert(holder);
         }
-        if let Some(until) = kept {
+        if let Some(until) = lock_delay_end {
             queued.delay_until(until);
         }
         self.tidy();
@@ -142,9 +142,9 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// See [`LockedKey::take_over`].
-    pub(super) fn take_over(&mut self, meant: impl Fn(&Contents) -> bool) -> bool {
+    pub(super) fn take_over(&mut self, selected: impl Fn(&Contents) -> bool) -> bool {
         let (base, key, hash) = (self.base, self.key, self.hash);
-        while let Ok(found) = base.table.live_of(self.thread, (key, hash), &meant) {
+        while let Ok(found) = base.table.live_of(self.thread, (key, hash), &selected) {
             // The wheel has to look at the lease here too.
             if self.need_timer().is_err() {
                 return false;

@@ -17,7 +17,7 @@ use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, RenewalFailure};
 use crate::types::{FencingToken, Loss, Mode};
 
 /// What became of the upgrades that wait for a key.
-pub(super) enum Served {
+pub(super) enum UpgradeOutcome {
     Answered(Arc<Waiter>, Result<Acquired, AcquireError>),
     /// One of them can go on as soon as there is this.
     Wants(Shortage),
@@ -112,7 +112,7 @@ impl<L: Layout> LockedKey<'_, L> {
     fn take_over_token(&mut self, token: u64) -> Result<(), AcquireError> {
         self.base.shards().refusal(self.key).map_or(Ok(()), Err)?;
         self.serve();
-        if !self.take_over(|it| it.token == token) {
+        if !self.take_over(|lease| lease.token == token) {
             return Err(Shortage::Memory.error(&self.base.capacity));
         }
         Ok(())
@@ -172,7 +172,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let held = request
                 .upgrade
                 .and_then(|token| self.queue.holders.get(token));
-            let wanted = held.map_or(request.mode, |it| it.mode.join(request.mode));
+            let wanted = held.map_or(request.mode, |holder| holder.mode.join(request.mode));
             self.base.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
         };
         let other = &self.queue.deadlocked_upgrader(request)?.request;
@@ -191,8 +191,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let lapsed = Some(Err(lapsed(token)));
         let token = self.queue.holders.current(token);
         // A lease that was transferred meanwhile keeps its token.
-        let is_own = |it: &&Holder| {
-            it.owner == plain.owner && !(it.was_transferred && request.work.is_some())
+        let is_own = |holder: &&Holder| {
+            holder.owner == plain.owner && !(holder.was_transferred && request.work.is_some())
         };
         let Some(old) = self.queue.holders.get(token).filter(is_own) else {
             return lapsed;
@@ -256,12 +256,13 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Answers the first of the waiting upgrades that can be answered now.
-    pub(super) fn serve_upgraders(&mut self, now: u64) -> Served {
+    pub(super) fn serve_upgraders(&mut self, now: u64) -> UpgradeOutcome {
         for waiter in self.queue.upgraders_to_try() {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
                 // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else is due at its end.
                 let lease = self.queue.upgraded_by(&waiter.request);
-                let cap = lease.and_then(|it| it.cap_of(waiter.request.entry, self.thread.now));
+                let cap =
+                    lease.and_then(|holder| holder.cap_of(waiter.request.entry, self.thread.now));
                 if let Some(cap) = cap.filter(|&cap| cap < self.base.time.last_tick()) {
                     self.set_timer_by(cap);
                 }
@@ -270,10 +271,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             let error = answer.as_ref().err();
             let want = error.and_then(|error| Shortage::of(error, &waiter.request));
             if let Some(want) = want.filter(|&want| self.keeps_turn(want)) {
-                return Served::Wants(want);
+                return UpgradeOutcome::Wants(want);
             }
-            return Served::Answered(waiter, answer);
+            return UpgradeOutcome::Answered(waiter, answer);
         }
-        Served::No
+        UpgradeOutcome::No
     }
 }

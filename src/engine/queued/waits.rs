@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use super::{LockedQueue, QueueHandler};
-use crate::engine::deadlock::{Ask, Blocker};
+use crate::engine::deadlock::{Blocker, BlockerQuery};
 use crate::engine::{Seen, report};
 use crate::error::{AcquireError, Cycle};
 use crate::queue::{KeyQueue, PlainRequest, Rank, Request, Shortage, Waiter};
@@ -66,7 +66,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn blockers(
         self,
         waiter: &Arc<Waiter>,
-        what: Ask,
+        what: BlockerQuery,
         most: usize,
     ) -> Option<Vec<Blocker>> {
         self.with_queue(waiter.key(), |queued| queued.blockers(waiter, what, most))
@@ -74,7 +74,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Whether the key has another waiter than this one.
     pub(in crate::engine) fn is_awaited(self, key: Key, own: &Arc<Waiter>) -> bool {
-        let has_other = |queue: &KeyQueue| queue.waiters().any(|it| !Arc::ptr_eq(it, own));
+        let has_other = |queue: &KeyQueue| queue.waiters().any(|other| !Arc::ptr_eq(other, own));
         self.read_queue(key, has_other) == Some(true)
     }
 
@@ -95,7 +95,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Vec<Arc<Waiter>> {
         let (ranks, most) = forbidden_behind(rule, rank);
         let behind = self.read_queue(waiter.key(), |queue| {
-            let behind = queue.ranked(ranks).filter(|it| is_ahead(waiter, it));
+            let behind = queue.ranked(ranks).filter(|other| is_ahead(waiter, other));
             behind.take(most).cloned().collect()
         });
         behind.unwrap_or_default()
@@ -117,13 +117,13 @@ impl<L: Layout> QueueHandler<'_, L> {
             let in_table = queued
                 .plain_leases()
                 .into_iter()
-                .find(|it| it.token == token);
-            let in_queue = queued.queue.holders.get(token).map(|it| it.mode);
-            let kind = in_queue.or(in_table.map(|it| it.mode.get()))?.kind();
+                .find(|lease| lease.token == token);
+            let in_queue = queued.queue.holders.get(token).map(|holder| holder.mode);
+            let kind = in_queue.or(in_table.map(|lease| lease.mode.get()))?.kind();
             let is_blocked =
-                |it: &Arc<Waiter>| queued.excluded_by(&it.request, true).0 >> kind & 1 == 1;
-            let excludes = |it: &&Arc<Waiter>| {
-                is_blocked(it) || queued.queue.firsts_ahead_of(it).any(is_blocked)
+                |waiter: &Arc<Waiter>| queued.excluded_by(&waiter.request, true).0 >> kind & 1 == 1;
+            let excludes = |waiter: &&Arc<Waiter>| {
+                is_blocked(waiter) || queued.queue.firsts_ahead_of(waiter).any(is_blocked)
             };
             Some(
                 queued
@@ -150,7 +150,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                     .lock()
                     .queues
                     .values()
-                    .flat_map(|it| it.waiters())
+                    .flat_map(|queue| queue.waiters())
                     .cloned(),
             );
         }
@@ -183,7 +183,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let holders = engine.leases().all_live(plain.key, now);
         if !holders
             .iter()
-            .any(|it| it.contents.owner == plain.owner && is_in_the_way(it))
+            .any(|lease| lease.contents.owner == plain.owner && is_in_the_way(lease))
         {
             return Ok(());
         }
@@ -191,7 +191,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             waits: vec![(OwnerId(plain.owner), plain.key)],
         });
         engine.detector.keep(&cycle);
-        report::tell(vec![engine.metrics.deadlock(&cycle)]);
+        report::deliver(vec![engine.metrics.deadlock(&cycle)]);
         Err(AcquireError::Deadlock { cycle })
     }
 }
@@ -213,8 +213,10 @@ impl<L: Layout> LockedQueue<'_, L> {
         let (found, _) = self.base.table.all_of(self.thread, self.key, self.hash);
         let leases = found.into_iter().map(|found| found.contents);
         let lights = self.queue.holders.lights().iter();
-        let leases = leases.chain(lights.map(|it| it.contents(self.key)));
-        leases.filter(|it| it.deadline > self.thread.now).collect()
+        let leases = leases.chain(lights.map(|light| light.contents(self.key)));
+        leases
+            .filter(|lease| lease.deadline > self.thread.now)
+            .collect()
     }
 
     /// The kinds of the leases that keep the request out, as bits, and the token of the one that it upgrades, or 0. Other
@@ -227,20 +229,25 @@ impl<L: Layout> LockedQueue<'_, L> {
         (kinds, held.map_or(0, |held| held.token))
     }
 
-    fn blockers(&mut self, waiter: &Arc<Waiter>, what: Ask, most: usize) -> Option<Vec<Blocker>> {
+    fn blockers(
+        &mut self,
+        waiter: &Arc<Waiter>,
+        what: BlockerQuery,
+        most: usize,
+    ) -> Option<Vec<Blocker>> {
         if !self.queue.has(waiter) {
             return None;
         }
         let (in_table, queue, key) = (self.plain_leases(), &*self.queue, self.key);
         let (mut found, mut named) = (vec![], 0);
-        let follows = !matches!(what, Ask::Edges);
+        let follows = !matches!(what, BlockerQuery::Edges);
         let ahead = queue.firsts_ahead_of(waiter).take_while(|_| follows);
         for behind in [None].into_iter().chain(ahead.map(Some)) {
             let request = &behind.unwrap_or(waiter).request;
             let with_permits = match (&what, request.mode) {
-                (Ask::Cycles, _) => false,
+                (BlockerQuery::Cycles, _) => false,
                 // With a permit to spare, it waits for something else, such as a thaw.
-                (Ask::Knots, Mode::Permit { of }) => {
+                (BlockerQuery::Knots, Mode::Permit { of }) => {
                     in_table.len() + queue.holders.len() >= of as usize
                 }
                 _ => true,
@@ -253,12 +260,12 @@ impl<L: Layout> LockedQueue<'_, L> {
             let queued = queue
                 .holders
                 .of_kinds(kinds)
-                .filter(|it| it.until() > self.thread.now);
+                .filter(|holder| holder.until() > self.thread.now);
             let others = in_table
                 .iter()
-                .filter(|it| kinds >> it.mode.kind() & 1 == 1);
-            let leases = queued.map(|it| (it.owner, it.token));
-            let leases = leases.chain(others.map(|it| (it.owner, it.token)));
+                .filter(|lease| kinds >> lease.mode.kind() & 1 == 1);
+            let leases = queued.map(|holder| (holder.owner, holder.token));
+            let leases = leases.chain(others.map(|lease| (lease.owner, lease.token)));
             let leases = leases.filter(|lease| lease.1 != own).take(most);
             found.extend(leases.map(|(owner, token)| Blocker::Lease {
                 owner,
@@ -269,10 +276,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             named |= if own == 0 { kinds } else { 0 };
         }
         let waiters: Vec<_> = match (what, waiter.request.rank()) {
-            (Ask::Edges, _) => queue.right_before(waiter).collect(),
-            (Ask::Rivals(rule), Some(rank)) => {
+            (BlockerQuery::Edges, _) => queue.right_before(waiter).collect(),
+            (BlockerQuery::Rivals(rule), Some(rank)) => {
                 let (ranks, most) = forbidden_for(rule, rank);
-                let ahead = queue.ranked(ranks).filter(|it| is_ahead(it, waiter));
+                let ahead = queue.ranked(ranks).filter(|other| is_ahead(other, waiter));
                 ahead.take(most).collect()
             }
             _ => vec![],

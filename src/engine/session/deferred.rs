@@ -166,34 +166,37 @@ impl List {
 
     #[cold]
     fn grow(&mut self) -> Option<u32> {
-        let place = self.records.len();
-        (place < MOST_RECORDS).then(|| {
+        let slot = self.records.len();
+        (slot < MOST_RECORDS).then(|| {
             self.records.push(Record {
                 kind: Kind::Free,
                 due: NEVER,
                 owner: 0,
                 leases: vec![],
             });
-            place as u32
+            slot as u32
         })
     }
 
     #[inline]
-    fn give_place(&mut self, place: u32) {
-        let record = &mut self.records[place as usize];
+    fn free_slot(&mut self, slot: u32) {
+        let record = &mut self.records[slot as usize];
         (record.kind, record.due) = (Kind::Free, NEVER);
         record.leases.clear();
         if record.leases.capacity() > KEPT_KEYS {
             record.leases = vec![];
         }
-        self.free.push(place);
+        self.free.push(slot);
     }
 
     /// The record in that place, if it has the lease, and the lease's index there.
     #[inline]
-    fn find(&mut self, place: u32, (key, token): (Key, u64)) -> Option<(&mut Record, usize)> {
-        let record = self.records.get_mut(place as usize)?;
-        let at = record.leases.binary_search_by_key(&key, |it| it.key).ok()?;
+    fn find(&mut self, slot: u32, (key, token): (Key, u64)) -> Option<(&mut Record, usize)> {
+        let record = self.records.get_mut(slot as usize)?;
+        let at = record
+            .leases
+            .binary_search_by_key(&key, |lease| lease.key)
+            .ok()?;
         (record.leases[at].token == token).then_some((record, at))
     }
 }
@@ -325,12 +328,12 @@ impl<L: Layout> SessionHandler<'_, L> {
         if list.timer.is_none_or(|timer| timer.set_to > due) {
             self.set_list_timer(thread, (&mut list, number), due)?;
         }
-        let place = list.take_slot()?;
+        let slot = list.take_slot()?;
         let name = InSession {
             session: number,
-            place,
+            place: slot,
         };
-        let record = &mut list.records[place as usize];
+        let record = &mut list.records[slot as usize];
         (record.kind, record.due, record.owner) = (Kind::Unfinished, due, plain.owner);
         for (key, token) in keys {
             let (key, hash) = (*key, engine.table.hash(*key));
@@ -346,7 +349,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             let lease = &mut record.leases[at];
             let ask = PlainRequest { key, ..*plain }.ask(hash, stamp.deadline, mode);
             let Some(granted) = engine.table.grant_in_session(thread, &ask, name, &stamp) else {
-                self.take_back(thread, &mut list, place);
+                self.take_back(thread, &mut list, slot);
                 return None;
             };
             (lease.token, lease.handle) = (granted.token, granted.handle);
@@ -356,12 +359,12 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     #[cold]
-    fn take_back(self, thread: &mut ThreadState, list: &mut List, place: u32) {
-        let leases = &list.records[place as usize].leases;
-        for lease in leases.iter().take_while(|it| it.token != 0) {
+    fn take_back(self, thread: &mut ThreadState, list: &mut List, slot: u32) {
+        let leases = &list.records[slot as usize].leases;
+        for lease in leases.iter().take_while(|lease| lease.token != 0) {
             self.take_out(thread, (lease.key, lease.token), lease.hash);
         }
-        list.give_place(place);
+        list.free_slot(slot);
     }
 
     /// Ends a lease that no queue can take over. So the word of its grant will do (rule G).
@@ -428,7 +431,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             && (options.lock_delay.is_zero() || !std::thread::panicking());
         if releases {
             self.end_unread(thread, &leases[0]);
-            list.give_place(name.place);
+            list.free_slot(name.place);
         }
         releases
     }
@@ -447,7 +450,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             for lease in &record.leases {
                 self.end_unread(&mut state, lease);
             }
-            list.give_place(set.place);
+            list.free_slot(set.place);
         }
         drop(list);
         engine.finish(state, now);
@@ -457,7 +460,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Frees the record of a set whose session has ended.
     pub(crate) fn forget_set(self, set: InSession) {
         let mut list = self.engine.sessions.deferred.lock(set.session);
-        list.give_place(set.place);
+        list.free_slot(set.place);
     }
 
     /// The deadline of a set that has no session.
@@ -486,7 +489,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(super) fn list_timer_fired(self, thread: &mut ThreadState, number: u64) {
         let (engine, mut keys, mut sets) = (self.engine, vec![], vec![]);
         let mut list = engine.sessions.deferred.lock(number);
-        for (place, record) in (0..).zip(&mut list.records) {
+        for (slot, record) in (0..).zip(&mut list.records) {
             if record.due > thread.now {
                 continue;
             }
@@ -496,23 +499,31 @@ impl<L: Layout> SessionHandler<'_, L> {
                     sets.push(Due::Session(session.id));
                 }
                 Some(session) => record.due = session.deadline(),
-                None => keys.push((place, record.leases.clone())),
+                None => keys.push((slot, record.leases.clone())),
             }
         }
         drop(list);
         thread.due.append(&mut sets);
-        for (place, leases) in keys {
-            let is_timed = |it: &InTable| engine.queues().lock(thread, it.key, it.hash).take_due();
+        for (slot, leases) in keys {
+            let is_timed = |lease: &InTable| {
+                engine
+                    .queues()
+                    .lock(thread, lease.key, lease.hash)
+                    .take_due()
+            };
             if leases.iter().all(is_timed) {
                 let session = number;
                 self.engine.sessions.forget_options(
-                    InSession { session, place },
+                    InSession {
+                        session,
+                        place: slot,
+                    },
                     (leases[0].key, leases[0].token),
                 );
             }
         }
         let mut list = engine.sessions.deferred.lock(number);
-        match list.records.iter().map(|it| it.due).min() {
+        match list.records.iter().map(|record| record.due).min() {
             // A queue that has got no timer is served at each tick.
             Some(due) if due != NEVER => {
                 let due = due.max(thread.now + 1);
@@ -562,8 +573,8 @@ impl Sessions {
     pub(in crate::engine) fn forget_options(&self, name: InSession, lease: (Key, u64)) {
         let mut list = self.deferred.lock(name.session);
         let found = list.find(name.place, lease);
-        if found.is_some_and(|it| !matches!(it.0.kind, Kind::Set { .. })) {
-            list.give_place(name.place);
+        if found.is_some_and(|found| !matches!(found.0.kind, Kind::Set { .. })) {
+            list.free_slot(name.place);
         }
     }
 
@@ -587,9 +598,9 @@ impl Sessions {
             let book = core.book.get_mut();
             book.caller = Some(*caller);
             for lease in &record.leases {
-                let place = book.in_table.next();
+                let slot = book.in_table.next();
                 book.in_table.add(lease.key, lease.token, lease.hash);
-                book.in_table.unguard(place, (lease.key, lease.token));
+                book.in_table.unguard(slot, (lease.key, lease.token));
             }
             book.seal(record.leases.len());
             let core = Arc::new(core);

@@ -47,7 +47,7 @@ use crate::table::{Contents, Handle, InSession, Layout, Name, SessionLease};
 use crate::types::{Key, Mode};
 
 /// What knows of a lease while the table holds it.
-pub(in crate::engine) enum Keeper {
+pub(in crate::engine) enum Backing {
     /// A session, in that place of its book.
     Session(Arc<SessionCore>, u32),
     /// The record of a lease with terms.
@@ -281,18 +281,21 @@ impl Sessions {
         base: &Base<L>,
         key: Key,
         lease: &SessionLease<L>,
-    ) -> Option<(Keeper, Holder)> {
-        let InSession { session, place } = lease.holder;
-        let (session, place) = if is_list(session) {
+    ) -> Option<(Backing, Holder)> {
+        let InSession {
+            session,
+            place: slot,
+        } = lease.holder;
+        let (session, slot) = if is_list(session) {
             match self.recorded(base, lease.holder, (key, lease.token))? {
-                Recorded::WithOptions(holder) => return Some((Keeper::Record, *holder)),
-                Recorded::InSet(session, place) => (session, place),
+                Recorded::WithOptions(holder) => return Some((Backing::Record, *holder)),
+                Recorded::InSet(session, slot) => (session, slot),
             }
         } else {
             let session = self.get(session)?;
             // Waits until the grant is confirmed or taken back.
             drop(session.book.lock());
-            (session, place)
+            (session, slot)
         };
         let entry = Entry {
             mode: lease.mode,
@@ -303,7 +306,7 @@ impl Sessions {
         let granted = granted.saturating_sub(nanos(session.ttl));
         let mut holder = Holder::new(lease.token, session.owner, Some(granted), entry);
         holder.session = Some(Arc::clone(&session));
-        Some((Keeper::Session(session, place), holder))
+        Some((Backing::Session(session, slot), holder))
     }
 
     /// A queue that holds the session's lease on the key, for a caller that only looks. The caller holds the lock of

@@ -122,11 +122,14 @@ impl Sessions {
 
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(in crate::engine) fn capacity(&self) -> usize {
-        self.shards.iter().map(|it| it.lock().capacity()).sum()
+        self.shards
+            .iter()
+            .map(|shard| shard.lock().capacity())
+            .sum()
     }
 
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(in crate::engine) fn is_empty(&self) -> bool {
-        self.shards.iter().all(|it| it.lock().is_empty())
+        self.shards.iter().all(|shard| shard.lock().is_empty())
     }
 }

@@ -27,8 +27,8 @@ pub(in crate::engine) const EXPIRED: Duration = Duration::from_nanos(1);
 impl SessionCore {
     fn member(&self) -> Member {
         let number = self.book.lock().number;
-        number.map_or(Member::Guard(BY_TOKEN), |it| {
-            Member::Session(HolderId::new(self.owner, it))
+        number.map_or(Member::Guard(BY_TOKEN), |number| {
+            Member::Session(HolderId::new(self.owner, number))
         })
     }
 
@@ -38,7 +38,7 @@ impl SessionCore {
         wake_all(
             watches
                 .iter()
-                .filter_map(|it| it.upgrade()?.set(loss))
+                .filter_map(|signal| signal.upgrade()?.set(loss))
                 .collect(),
         );
     }
@@ -52,7 +52,7 @@ impl SessionCore {
         wake_all(
             watches
                 .iter()
-                .filter_map(|it| it.upgrade()?.set(Loss::Revoked))
+                .filter_map(|signal| signal.upgrade()?.set(Loss::Revoked))
                 .collect(),
         );
     }
@@ -233,9 +233,9 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(crate) fn follow_upgrade(self, owner: u64, old: LockName, token: u64) {
         for core in self.engine.sessions.exported_of(owner) {
             let mut book = core.book.lock();
-            let has_it = book.moved.remove(&old) && book.moved.insert((old.0, token));
+            let had_lease = book.moved.remove(&old) && book.moved.insert((old.0, token));
             drop(book);
-            if let Some(journals) = self.engine.journals().filter(|_| has_it) {
+            if let Some(journals) = self.engine.journals().filter(|_| had_lease) {
                 journals.note_session_lease(&core, (old.0, token));
             }
         }

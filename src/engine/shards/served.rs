@@ -30,9 +30,10 @@ impl<L: Layout> NodeHandler<'_, L> {
         let time = &self.engine.time;
         let now = time.now();
         let map = self.routes.map();
-        let open = map.find(position).filter(|it| it.gate.is_open());
+        let open = map.find(position).filter(|record| record.gate.is_open());
         time.has_authority(now)
-            && open.is_some_and(|it| !time.has_shard_terms() || it.term() > time.tick_of(now))
+            && open
+                .is_some_and(|record| !time.has_shard_terms() || record.term() > time.tick_of(now))
     }
 
     /// Also ready once the engine is closed.
@@ -59,7 +60,10 @@ impl<L: Layout> NodeHandler<'_, L> {
         let later = wakers.range(first..).map(|(awaited, _)| awaited);
         let inside = later.take_while(|awaited| span.is_none_or(|span| span.has(&awaited.0)));
         let inside: Vec<_> = inside.cloned().collect();
-        let woken = inside.iter().filter_map(|it| wakers.remove(it)).collect();
+        let woken = inside
+            .iter()
+            .filter_map(|awaited| wakers.remove(awaited))
+            .collect();
         drop(wakers);
         wake_all(woken);
     }

@@ -48,11 +48,11 @@ impl Reservation for Backend {
 }
 
 fn with_blocks_of(tokens: u64) -> (Arc<World>, Arc<Ledger>) {
-    kept(World::with(1, None, false), tokens)
+    with_reservation(World::with(1, None, false), tokens)
 }
 
 /// Gives a new manager a reservation.
-fn kept(world: Arc<World>, tokens: u64) -> (Arc<World>, Arc<Ledger>) {
+fn with_reservation(world: Arc<World>, tokens: u64) -> (Arc<World>, Arc<Ledger>) {
     let ledger = Arc::new(Ledger::default());
     let tokens = NonZeroU64::new(tokens).expect("some");
     let keeper = Keeper::new(Box::new(Backend(Arc::clone(&ledger))), tokens, None);
@@ -145,9 +145,9 @@ fn shuttle_tokens_are_of_blocks_that_do_not_follow() {
 /// The authority is lost and won again, or the block changes, while a place comes free that another caller waits for.
 /// A caller that does not wait never passes the line (I7).
 #[test]
-fn shuttle_the_line_outlives_a_loss_of_authority() {
+fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
     check(|| {
-        let (world, _) = kept(World::with(64, Some(1), false), 1_000);
+        let (world, _) = with_reservation(World::with(64, Some(1), false), 1_000);
         let held = world.locks.try_acquire(KEY, 1, LONG).expect("free");
         let held = held.into_owned();
         let mut first = Box::pin(world.locks.acquire(OTHER, 2, LONG).into_owned());

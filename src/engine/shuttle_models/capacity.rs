@@ -20,7 +20,7 @@ fn wait_for_slot(world: &World, key: u64) {
 
 /// Holders of one key that share it take a place each, beside that of another key.
 #[test]
-fn shuttle_sharers_take_a_place_each() {
+fn shuttle_sharers_take_a_slot_each() {
     check(|| {
         let world = World::with(64, Some(2), false);
         let writer = world.locks.try_acquire(KEY, 1, LONG);
@@ -62,7 +62,7 @@ fn shuttle_sharers_take_a_place_each() {
 /// The owner of a lease enters it again, for which the lease moves from the table to its queue. Another thread finds
 /// in the bucket what is left of it. The lease takes one place all the time.
 #[test]
-fn shuttle_a_lease_keeps_its_place_on_its_way_to_the_queue() {
+fn shuttle_a_lease_keeps_its_slot_on_its_way_to_the_queue() {
     check(|| {
         let world = World::with(64, Some(2), false);
         let held = world.locks.try_acquire(KEY, 1, LONG);
@@ -90,7 +90,7 @@ fn shuttle_a_lease_keeps_its_place_on_its_way_to_the_queue() {
 
 /// A place comes free while a waiter joins the empty line: one of the two threads sees the other (I7).
 #[test]
-fn shuttle_a_free_place_and_a_new_waiter_see_each_other() {
+fn shuttle_a_free_slot_and_a_new_waiter_see_each_other() {
     check(|| {
         let (world, held) = full();
         let waiter = world.spawn(|world| wait_for_slot(world, OTHER));
@@ -103,7 +103,7 @@ fn shuttle_a_free_place_and_a_new_waiter_see_each_other() {
 /// A waiter leaves the line while it may be given the place. Another one joins the line, and a third caller
 /// does not wait.
 #[test]
-fn shuttle_a_waiter_that_leaves_the_line_passes_its_place_on() {
+fn shuttle_a_waiter_that_leaves_the_capacity_queue_passes_its_slot_on() {
     check(|| {
         let (world, held) = full();
         let mut leaver = Box::pin(world.locks.acquire(OTHER, 2, LONG).into_owned());
@@ -126,19 +126,19 @@ fn shuttle_a_waiter_that_leaves_the_line_passes_its_place_on() {
 /// The waiters in line are given the place in their order, whichever thread frees it. A caller that does not
 /// wait never passes them.
 #[test]
-fn shuttle_the_line_is_served_in_order() {
+fn shuttle_the_capacity_queue_is_served_in_order() {
     check(|| {
         let (world, held) = full();
         let served = Arc::new(Plain::new(0));
-        let line: [_; 2] = std::array::from_fn(|place| {
-            let key = OTHER + place as u64;
+        let waiters: [_; 2] = std::array::from_fn(|index| {
+            let key = OTHER + index as u64;
             let mut acquire = Box::pin(world.locks.acquire(key, key, LONG).into_owned());
             assert!(poll(&mut acquire).is_none(), "there is no place");
             let served = Arc::clone(&served);
             world.spawn(move |world| {
                 let lease = shuttle::future::block_on(acquire).expect("its turn");
                 let before = served.fetch_add(1, PlainOrdering::SeqCst);
-                assert_eq!(before, place as u64, "I7: first come, first served");
+                assert_eq!(before, index as u64, "I7: first come, first served");
                 world.visits.work_beside(lease);
             })
         });
@@ -154,7 +154,7 @@ fn shuttle_the_line_is_served_in_order() {
             }
         });
         assert_eq!(held.release(), Ok(()));
-        line.into_iter().for_each(join);
+        waiters.into_iter().for_each(join);
         join(passer);
         world.settle();
     });
@@ -163,7 +163,7 @@ fn shuttle_the_line_is_served_in_order() {
 /// Two threads have one lease at a time, under a limit of two. So neither is refused, whichever has borrowed the places.
 /// With one key, a grant that has its place may lose its bucket.
 #[test]
-fn shuttle_a_loan_neither_hides_a_place_nor_adds_one() {
+fn shuttle_a_loan_neither_hides_a_slot_nor_adds_one() {
     check(|| {
         let world = World::with(64, Some(2), false);
         let pairs = |world: &World, key: u64| {
@@ -178,18 +178,18 @@ fn shuttle_a_loan_neither_hides_a_place_nor_adds_one() {
         let other = world.spawn(move |world| pairs(world, either(KEY, OTHER)));
         pairs(&world, KEY);
         join(other);
-        let room = world.spawn(|world| {
+        let granted = world.spawn(|world| {
             let leases = [5, 6, 7].map(|key| world.locks.try_acquire(key, 1, LONG));
             leases.iter().flatten().count()
         });
-        assert_eq!(join(room), 2);
+        assert_eq!(join(granted), 2);
         world.settle();
     });
 }
 
 /// A place goes back to its loan while a waiter joins the empty line, and the thread then does nothing more.
 #[test]
-fn shuttle_a_lent_place_and_a_new_waiter_see_each_other() {
+fn shuttle_a_lent_slot_and_a_new_waiter_see_each_other() {
     check(|| {
         let world = World::with(64, Some(1), false);
         world.pass_by(1);

@@ -5,15 +5,15 @@ use crate::error::SessionError;
 
 /// The guard and the queue that takes the lease over agree on which of them ends it.
 #[test]
-fn shuttle_a_lease_with_terms_ends_once() {
+fn shuttle_a_lease_with_options_ends_once() {
     check(|| {
         let world = World::new();
         let waiter = world.spawn(|world| world.wait(2));
-        let looker = toss().then(|| world.spawn(|world| world.locks.holder(KEY)));
+        let reader = toss().then(|| world.spawn(|world| world.locks.holder(KEY)));
         let lease = world.locks.acquire(KEY, 1, LONG).auto_renew(LONG).wait();
         world.visits.visit(lease.expect("it is granted or waits"));
         join(waiter);
-        looker.map(join);
+        reader.map(join);
         world.settle();
     });
 }
@@ -26,11 +26,11 @@ fn shuttle_a_set_is_released_or_has_lost_a_key() {
         let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
         let set = set.expect("the keys are free");
         let key = either(KEY, OTHER);
-        let looker = world.spawn(move |world| world.locks.holder(key));
+        let reader = world.spawn(move |world| world.locks.holder(key));
         let token = set.token(world.locks.key(key));
         let released = set.release();
         assert_eq!(released, Ok(()), "a look loses no key");
-        assert!(join(looker).is_none_or(|it| Some(it.token) == token));
+        assert!(join(reader).is_none_or(|holder| Some(holder.token) == token));
 
         let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
         let set = set.expect("the keys are free");

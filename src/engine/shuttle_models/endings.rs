@@ -68,7 +68,7 @@ fn shuttle_an_expired_lease_passes_on() {
             lease.expect("the lease passes on").detach()
         });
         let second = world.spawn(|world| world.wait(3));
-        let looker = world.spawn(move |world| {
+        let reader = world.spawn(move |world| {
             if toss() {
                 world.pass_by(4);
             } else {
@@ -82,7 +82,7 @@ fn shuttle_an_expired_lease_passes_on() {
         world.pass(SHORT);
         let second = join(second);
         assert!(held < first && held < second, "I2");
-        join(looker);
+        join(reader);
         drop(above);
         // The driver may still have to count the ends of the leases.
         let Some(World { locks, engine, .. }) = Arc::into_inner(world) else {

@@ -43,7 +43,7 @@ impl World {
         assert_eq!(self.shards().freeze(&[Span::from(0)]), Ok(()));
         let export = self.shards().export(&Span::from(0), 2).expect("frozen");
         let mut leases = export.content.leases.into_iter();
-        leases.find(|it| it.key == Key::from_raw(KEY.into()))
+        leases.find(|lease| lease.key == Key::from_raw(KEY.into()))
     }
 
     pub(super) fn close_shard(&self) {
@@ -71,7 +71,7 @@ fn shuttle_a_grant_is_refused_or_exported() {
                 Err(other) => panic!("{other:?}"),
             }
         });
-        let exported = world.export().map(|it| it.token);
+        let exported = world.export().map(|lease| lease.token);
         assert_eq!(join(granter), exported);
         world.close_shard();
     });
@@ -94,7 +94,9 @@ fn shuttle_a_renewal_is_refused_or_exported() {
                 Err(other) => panic!("{other:?}"),
             }
         });
-        let exported = world.export().map(|it| Duration::from_nanos(it.remaining));
+        let exported = world
+            .export()
+            .map(|lease| Duration::from_nanos(lease.remaining));
         assert!(Some(join(renewer)) <= exported, "I5");
         world.close_shard();
     });
@@ -130,10 +132,10 @@ fn shuttle_a_waiter_is_refused_or_its_lease_exported() {
             Err(other) => panic!("{other:?}"),
         });
         let releaser = world.spawn(move |_| drop(lease));
-        let exported = world.export().filter(|it| it.owner == 2);
+        let exported = world.export().filter(|lease| lease.owner == 2);
         join(releaser);
         world.close_shard();
-        assert_eq!(join(waiter), exported.map(|it| it.token));
+        assert_eq!(join(waiter), exported.map(|lease| lease.token));
     });
 }
 
@@ -161,7 +163,7 @@ fn shuttle_a_thaw_leaves_no_waiter_behind() {
         let (lease, _above) = world.hold(LONG);
         let waiter = world.spawn(|world| world.locks.acquire(KEY, 2, LONG).wait().map(drop));
         let releaser = world.spawn(move |_| drop(lease));
-        assert!(world.export().is_none_or(|it| it.owner <= 2));
+        assert!(world.export().is_none_or(|lease| lease.owner <= 2));
         assert_eq!(world.shards().thaw(&Span::from(0), 3), Ok(()));
         join(releaser);
         let answer = join(waiter);
@@ -220,7 +222,7 @@ fn shuttle_a_keep_alive_is_refused_or_exported() {
 }
 
 #[test]
-fn shuttle_a_lease_is_never_told_to_be_over_while_its_shard_thaws() {
+fn shuttle_a_lease_is_never_reported_as_over_while_its_shard_thaws() {
     check(|| {
         let world = World::node();
         let (lease, _above) = world.hold(TICK);
@@ -247,10 +249,10 @@ fn shuttle_a_range_is_refused_or_exported() {
         });
         assert_eq!(world.shards().freeze(&[Span::from(0)]), Ok(()));
         let export = world.shards().export(&Span::from(0), 2).expect("frozen");
-        let exported = export.content.ranges.first().map(|it| it.token);
+        let exported = export.content.ranges.first().map(|range| range.token);
         let (granted, mut scan) = join(scanner);
         assert!(
-            granted.is_none_or(|it| Some(it.get()) == exported),
+            granted.is_none_or(|token| Some(token.get()) == exported),
             "I1: {granted:?} is left behind"
         );
         assert!(granted.is_none() || scan.prepare().is_err());
@@ -270,7 +272,7 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
             move |world| {
                 assert_eq!(world.shards().freeze(std::slice::from_ref(&all)), Ok(()));
                 let export = world.shards().export(&all, 2).expect("frozen");
-                let tokens = export.content.leases.iter().map(|it| it.token);
+                let tokens = export.content.leases.iter().map(|lease| lease.token);
                 tokens.collect::<Vec<_>>()
             }
         });
@@ -297,7 +299,7 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
 /// Two slots share a limit of two leases. Grants and ends in both race with the recall of their allowances, and with a
 /// split and a merge.
 #[test]
-fn shuttle_a_shard_has_room_for_exactly_its_limit() {
+fn shuttle_a_shard_grants_exactly_up_to_its_limit() {
     check(|| {
         let (whole, reshapes) = (Span::from(0..2), toss());
         let world = World::routed(Routing::Caller { slots: 2 }, &whole, Some(2));

@@ -33,7 +33,7 @@ fn shuttle_a_close_finds_a_waiter_for_a_free_key_in_the_index() {
         let world = indexed(Routing::Caller { slots: 2 }, &Span::from(0), Some(1));
         open(&world, &Span::from(1));
         let [key, other] = [0, 1].map(|slot| Key::from_raw(1).in_slot(slot, &world.engine.seed));
-        let _only_place = world.locks.try_acquire(other, 1, LONG).expect("free");
+        let _only_slot = world.locks.try_acquire(other, 1, LONG).expect("free");
         let waiter = world.spawn(move |world| world.locks.acquire(key, 2, LONG).wait().map(drop));
         close(&world, &Span::from(0));
         assert!(matches!(join(waiter), Err(AcquireError::NotServed { .. })));

@@ -17,7 +17,7 @@ impl World {
         let key = Key::from_raw(KEY.into());
         let is_open = |queue: &mut crate::queue::KeyQueue| queue.lanes.is_some();
         let mut stripes = self.engine.queues.stripes();
-        assert!(stripes.any(|it| it.lock().get_open(key).is_some_and(is_open)));
+        assert!(stripes.any(|stripe| stripe.lock().get_open(key).is_some_and(is_open)));
         leases.pop().expect("four")
     }
 
@@ -81,7 +81,7 @@ fn shuttle_a_grant_in_a_lane_is_refused_or_exported() {
         let exporter = world.spawn(move |world| {
             assert_eq!(world.shards().freeze(&[span.clone()]), Ok(()));
             let export = world.shards().export(&span, 2).expect("frozen");
-            Vec::from_iter(export.content.leases.iter().map(|it| it.token))
+            Vec::from_iter(export.content.leases.iter().map(|lease| lease.token))
         });
         let second = match world.intend() {
             Ok(lease) => Some(lease.detach().get()),
@@ -92,7 +92,7 @@ fn shuttle_a_grant_in_a_lane_is_refused_or_exported() {
         let mut exported = join(exporter);
         match released {
             Ok(()) => assert!(!exported.contains(&token), "a released lease lives on"),
-            Err(ReleaseError::NotServed { .. }) => exported.retain(|&it| it != token),
+            Err(ReleaseError::NotServed { .. }) => exported.retain(|&other| other != token),
             Err(other) => panic!("{other:?}"),
         }
         assert_eq!(exported, Vec::from_iter(second));

@@ -62,14 +62,17 @@ fn shuttle_a_late_answer_is_no_lease_of_the_past() {
         };
         assert_eq!(held.release(), Ok(()));
         let was_taken = taken.load(PlainOrdering::SeqCst) == 1;
-        let told = poll(&mut late).map(|answer| answer.expect("it is granted or waits"));
-        assert!(told.is_none() || !was_taken, "I1: owner 5 holds the key");
+        let reported = poll(&mut late).map(|answer| answer.expect("it is granted or waits"));
+        assert!(
+            reported.is_none() || !was_taken,
+            "I1: owner 5 holds the key"
+        );
         drop(join(next));
-        if told.is_none() {
+        if reported.is_none() {
             let lease = poll(&mut late).expect("it is its turn").expect("granted");
             assert!(lease.is_live());
         }
-        drop((told, above));
+        drop((reported, above));
         world.settle();
     });
 }
@@ -100,7 +103,7 @@ fn shuttle_a_poll_keeps_all_keys_or_none() {
             Poll::Pending => None,
         };
         let next = join(next);
-        let both = held.as_ref().is_some_and(|it| it.is_live())
+        let both = held.as_ref().is_some_and(|set| set.is_live())
             && next.as_ref().is_some_and(Lease::is_live);
         assert!(!both, "I1");
         assert!(held.is_some() || next.is_some(), "neither has the key");

@@ -199,7 +199,7 @@ fn shuttle_a_lease_of_a_session_ends_once() {
 
 /// A thread that watches a lease is told of its end, in whatever way it ends, and of nothing else.
 #[test]
-fn shuttle_a_loss_is_told_once_and_always() {
+fn shuttle_a_loss_is_signalled_once_and_always() {
     check(|| {
         let world = World::new();
         let (held, above) = world.hold(LONG);

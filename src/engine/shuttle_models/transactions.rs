@@ -29,7 +29,8 @@ fn shuttle_an_abort_leaves_no_lock_and_no_waiter() {
         let mut work = world.locks.transaction(1, LONG).into_owned();
         let (handle, stays) = (work.handle(), toss());
         let worker = world.spawn(move |world| {
-            let locked = [(OTHER, false), second].map(|it| lock(world, &mut work, it).is_ok());
+            let locked =
+                [(OTHER, false), second].map(|wanted| lock(world, &mut work, wanted).is_ok());
             match locked == [true; 2] && toss() {
                 true => Err(work.commit()),
                 false => Ok(work),

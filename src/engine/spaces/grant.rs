@@ -70,7 +70,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
     ) -> Option<R> {
         self.with(&*self.of(waiter.key())?, |locked| {
             let found = locked.state.table.waiter(waiter.number());
-            let ask = found.filter(|it| Arc::ptr_eq(&it.0, waiter))?.1.clone();
+            let ask = found
+                .filter(|entry| Arc::ptr_eq(&entry.0, waiter))?
+                .1
+                .clone();
             Some(f(locked, &ask))
         })
     }
@@ -150,7 +153,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let gate = self.gate(&ask.interval, true)?;
         if let Some(token) = request.upgrade {
             let old = self.state.table.get((plain.key, token));
-            let old = old.filter(|it| !it.was_transferred && it.parts.is_none());
+            let old = old.filter(|lock| !lock.was_transferred && lock.parts.is_none());
             let token = FencingToken::granted(token);
             deadline = deadline.max(old.ok_or(AcquireError::Lapsed { token })?.deadline);
         } else if base.capacity.is_limited() && !base.capacity.take_for_new(self.thread) {

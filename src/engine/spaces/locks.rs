@@ -82,7 +82,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 .state
                 .table
                 .get(name)
-                .is_some_and(|it| it.whole.is_position());
+                .is_some_and(|lock| lock.whole.is_position());
             if is_position && seen.contents.owner != owner {
                 let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
                 locked.state.table.change(name, |lock| {
@@ -132,7 +132,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             };
             match (loss, locked.state.table.get_mut(name)) {
                 (None, Some(lock)) => {
-                    add_watch(&mut lock.watches, Arc::downgrade(&signal), |it| it);
+                    add_watch(&mut lock.watches, Arc::downgrade(&signal), |watch| watch);
                 }
                 (loss, _) => _ = signal.set(loss.unwrap_or(Loss::Revoked)),
             }
@@ -171,7 +171,11 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// The id of the lock's transaction, or 0.
     pub(in crate::engine) fn transaction_of(self, space: &SpaceCore, name: LockName) -> u64 {
         self.with(space, |locked| {
-            locked.state.table.get(name).map_or(0, |it| it.transaction)
+            locked
+                .state
+                .table
+                .get(name)
+                .map_or(0, |lock| lock.transaction)
         })
     }
 
@@ -193,7 +197,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 .state
                 .table
                 .get_mut(name)
-                .filter(|it| it.owner == owner);
+                .filter(|lock| lock.owner == owner);
             own.ok_or(OVER)?.is_known_in_part = true;
             Ok(seen)
         })
@@ -237,7 +241,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 return (owned, None);
             }
             let own = locked.state.table.get(name);
-            let Some(own) = own.filter(|it| !it.was_transferred) else {
+            let Some(own) = own.filter(|lock| !lock.was_transferred) else {
                 return (owned, None);
             };
             let rest = (!own.has_left()).then(|| own.missing());
@@ -352,14 +356,14 @@ impl<L: Layout> LockedSpace<'_, L> {
         let table = &self.state.table;
         let mut names = match key.as_position() {
             Some(at) => table.overlapping(&Interval::of_position(at)),
-            None => table.locks().map(|it| it.0).collect(),
+            None => table.locks().map(|entry| entry.0).collect(),
         };
         names.retain(|name| name.0 == key);
         names.sort_unstable();
         let mut holders = vec![];
         for (name, lock) in names
             .into_iter()
-            .filter_map(|it| Some((it, table.get(it)?)))
+            .filter_map(|name| Some((name, table.get(name)?)))
         {
             match self.check_served(lock) {
                 Ok(()) => holders.push(Seen::plain(contents(name, lock))),

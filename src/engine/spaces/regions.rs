@@ -111,8 +111,10 @@ impl Regions {
 /// The positions of the shard that has this one; all, if there is no such shard.
 fn shard_at(routes: Router<'_>, position: &Point) -> Interval {
     let (mut buffer, map) = ([0; 16], routes.map());
-    let record = position.bytes(&mut buffer).and_then(|it| map.find(it));
-    record.map_or_else(Interval::all, |it| it.span.positions())
+    let record = position
+        .bytes(&mut buffer)
+        .and_then(|bytes| map.find(bytes));
+    record.map_or_else(Interval::all, |record| record.span.positions())
 }
 
 /// The smallest interval that has both.
@@ -125,12 +127,12 @@ fn hull(one: Interval, other: &Interval) -> Interval {
 
 /// A position in `part` that a lock or a waiter has.
 fn used_in(table: &RangeTable, part: &Interval) -> Option<Point> {
-    let start_in = |it: &Interval| Some(it.within(part)?.start);
+    let start_in = |interval: &Interval| Some(interval.within(part)?.start);
     let lock = table.any_overlapping(part);
-    let held = lock.and_then(|it| it.intervals().iter().find_map(start_in));
+    let held = lock.and_then(|lock| lock.intervals().iter().find_map(start_in));
     held.or_else(|| {
         let mut waiters = table.waiters_against(part, Mode::Exclusive);
-        waiters.find_map(|it| start_in(&it.1.interval))
+        waiters.find_map(|waiter| start_in(&waiter.1.interval))
     })
 }
 

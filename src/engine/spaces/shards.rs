@@ -58,7 +58,7 @@ fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
 fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
     let (map, span) = (routes.map(), span_of(interval));
     let mut records = map.overlapping(&span);
-    records.any(|it| it.gate.state() != ShardState::Closed && it.exported_for == 0)
+    records.any(|record| record.gate.state() != ShardState::Closed && record.exported_for == 0)
 }
 
 /// The gate of the shard in which the interval begins, and whether it ends there too.
@@ -85,13 +85,17 @@ impl<L: Layout> SpaceHandler<'_, L> {
     ) {
         let (spaces, positions) = (&self.engine.spaces, positions_of(span));
         let numbers = spaces.regions.spaces_in(span).into_iter();
-        for space in numbers.filter_map(|it| spaces.get(it)) {
+        for space in numbers.filter_map(|number| spaces.get(number)) {
             self.with(&space, |locked| {
                 let names = if span.as_keys().is_some() {
                     locked.state.table.overlapping(&positions)
                 } else {
-                    let here = locked.state.table.locks().filter(|it| !it.1.has_left());
-                    here.map(|it| it.0).collect()
+                    let here = locked
+                        .state
+                        .table
+                        .locks()
+                        .filter(|entry| !entry.1.has_left());
+                    here.map(|entry| entry.0).collect()
                 };
                 f(locked, names);
                 locked.narrow_regions(&positions);
@@ -106,7 +110,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             for waiter in locked.waiters_in(span) {
                 locked.answer(&waiter, Err(refusal.into()));
             }
-            locked.tell_holders(&names, loss);
+            locked.notify_holders(&names, loss);
             for name in names {
                 let Some(mut lock) = locked.state.table.remove(name) else {
                     continue;
@@ -114,7 +118,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 let rest = lock
                     .intervals()
                     .iter()
-                    .flat_map(|it| it.without(&positions));
+                    .flat_map(|interval| interval.without(&positions));
                 (lock.parts, lock.is_known_in_part) = (Some(rest.collect()), false);
                 if lock.has_left() {
                     locked.report_end(name, &mut lock, loss);
@@ -129,7 +133,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Where a lock on that interval begins among the spans.
     pub(crate) fn position_of(self, space: &SpaceCore, interval: &Interval) -> Vec<u8> {
-        match self.engine.node().map(|it| it.routes.routing) {
+        match self.engine.node().map(|node| node.routes.routing) {
             Some(Routing::Ranges) | None => interval.start.to_vec().unwrap_or_default(),
             Some(slots) => slots.slot(space.name).to_be_bytes().to_vec(),
         }
@@ -162,7 +166,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// Whether this node answers for one of these pieces of a range.
     pub(in crate::engine) fn answers_for(self, pieces: &[Interval]) -> bool {
         let node = self.engine.node();
-        node.is_some_and(|node| pieces.iter().any(|it| is_here(node.routes, it)))
+        node.is_some_and(|node| pieces.iter().any(|piece| is_here(node.routes, piece)))
     }
 
     /// Whether the lock is a range with a piece that this node answers for, whatever became of the others.
@@ -192,12 +196,15 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     pub(super) fn ranges(&self) -> Option<Router<'_>> {
-        self.routes().filter(|it| it.routing == Routing::Ranges)
+        self.routes()
+            .filter(|routes| routes.routing == Routing::Ranges)
     }
 
     /// On a node with slots, fails unless the shard of the space is open.
     pub(super) fn check_slot(&self) -> Result<(), NotServed> {
-        let slots = self.routes().filter(|it| it.routing != Routing::Ranges);
+        let slots = self
+            .routes()
+            .filter(|routes| routes.routing != Routing::Ranges);
         slots.map_or(Ok(()), |routes| routes.gate(self.space.name).check())
     }
 
@@ -226,7 +233,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// Counts a lock for the limit of the shard in which it begins, unless it is counted. False if that shard would go
     /// above its limit by more than `over`.
     pub(super) fn count(&self, lock: &mut RangeLock, over: usize) -> bool {
-        let limited = self.routes().filter(|it| it.limit.is_some());
+        let limited = self.routes().filter(|routes| routes.limit.is_some());
         let (Some(routes), None, [first, ..]) = (limited, &lock.counted_at, lock.intervals())
         else {
             return true;
@@ -258,7 +265,10 @@ impl<L: Layout> LockedSpace<'_, L> {
             (gate, true) => gate.check(),
             _ => gates(routes, part).0.into_iter().try_for_each(Gate::check),
         };
-        let mut parts = lock.intervals().iter().filter(|it| !it.is_empty());
+        let mut parts = lock
+            .intervals()
+            .iter()
+            .filter(|interval| !interval.is_empty());
         parts.try_for_each(check).map_err(Gone::NotServed)
     }
 
@@ -278,7 +288,9 @@ impl<L: Layout> LockedSpace<'_, L> {
         if lock.has_left() {
             return self.is_exported_in(&lock.whole);
         }
-        lock.intervals().iter().any(|it| self.is_exported_in(it))
+        lock.intervals()
+            .iter()
+            .any(|interval| self.is_exported_in(interval))
     }
 
     pub(super) fn is_exported_in(&self, interval: &Interval) -> bool {
@@ -287,7 +299,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             return shards.is_exported(self.space.name) && self.ranges().is_none();
         };
         let (map, span) = (routes.map(), span_of(interval));
-        map.overlapping(&span).any(|it| it.exported_for > 0)
+        map.overlapping(&span).any(|record| record.exported_for > 0)
     }
 
     /// The tick at which the first own term of the shards with these intervals ends.
@@ -312,7 +324,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             intervals.iter().map(span_of).collect::<Vec<_>>(),
         );
         let records = spans.iter().flat_map(|span| map.overlapping(span));
-        let here = records.filter(|it| it.gate.state() != ShardState::Closed);
+        let here = records.filter(|record| record.gate.state() != ShardState::Closed);
         here.map(Record::term).min().unwrap_or(ENDLESS)
     }
 
@@ -359,17 +371,19 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     fn waiters_in(&self, span: &Span) -> Vec<Arc<Waiter>> {
         let positions = positions_of(span);
-        let is_in = |it: &Interval| it.starts_in(&positions) || it.within(&positions).is_some();
+        let is_in = |interval: &Interval| {
+            interval.starts_in(&positions) || interval.within(&positions).is_some()
+        };
         let waiters = self
             .state
             .table
             .waiters()
-            .filter(|it| is_in(&it.1.interval));
-        waiters.map(|it| it.0.clone()).collect()
+            .filter(|entry| is_in(&entry.1.interval));
+        waiters.map(|entry| entry.0.clone()).collect()
     }
 
     /// Has the transactions of these locks look at them, and sets their signals.
-    pub(super) fn tell_holders(&mut self, names: &[LockName], loss: Loss) {
+    pub(super) fn notify_holders(&mut self, names: &[LockName], loss: Loss) {
         for &name in names {
             if let Some(lock) = self.state.table.get_mut(name) {
                 drop(self.base.interventions.begin(lock.owner, name.0));

@@ -26,7 +26,11 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn all_live(self) -> Vec<Seen> {
         let mut all = vec![];
         self.with_each(|locked| {
-            let here = locked.state.table.locks().filter(|it| !it.1.has_left());
+            let here = locked
+                .state
+                .table
+                .locks()
+                .filter(|entry| !entry.1.has_left());
             all.extend(here.map(|(name, lock)| Seen::plain(contents(name, lock))));
         });
         all
@@ -41,7 +45,11 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(in crate::engine) fn save(self, now: u64) -> Vec<SavedRange> {
         let mut saved = vec![];
         self.with_each(|locked| {
-            let here = locked.state.table.locks().filter(|it| !it.1.has_left());
+            let here = locked
+                .state
+                .table
+                .locks()
+                .filter(|entry| !entry.1.has_left());
             saved.extend(here.map(|(name, lock)| locked.save(name, lock, now)));
         });
         saved.sort_unstable_by_key(SavedRange::name);
@@ -52,15 +60,16 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(in crate::engine) fn export(self, span: &Span, now: u64) -> Vec<SavedRange> {
         let (mut saved, positions) = (vec![], positions_of(span));
         self.in_span(span, |locked, names| {
-            locked.tell_holders(&names, Loss::Moved);
+            locked.notify_holders(&names, Loss::Moved);
             let locks = names.into_iter();
-            for (name, lock) in locks.filter_map(|it| Some((it, locked.state.table.get(it)?))) {
+            for (name, lock) in locks.filter_map(|name| Some((name, locked.state.table.get(name)?)))
+            {
                 let mut range = locked.save(name, lock, now);
                 let parts = lock
                     .intervals()
                     .iter()
-                    .filter_map(|it| it.within(&positions));
-                let parts: Vec<_> = parts.filter(|it| *it != lock.whole).collect();
+                    .filter_map(|interval| interval.within(&positions));
+                let parts: Vec<_> = parts.filter(|part| *part != lock.whole).collect();
                 range.parts = parts.iter().map(Bounds::of).collect();
                 saved.push(range);
             }
@@ -75,7 +84,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
         let is_inside = if let Some((slots, node)) = span.as_slots().zip(self.engine.node()) {
             saved.parts.is_empty() && slots.contains(&node.routes.routing.slot(saved.space))
         } else {
-            let is_inside = |it: &Interval| it.within(&positions_of(span)).as_ref() == Some(it);
+            let is_inside = |interval: &Interval| {
+                interval.within(&positions_of(span)).as_ref() == Some(interval)
+            };
             saved.intervals().iter().all(is_inside)
         };
         is_inside && saved.key.space_of_lock() == Some(number)
@@ -99,7 +110,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                     locked.state.table.insert(saved.name(), other);
                 }
                 left => {
-                    lock.transaction = left.map_or(0, |it| it.transaction);
+                    lock.transaction = left.map_or(0, |old| old.transaction);
                     locked.begin(saved.name(), lock);
                 }
             }
@@ -155,7 +166,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             waiters: vec![],
             delayed: None,
         };
-        for ((key, token), lock) in self.state.table.locks().filter(|it| !it.1.has_left()) {
+        for ((key, token), lock) in self.state.table.locks().filter(|entry| !entry.1.has_left()) {
             let found = keys.entry(key);
             let found = found.or_insert_with(|| new(key, &lock.whole, lock.is_numeric));
             found.holders.push(HolderSnapshot {

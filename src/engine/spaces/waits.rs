@@ -1,7 +1,7 @@
 //! What deadlock detection asks of spaces (`engine/deadlock`).
 
 use super::{SpaceCore, SpaceHandler};
-use crate::engine::deadlock::{Ask, Blocker};
+use crate::engine::deadlock::{Blocker, BlockerQuery};
 use crate::queue::{LockName, RangeLock, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
@@ -11,7 +11,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(in crate::engine) fn blockers(
         self,
         waiter: &Arc<Waiter>,
-        what: Ask,
+        what: BlockerQuery,
         most: usize,
     ) -> Option<Vec<Blocker>> {
         self.with_waiter(waiter, |locked, ask| {
@@ -21,19 +21,20 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 (found.len() >= most).then_some(())
             });
             let ahead: Vec<&Arc<Waiter>> = match what {
-                Ask::Rivals(_) if ask.passes => vec![],
-                Ask::Rivals(_) => {
+                BlockerQuery::Rivals(_) if ask.passes => vec![],
+                BlockerQuery::Rivals(_) => {
                     let against = table.waiters_against(&ask.interval, ask.mode);
                     against
-                        .map(|it| &it.0)
-                        .filter(|it| it.number() < number)
+                        .map(|entry| &entry.0)
+                        .filter(|other| other.number() < number)
                         .collect()
                 }
                 _ => {
                     let nearest = table.nearest_ahead(ask, number).into_iter();
                     // One that asks for the same waits for nothing else.
-                    let is_needed = |it: &(_, bool)| !it.1 || matches!(what, Ask::Edges);
-                    nearest.filter(is_needed).map(|it| it.0).collect()
+                    let is_needed =
+                        |entry: &(_, bool)| !entry.1 || matches!(what, BlockerQuery::Edges);
+                    nearest.filter(is_needed).map(|entry| entry.0).collect()
                 }
             };
             found.extend(ahead.into_iter().cloned().map(Blocker::Waiter));
@@ -51,9 +52,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
             let table = &locked.state.table;
             let nearest = table.nearest_ahead(ask, waiter.number());
             let of_ahead = ahead.request.core().map(|core| core.id);
-            let is_its = |_, lock: &RangeLock| (Some(lock.transaction) == of_ahead).then_some(());
-            nearest.iter().any(|it| Arc::ptr_eq(it.0, ahead))
-                && table.find_conflict(ask, is_its).is_none()
+            let is_of_ahead =
+                |_, lock: &RangeLock| (Some(lock.transaction) == of_ahead).then_some(());
+            nearest.iter().any(|entry| Arc::ptr_eq(entry.0, ahead))
+                && table.find_conflict(ask, is_of_ahead).is_none()
         });
         is_only_behind == Some(true)
     }
@@ -69,8 +71,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(in crate::engine) fn behind(self, waiter: &Arc<Waiter>) -> Vec<Arc<Waiter>> {
         let behind = self.with_waiter(waiter, |locked, ask| {
             let against = locked.state.table.waiters_against(&ask.interval, ask.mode);
-            let later = against.filter(|it| !it.1.passes && it.0.number() > waiter.number());
-            later.map(|it| Arc::clone(&it.0)).collect()
+            let later =
+                against.filter(|entry| !entry.1.passes && entry.0.number() > waiter.number());
+            later.map(|entry| Arc::clone(&entry.0)).collect()
         });
         behind.unwrap_or_default()
     }
@@ -90,9 +93,12 @@ impl<L: Layout> SpaceHandler<'_, L> {
             let against = lock
                 .intervals()
                 .iter()
-                .flat_map(|it| table.waiters_against(it, lock.mode));
+                .flat_map(|interval| table.waiters_against(interval, lock.mode));
             let others = against.filter(|(_, ask)| ask.transaction != lock.transaction);
-            others.take(most).map(|it| Arc::clone(&it.0)).collect()
+            others
+                .take(most)
+                .map(|entry| Arc::clone(&entry.0))
+                .collect()
         })
     }
 
@@ -104,7 +110,13 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     pub(in crate::engine) fn all_waiters(self, all: &mut Vec<Arc<Waiter>>) {
         self.with_each(|locked| {
-            all.extend(locked.state.table.waiters().map(|it| Arc::clone(&it.0)));
+            all.extend(
+                locked
+                    .state
+                    .table
+                    .waiters()
+                    .map(|entry| Arc::clone(&entry.0)),
+            );
         });
     }
 }

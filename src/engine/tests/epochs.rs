@@ -17,7 +17,7 @@ fn an_epoch_that_is_used_up_refuses_until_it_is_raised() {
             while engine.table.help_resize(thread, usize::MAX) {}
         });
     };
-    let token = || node.try_acquire(1, 1, ttl).map(|it| it.token().get());
+    let token = || node.try_acquire(1, 1, ttl).map(|lease| lease.token().get());
     node.open(0, 1).unwrap();
     raise((1 << 43) - (1 << 32));
     assert_eq!(node.shards()[0].tokens_left, 0);

@@ -33,7 +33,7 @@ fn engine(clock: &ManualClock) -> Arc<Engine<Wide>> {
 /// take that lock first, and then it succeeds (I5). If the lease were not registered with the wheel again, it
 /// would never end, and its waiter would never get the key.
 #[test]
-fn a_lease_that_is_renewed_after_the_wheels_look_still_expires() {
+fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
     for observed in [false, true] {
         let clock = ManualClock::new();
         let engine = engine(&clock);
@@ -100,7 +100,7 @@ fn narrow(clock: &ManualClock, max_leases: Option<usize>) -> Arc<Engine<Narrow>>
 /// I9: a key that is kept free takes two cells and a queue, so it counts within the limit on leases.
 /// Otherwise the memory would grow with the number of keys that were ever used.
 #[test]
-fn quarantined_keys_are_within_the_limit() {
+fn keys_under_a_lock_delay_are_within_the_limit() {
     let clock = ManualClock::new();
     let engine = narrow(&clock, Some(10));
     let mut memory = [0; 2];
@@ -262,7 +262,7 @@ fn a_full_table_ends_in_time_each_lease_that_it_grants() {
 
 /// Leases that are over but not swept yet do not keep new ones out.
 #[test]
-fn a_table_that_is_full_of_what_is_over_grants() {
+fn a_table_that_is_full_of_expired_leases_grants() {
     let clock = ManualClock::new();
     let engine = narrow(&clock, None);
     let leases = fill(&engine);
@@ -424,7 +424,7 @@ fn a_walk_passes_over_leases_of_a_session_that_is_over() {
 /// A session's timer may be set while a thread with a clock that is ahead finds the session over. The timer
 /// must ring all the same.
 #[test]
-fn a_timer_that_is_set_as_its_session_ends_rings() {
+fn a_timer_that_is_set_as_its_session_ends_fires() {
     let clock = ManualClock::new();
     clock.advance(100 * MS);
     let engine = engine(&clock);
@@ -515,10 +515,10 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
     let views: [fn(&Engine<Wide>) -> bool; 3] = [
         |engine| save(engine).leases.is_empty(),
         |engine| {
-            (0..1 << engine.scan().class_bits()).all(|it| {
+            (0..1 << engine.scan().class_bits()).all(|class| {
                 engine
                     .scan()
-                    .collect(it, engine.scan().class_bits())
+                    .collect(class, engine.scan().class_bits())
                     .is_empty()
             })
         },
@@ -527,7 +527,7 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
                 .scan()
                 .snapshot()
                 .iter()
-                .all(|it| it.holders.is_empty())
+                .all(|key| key.holders.is_empty())
         },
     ];
     for (key, is_empty) in (0..).zip(views) {

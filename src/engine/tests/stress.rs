@@ -79,11 +79,11 @@ impl World {
             Entered::Granted(acquired) => return Some(acquired),
             Entered::Waiting(waiter) => waiter,
         };
-        for looks in 0.. {
+        for polls in 0.. {
             if let Some(granted) = waiter.take() {
                 return Some(granted.expect("there is room"));
             }
-            if leaves && looks == 20 {
+            if leaves && polls == 20 {
                 self.engine.queues().leave(&waiter);
                 break;
             }

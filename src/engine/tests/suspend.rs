@@ -67,12 +67,12 @@ fn a_thread_that_goes_on_granting_after_a_suspend_is_stopped_by_the_next_tick_of
 }
 
 #[test]
-fn after_a_suspend_holders_are_told_and_the_manager_campaigns_long_before_its_timers_are_due() {
+fn after_a_suspend_holders_are_notified_and_the_manager_campaigns_before_its_timers_are_due() {
     let (locks, boot) = manager(true);
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     boot.suspend(2 * DAY);
-    let told = lease.lost().wait_timeout(TIMEOUT);
-    assert!(told.is_some(), "not told");
+    let loss = lease.lost().wait_timeout(TIMEOUT);
+    assert!(loss.is_some(), "not told");
     let woken = Instant::now();
     while locks.standing().unwrap().terms < 2 {
         assert!(woken.elapsed() < TIMEOUT, "it does not campaign");

@@ -21,12 +21,12 @@ fn manager(clock: impl Clock) -> LockManager {
 }
 
 /// The number of threads that have a state of this manager.
-fn parts(locks: &LockManager) -> usize {
+fn states(locks: &LockManager) -> usize {
     locks.engine().threads.len()
 }
 
 /// Each operation of a plain lease.
-fn use_it(locks: &LockManager, key: u64) {
+fn exercise(locks: &LockManager, key: u64) {
     let lease = locks.try_acquire(key, 1, TTL).unwrap();
     lease.renew(TTL).unwrap();
     assert!(locks.try_acquire(key, 2, TTL).is_err());
@@ -37,12 +37,12 @@ fn use_it(locks: &LockManager, key: u64) {
 }
 
 #[test]
-fn a_waker_to_be_woken_is_news_and_no_chore() {
+fn a_waker_is_a_notification_and_no_deferred_work() {
     let locks = manager(ManualClock::new());
     let mut state = thread_state::take(locks.engine());
-    assert!(!state.has_news() && !state.has_deferred_work());
+    assert!(!state.has_notifications() && !state.has_deferred_work());
     state.wakes.push(Waker::noop().clone());
-    assert!(state.has_news() && !state.has_deferred_work());
+    assert!(state.has_notifications() && !state.has_deferred_work());
 }
 
 #[test]
@@ -50,27 +50,27 @@ fn a_thread_has_one_state_of_each_manager_as_long_as_it_lives() {
     let all: Vec<LockManager> = (0..4).map(|_| manager(ManualClock::new())).collect();
     for round in 0..3 {
         for locks in &all {
-            use_it(locks, round);
+            exercise(locks, round);
         }
-        assert!(all.iter().all(|locks| parts(locks) == 1));
+        assert!(all.iter().all(|locks| states(locks) == 1));
     }
     thread::scope(|scope| {
         let other = scope.spawn(|| {
             for locks in &all {
-                use_it(locks, 7);
+                exercise(locks, 7);
             }
-            all.iter().map(parts).collect::<Vec<_>>()
+            all.iter().map(states).collect::<Vec<_>>()
         });
         // After `join`, the thread's variables are gone as well.
         assert_eq!(other.join().unwrap(), [2; 4]);
     });
-    assert!(all.iter().all(|locks| parts(locks) == 1));
+    assert!(all.iter().all(|locks| states(locks) == 1));
     // The state of this manager, and no other.
     for (at, locks) in all.iter().enumerate() {
         locks.trim();
-        let left: Vec<usize> = all.iter().map(parts).collect();
-        assert!(left[..=at].iter().all(|&parts| parts == 0), "{left:?}");
-        assert!(left[at + 1..].iter().all(|&parts| parts == 1), "{left:?}");
+        let left: Vec<usize> = all.iter().map(states).collect();
+        assert!(left[..=at].iter().all(|&states| states == 0), "{left:?}");
+        assert!(left[at + 1..].iter().all(|&states| states == 1), "{left:?}");
     }
 }
 
@@ -89,7 +89,7 @@ impl Clock for Meddling {
         if !WITHIN.replace(true) {
             let others = self.others.lock().clone();
             for other in &others {
-                use_it(other, 1_000);
+                exercise(other, 1_000);
             }
             WITHIN.set(false);
         }
@@ -110,14 +110,14 @@ fn a_clock_that_uses_managers_leaves_one_state_of_each() {
     for meddled in [vec![locks.clone()], others.clone()] {
         *clock.others.lock() = meddled;
         for round in 0..5 {
-            use_it(&locks, 10 + round);
+            exercise(&locks, 10 + round);
             let shared = locks.acquire(round, 1, TTL).shared().try_now().unwrap();
             drop(shared);
-            assert_eq!(parts(&locks), 1);
+            assert_eq!(states(&locks), 1);
         }
     }
     clock.others.lock().clear();
-    assert!(others.iter().all(|other| parts(other) == 1));
+    assert!(others.iter().all(|other| states(other) == 1));
     assert!(locks.is_empty() && others.iter().all(LockManager::is_empty));
 }
 
@@ -125,8 +125,8 @@ fn a_clock_that_uses_managers_leaves_one_state_of_each() {
 #[test]
 fn a_thread_keeps_no_buckets_of_a_manager_that_is_gone() {
     let [gone, stays] = [(); 2].map(|()| manager(ManualClock::new()));
-    use_it(&stays, 1);
-    use_it(&gone, 1);
+    exercise(&stays, 1);
+    exercise(&gone, 1);
     let kept = gone.engine().table.watch_newest();
     // Closed by another thread, which has no state to give back.
     thread::scope(|scope| {
@@ -136,10 +136,10 @@ fn a_thread_keeps_no_buckets_of_a_manager_that_is_gone() {
         kept(),
         "this thread may be at work with it, for all that others know"
     );
-    use_it(&stays, 1);
-    use_it(&manager(ManualClock::new()), 1);
+    exercise(&stays, 1);
+    exercise(&manager(ManualClock::new()), 1);
     assert!(!kept());
-    assert_eq!(parts(&stays), 1);
+    assert_eq!(states(&stays), 1);
 }
 
 /// Whether a grant's fast path finds this thread's state for that id.
@@ -164,12 +164,12 @@ fn a_fast_grant_finds_the_state_of_each_of_thousands_of_managers() {
             assert!(is_found_fast(all[at].engine().id));
             leases[at].take().unwrap().release().unwrap();
             assert!(all[at].is_empty());
-            assert_eq!(parts(&all[at]), 1);
+            assert_eq!(states(&all[at]), 1);
         }
     };
     // After `join`, the thread's variables are gone as well.
     thread::scope(|scope| scope.spawn(work).join().unwrap());
-    assert!(all.iter().all(|locks| parts(locks) == 0));
+    assert!(all.iter().all(|locks| states(locks) == 0));
 }
 
 /// A manager that this thread has used and that is gone, and a new one with its number.
@@ -185,7 +185,7 @@ fn succession(then: impl Fn()) -> Succession<impl Fn() -> bool> {
     let attempt = |_| {
         let old = manager(ManualClock::new());
         old.try_acquire(1, 1, TTL).unwrap().detach();
-        use_it(&old, 2);
+        exercise(&old, 2);
         then();
         let (old_id, old_is_kept) = (old.engine().id, old.engine().table.watch_newest());
         // Closed by another thread, so that this one keeps its state.
@@ -206,17 +206,17 @@ fn a_manager_with_a_reused_number_gets_a_state_of_its_own() {
     for old_is_in_the_slot in [true, false] {
         let next = succession(|| {
             if !old_is_in_the_slot {
-                use_it(&stays, 1);
+                exercise(&stays, 1);
             }
         });
         assert!((next.old_is_kept)());
         assert!(!is_found_fast(next.new.engine().id));
         for _ in 0..2 {
-            use_it(&next.new, 1);
-            use_it(&stays, 1);
+            exercise(&next.new, 1);
+            exercise(&stays, 1);
         }
         assert!(next.new.is_empty());
-        assert_eq!(parts(&next.new), 1);
+        assert_eq!(states(&next.new), 1);
         assert!(is_found_fast(next.new.engine().id));
         assert!(!is_found_fast(next.old_id) && !(next.old_is_kept)());
     }
@@ -247,13 +247,13 @@ fn a_manager_that_is_used_while_its_thread_ends_keeps_no_state() {
                 ENDING.set(None);
             }
             for locks in &used {
-                use_it(locks, 1);
+                exercise(locks, 1);
             }
             ENDING.set(Some(Last(used)));
         };
         thread::spawn(work).join().unwrap();
         for locks in &all {
-            assert_eq!((parts(locks), locks.len()), (0, 1));
+            assert_eq!((states(locks), locks.len()), (0, 1));
         }
     }
 }
@@ -270,10 +270,10 @@ fn fast_paths_are_off_while_the_engine_is_observed() {
     assert_eq!(is_short(), (true, true));
     let (one, other) = (locks.events(10), locks.events(10));
     drop(one);
-    use_it(&locks, 1);
+    exercise(&locks, 1);
     assert_eq!(is_short(), (false, false));
     drop(other);
-    use_it(&locks, 1);
+    exercise(&locks, 1);
     assert_eq!(is_short(), (true, true));
     for _ in 0..1_000 {
         drop(locks.events(10));

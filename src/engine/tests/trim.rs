@@ -18,7 +18,7 @@ fn manager(clock: &ManualClock) -> LockManager {
 }
 
 /// The capacity for queues and for sessions.
-fn room(locks: &LockManager) -> [usize; 2] {
+fn capacity(locks: &LockManager) -> [usize; 2] {
     let engine = locks.engine();
     let queues = engine.queues.stripes();
     [
@@ -62,7 +62,7 @@ fn a_thread_that_turns_the_wheel_keeps_no_old_buckets() {
 }
 
 #[test]
-fn a_thread_keeps_old_buckets_until_it_trims_and_is_heard_of_again_afterwards() {
+fn a_thread_keeps_old_buckets_until_it_trims_and_is_counted_again_afterwards() {
     let clock = ManualClock::new();
     let locks = manager(&clock);
     let kept = locks.engine().table.watch_newest();
@@ -101,7 +101,7 @@ fn a_thread_keeps_old_buckets_until_it_trims_and_is_heard_of_again_afterwards() 
 fn maps_shrink_after_many_leases_have_ended() {
     let clock = ManualClock::new();
     let locks = manager(&clock);
-    let before = room(&locks);
+    let before = capacity(&locks);
     let sessions: Vec<Session<'_>> = (0..MANY)
         .map(|owner| locks.session(owner, TTL).unwrap())
         .collect();
@@ -117,9 +117,9 @@ fn maps_shrink_after_many_leases_have_ended() {
     let plain: Vec<_> = (MANY..2 * MANY)
         .map(|key| locks.try_acquire(key, key, TTL).unwrap())
         .collect();
-    let at_most = room(&locks);
+    let at_most = capacity(&locks);
     assert!(
-        at_most.iter().all(|&room| room >= MANY as usize),
+        at_most.iter().all(|&capacity| capacity >= MANY as usize),
         "{at_most:?}"
     );
     // So that the engine knows how large the table was.
@@ -131,7 +131,7 @@ fn maps_shrink_after_many_leases_have_ended() {
     let mut shared = shared;
     shared.truncate(10);
     settle(&locks);
-    let after = room(&locks);
+    let after = capacity(&locks);
     for (after, before) in after.iter().zip(before) {
         let most = before + 64 * 2 * SMALL;
         assert!(*after <= most, "{after:?} of {at_most:?}");

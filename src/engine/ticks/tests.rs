@@ -9,45 +9,45 @@ fn timeline_from(start: u64, tick: u64) -> (ManualClock, Timeline) {
     let clock = ManualClock::new();
     clock.set(Timestamp::from_nanos(start));
     let max = Duration::from_secs(1 << 30);
-    let line = Timeline::new(Arc::new(clock.clone()), tick, Duration::from_nanos(1), max);
-    (clock, line)
+    let time = Timeline::new(Arc::new(clock.clone()), tick, Duration::from_nanos(1), max);
+    (clock, time)
 }
 
 #[test]
 fn a_tick_is_the_quotient_for_every_divisor_and_reading() {
     for tick in [1, 2, 3, 7, 999_999, 1_000_000, 1_000_003, u64::MAX / 2] {
-        let (_, line) = timeline(tick);
+        let (_, time) = timeline(tick);
         let near = |at: u64| at.saturating_sub(2)..=at.saturating_add(2);
         let readings = [0, tick, u64::MAX / tick * tick, u64::MAX - 2, 1 << 40].map(near);
         for nanos in readings.into_iter().flatten() {
-            assert_eq!(line.tick_of(nanos), nanos / tick, "{nanos} / {tick}");
+            assert_eq!(time.tick_of(nanos), nanos / tick, "{nanos} / {tick}");
         }
     }
 }
 
 #[test]
 fn a_deadline_rounds_up_and_never_down() {
-    let (_, line) = timeline(1_000_000);
+    let (_, time) = timeline(1_000_000);
     let ms = |ms| Duration::from_millis(ms);
-    assert_eq!(line.deadline(0, ms(1)), Ok(1));
-    assert_eq!(line.deadline(1, ms(1)), Ok(2));
-    assert_eq!(line.deadline(999_999, Duration::from_nanos(1)), Ok(1));
-    assert_eq!(line.deadline(1_000_000, Duration::from_nanos(1)), Ok(2));
+    assert_eq!(time.deadline(0, ms(1)), Ok(1));
+    assert_eq!(time.deadline(1, ms(1)), Ok(2));
+    assert_eq!(time.deadline(999_999, Duration::from_nanos(1)), Ok(1));
+    assert_eq!(time.deadline(1_000_000, Duration::from_nanos(1)), Ok(2));
 }
 
 #[test]
 fn the_shortest_and_the_longest_ttl_are_good_ones() {
-    let (_, line) = timeline(1_000_000);
+    let (_, time) = timeline(1_000_000);
     let (min, max) = (Duration::from_nanos(1), Duration::from_secs(1 << 30));
-    assert_eq!(line.deadline(0, min), Ok(1));
-    assert_eq!(line.deadline(0, max), Ok(1_000 << 30));
+    assert_eq!(time.deadline(0, min), Ok(1));
+    assert_eq!(time.deadline(0, max), Ok(1_000 << 30));
     assert_eq!(
-        line.deadline(0, Duration::ZERO),
+        time.deadline(0, Duration::ZERO),
         Err(BadTtl::TooShort { min })
     );
-    assert_eq!(line.deadline(0, max + min), Err(BadTtl::TooLong { max }));
+    assert_eq!(time.deadline(0, max + min), Err(BadTtl::TooLong { max }));
     assert_eq!(
-        line.deadline(0, Duration::MAX),
+        time.deadline(0, Duration::MAX),
         Err(BadTtl::TooLong { max })
     );
 }
@@ -55,8 +55,8 @@ fn the_shortest_and_the_longest_ttl_are_good_ones() {
 #[test]
 fn a_renewal_lengthens_a_live_lease_that_ends_before_and_no_other() {
     for tick in [1, 3, 1_000_000] {
-        let (_, line) = timeline(tick);
-        let renewal = line.renewal(5 * tick, Duration::from_nanos(10 * tick));
+        let (_, time) = timeline(tick);
+        let renewal = time.renewal(5 * tick, Duration::from_nanos(10 * tick));
         let renewal = renewal.expect("a good TTL");
         assert_eq!(renewal.ticks(), (5, 15));
         for deadline in 0..30 {
@@ -70,11 +70,11 @@ fn a_renewal_lengthens_a_live_lease_that_ends_before_and_no_other() {
 
 #[test]
 fn a_part_of_a_time_is_a_tick_after_now_at_least() {
-    let (_, line) = timeline(1_000_000);
+    let (_, time) = timeline(1_000_000);
     let ms = Duration::from_millis;
-    assert_eq!(line.part(10, ms(30), 3), 20);
-    assert_eq!(line.part(10, ms(1), 3), 11);
-    assert_eq!(line.part(10, Duration::MAX, 1), line.last_tick());
+    assert_eq!(time.part(10, ms(30), 3), 20);
+    assert_eq!(time.part(10, ms(1), 3), 11);
+    assert_eq!(time.part(10, Duration::MAX, 1), time.last_tick());
 }
 
 /// A clock with readings that may lag by 3 ms.
@@ -98,9 +98,9 @@ impl Clock for Lagging {
 #[test]
 fn a_lease_is_longer_by_what_a_reading_may_lag() {
     let ms = Duration::from_millis;
-    let line = Timeline::new(Arc::new(Lagging), 1_000_000, ms(1), ms(1_000));
-    assert_eq!(line.resolution(), ms(3));
-    assert_eq!(line.deadline(0, ms(10)), Ok(13));
+    let time = Timeline::new(Arc::new(Lagging), 1_000_000, ms(1), ms(1_000));
+    assert_eq!(time.resolution(), ms(3));
+    assert_eq!(time.deadline(0, ms(10)), Ok(13));
     let (_, exact) = timeline(1_000_000);
     assert_eq!(exact.resolution(), Duration::ZERO);
     assert_eq!(exact.deadline(0, ms(10)), Ok(10));
@@ -108,31 +108,31 @@ fn a_lease_is_longer_by_what_a_reading_may_lag() {
 
 #[test]
 fn readings_that_go_backwards_are_clamped() {
-    let (clock, line) = timeline(1_000);
+    let (clock, time) = timeline(1_000);
     clock.set(Timestamp::from_nanos(5_000));
-    assert_eq!(line.now(), 5_000);
+    assert_eq!(time.now(), 5_000);
     clock.set(Timestamp::from_nanos(3_000));
-    assert_eq!(line.now(), 5_000);
-    assert_eq!(line.precise_now(), 5_000);
+    assert_eq!(time.now(), 5_000);
+    assert_eq!(time.precise_now(), 5_000);
 }
 
 #[test]
 fn a_deadline_past_the_end_of_time_is_refused() {
     // The end is equally far from the manager's start, whatever the clock said then.
     for (start, tick) in [(0, 1), (u64::MAX / 2, 1), (77, 1_000), (1 << 62, 100_000)] {
-        let (_, line) = timeline_from(start, tick);
-        assert_eq!(line.start(), start / tick);
+        let (_, time) = timeline_from(start, tick);
+        assert_eq!(time.start(), start / tick);
         let end = start / tick + LAST_TICK;
         let ttl = Duration::from_nanos(10 * tick);
-        assert_eq!(line.deadline((end - 10) * tick, ttl), Ok(end));
-        let refused = line.deadline((end - 10) * tick, ttl + Duration::from_nanos(1));
+        assert_eq!(time.deadline((end - 10) * tick, ttl), Ok(end));
+        let refused = time.deadline((end - 10) * tick, ttl + Duration::from_nanos(1));
         assert!(matches!(refused, Err(BadTtl::TooLong { max }) if max == ttl));
-        assert!(line.renewal((end - 10) * tick + 1, ttl).is_err());
+        assert!(time.renewal((end - 10) * tick + 1, ttl).is_err());
     }
-    let (_, line) = timeline_from(u64::MAX - 5, 1);
+    let (_, time) = timeline_from(u64::MAX - 5, 1);
     assert_eq!(
-        line.deadline(u64::MAX - 5, Duration::from_nanos(4)),
+        time.deadline(u64::MAX - 5, Duration::from_nanos(4)),
         Ok(u64::MAX - 1)
     );
-    assert!(line.deadline(u64::MAX - 1, Duration::from_secs(1)).is_err());
+    assert!(time.deadline(u64::MAX - 1, Duration::from_secs(1)).is_err());
 }

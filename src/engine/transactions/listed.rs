@@ -153,7 +153,7 @@ impl TransactionCore {
         let mut locks: Vec<_> = keys.filter_map(listed).collect();
         locks.sort_unstable_by_key(|&(key, token)| (token, key));
         locks.dedup();
-        locks.retain(|it| part.mode_after_rollback(it.0).is_some());
+        locks.retain(|lock| part.mode_after_rollback(lock.0).is_some());
         locks
     }
 
@@ -303,7 +303,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let (listed, has_released) = (state.locks.get(&key).copied(), state.has_released(lock));
         let is_aborted = check_not_aborted(&state).is_err();
         let has_ended = state.phase == Phase::Ended;
-        let is_rolled_back = state.part.as_ref().is_some_and(|it| it.is_rolled_back(key));
+        let is_rolled_back = state
+            .part
+            .as_ref()
+            .is_some_and(|part| part.is_rolled_back(key));
         drop(state);
         match (op, listed) {
             // A piece of a range or a late grant may be left that the abort has not seen.
@@ -434,7 +437,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
             Err(_) => true,
         };
         let mut state = core.state.lock();
-        let is_rolled_back = state.part.as_ref().is_some_and(|it| it.is_rolled_back(key));
+        let is_rolled_back = state
+            .part
+            .as_ref()
+            .is_some_and(|part| part.is_rolled_back(key));
         let is_checked = matches!(op, Op::Release { .. } | Op::Commit) && !is_rolled_back;
         let is_wounded = matches!(
             check_not_aborted(&state),

@@ -119,7 +119,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let seen = engine
             .leases()
             .validate(&self.name(key, token), engine.time.now());
-        let own = seen.ok().filter(|it| it.contents.owner == owner);
+        let own = seen.ok().filter(|seen| seen.contents.owner == owner);
         own.ok_or(lost(key, token))
     }
 
@@ -176,7 +176,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self,
         locks: impl IntoIterator<Item = LockName>,
         ttl: Duration,
-        is_meant: impl Fn(LockName, &TransactionError) -> bool,
+        is_selected: impl Fn(LockName, &TransactionError) -> bool,
     ) -> (Result<Option<u64>, TransactionError>, Vec<LockName>) {
         let (mut first, mut kept, mut away) = (None, Ok(()), vec![]);
         // With one deadline for all, a journal needs only one row for them.
@@ -188,7 +188,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 now.unwrap_or_else(|| self.engine.time.now()),
             ) {
                 Ok(deadline) => first = first.into_iter().chain([deadline]).min(),
-                Err(error) if !is_meant((key, token), &error) => {}
+                Err(error) if !is_selected((key, token), &error) => {}
                 Err(TransactionError::Moved { .. }) => away.push((key, token)),
                 Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
                 Err(error) => kept = Err(error),
@@ -333,7 +333,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 let seen = core.is_none().then(|| self.find(key, token));
                 let publisher = seen
                     .flatten()
-                    .and_then(|it| self.publisher(it.contents.owner, (key, token)));
+                    .and_then(|seen| self.publisher(seen.contents.owner, (key, token)));
                 if publisher.is_some() {
                     return Err(lost(key, token));
                 }

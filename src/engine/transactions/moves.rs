@@ -72,7 +72,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         hints: Option<&Publishers>,
     ) -> Vec<SavedTransaction> {
         let mut by_owner = BTreeMap::<u64, Vec<LockName>>::new();
-        for lease in content.by_lease().map(|it| &it[0]) {
+        for lease in content.by_lease().map(|entries| &entries[0]) {
             by_owner.entry(lease.owner).or_default().push(lease.place());
         }
         let parts = self.engine.transactions.parts.touching(span).into_values();
@@ -97,7 +97,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             self.save(&core, span, (in_shard, has_touched), now)
         };
         let mut saved: Vec<_> = cores.into_values().filter_map(save).collect();
-        saved.sort_by_key(|it| it.id);
+        saved.sort_by_key(|record| record.id);
         saved
     }
 
@@ -148,7 +148,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let (time, state) = (&self.engine.time, core.state.lock());
         let mut locks: Vec<LockName> = if state.locks.len() < in_shard.len() {
             let own = state.locks.iter().map(|(&key, &token)| (key, token));
-            own.filter(|it| in_shard.binary_search(it).is_ok())
+            own.filter(|lock| in_shard.binary_search(lock).is_ok())
                 .collect()
         } else {
             let is_own = |(key, token): &&LockName| state.locks.get(key) == Some(token);
@@ -161,9 +161,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         locks.extend(lost);
         locks.sort_unstable();
         let part = state.part.as_deref();
-        let steps = |key| part.and_then(|it| it.steps.get(&key)).cloned();
+        let steps = |key| part.and_then(|part| part.steps.get(&key)).cloned();
         let with_rest = |lock: u64| {
-            let rest = part.and_then(|it| it.unreleased.get(&lock)).into_iter();
+            let rest = part.and_then(|part| part.unreleased.get(&lock)).into_iter();
             (lock, rest.flatten().map(Bounds::of).collect())
         };
         let released = part
@@ -178,7 +178,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             ttl: core.ttl,
             age: state.age,
             phase: part
-                .and_then(|it| it.aborted)
+                .and_then(|part| part.aborted)
                 .map_or(state.phase, Phase::Aborted),
             renewed_for: time.until(state.renew_until, now),
             kept_for: match part {

@@ -156,10 +156,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         let needed_until = |state: &Published| {
             let (part, is_running) = (state.part.as_ref(), check_running(state).is_ok());
-            let remembers = is_running && part.is_some_and(|it| !it.released.is_empty());
-            let is_busy = part.is_some_and(|it| it.asking.is_some())
+            let remembers = is_running && part.is_some_and(|part| !part.released.is_empty());
+            let is_busy = part.is_some_and(|part| part.asking.is_some())
                 || state.renew_until > tick && (remembers || is_running && !state.locks.is_empty());
-            let kept = part.map_or(0, |it| it.kept_until);
+            let kept = part.map_or(0, |part| part.kept_until);
             // Its locks last as long as it is kept. A late call has to find that they are lost.
             let has_locks = is_running && !state.locks.is_empty();
             let ends = is_busy

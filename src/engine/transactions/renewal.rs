@@ -27,7 +27,7 @@ struct Renewal<L: Layout> {
 
 impl<L: Layout> Wake for Renewal<L> {
     fn wake(self: Arc<Self>) {
-        if let Some(engine) = self.engine.upgrade().filter(|it| !it.is_closed()) {
+        if let Some(engine) = self.engine.upgrade().filter(|engine| !engine.is_closed()) {
             engine.transactions().maintain(&self.core);
         }
     }
@@ -77,7 +77,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return Err(TransactionError::Closed);
         }
         // The transaction takes a lock out before it releases it, and says so before it upgrades one.
-        let is_meant = |(key, token), error: &TransactionError| {
+        let is_selected = |(key, token), error: &TransactionError| {
             let (state, is_lost) = (
                 core.state.lock(),
                 matches!(error, TransactionError::Lost { .. }),
@@ -86,11 +86,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         // A grant that its task has not seen yet is not published. Read first, so that it is in one of the two.
         let newest = core.state.lock().waiter.upgrade();
-        let unseen = newest.and_then(|it| Some((it.key(), it.untaken()?.token)));
+        let unseen = newest.and_then(|waiter| Some((waiter.key(), waiter.untaken()?.token)));
         let renewed = self.renew_all(
             core.standing_locks().into_iter().chain(unseen),
             ttl,
-            is_meant,
+            is_selected,
         );
         let phase = core.state.lock().phase;
         let (first, away) = match phase {
@@ -196,7 +196,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let mut state = core.state.lock();
         // Read under the lock: a wait that begins later finds no timer, and takes one.
         let newest = state.waiter.upgrade();
-        let waiter = newest.as_ref().filter(|it| !it.is_answered());
+        let waiter = newest.as_ref().filter(|waiter| !waiter.is_answered());
         let waits = waiter.is_some() || state.confirming.strong_count() > 0;
         let Some(ttl) = self.renewal_ttl(core, &state, waits, now) else {
             let timer = state.timer.take();
@@ -219,13 +219,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let known = renewed.and_then(|(_, answers)| {
             answers
                 .outcome()
-                .map_or(Ok(0), |it| self.engine.forward().judge(&it))
+                .map_or(Ok(0), |outcome| self.engine.forward().judge(&outcome))
         });
         let has_left = |key| {
             self.engine
                 .shards()
                 .refusal(key)
-                .is_some_and(|it| it.state == ShardState::Closed)
+                .is_some_and(|refusal| refusal.state == ShardState::Closed)
         };
         let lost = match known {
             Err(TransactionError::Lost { token, .. }) => Some(AcquireError::Lapsed { token }),

@@ -37,9 +37,9 @@ impl Numbering {
             && self
                 .entries
                 .is_sorted_by(|one, next| one.number < next.number)
-            && entries().all(|it| it.number < self.next && (1..=token).contains(&it.token))
+            && entries().all(|entry| entry.number < self.next && (1..=token).contains(&entry.token))
             && lasting > 0
-            && entries().filter(|it| it.lapsed.is_none()).count() == lasting
+            && entries().filter(|entry| entry.lapsed.is_none()).count() == lasting
     }
 }
 

@@ -43,9 +43,9 @@ fn many_holders_are_found_as_few_are() {
         let but = random.u64(token.saturating_sub(30)..=token);
         let others = holders.iter().filter(|holder| holder.token != but);
         let last = others.max_by_key(|holder| (holder.deadline, holder.token));
-        let told = holders.last_of(u64::MAX, but);
-        let told = told.map(|holder| holder.token);
-        assert_eq!(told, last.map(|holder| holder.token));
+        let found = holders.last_of(u64::MAX, but);
+        let found = found.map(|holder| holder.token);
+        assert_eq!(found, last.map(|holder| holder.token));
     }
     assert_eq!(indexed, [true, true]);
 }

@@ -36,7 +36,7 @@ impl<V> Entry<V> {
     /// The subtree of a node that is not empty.
     fn over(node: Node<V>) -> Self {
         let first = &node[0];
-        let ends = node.iter().map(|it| &it.interval.end);
+        let ends = node.iter().map(|entry| &entry.interval.end);
         let interval = Interval {
             start: first.interval.start.clone(),
             end: ends.fold(&first.interval.end, Ord::max).clone(),
@@ -58,8 +58,8 @@ impl<V> Entry<V> {
 }
 
 /// The number of entries up to the place of that interval.
-fn place_of<V>(node: &[Entry<V>], interval: &Interval, serial: u64) -> usize {
-    node.partition_point(|it| (&it.interval.start, it.serial) <= (&interval.start, serial))
+fn index_of<V>(node: &[Entry<V>], interval: &Interval, serial: u64) -> usize {
+    node.partition_point(|entry| (&entry.interval.start, entry.serial) <= (&interval.start, serial))
 }
 
 /// Takes the later half off a node that is full.
@@ -81,17 +81,17 @@ fn set_child<V>(parent: &mut Node<V>, at: usize, mut child: Node<V>) {
 
 /// May leave the node full.
 fn insert<V>(node: &mut Node<V>, new: Entry<V>) {
-    let place = place_of(node, &new.interval, new.serial);
-    let at = place.saturating_sub(1);
+    let index = index_of(node, &new.interval, new.serial);
+    let at = index.saturating_sub(1);
     let Some(Entry {
         interval: all,
         below: Below::Node(child),
         ..
     }) = node.get_mut(at)
     else {
-        return node.insert(place, new);
+        return node.insert(index, new);
     };
-    let is_within = place > 0 && new.interval.end <= all.end;
+    let is_within = index > 0 && new.interval.end <= all.end;
     insert(child, new);
     if !is_within || child.len() >= FULL {
         let child = std::mem::take(child);
@@ -101,7 +101,7 @@ fn insert<V>(node: &mut Node<V>, new: Entry<V>) {
 
 /// May leave the node with too few entries.
 fn remove<V>(node: &mut Node<V>, interval: &Interval, serial: u64) {
-    let Some(at) = place_of(node, interval, serial).checked_sub(1) else {
+    let Some(at) = index_of(node, interval, serial).checked_sub(1) else {
         return;
     };
     let entry = &mut node[at];
@@ -128,8 +128,10 @@ fn find<V: Copy, R>(
     wanted: &Interval,
     visit: &mut impl FnMut(V) -> Option<R>,
 ) -> Option<R> {
-    let not_before = node.iter().filter(|it| it.interval.end > wanted.start);
-    let mut overlapping = not_before.take_while(|it| it.interval.start < wanted.end);
+    let not_before = node
+        .iter()
+        .filter(|entry| entry.interval.end > wanted.start);
+    let mut overlapping = not_before.take_while(|entry| entry.interval.start < wanted.end);
     overlapping.find_map(|entry| match &entry.below {
         Below::Value(value) => visit(*value),
         Below::Node(child) => find(child, wanted, visit),
@@ -193,7 +195,7 @@ impl<V: Copy> Index<V> {
         if interval.is_empty() {
             return None;
         }
-        let mut roots = (0..).zip(&self.0).filter(|it| kinds >> it.0 & 1 == 1);
+        let mut roots = (0..).zip(&self.0).filter(|root| kinds >> root.0 & 1 == 1);
         roots.find_map(|(_, root)| find(root, interval, &mut visit))
     }
 }

@@ -49,11 +49,13 @@ struct Group {
 
 impl Group {
     fn first(&self) -> u64 {
-        self.members.first_key_value().map_or(u64::MAX, |it| *it.0)
+        self.members
+            .first_key_value()
+            .map_or(u64::MAX, |member| *member.0)
     }
 
     fn last(&self) -> u64 {
-        self.members.last_key_value().map_or(0, |it| *it.0)
+        self.members.last_key_value().map_or(0, |member| *member.0)
     }
 
     fn excludes(&self, ask: &RangeAsk) -> bool {
@@ -161,7 +163,7 @@ impl RangeTable {
             return false;
         }
         let mut next = self.waiting_for(ask.transaction, own);
-        let mut seen: HashSet<u64, RandomState> = next.iter().map(|it| it.0).collect();
+        let mut seen: HashSet<u64, RandomState> = next.iter().map(|found| found.0).collect();
         while let Some((_, group)) = next.pop() {
             if group.excludes(ask) || group.is_of(ask) {
                 return true;
@@ -182,12 +184,17 @@ impl RangeTable {
         let groups = &self.waiters.groups;
         if let Some(own) = own.filter(|own| own.len() <= groups.len()) {
             let own = own.filter_map(|name| self.get(name));
-            let own = own.flat_map(|lock| lock.intervals().iter().map(|it| (it, lock.mode)));
-            return own.flat_map(|it| self.waiters.excluding(it)).collect();
+            let own = own.flat_map(|lock| {
+                lock.intervals()
+                    .iter()
+                    .map(|interval| (interval, lock.mode))
+            });
+            return own.flat_map(|held| self.waiters.excluding(held)).collect();
         }
-        let is_blocked = |it: &Group| self.has_lock_against(transaction, (&it.interval, it.mode));
+        let is_blocked =
+            |group: &Group| self.has_lock_against(transaction, (&group.interval, group.mode));
         let all = groups.iter().map(|(&id, group)| (id, group));
-        all.filter(|it| is_blocked(it.1)).collect()
+        all.filter(|entry| is_blocked(entry.1)).collect()
     }
 
     /// The number of waiters for the same interval in the same mode.
@@ -207,14 +214,18 @@ impl RangeTable {
         let Some(own) = own.filter(|own| own.len() <= FEW_LOCKS) else {
             return self.has_lock_against(ask.transaction, (&ask.interval, ask.mode));
         };
-        let meets = |it: &Interval| it.within(&ask.interval).is_some();
-        let excludes =
-            |it: &RangeLock| !it.mode.is_compatible(ask.mode) && it.intervals().iter().any(meets);
+        let meets = |interval: &Interval| interval.within(&ask.interval).is_some();
+        let excludes = |lock: &RangeLock| {
+            !lock.mode.is_compatible(ask.mode) && lock.intervals().iter().any(meets)
+        };
         own.filter_map(|name| self.get(name)).any(excludes)
     }
 
     fn has_lock_against(&self, transaction: u64, (interval, mode): (&Interval, Mode)) -> bool {
-        let is_own = |name| self.get(name).filter(|it| it.transaction == transaction);
+        let is_own = |name| {
+            self.get(name)
+                .filter(|lock| lock.transaction == transaction)
+        };
         self.held
             .find(mode.excluded_kinds(), interval, is_own)
             .is_some()
@@ -296,7 +307,7 @@ impl RangeTable {
     pub(crate) fn next_turn(&mut self) -> Option<(Arc<Waiter>, RangeAsk)> {
         while let Some((_, id)) = self.waiters.candidates.pop_first() {
             let group = self.waiters.groups.get(&id);
-            if let Some((&number, first)) = group.and_then(|it| it.members.first_key_value())
+            if let Some((&number, first)) = group.and_then(|group| group.members.first_key_value())
                 && self.admits(&first.1, number)
             {
                 return Some(first.clone());

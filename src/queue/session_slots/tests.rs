@@ -2,8 +2,8 @@ use super::*;
 
 /// Against a plain list: places are used again, and none is given twice.
 #[test]
-fn a_place_is_of_one_lease_until_that_is_taken_out() {
-    let (mut places, mut plain) = (Slots::default(), vec![]);
+fn a_slot_belongs_to_one_lease_until_that_is_removed() {
+    let (mut slots, mut plain) = (Slots::default(), vec![]);
     let mut random = 7_u64;
     for token in 1..20_000_u64 {
         random = random
@@ -12,25 +12,25 @@ fn a_place_is_of_one_lease_until_that_is_taken_out() {
         let key = Key::from_raw(u128::from(token));
         let grows = token % 4_000 < 2_000;
         if plain.is_empty() || (random >> 33) % 3 < 1 + u64::from(grows) {
-            let at = places.next();
+            let at = slots.next();
             assert!(plain.iter().all(|&(other, _)| other != at));
-            places.add(key, token, token + 1);
+            slots.add(key, token, token + 1);
             plain.push((at, token));
         } else {
             let (at, token) = plain.swap_remove((random >> 40) as usize % plain.len());
-            assert!(!places.remove(at, token + 1), "another lease");
-            assert!(places.remove(at, token));
-            assert!(!places.remove(at, token), "it is gone");
+            assert!(!slots.remove(at, token + 1), "another lease");
+            assert!(slots.remove(at, token));
+            assert!(!slots.remove(at, token), "it is gone");
         }
-        assert_eq!(places.len(), plain.len());
+        assert_eq!(slots.len(), plain.len());
     }
-    let mut left: Vec<u64> = places.iter().map(|((_, token), _)| token).collect();
+    let mut left: Vec<u64> = slots.iter().map(|((_, token), _)| token).collect();
     let mut expected: Vec<u64> = plain.iter().map(|lease| lease.1).collect();
     left.sort_unstable();
     expected.sort_unstable();
     assert_eq!(left, expected);
     for (at, token) in plain {
-        assert!(places.remove(at, token));
+        assert!(slots.remove(at, token));
     }
-    assert_eq!((places.len(), places.all.capacity()), (0, 0));
+    assert_eq!((slots.len(), slots.all.capacity()), (0, 0));
 }

@@ -29,16 +29,16 @@ fn a_book_with_a_lease_a_waiter_or_a_signal_is_not_empty() {
 
 /// I9: a session that lasts has many of them.
 #[test]
-fn acquisitions_that_have_ended_take_no_room_for_long() {
+fn acquisitions_that_have_ended_take_no_memory_for_long() {
     let mut book = Book::default();
     let stay: Vec<_> = (0..20).map(|_| waiter()).collect();
-    for it in &stay {
-        assert!(book.add_waiter(it));
+    for staying in &stay {
+        assert!(book.add_waiter(staying));
         for _ in 0..100 {
             assert!(book.add_waiter(&waiter()));
         }
     }
     assert!(book.waiters.len() <= 4 * stay.len());
-    let there = book.waiters.iter().filter(|it| it.strong_count() > 0);
+    let there = book.waiters.iter().filter(|weak| weak.strong_count() > 0);
     assert_eq!(there.count(), stay.len());
 }

@@ -16,12 +16,12 @@ fn waiter(owner: u64) -> Arc<Waiter> {
 
 /// I9: waiters that have ended are dropped now and then, and only those.
 #[test]
-fn waits_that_have_ended_take_no_room_for_long() {
+fn waits_that_have_ended_take_no_memory_for_long() {
     const MANY: u64 = 10_000;
     let stay: Vec<_> = (0..20).map(waiter).collect();
     let mut owners = Owners::default();
-    for it in &stay {
-        owners.add(it);
+    for waiter in &stay {
+        owners.add(waiter);
     }
     for owner in 0..MANY {
         owners.add(&waiter(owner));
@@ -30,13 +30,13 @@ fn waits_that_have_ended_take_no_room_for_long() {
         owners.add(&waiter(0));
         assert!(owners.waiters[&0].len() <= 2);
     }
-    for it in &stay {
-        let of_owner = owners.of(it.request.plain.owner);
-        assert!(of_owner.len() == 1 && Arc::ptr_eq(&of_owner[0], it));
+    for waiter in &stay {
+        let of_owner = owners.of(waiter.request.plain.owner);
+        assert!(of_owner.len() == 1 && Arc::ptr_eq(&of_owner[0], waiter));
     }
     let many: Vec<_> = (0..MANY).map(waiter).collect();
-    for it in &many {
-        owners.add(it);
+    for waiter in &many {
+        owners.add(waiter);
     }
     drop(many);
     owners.trim();

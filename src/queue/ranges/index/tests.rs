@@ -6,7 +6,9 @@ use super::*;
 
 /// Checks the order, the sizes and the notes of a tree, and returns its height.
 fn checked_height(node: &Node<u64>) -> usize {
-    assert!(node.len() < FULL && node.is_sorted_by_key(|it| (&it.interval.start, it.serial)));
+    assert!(
+        node.len() < FULL && node.is_sorted_by_key(|entry| (&entry.interval.start, entry.serial))
+    );
     let height = |entry: &Entry<u64>| {
         let Below::Node(child) = &entry.below else {
             return 1;
@@ -14,7 +16,7 @@ fn checked_height(node: &Node<u64>) -> usize {
         assert!(node.len() > 1 && child.len() >= LEAST);
         assert_eq!(entry.interval.start, child[0].interval.start);
         assert_eq!(entry.serial, child[0].serial);
-        let last_end = child.iter().map(|it| &it.interval.end).max();
+        let last_end = child.iter().map(|below| &below.interval.end).max();
         assert_eq!(Some(&entry.interval.end), last_end);
         1 + checked_height(child)
     };
@@ -35,13 +37,16 @@ impl Both {
     /// Returns the height.
     fn check(&self, wanted: &Interval) -> usize {
         let mut found = vec![];
-        self.index.find(u64::MAX, wanted, |it| {
-            found.push(it);
+        self.index.find(u64::MAX, wanted, |value| {
+            found.push(value);
             None::<()>
         });
         found.sort_unstable();
-        let overlapping = self.list.iter().filter(|it| it.0.within(wanted).is_some());
-        assert_eq!(found, overlapping.map(|it| it.1).collect::<Vec<_>>());
+        let overlapping = self
+            .list
+            .iter()
+            .filter(|entry| entry.0.within(wanted).is_some());
+        assert_eq!(found, overlapping.map(|entry| entry.1).collect::<Vec<_>>());
         self.index.0.iter().map(checked_height).sum()
     }
 

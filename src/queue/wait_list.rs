@@ -26,7 +26,7 @@ impl Class {
 }
 
 #[derive(Debug)]
-struct InLine {
+struct ListItem {
     number: u64,
     class: Class,
     waiter: Arc<Waiter>,
@@ -34,7 +34,7 @@ struct InLine {
 
 #[derive(Debug, Default)]
 struct Many {
-    by_number: BTreeMap<u64, InLine>,
+    by_number: BTreeMap<u64, ListItem>,
     by_class: BTreeSet<(Class, u64)>,
     /// The tokens of the leases that are to be upgraded, and the numbers of their waiters.
     upgrades: BTreeSet<(u64, u64)>,
@@ -43,7 +43,7 @@ struct Many {
 }
 
 impl Many {
-    fn insert(&mut self, new: InLine) {
+    fn insert(&mut self, new: ListItem) {
         self.by_class.insert((new.class, new.number));
         let upgrade = new.waiter.request.upgrade;
         self.upgrades
@@ -65,7 +65,7 @@ impl Many {
         Some(())
     }
 
-    fn firsts(&self) -> impl Iterator<Item = &InLine> {
+    fn firsts(&self) -> impl Iterator<Item = &ListItem> {
         let next = |&&(class, _): &&(Class, u64)| self.by_class.range((class, u64::MAX)..).next();
         let firsts = std::iter::successors(self.by_class.first(), next);
         firsts.filter_map(|first| self.by_number.get(&first.1))
@@ -74,12 +74,12 @@ impl Many {
 
 /// All waiters are in one of the two.
 #[derive(Debug, Default)]
-pub(super) struct Line {
-    few: VecDeque<InLine>,
+pub(super) struct WaitList {
+    few: VecDeque<ListItem>,
     many: Option<Box<Many>>,
 }
 
-impl Line {
+impl WaitList {
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.few.len() + self.many.as_ref().map_or(0, |many| many.by_number.len())
@@ -100,7 +100,7 @@ impl Line {
             Some(many) => many.by_number.values().next(),
             None => self.few.front(),
         };
-        first.map(|it| &it.waiter)
+        first.map(|item| &item.waiter)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Waiter>> {
@@ -109,23 +109,23 @@ impl Line {
 
     /// The waiters with a lower number.
     pub(super) fn before(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<Waiter>> {
-        let few = self.few.iter().filter(move |it| it.number < number);
+        let few = self.few.iter().filter(move |item| item.number < number);
         let many = self.many.iter();
-        let many = many.flat_map(move |many| many.by_number.range(..number).map(|it| it.1));
-        few.chain(many).map(|it| &it.waiter)
+        let many = many.flat_map(move |many| many.by_number.range(..number).map(|entry| entry.1));
+        few.chain(many).map(|item| &item.waiter)
     }
 
     /// The first waiter of each class, in no order.
     pub(super) fn firsts(&self) -> impl Iterator<Item = &Arc<Waiter>> {
         let mut seen = 0_u64;
-        let few = self.few.iter().filter(move |it| {
-            let bit = 1 << it.class.0;
+        let few = self.few.iter().filter(move |item| {
+            let bit = 1 << item.class.0;
             let is_first = seen & bit == 0;
             seen |= bit;
             is_first
         });
         let many = self.many.iter().flat_map(|many| many.firsts());
-        few.chain(many).map(|it| &it.waiter)
+        few.chain(many).map(|item| &item.waiter)
     }
 
     /// The waiters whose transactions have a rank within these bounds, of which one is open and the other excluded.
@@ -133,23 +133,26 @@ impl Line {
         &self,
         ranks: (Bound<Rank>, Bound<Rank>),
     ) -> impl Iterator<Item = &Arc<Waiter>> {
-        let is_meant = move |it: &&InLine| {
-            it.waiter
+        let is_selected = move |item: &&ListItem| {
+            item.waiter
                 .request
                 .rank()
-                .is_some_and(|it| ranks.contains(&it))
+                .is_some_and(|rank| ranks.contains(&rank))
         };
-        let bounds = (ranks.0.map(|it| (it, u64::MAX)), ranks.1.map(|it| (it, 0)));
+        let bounds = (
+            ranks.0.map(|rank| (rank, u64::MAX)),
+            ranks.1.map(|rank| (rank, 0)),
+        );
         let many = self.many.iter().flat_map(move |many| {
             many.by_rank
                 .range(bounds)
-                .filter_map(|it| many.by_number.get(&it.1))
+                .filter_map(|ranked| many.by_number.get(&ranked.1))
         });
         self.few
             .iter()
-            .filter(is_meant)
+            .filter(is_selected)
             .chain(many)
-            .map(|it| &it.waiter)
+            .map(|item| &item.waiter)
     }
 
     /// Whether the line is long, and one of its waiters upgrades the lease with that token.
@@ -164,16 +167,16 @@ impl Line {
     pub(super) fn get(&self, number: u64) -> Option<&Arc<Waiter>> {
         let found = match &self.many {
             Some(many) => many.by_number.get(&number),
-            None => self.few.iter().find(|it| it.number == number),
+            None => self.few.iter().find(|item| item.number == number),
         };
-        found.map(|it| &it.waiter)
+        found.map(|item| &item.waiter)
     }
 
     /// Adds a waiter at the place of its number, which no other one has.
     #[inline]
     pub(super) fn insert(&mut self, class: Class, waiter: Arc<Waiter>) {
         let number = waiter.number();
-        let new = InLine {
+        let new = ListItem {
             number,
             class,
             waiter,
@@ -187,16 +190,16 @@ impl Line {
     }
 
     #[inline(never)]
-    fn insert_slow(&mut self, new: InLine) {
+    fn insert_slow(&mut self, new: ListItem) {
         let number = new.number;
         if self.many.is_none() && self.few.len() < FEW {
-            let earlier = self.few.iter().rposition(|it| it.number < number);
+            let earlier = self.few.iter().rposition(|item| item.number < number);
             self.few.insert(earlier.map_or(0, |at| at + 1), new);
             return;
         }
         let many = self.many.get_or_insert_default();
-        for it in self.few.drain(..).chain([new]) {
-            many.insert(it);
+        for item in self.few.drain(..).chain([new]) {
+            many.insert(item);
         }
     }
 
@@ -211,13 +214,16 @@ impl Line {
 
     /// False if it was not there.
     pub(super) fn remove(&mut self, waiter: &Arc<Waiter>) -> bool {
-        let is_it = |it: &InLine| Arc::ptr_eq(&it.waiter, waiter);
-        if let Some(at) = self.few.iter().position(is_it) {
+        let is_same = |item: &ListItem| Arc::ptr_eq(&item.waiter, waiter);
+        if let Some(at) = self.few.iter().position(is_same) {
             self.few.remove(at);
             return true;
         }
         let number = waiter.number();
-        if !self.get(number).is_some_and(|it| Arc::ptr_eq(it, waiter)) {
+        if !self
+            .get(number)
+            .is_some_and(|found| Arc::ptr_eq(found, waiter))
+        {
             return false;
         }
         match &mut self.many {

@@ -15,11 +15,11 @@ fn shuttle_an_arrival_and_a_release_see_each_other() {
         let world = World::new();
         let (held, above) = world.hold(LONG);
         let start = Arc::new(Barrier::new(2));
-        let line = Arc::clone(&start);
+        let barrier = Arc::clone(&start);
         let waiter = world.spawn(move |world| {
             // The first operation of a thread takes more steps.
             drop(world.locks.try_acquire(OTHER, 2, LONG));
-            line.wait();
+            barrier.wait();
             world.wait(2)
         });
         start.wait();
@@ -102,7 +102,7 @@ fn shuttle_a_queue_that_comes_and_goes_loses_no_waiter() {
 /// With a limit of one lease, a key that passes on is never short of a place, and there is never a second
 /// lease.
 #[test]
-fn shuttle_a_lease_that_passes_on_keeps_its_place() {
+fn shuttle_a_lease_that_passes_on_keeps_its_slot() {
     check(|| {
         let world = World::with(64, Some(1), false);
         let held = world

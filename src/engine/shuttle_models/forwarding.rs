@@ -39,7 +39,7 @@ impl World {
 
     /// Sends the calls again that have had no verdict.
     fn repeat_calls(&self) {
-        self.engine.forward().hurry(&Span::from(0));
+        self.engine.forward().retry_now(&Span::from(0));
     }
 
     fn part(&self) -> TransactionPart<'_> {

@@ -5,7 +5,7 @@ use super::*;
 /// Asks in one of seven ways. Returns how long the key's leases last, according to the answer.
 fn ask(world: &World, key: u64) -> Vec<Duration> {
     let locks = &world.locks;
-    let told: Vec<crate::Holder> = match shuttle::rand::thread_rng().gen_range(0..7) {
+    let reported: Vec<crate::Holder> = match shuttle::rand::thread_rng().gen_range(0..7) {
         0 => locks.holder(key).into_iter().collect(),
         1 => locks.holders(key),
         2 => {
@@ -30,17 +30,17 @@ fn ask(world: &World, key: u64) -> Vec<Duration> {
             }
         },
     };
-    told.iter().map(|holder| holder.remaining).collect()
+    reported.iter().map(|holder| holder.remaining).collect()
 }
 
 /// A lease that ends with its session is reported with its last deadline, or not at all.
 #[test]
-fn shuttle_a_lease_is_told_of_as_it_was_while_its_session_closes() {
+fn shuttle_a_lease_is_reported_as_it_was_while_its_session_closes() {
     check(|| {
         let world = World::new();
         let session = world.locks.session(1, LONG).expect("in range").into_owned();
         let lease = session.try_acquire(KEY).expect("free").into_owned();
-        let lookers = [(); 2].map(|()| {
+        let readers = [(); 2].map(|()| {
             world.spawn(|world| {
                 for remaining in ask(world, KEY) {
                     assert_eq!(remaining, LONG);
@@ -49,7 +49,7 @@ fn shuttle_a_lease_is_told_of_as_it_was_while_its_session_closes() {
         });
         assert_eq!(session.close(), Ok(()));
         assert!(!lease.is_live());
-        lookers.into_iter().for_each(join);
+        readers.into_iter().for_each(join);
         drop(lease);
         world.settle();
     });
@@ -58,7 +58,7 @@ fn shuttle_a_lease_is_told_of_as_it_was_while_its_session_closes() {
 /// The time of an unfinished `acquire_all` begins with its last key. Its first keys are reported as if that
 /// were granted now, and never as endless.
 #[test]
-fn shuttle_an_unfinished_acquire_all_is_told_of_as_if_it_ended_now() {
+fn shuttle_an_unfinished_acquire_all_is_reported_as_if_it_ended_now() {
     check(|| {
         let world = World::new();
         let held = world.locks.try_acquire(OTHER, 2, LONG).expect("free");
@@ -69,13 +69,13 @@ fn shuttle_an_unfinished_acquire_all_is_told_of_as_if_it_ended_now() {
             assert!(held.is_live());
             assert_eq!(held.release(), Ok(()));
         });
-        let looker = world.spawn(|world| {
+        let reader = world.spawn(|world| {
             for remaining in ask(world, KEY) {
                 assert_eq!(remaining, LONG);
             }
         });
         assert_eq!(held.release(), Ok(()));
-        join(looker);
+        join(reader);
         join(all);
         world.settle();
     });
@@ -84,13 +84,13 @@ fn shuttle_an_unfinished_acquire_all_is_told_of_as_if_it_ended_now() {
 /// A key that is kept free after the end of its session is reported as held or as kept free, and never as
 /// free.
 #[test]
-fn shuttle_a_key_that_is_kept_is_told_of_throughout() {
+fn shuttle_a_key_under_a_lock_delay_is_reported_throughout() {
     check(|| {
         let world = World::new();
         let session = world.locks.session(1, LONG).expect("in range").into_owned();
         let lease = session.acquire(KEY).min_hold(LONG).try_now();
         let lease = lease.expect("free").into_owned();
-        let looker = world.spawn(|world| {
+        let reader = world.spawn(|world| {
             let locks = &world.locks;
             if toss() {
                 let found = locks.checkpoint();
@@ -102,7 +102,7 @@ fn shuttle_a_key_that_is_kept_is_told_of_throughout() {
             }
         });
         assert_eq!(session.close(), Ok(()));
-        join(looker);
+        join(reader);
         drop(lease);
         world.clock.advance(2 * LONG);
         world.locks.advance();
@@ -112,7 +112,7 @@ fn shuttle_a_key_that_is_kept_is_told_of_throughout() {
 
 /// A plain lease that moves into a queue is reported before, after and during the move.
 #[test]
-fn shuttle_a_lease_that_moves_to_its_queue_is_told_of_throughout() {
+fn shuttle_a_lease_that_moves_to_its_queue_is_reported_throughout() {
     check(|| {
         let world = World::new();
         let lease = world
@@ -120,18 +120,18 @@ fn shuttle_a_lease_that_moves_to_its_queue_is_told_of_throughout() {
             .try_acquire(KEY, 1, LONG)
             .expect("free")
             .into_owned();
-        let looker = world.spawn(|world| {
+        let reader = world.spawn(|world| {
             // `iter` may miss a lease that moves, so it is left out here.
-            let told = match toss() {
+            let reported = match toss() {
                 true => world.locks.snapshot().len(),
                 false => ask_at_once(world),
             };
-            assert_eq!(told, 1);
+            assert_eq!(reported, 1);
         });
         // Entering the lease again moves it.
         let again = world.locks.acquire(KEY, 1, LONG).reentrant().try_now();
         assert!(again.is_ok());
-        join(looker);
+        join(reader);
         drop(again);
         drop(lease);
         world.settle();
@@ -153,7 +153,7 @@ fn ask_at_once(world: &World) -> usize {
 
 /// An owner that waits for the key, or has been granted it meanwhile, is in the snapshot.
 #[test]
-fn shuttle_the_next_holder_is_told_of_throughout() {
+fn shuttle_the_next_holder_is_reported_throughout() {
     check(|| {
         let world = World::new();
         let held = world
@@ -163,20 +163,20 @@ fn shuttle_the_next_holder_is_told_of_throughout() {
             .into_owned();
         let [mut waits] = world.queue(LONG);
         let owner = crate::OwnerId(10);
-        let looker = world.spawn(move |world| {
+        let reader = world.spawn(move |world| {
             let found = world.locks.snapshot();
             let holds = found
                 .iter()
                 .flat_map(|key| &key.holders)
-                .any(|it| it.owner == owner);
+                .any(|holder| holder.owner == owner);
             let waits = found
                 .iter()
                 .flat_map(|key| &key.waiters)
-                .any(|it| it.owner == owner);
+                .any(|waiter| waiter.owner == owner);
             assert!(holds || waits, "{found:?}");
         });
         assert_eq!(held.release(), Ok(()));
-        join(looker);
+        join(reader);
         let next = poll(&mut waits).expect("it is its turn").expect("granted");
         assert_eq!(next.owner(), owner);
         drop(next);
@@ -197,8 +197,11 @@ fn shuttle_the_next_wakeup_is_not_late_beside_another_turn() {
         let until = lease.renew(100 * TICK).expect("it is live");
         world.clock.advance(51 * TICK);
         let turn = world.spawn(|world| _ = world.locks.advance());
-        let told = world.locks.next_wakeup();
-        assert!(told.is_some_and(|told| told <= until), "{told:?}");
+        let reported = world.locks.next_wakeup();
+        assert!(
+            reported.is_some_and(|reported| reported <= until),
+            "{reported:?}"
+        );
         join(turn);
         assert_eq!(lease.release(), Ok(()));
         world.settle();
