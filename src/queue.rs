@@ -1,25 +1,26 @@
 //! The queues of keys.
 //!
-//! A key's *queue* holds everything about the key that the table cannot hold:
+//! A key's *queue* holds the state of the key that the table cannot hold:
 //!
 //! - the acquisitions that wait for the key ([`Waiter`]);
-//! - the leases that the table can't hold: those in a session, with other terms, or with several entries, and
-//!   those beyond the number of leases of one key that the table holds ([`Holder`]);
+//! - the leases that the table can't hold: those in a session, with options, or with several
+//!   entries, and those beyond the table's limit for one key ([`Holder`]);
 //! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them in [`Lanes`];
 //! - the signals of guards that watch for the end of a lease ([`Signal`]);
-//! - the tick until which the key is kept free after a lease.
+//! - the end of the key's *lock-delay*: the tick until which the key is granted to no caller after
+//!   a lease. A minimum hold counts as one.
 //!
-//! Most keys have no queue. The queue is made when a key first needs one, and dropped when it is empty. The
-//! key has a *mark* in the table for as long as it has a queue (rule 8 in `table/mark.rs`). The mark makes
-//! each operation on the key's bucket that would need the queue come here.
+//! Most keys have no queue. The queue is made when a key first needs one, and dropped when it is
+//! empty. The key has a *mark* in the table for as long as it has a queue (rule 8 in
+//! `table/mark.rs`). An operation that finds the mark in the bucket goes to the queue.
 //!
 //! # Locks
 //!
-//! Queues are locked in *stripes*: each stripe has the queues of the keys with a certain part of the hash. A
-//! queue and its key's mark are changed only under the lock of the stripe, and while a key has a queue, it is
-//! granted only under that lock. (A lease in the table may end without it: then the thread that ended it comes
-//! to the queue afterwards.) No code of the user's runs under the lock: wakers are returned to the caller, and
-//! woken later.
+//! Queues are locked in *stripes*: each stripe has the queues of the keys with a certain part of
+//! the hash. A queue and its key's mark are changed only under the lock of the stripe, and while a
+//! key has a queue, it is granted only under that lock. (A lease in the table may end without it:
+//! then the thread that ended it locks the queue afterwards.) No user code runs under the lock:
+//! wakers are returned to the caller, and woken later.
 //!
 //! Locks are taken in this order:
 //!
@@ -31,7 +32,7 @@
 //!    - the published part of a transaction ([`TransactionCore`]);
 //!    - a session's [`Book`](session_state::Book), and then the answer of a waiter or a signal;
 //!    - the list of event streams, and then a stream;
-//!    - the line of waiters for a place (`engine/capacity.rs`);
+//!    - the capacity queue (`engine/capacity.rs`);
 //!    - a shard of the map of sessions;
 //!    - a lane.
 //!
@@ -83,7 +84,8 @@ use crate::types::{Key, Loss, Mode};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
 
-/// While a queue holds so many leases, it holds further sharers too. With fewer, the key returns to the table.
+/// While a queue holds this many leases, its key is *crowded*, and the queue holds further sharers
+/// too. With fewer, they go to the table again.
 const CROWD: usize = 8;
 
 /// Everything that an acquisition asks for.
@@ -100,13 +102,13 @@ pub(crate) struct Request {
     pub(crate) entry: u64,
     /// The lease will have no guard: the caller keeps the token.
     pub(crate) unguarded: bool,
-    /// The thread was panicking already when it asked.
+    /// The thread was already panicking when it made the request.
     pub(crate) unwinding: bool,
-    /// Keeps the key's name, if the manager wants it.
+    /// Keeps the key's name stored, if the manager stores names.
     pub(crate) name: Option<Pin>,
-    /// What the acquisition waits for, besides the end of a lease.
+    /// The shortages that the acquisition waits for, besides the end of a lease.
     pub(crate) waits: WaitPolicy,
-    /// The transaction that asks, if it is one.
+    /// Set if a transaction makes the request.
     pub(crate) work: Option<Work>,
 }
 
@@ -164,8 +166,8 @@ pub(crate) fn add_watch<T>(watches: &mut Vec<T>, watch: T, signal: impl Fn(&T) -
     add_weak(watches, watch, |watch| signal(watch).strong_count() > 0);
 }
 
-/// Adds to a list, and drops the items that are gone now and then. That happens so rarely that each new item
-/// costs a few looks, however many items stay.
+/// Adds an item to a list, and sometimes drops the items that are gone. The amortized cost is a few
+/// checks for each new item, however many items stay.
 pub(crate) fn add_weak<T>(list: &mut Vec<T>, new: T, is_there: impl Fn(&T) -> bool) {
     if list.len() == list.capacity() {
         list.retain(is_there);
@@ -182,11 +184,10 @@ pub(crate) struct Timer {
     pub(crate) set_to: u64,
 }
 
-/// What the first waiter waits for, if that is not the end of a lease or of the time in which the key is kept
-/// free.
+/// A resource that the first waiter lacks, although no lease or lock-delay blocks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shortage {
-    /// A place within the limit on the number of leases. The waiter stands in line for it
+    /// A slot within the limit on leases. The waiter is in the capacity queue
     /// (`engine/capacity.rs`).
     Capacity,
     /// The manager's authority. The queue is served when that is back.
@@ -199,7 +200,7 @@ pub(crate) enum Shortage {
 }
 
 impl Shortage {
-    /// Whether the keeper of the reservation serves the queue when it has what is wanted.
+    /// Whether the keeper of the reservation serves the queue when the shortage is over.
     pub(crate) fn is_for_keeper(self) -> bool {
         matches!(self, Self::Authority | Self::Tokens { .. })
     }
@@ -209,29 +210,28 @@ impl Shortage {
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueue {
     pub(crate) holders: Holders,
-    /// While it has these, it has no waiter, and `holders` lacks their leases.
+    /// While lanes are open, the queue has no waiter, and `holders` lacks the leases in them.
     pub(crate) lanes: Option<OpenLanes>,
     waiters: WaitList,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
     upgraders: WaitList,
     /// The lease of one of many upgraders has ended, so all of them are tried when the queue is served.
     has_lapsed_upgrader: bool,
-    /// The tick until which the key is in quarantine: kept free after a lease. It counts as a lease then, for
-    /// the limit on these.
+    /// The end of the lock-delay. Until then the key takes a slot within the limit on leases.
     pub(crate) delayed_until: Option<u64>,
     /// The signals of guards that watch for the end of a plain lease, with its token.
     watches: Vec<(u64, Weak<Signal>)>,
     pub(crate) timer: Option<Timer>,
-    /// What the first waiter waits for, if that is not the end of a lease or of a quarantine.
+    /// The resource that the first waiter lacks, if any.
     pub(crate) wants: Option<Shortage>,
-    /// The number under which the first waiter stands in the line for places.
+    /// The number under which the first waiter is in the capacity queue.
     pub(crate) slot_ticket: Option<u64>,
-    /// The tick at which the first waiter is tried again, if no thread will report that there is what it
-    /// wants.
+    /// The tick at which the first waiter is tried again, if no thread will report the end of its
+    /// shortage.
     pub(crate) retry: Option<u64>,
     /// Waiters that would enter a lease of their owner, by owner and number.
     reentrant: BTreeSet<(u64, u64)>,
-    /// The key's last lease that has ended. Known while the engine is observed.
+    /// The key's last lease that has ended. Set only while the engine is observed.
     pub(crate) last: Option<Contents>,
 }
 
@@ -246,7 +246,7 @@ impl KeyQueue {
             && self.lanes.is_none()
     }
 
-    /// Closes its lanes, if it has any, and holds their leases itself.
+    /// Closes the key's lanes, if it has any, and takes over their leases.
     #[inline(always)]
     pub(crate) fn close_lanes(&mut self, key: Key) {
         if self.lanes.is_some() {
@@ -304,7 +304,8 @@ impl KeyQueue {
             .chain(self.waiters.ranked(ranks))
     }
 
-    /// The upgraders that may have an answer, in order. Of many, these are the first of each class (`line.rs`).
+    /// The upgraders that may have an answer, in order. Of many, these are the first of each class
+    /// (`wait_list.rs`).
     pub(crate) fn upgraders_to_try(&mut self) -> Vec<Arc<Waiter>> {
         if !self.upgraders.is_long() {
             return self.upgraders.iter().cloned().collect();
@@ -330,7 +331,8 @@ impl KeyQueue {
         self.holders.get(request.upgrade?)
     }
 
-    /// The waiter right before that one. The first waiter comes behind all upgraders, and those behind no other.
+    /// The waiters directly before that one. The first waiter comes after all upgraders, and an
+    /// upgrader after no waiter.
     pub(crate) fn right_before(&self, waiter: &Waiter) -> impl Iterator<Item = &Arc<Waiter>> {
         let is_behind = waiter.request.upgrade.is_none();
         let last = self.waiters.before(waiter.number()).next_back();
@@ -340,7 +342,7 @@ impl KeyQueue {
             .take_while(move |_| is_behind)
     }
 
-    /// Of all that come before that waiter, the first of each class (`line.rs`).
+    /// The first waiter of each class (`wait_list.rs`) among those before that waiter.
     pub(crate) fn firsts_ahead_of(&self, waiter: &Waiter) -> impl Iterator<Item = &Arc<Waiter>> {
         let (number, is_behind) = (waiter.number(), waiter.request.upgrade.is_none());
         let earlier = self
@@ -369,7 +371,8 @@ impl KeyQueue {
         self.holders.len() >= CROWD
     }
 
-    /// Whether only its leases could keep out a new request at that tick, even if the queue is not served.
+    /// Whether only its leases could block a new request at that tick, so that the queue need not
+    /// be served first.
     #[inline]
     pub(crate) fn is_quiescent(&self, now: u64) -> bool {
         !self.has_waiters()
@@ -379,8 +382,8 @@ impl KeyQueue {
             && self.watches.is_empty()
     }
 
-    /// The first waiter, if it wants a plain exclusive lease, its caller is still there, and the queue has nothing else to
-    /// look after.
+    /// The first waiter, if it wants a plain exclusive lease, its caller is still there, and the
+    /// queue has nothing else to do.
     #[inline]
     pub(crate) fn plain_head(&self) -> Option<&Arc<Waiter>> {
         let is_quiescent = !self.has_upgraders()
@@ -427,9 +430,9 @@ impl KeyQueue {
         waiters.cloned().collect()
     }
 
-    /// Whether the request would wait for ever, because the owner's own leases keep it out and it can't enter
-    /// any of them. False while the owner waits to upgrade one of them: the request may enter that lease
-    /// afterwards.
+    /// Whether the request would wait for ever, because the owner's own leases block it and it
+    /// can't enter any of them. False while the owner waits to upgrade one of them: the request may
+    /// enter that lease afterwards.
     pub(crate) fn is_barred_by_own(&self, request: &Request) -> bool {
         let owner = request.plain.owner;
         let upgrades = |upgrader: &Arc<Waiter>| {
@@ -451,8 +454,7 @@ impl KeyQueue {
         })
     }
 
-    /// The holder that waits for this one to leave before it can be upgraded, if this one would wait for it in
-    /// turn.
+    /// The upgrader that blocks this upgrade and is blocked by it.
     pub(crate) fn deadlocked_upgrader(&self, request: &Request) -> Option<&Arc<Waiter>> {
         let modes = |request: &Request| {
             let held = self.upgraded_by(request)?.mode;
@@ -468,7 +470,7 @@ impl KeyQueue {
         })
     }
 
-    /// Keeps the key free until that tick. Returns whether it was not kept free before.
+    /// Extends the lock-delay to that tick. Returns true if there was none before.
     pub(crate) fn delay_until(&mut self, tick: u64) -> bool {
         let new = self.delayed_until.is_none();
         self.delayed_until = self.delayed_until.max(Some(tick));
@@ -513,7 +515,7 @@ impl KeyQueue {
         self.watches.retain(|(_, other)| !other.ptr_eq(&watch));
     }
 
-    /// Puts back what [`take_watches`](Self::take_watches) has taken out.
+    /// Puts back the signals from [`take_watches`](Self::take_watches).
     pub(crate) fn return_watches(&mut self, token: u64, watches: Vec<Weak<Signal>>) {
         self.watches
             .extend(watches.into_iter().map(|watch| (token, watch)));
@@ -557,7 +559,7 @@ impl Stripe {
         Some(queue)
     }
 
-    /// The key's queue, for a caller that knows of light leases.
+    /// The key's queue, for a caller that handles light leases.
     #[inline]
     pub(crate) fn get_light(&mut self, key: Key) -> Option<&mut KeyQueue> {
         let queue = self.get_open(key)?;
@@ -565,7 +567,7 @@ impl Stripe {
         Some(queue)
     }
 
-    /// The key's queue, for a caller that knows of lanes too.
+    /// The key's queue, for a caller that handles lanes too.
     #[inline]
     pub(crate) fn get_open(&mut self, key: Key) -> Option<&mut KeyQueue> {
         self.queues.get_mut(&key).map(|queue| &mut **queue)
@@ -663,7 +665,6 @@ impl Queues {
         Ok(())
     }
 
-    /// Takes a waiter off the count.
     #[inline]
     pub(crate) fn uncount(&self) {
         self.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -687,8 +688,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Puts a waiter before all others but earlier ones of its kind: a holder of the key that wants to upgrade
-    /// its lease.
+    /// Adds a holder that wants to upgrade its lease. It comes after earlier upgraders, and before
+    /// all other waiters.
     pub(crate) fn push_upgrader(
         &self,
         queue: &mut KeyQueue,
@@ -701,7 +702,7 @@ impl Queues {
         Ok(())
     }
 
-    /// Takes a waiter out, wherever it stands. False if it was not there.
+    /// Takes a waiter out, wherever it is. False if it was not there.
     pub(crate) fn remove(&self, queue: &mut KeyQueue, waiter: &Arc<Waiter>) -> bool {
         let request = &waiter.request;
         let wait_list = match request.upgrade {

@@ -1,4 +1,5 @@
-//! What a part knows of its locks, by their positions. So an export finds its share, however the shards have split since.
+//! An index of a transaction's locks by position. An export finds the locks of its shard in it,
+//! however the shards have split since.
 
 use std::hash::{BuildHasher, Hash};
 
@@ -8,14 +9,14 @@ use super::IntervalIndex;
 use crate::routing::Span;
 use crate::types::{Interval, Mode};
 
-/// So many values are kept without their positions. That spares a small transaction the index.
+/// This many values are kept without their positions. So a small transaction needs no index.
 const UNINDEXED: usize = 16;
 
 /// A set that only grows. Its first values, and those without positions, count for all spans.
 #[derive(Debug)]
 pub(crate) struct ByPosition<V> {
     anywhere: Vec<V>,
-    /// The mode there means nothing. The serial number is a hash of the entry.
+    /// The index's mode is unused. The serial number is a hash of the entry.
     indexed: Option<Box<(IntervalIndex<V>, RandomState)>>,
 }
 
@@ -29,7 +30,7 @@ impl<V> Default for ByPosition<V> {
 }
 
 impl<V: Copy + Ord + Hash> ByPosition<V> {
-    /// Whether [`insert`](Self::insert) has a use for positions.
+    /// Whether [`insert`](Self::insert) uses positions.
     pub(crate) fn is_large(&self) -> bool {
         self.anywhere.len() >= UNINDEXED
     }

@@ -1,13 +1,14 @@
 //! The entries of a lease.
 //!
-//! A lease that its owner enters again has one *entry* for each acquisition. The lease lasts as long as its
-//! longest entry, in the strongest mode among the entries that last, and the manager renews each entry that
-//! asks for it. So an entry that is left takes with it everything that it has asked for. Only its minimum
-//! hold stays, which is meant to outlast a release.
+//! A lease that its owner enters again has one *entry* for each acquisition. The lease lasts as
+//! long as its longest entry, in the strongest mode among the entries that last, and the manager
+//! renews each entry that asks for it. When an entry is *left* (released), its deadline, mode and
+//! renewal no longer count. Only its minimum hold stays, which is meant to outlast a release.
 //!
-//! An entry that is past its own deadline has *lapsed*: it holds the lease no longer, and its lock-delay
-//! begins then. The guard of a lapsed entry stays good while the other entries hold the key in a mode that
-//! covers its own: it may still renew its entry. A caller that has only the token can't.
+//! An entry that is past its own deadline has *lapsed*: it holds the lease no longer, and its
+//! lock-delay begins then. The guard of a lapsed entry stays *good* (usable) while the other
+//! entries hold the key in a mode that covers its own: it may still renew its entry. A caller that
+//! has only the token can't.
 //!
 //! An upgrade gives the lease a new token. The other entries keep the token that their guards have. Such a *former*
 //! token names the lease until the last entry that has it is left.
@@ -18,8 +19,8 @@ use std::time::Duration;
 use crate::table::BY_TOKEN;
 use crate::types::{KINDS, Mode};
 
-/// If a lease has more entries than this, lapsed ones are forgotten one by one. So entries that are never
-/// left take no memory for long.
+/// If a lease has more entries than this, lapsed ones are forgotten one by one. That bounds the
+/// memory of entries that are never left.
 const FEW: usize = 16;
 
 /// The automatic renewal of an entry by the manager.
@@ -30,7 +31,7 @@ pub(crate) struct AutoRenewal {
     pub(crate) next: u64,
 }
 
-/// What one acquisition asks of its lease.
+/// The mode, deadline and options of one acquisition of a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) mode: Mode,
@@ -38,18 +39,18 @@ pub(crate) struct Entry {
     pub(crate) deadline: u64,
     /// No renewal goes beyond this tick: the end of `max_hold`.
     pub(crate) cap: u64,
-    /// How long the key is kept free after an unclean end.
+    /// The lock-delay after an unclean end.
     pub(crate) lock_delay: Duration,
     /// Until this tick the key is granted to no other owner, even if the entry is left before.
     pub(crate) min_until: u64,
     pub(crate) auto_renewal: Option<AutoRenewal>,
-    /// The number of acquisitions that this entry stands for. Only a checkpoint of format 1, which does not
-    /// tell them apart, makes more than one.
+    /// The number of acquisitions that this entry stands for. Only a checkpoint of format 1, which
+    /// does not store them separately, makes more than one.
     pub(crate) times: u32,
     /// The entry has no guard, or may have none: it is left by token.
     pub(crate) unguarded: bool,
-    /// The thread was panicking already when it asked. Then a guard that is dropped in a panic says nothing
-    /// about how the entry ended.
+    /// The thread was already panicking when it made the request. Then a panic that drops the guard
+    /// is no unclean end.
     pub(crate) unwinding: bool,
 }
 
@@ -74,7 +75,8 @@ impl Entry {
         self.deadline = self.deadline.max(deadline.min(self.cap));
     }
 
-    /// Sets the next renewal to that tick, or to an earlier one if less is left of the entry than its TTL.
+    /// Sets the next renewal to that tick, or to an earlier one if the entry has less than its TTL
+    /// left.
     pub(crate) fn renew_next(&mut self, now: u64, tick: u64) {
         let third = (self.deadline.saturating_sub(now) / 3).max(1);
         if let Some(auto_renewal) = &mut self.auto_renewal {
@@ -82,8 +84,8 @@ impl Entry {
         }
     }
 
-    /// Puts a renewal off, because no caller has taken the entry yet. Once the entry has lapsed, the manager
-    /// does not renew it before its guard has.
+    /// Postpones a renewal, because no caller has taken the entry yet. Once the entry has lapsed,
+    /// the manager does not renew it before its guard has.
     pub(crate) fn defer_renewal(&mut self, now: u64) {
         self.renew_next(now, u64::MAX);
         if self.deadline <= now
@@ -105,7 +107,7 @@ impl Entry {
     }
 }
 
-/// The sum of all entries: what the lease is at a tick.
+/// The mode and deadline of a lease at a tick, as its entries give them together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Summary {
     pub(crate) mode: Mode,
@@ -160,8 +162,8 @@ impl Many {
         let of_kind = |kind: &BTreeSet<_>| kind.last().copied().unwrap_or_default();
         let last: [(u64, u64); KINDS] = self.lasting.each_ref().map(of_kind);
         let (deadline, number) = last.into_iter().max().unwrap_or_default();
-        // What the entries ask for together that last beyond a tick. (Shared entries and permits exclude each
-        // other. If both are left of an exclusive lease, it stays exclusive.)
+        // The joined mode of the entries that last beyond a tick. (Shared entries and permits
+        // exclude each other. If both are left of an exclusive lease, it stays exclusive.)
         let mode_after = |tick| {
             let lasting = last.iter().filter(|longest| longest.0 > tick);
             let modes = lasting.filter_map(|longest| Some(self.by_number.get(&longest.1)?.mode));
@@ -286,7 +288,7 @@ impl Entries {
         unguarded.or_else(latest).copied()
     }
 
-    /// The number of the entry that is meant by `number`, which may be `BY_TOKEN`.
+    /// Resolves `number`, which may be `BY_TOKEN`, to the number of an entry.
     pub(crate) fn named(&self, number: u64, now: u64) -> Option<u64> {
         match number {
             BY_TOKEN => self.by_token(now),

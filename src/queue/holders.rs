@@ -45,13 +45,13 @@ pub(crate) struct Holder {
     has_skipped: bool,
     /// The tokens of the entries that were there when another one upgraded the lease, by their numbers.
     former: BTreeMap<u64, u64>,
-    /// The tick until which the key is kept free after this lease, because of entries that were left or have
+    /// The end of the lock-delay that follows this lease because of entries that were left or have
     /// lapsed.
     pub(crate) delayed_until: u64,
     /// The signals of guards that watch for the end of the lease, with the numbers of their entries.
     watches: Vec<(u64, Weak<Signal>)>,
-    /// The signals of guards that have lost the lease because their entries were forgotten, and have yet to
-    /// be told.
+    /// The signals, not set yet, of guards that have lost the lease because their entries were
+    /// forgotten.
     gone: Vec<Weak<Signal>>,
     /// Entries that were granted to waiters, until the waiters take them.
     offered: Vec<(u64, Weak<Waiter>)>,
@@ -93,8 +93,8 @@ impl Holder {
         holder
     }
 
-    /// Updates mode, deadline and next look from the entries. If no entry holds the lease any more, the mode
-    /// stays what it was.
+    /// Updates mode, deadline and next visit from the entries. If no entry holds the lease any
+    /// more, the mode is unchanged.
     fn update(&mut self, now: u64) {
         let summary = self.entries.summary(now);
         if summary.deadline > now {
@@ -105,7 +105,7 @@ impl Holder {
         self.visit = summary.visit;
     }
 
-    /// The lease's mode at a tick, even if the lease has not been tended by then.
+    /// The lease's mode at a tick, even if the lease has not been maintained by then.
     pub(crate) fn mode_at(&self, now: u64) -> Mode {
         match self.visit {
             Some(visit) if visit <= now && self.deadline > now => self.entries.summary(now).mode,
@@ -137,8 +137,8 @@ impl Holder {
         self.deadline.min(session)
     }
 
-    /// How the lease has ended by that tick, if it has. The answer stays the same, whatever happens to the
-    /// session later.
+    /// How the lease has ended by that tick, if it has. Later changes of the session do not change
+    /// the answer.
     pub(crate) fn over(&self, now: u64) -> Option<Loss> {
         if self.deadline <= now {
             return Some(if self.capped {
@@ -174,7 +174,7 @@ impl Holder {
         taken.map(|(_, entry)| entry)
     }
 
-    /// All entries with their numbers, in that order.
+    /// All entries with their numbers, in the order in which they were made.
     pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &Entry)> {
         self.entries.iter()
     }
@@ -252,7 +252,7 @@ impl Holder {
         now: u64,
         after: impl Fn(u64, Duration) -> u64,
     ) -> u64 {
-        // Forgets two for each one that comes, so that their number falls.
+        // Forgets two entries for each new one, so that their number falls.
         for _ in 0..2 {
             if let Some((number, lapsed)) = self.entries.forget_lapsed(now) {
                 self.former.remove(&number);
@@ -274,7 +274,7 @@ impl Holder {
         number
     }
 
-    /// Takes an entry out, with everything that it has asked for except its minimum hold.
+    /// Takes an entry out. Only its minimum hold stays.
     pub(crate) fn leave(&mut self, number: u64, now: u64) -> LeaveOutcome {
         let Some(number) = self.entries.named(number, now) else {
             return LeaveOutcome::Lapsed;
@@ -291,8 +291,9 @@ impl Holder {
         self.take_out(number, now)
     }
 
-    /// The entries that end with the session of a lease that has moved. There the lease does not know its session, and its
-    /// owner may also enter it without one. So the numbers tell them apart: those of a session's entries are even.
+    /// The entries that end with the session of a lease that has moved. On the new node the lease
+    /// has no link to its session, and its owner may also enter it without one. So the entries of a
+    /// session have even numbers.
     pub(crate) fn session_entries(&self) -> Vec<u64> {
         let numbers = self.entries.iter().map(|(number, _)| number);
         numbers.filter(|number| number.is_multiple_of(2)).collect()
@@ -345,8 +346,9 @@ impl Holder {
         }
     }
 
-    /// Renews the entry of a guard, or all entries that last for a caller that has only the token. Returns
-    /// the tick until which they last at least. `None` if the guard's entry has lapsed and is no longer good.
+    /// Renews the entry of a guard, or, for a caller that has only the token, all entries that
+    /// last. Returns the tick until which they last at least. `None` if the guard's entry has
+    /// lapsed and is no longer good.
     pub(crate) fn renew(&mut self, number: u64, deadline: u64, now: u64) -> Option<u64> {
         let renewed = if number == BY_TOKEN {
             let lasting = self
@@ -370,8 +372,8 @@ impl Holder {
         Some(renewed.unwrap_or(self.deadline))
     }
 
-    /// Makes the lease end at that tick, or at the cap of its longest entry if that is earlier. It is not renewed by itself
-    /// any more.
+    /// Makes the lease end at that tick, or at the cap of its longest entry if that is earlier. Its
+    /// automatic renewal ends.
     pub(crate) fn set_deadline(&mut self, deadline: u64, now: u64) {
         let lasting = self
             .entries
@@ -522,7 +524,7 @@ impl Holder {
         let session = match (&self.session, &request.session) {
             (None, None) => true,
             (Some(mine), Some(other)) => Arc::ptr_eq(mine, other),
-            // After a move or a takeover, only the session knows its lease.
+            // After a move or a takeover, only the session records that the lease is its own.
             (None, Some(other)) => {
                 let lease = (request.plain.key, self.token);
                 other.book.lock().moved.contains(&lease)
@@ -536,7 +538,7 @@ impl Holder {
     }
 }
 
-/// The tick until which an entry keeps the key free that has ended uncleanly at the tick `end`.
+/// The end of the lock-delay of an entry that has ended uncleanly at the tick `end`.
 pub(crate) fn delayed(entry: &Entry, end: u64, after: impl Fn(u64, Duration) -> u64) -> u64 {
     if entry.lock_delay.is_zero() {
         0
@@ -545,7 +547,7 @@ pub(crate) fn delayed(entry: &Entry, end: u64, after: impl Fn(u64, Duration) -> 
     }
 }
 
-/// The next ticks at which a lease needs something.
+/// The next ticks at which a lease is due: its deadline and its renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct HolderDue {
     token: u64,
@@ -565,7 +567,7 @@ impl HolderDue {
     }
 }
 
-/// An index of many leases: by owner, and by the tick at which a lease needs something.
+/// An index of many leases: by owner, and by the tick at which a lease is due.
 #[derive(Debug, Default)]
 struct HolderIndex {
     /// Owners and tokens.
@@ -598,7 +600,7 @@ impl HolderIndex {
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
     lights: Lights,
-    /// Boxed, because a node of the map has room for eleven leases, and most queues have one.
+    /// Boxed, because a node of the map has capacity for eleven leases, and most queues have one.
     by_token: BTreeMap<u64, Box<Holder>>,
     index: Option<Box<HolderIndex>>,
     /// The number of leases in each kind of mode.
@@ -766,7 +768,7 @@ impl Holders {
         *count = count.wrapping_add_signed(by);
     }
 
-    /// The number of permits that are out.
+    /// The number of permits that are held.
     pub(crate) fn permits(&self) -> usize {
         self.kinds[Mode::Permit { of: 0 }.kind() as usize]
     }
@@ -787,7 +789,7 @@ impl Holders {
         spare && (self.is_empty() || self.are_compatible(mode))
     }
 
-    /// Whether another lease than that of the token keeps its holder from that mode.
+    /// Whether a lease other than that of the token blocks its upgrade to that mode.
     pub(crate) fn is_in_the_way(&self, token: u64, mode: Mode) -> bool {
         let own = self.get(token).map(|holder| holder.mode.kind());
         let others = |kind, count| count > usize::from(own == Some(kind));
@@ -823,7 +825,7 @@ impl Holders {
         Some(entered?.token)
     }
 
-    /// The leases that end first, in that order: so many of them.
+    /// The `count` leases that end first, in that order.
     pub(crate) fn first(&self, count: usize) -> Vec<&Holder> {
         let mut holders: Vec<&Holder> = match &self.index {
             Some(index) => {
@@ -882,7 +884,7 @@ impl Holders {
         self.iter().filter(due).map(|holder| holder.token).collect()
     }
 
-    /// The next tick at which a lease needs something. (Sessions have timers of their own.)
+    /// The next tick at which a lease is due. (Sessions have timers of their own.)
     pub(crate) fn next_due(&self) -> Option<u64> {
         let next = if self.are_light() {
             None

@@ -1,25 +1,29 @@
-//! Lanes: the light leases of a busy key that all may share, kept by thread.
+//! Lanes: per-thread lists of the light leases of a busy key that all threads may share.
 //!
-//! A table that each transaction locks in an intention mode would have all threads meet at the lock of its queue. So a queue
-//! without waiters may *open* lanes for two modes that exclude neither each other nor any lease of the key. A thread then
-//! grants these modes under the mutex of its own lane, with a token from the key's bucket and without a cell. PostgreSQL's
-//! fast-path locks work alike.
+//! If each transaction locks the same key in an intention mode, such as the key of a database
+//! table, all threads contend for the lock of its queue. So a queue without waiters may *open*
+//! lanes for two modes that exclude neither each other nor any lease of the key. A thread then
+//! grants these modes under the mutex of its own lane, with a token from the key's bucket and
+//! without a cell. PostgreSQL's fast-path locks work alike.
 //!
 //! | the key in a lane | grants and releases there | next state |
 //! |---|---|---|
 //! | closed | fail, and go to the queue | open, by the lane's thread under the lock of the queue |
 //! | open | succeed | closed, by any thread under the lock of the queue, which takes the leases |
 //!
-//! Each access to a queue through its [`Stripe`](super::Stripe) first closes all its lanes, unless it says otherwise. So a
-//! waiter, a search for a cycle, a renewal, an export and a cut find all leases in the queue, and know nothing of lanes. The
-//! queue's timer closes them too, before any of their leases can expire.
+//! Each access to a queue through its [`Stripe`](super::Stripe) first closes all its lanes, unless
+//! it says otherwise. So a waiter, a search for a cycle, a renewal, an export and a cut find all
+//! leases in the queue, and need not handle lanes. The queue's timer closes them too, before any of
+//! their leases can expire.
 //!
-//! - *A grant* against *a stronger request*. The grant takes its token and stores its lease under the lane's mutex. If it has
-//!   that first, the request finds the lease, and any later token is higher. If the request has, the grant finds the key closed,
-//!   and takes its turn in the queue.
+//! - *A grant* against *a stronger request*. The grant takes its token and stores its lease under
+//!   the lane's mutex. If the grant locks the lane first, the request finds the lease, and any
+//!   later token is higher. If the request locks it first, the grant finds the key closed, and
+//!   takes its turn in the queue.
 //! - *A release* against *the closing*. It finds its lease in the lane, or else in the queue once that is unlocked.
 //!
-//! A lane is locked after a stripe. Only the locks that reading a gate takes come inside it.
+//! A lane is locked after a stripe. Under a lane's lock, only the locks for reading a gate are
+//! taken.
 
 use std::collections::HashMap;
 
@@ -34,13 +38,14 @@ use crate::types::{Key, Mode};
 const LANE_BITS: u32 = if MODELLED { 1 } else { 5 };
 const LANES: usize = 1 << LANE_BITS;
 
-/// A key has at most so many leases in one lane: a [`Seat`] has to fit into a handle beside the mode.
+/// A key has at most this many leases in one lane: a [`Seat`] has to fit into a handle beside the
+/// mode.
 const SEATS: u32 = 1 << 20;
 
-/// Of a thread's intention locks that meet another lease, one in so many opens lanes.
+/// One in this many of a thread's intention locks that find another lease opens lanes.
 const ONE_IN: u32 = if MODELLED { 2 } else { 8 };
 
-/// Counts the intention locks of a thread that have met another lease of their key.
+/// Counts the intention locks of a thread that have found another lease of their key.
 #[derive(Debug, Default)]
 pub(crate) struct Contention(u32);
 
@@ -70,16 +75,16 @@ pub(crate) struct OpenKey {
     pub(crate) sharing: Sharing,
     /// The name that routes the key, if it needs one.
     pub(crate) name: Option<Box<[u8]>>,
-    /// A seat without a lease has the token 0, and the place of the next such seat as its deadline.
+    /// A seat without a lease has the token 0, and the index of the next such seat as its deadline.
     seats: Vec<Light>,
-    /// The place of the first of those. Their list ends with the number of seats.
+    /// The index of the first free seat. The free list ends with the number of seats.
     free: u32,
 }
 
-/// What the lanes of a key may grant.
+/// The modes that the lanes of a key may grant, and until when.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sharing {
-    /// `IntentionExclusive` or `Shared`. `IntentionShared` goes with both.
+    /// `IntentionExclusive` or `Shared`. `IntentionShared` is compatible with both.
     pub(crate) mode: Mode,
     /// They grant before this tick only. The queue's timer fires by then, and no lease of the key ends earlier.
     pub(crate) until: u64,
@@ -93,16 +98,17 @@ impl Sharing {
     }
 }
 
-/// What a queue knows of its open lanes.
+/// The open lanes of a queue.
 #[derive(Debug)]
 pub(crate) struct OpenLanes {
     pub(crate) sharing: Sharing,
     all: Arc<Lanes>,
-    /// A bit for each.
+    /// A bit for each open lane.
     open: u32,
 }
 
-/// Where a lease was granted: `[place in the lane | lane]`, plus one. It is a hint, since the lane may have been closed.
+/// The slot of a lease in a lane: `[index in the lane | lane]`, plus one. It is a hint, since the
+/// lane may have been closed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seat(pub(crate) u32);
 

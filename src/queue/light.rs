@@ -1,16 +1,17 @@
 //! Light leases: plain leases that a queue holds in a few words each.
 //!
-//! A queue grants one to each waiter, and to each further sharer of a crowded key; its lanes hold them too (`lanes.rs`). Most are only released.
-//! Any other operation on the key first *inflates* all of them: it makes a [`Holder`] of each. That happens to a lease once
-//! at most. So only the grant, the release, `serve` and the search for deadlocks know of light leases, all under the lock of
-//! the queue.
+//! A queue grants one to each waiter, and to each further sharer of a crowded key; its lanes hold
+//! them too (`lanes.rs`). Most are only released. Any other operation on the key first *inflates*
+//! all of them: it makes a [`Holder`] of each. That happens to a lease once at most. So only the
+//! grant, the release, `serve` and the search for deadlocks handle light leases, all under the lock
+//! of the queue.
 
 use std::collections::VecDeque;
 
 use crate::table::Contents;
 use crate::types::{Key, Mode, ModeBits};
 
-/// A queue has so many light leases at most, since a release moves up to half of them.
+/// A queue has this many light leases at most, since a release moves up to half of them.
 pub(super) const MOST: usize = 1_024;
 
 /// A lease that the table could hold, and that is no permit.
@@ -86,7 +87,7 @@ impl Lights {
         self.by_token.iter()
     }
 
-    /// Whether the oldest of them keeps out that mode, and is live at that tick.
+    /// Whether the oldest of them blocks that mode, and is live at that tick.
     #[inline]
     pub(crate) fn blocks(&self, mode: Mode, now: u64) -> bool {
         let excludes = |lease: &Light| mode.excluded_kinds() >> lease.mode.kind() & 1 == 1;

@@ -1,7 +1,7 @@
-//! What a node keeps of a transaction that has no guard here: its *part* of the transaction.
+//! A node's *part* of a transaction: its state on a node where it has no guard.
 //!
-//! The calls of a coordinator may be repeated, late, or sent to two nodes. So a part remembers what it has given up, and
-//! which steps were rolled back.
+//! The calls of a coordinator may be repeated, late, or sent to two nodes. So a part remembers
+//! which locks it has given up, and which steps were rolled back.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -31,7 +31,7 @@ pub(crate) struct Part {
     pub(crate) released: HashSet<u64, RandomState>,
     /// The same by position, so that an export has only its own.
     pub(crate) released_by_position: ByPosition<u64>,
-    /// For those among them that are ranges in several shards: the pieces of which that is not known yet.
+    /// For those that are ranges in several shards: the pieces that are not known to be released.
     pub(crate) unreleased: HashMap<u64, Vec<Interval>, RandomState>,
     /// The earlier tokens of its upgraded locks. They count only while that lock is listed, since a takeover may undo an upgrade.
     pub(crate) earlier: BTreeMap<LockName, Vec<u64>>,
@@ -47,13 +47,13 @@ pub(crate) struct Part {
     pub(crate) wounded: Box<[LockName]>,
     /// It is forgotten after this tick, unless it has a live lock.
     pub(crate) kept_until: u64,
-    /// The step of the request that has the turn. One request at a time asks for a lock.
+    /// The step of the request that is running. One request at a time asks for a lock.
     pub(crate) asking: Option<u64>,
-    /// The requests that wait for the turn.
+    /// The requests that wait for that one to end.
     pub(crate) next: Vec<Waker>,
 }
 
-/// Tells a lock from the transaction's others. Exports have it, so it is the same in every version.
+/// Identifies a lock within its transaction. Exports store it, so it is the same in every version.
 pub(crate) fn fingerprint((key, token): LockName) -> u64 {
     let mix = |word: u64| (word ^ word >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let raw = key.as_raw();
@@ -145,7 +145,8 @@ impl Part {
             .map(|asked| asked.1)
     }
 
-    /// What the steps that stand ask of a lock, if any of its steps was rolled back. The inner `None` is nothing.
+    /// The mode that the remaining steps need, if any step of the lock was rolled back. The inner
+    /// `None` says that no step remains.
     #[expect(clippy::option_option, reason = "three outcomes")]
     pub(crate) fn mode_after_rollback(&self, key: Key) -> Option<Option<Mode>> {
         let mut steps = self.steps.get(&key)?.iter();
@@ -154,7 +155,7 @@ impl Part {
             .then(|| self.standing_mode(key))
     }
 
-    /// What the steps that stand ask of a lock.
+    /// The mode that a lock needs for its steps that were not rolled back.
     pub(crate) fn standing_mode(&self, key: Key) -> Option<Mode> {
         let standing = self
             .steps
@@ -175,7 +176,7 @@ impl Part {
         self.released.contains(&fingerprint(lock))
     }
 
-    /// The pieces of such a lock that may be left.
+    /// The pieces of such a lock that may still be held.
     pub(crate) fn rest_of(&self, lock: LockName) -> &[Interval] {
         self.unreleased
             .get(&fingerprint(lock))
@@ -187,7 +188,8 @@ impl Part {
         self.earlier.get(&lock).map_or(&[], Vec::as_slice)
     }
 
-    /// Notes that the lock with that fingerprint was released at these positions, but for these pieces.
+    /// Notes that the lock with that fingerprint was released at these positions, except for these
+    /// pieces.
     pub(crate) fn add_released(
         &mut self,
         lock: u64,

@@ -6,7 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | this file | the locks: by name, by interval and by deadline |
-//! | `waiters.rs` | the waiters, and whose turn it is |
+//! | `waiters.rs` | the waiters, and the order of service |
 //! | `index.rs` | the ordered index of both |
 
 mod index;
@@ -39,12 +39,12 @@ pub(crate) struct RangeLock {
     pub(crate) deadline: u64,
     /// When it was granted, in nanoseconds of the manager's clock, if that is known.
     pub(crate) granted: Option<u64>,
-    /// What was granted.
+    /// The interval that was granted.
     pub(crate) whole: Interval,
     /// Its bounds were given as numbers.
     pub(crate) is_numeric: bool,
-    /// What this node has of it, in order, if a part is in a shard that is elsewhere. A lock that has left altogether
-    /// stays until its deadline, so that its holder can be told.
+    /// The pieces that this node has, in order, if some are in shards on other nodes. A lock that
+    /// has moved altogether stays until its deadline, so that its holder can learn of the move.
     pub(crate) parts: Option<Vec<Interval>>,
     /// Its transaction knows that a part is elsewhere, and goes on with the rest.
     pub(crate) is_known_in_part: bool,
@@ -74,7 +74,7 @@ impl RangeLock {
         }
     }
 
-    /// What it excludes others from, on this node.
+    /// The intervals that it locks on this node.
     pub(crate) fn intervals(&self) -> &[Interval] {
         let whole = std::slice::from_ref(&self.whole);
         self.parts.as_deref().unwrap_or(whole)
@@ -84,7 +84,7 @@ impl RangeLock {
         self.intervals().is_empty()
     }
 
-    /// What was granted and is not on this node.
+    /// The intervals that were granted and are not on this node.
     pub(crate) fn missing(&self) -> Vec<Interval> {
         if self.parts.is_none() {
             return vec![];
@@ -97,8 +97,8 @@ impl RangeLock {
     }
 }
 
-/// See the head of this file. Each operation takes time in the logarithm of the number of locks and waiters, and in the
-/// number of those that it has to look at.
+/// See the head of this file. Each operation takes time in the logarithm of the number of locks and
+/// waiters, and in the number of those that it has to check.
 #[derive(Debug, Default)]
 pub(crate) struct RangeTable {
     /// Each with its serial number in the index.
@@ -155,7 +155,7 @@ impl RangeTable {
         self.locks.insert(name, (self.serial, lock));
     }
 
-    /// Takes a lock out. The waiters that it has kept out are looked at by [`next_turn`](Self::next_turn).
+    /// Takes a lock out. [`next_turn`](Self::next_turn) checks the waiters that it has blocked.
     pub(crate) fn remove(&mut self, name: LockName) -> Option<RangeLock> {
         let (serial, lock) = self.locks.remove(&name)?;
         for interval in lock.intervals() {
@@ -194,7 +194,8 @@ impl RangeTable {
         self.deadlines.first().copied()
     }
 
-    /// Shows the locks of other transactions that exclude the request, until `visit` returns something.
+    /// Visits the locks of other transactions that exclude the request, until `visit` returns
+    /// something.
     pub(crate) fn find_conflict<'t, R>(
         &'t self,
         ask: &RangeAsk,

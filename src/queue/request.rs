@@ -1,4 +1,4 @@
-//! What an acquisition asks for.
+//! The request of an acquisition, and its result.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ pub(crate) struct PlainRequest {
     pub(crate) key: Key,
     pub(crate) owner: u64,
     pub(crate) ttl: Duration,
-    /// The lowest token that will do; 0 for any.
+    /// The lowest token that is acceptable; 0 for any.
     pub(crate) at_least: u64,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Acquired {
     pub(crate) deadline: u64,
 }
 
-/// What an acquisition asks of its lease besides key, mode and TTL.
+/// The options of a lease besides key, mode and TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseOptions {
     /// After an unclean end, no caller is granted the key for this time.
@@ -35,18 +35,19 @@ pub(crate) struct LeaseOptions {
     pub(crate) max_hold: Option<Duration>,
 }
 
-/// What an acquisition waits for, besides the end of a lease, if it can wait.
+/// The shortages that an acquisition waits for, besides the end of a lease, if it can wait.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum WaitPolicy {
-    /// For a place within the limit on leases. Also for the manager's authority, unless another manager has
-    /// that.
+    /// For a slot within the limit on leases. Also for the manager's authority, unless another
+    /// manager has that.
     #[default]
     ForAll,
     /// The same, also while another manager has the authority. For an acquisition that is a candidate in an
     /// election.
     Always,
-    /// For the authority, as `ForAll`, but not for a place. For a caller that needs several keys together,
-    /// and has some already: the leases that have the places may be its own, or wait for one of its keys.
+    /// For the authority, as `ForAll`, but not for a slot. For a caller that needs several keys
+    /// together, and has some already: the leases that take the slots may be its own, or wait for
+    /// one of its keys.
     ForNoSlot,
     /// For nothing else: the acquisition fails at once.
     ForKey,

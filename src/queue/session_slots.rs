@@ -1,17 +1,17 @@
 //! The leases of a session that the table holds.
 //!
-//! Each has a place in a list, and its cell in the table names that place. So adding one and taking it out takes no
-//! search.
+//! Each has a slot in a list, and its cell in the table names that slot. So adding one and taking
+//! it out takes no search.
 
 use crate::types::Key;
 
-/// A list with more room than this is dropped when it is empty.
+/// A list with more capacity than this is dropped when it is empty.
 const SMALL: usize = 64;
 
-/// A list begins with room for so many leases.
+/// The initial capacity of a list.
 const INITIAL_CAPACITY: usize = 16;
 
-/// The end of the list of free places.
+/// The end of the list of free slots.
 const NONE: u32 = u32::MAX;
 
 /// Set in the token of a lease that has no guard. No token has this bit.
@@ -20,13 +20,13 @@ const UNGUARDED: u64 = 1 << 63;
 #[derive(Clone, Copy, Debug)]
 struct SessionEntry {
     key: Key,
-    /// 0 if the place is free.
+    /// 0 if the slot is free.
     token: u64,
-    /// The hash of the key; of a free place, the next free one.
+    /// The hash of the key. In a free slot, the index of the next free one.
     hash: u64,
 }
 
-/// The places of a session's leases.
+/// The slots of a session's leases.
 #[derive(Debug)]
 pub(crate) struct Slots {
     all: Vec<SessionEntry>,
@@ -49,7 +49,7 @@ impl Slots {
         self.taken as usize
     }
 
-    /// The place that the next lease gets. After this, [`add`](Self::add) needs no memory.
+    /// The slot that the next lease gets. After this, [`add`](Self::add) needs no memory.
     #[inline]
     pub(crate) fn next(&mut self) -> u32 {
         if self.first_free != NONE {
@@ -63,7 +63,7 @@ impl Slots {
         self.all.len() as u32
     }
 
-    /// Adds a lease in the [`next`](Self::next) place.
+    /// Adds a lease in the [`next`](Self::next) slot.
     #[inline]
     pub(crate) fn add(&mut self, key: Key, token: u64, hash: u64) {
         let slot = SessionEntry { key, token, hash };

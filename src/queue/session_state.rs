@@ -1,4 +1,4 @@
-//! The state of a session: whether it lives, and what ends with it.
+//! The state of a session: whether it lives, and the leases, waiters and signals that end with it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
@@ -14,12 +14,13 @@ use crate::types::{Key, Loss};
 
 /// The engine's part of a session.
 ///
-/// | word | the session | becomes |
-/// |---|---|---|
-/// | `deadline << 3` | lives up to that tick | a later deadline, or over |
-/// | `deadline << 3 \| GATHERS` | the same, of an `acquire_all` that waits for some of its keys (`manager/acquire_all.rs`) | a later deadline, one without `GATHERS`, or over |
-/// | `deadline << 3 \| OVER` | has expired | nothing else, ever |
-/// | `deadline << 3 \| OVER \| CLOSED` | was closed | nothing else, ever |
+/// The word is one of these:
+///
+/// - `deadline << 3`: the session lives up to that tick. It may get a later deadline, or end.
+/// - `deadline << 3 | GATHERS`: the same for an `acquire_all` that waits for some of its keys
+///   (`manager/acquire_all.rs`). It may also lose `GATHERS`.
+/// - `deadline << 3 | OVER`: it has expired. This is final.
+/// - `deadline << 3 | OVER | CLOSED`: it was closed. This is final.
 ///
 /// A thread that finds the deadline passed first sets `OVER`, by a compare-and-swap on the word with that
 /// deadline. If a keep-alive comes before, the compare-and-swap fails, and the session lives. If it comes
@@ -29,14 +30,13 @@ pub(crate) struct SessionCore {
     pub(crate) id: u64,
     pub(crate) owner: u64,
     pub(crate) ttl: Duration,
-    /// The deadline that other callers are told while the session `GATHERS` keys: the last tick that there
-    /// is.
+    /// The deadline that is reported while the session `GATHERS` keys: the last possible tick.
     last: u64,
     word: AtomicU64,
     pub(crate) book: Mutex<Book>,
 }
 
-/// What has to be done when the session ends.
+/// The session's bookkeeping: everything that has to be ended with it.
 #[derive(Debug, Default)]
 pub(crate) struct Book {
     /// The session is over, and nothing is added any more.
@@ -51,7 +51,7 @@ pub(crate) struct Book {
     pub(crate) waiters: Vec<Weak<Waiter>>,
     /// The signals that are set when the session ends.
     pub(crate) watches: Vec<Weak<Signal>>,
-    /// Of an `acquire_all`: an address that tells its thread or task from others.
+    /// Of an `acquire_all`: an address that identifies its thread or task.
     pub(crate) caller: Option<usize>,
     /// Its leases are those of a finished `acquire_all`, whose holder needs all of them.
     sealed: bool,
@@ -59,7 +59,7 @@ pub(crate) struct Book {
     pub(crate) lost: Option<(u64, Loss)>,
     /// Its leases that have been exported or imported, by key and token. They have deadlines of their own, wherever they are.
     pub(crate) moved: BTreeSet<(Key, u64)>,
-    /// With its owner, its id in the cluster, if it has one.
+    /// Its id in the cluster, together with its owner, if it has one.
     pub(crate) number: Option<u64>,
     /// The spans that shards had when their journals read a lease of it, or took it over (`engine/journal/notes.rs`).
     pub(crate) journaled: BTreeSet<Span>,
@@ -121,7 +121,8 @@ impl Book {
         self.sealed
     }
 
-    /// A queue has taken over the lease in that place of the table. Returns whether the lease has no guard.
+    /// A queue has taken over the lease in that slot of `in_table`. Returns whether the lease has
+    /// no guard.
     pub(crate) fn queue_lease(&mut self, slot: u32, (key, token): (Key, u64), hash: u64) -> bool {
         let is_unguarded = self.in_table.is_unguarded(slot, token);
         // If the session is over, the thread that winds it up has the lease on its list.
@@ -190,8 +191,8 @@ impl SessionCore {
         }
     }
 
-    /// The session of an `acquire_all` that has not been granted all its keys yet. `last` is the last tick
-    /// that there is.
+    /// The session of an `acquire_all` that has not been granted all its keys yet. `last` is the
+    /// last possible tick.
     pub(crate) fn gathering(id: u64, owner: u64, ttl: Duration, deadline: u64, last: u64) -> Self {
         Self {
             last,
@@ -222,8 +223,8 @@ impl SessionCore {
         }
     }
 
-    /// The session's last deadline, over or not, as other callers are told. An `acquire_all` has none before
-    /// its last grant.
+    /// The session's last deadline, over or not, as it is reported to other callers. An
+    /// `acquire_all` has none before its last grant.
     pub(crate) fn deadline(&self) -> u64 {
         let word = self.word.load(Ordering::Acquire);
         if word & GATHERS == 0 {
@@ -354,7 +355,7 @@ mod loom_models {
                 // This thread's clock shows 9.
                 thread::spawn(move || core.keep_alive(9, 19))
             };
-            // This one's shows 10, the deadline.
+            // This thread's clock shows 10, the deadline.
             let over = core.is_over(10);
             let kept = keeper.join().expect("no panic");
             assert_eq!(kept.is_some(), !over, "one of them has decided");

@@ -1,4 +1,4 @@
-//! A signal that tells a guard of the end of its lease or session.
+//! A signal that notifies a guard of the end of its lease or session.
 
 use std::task::{Context, Poll, Waker};
 
@@ -41,7 +41,7 @@ impl Signal {
     }
 
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Loss> {
-        // Cloning and dropping a waker runs code of the user's, which must not happen under the lock.
+        // Cloning and dropping a waker runs user code, which must not happen under the lock.
         let waker = context.waker().clone();
         let mut state = self.0.lock();
         match &mut *state {

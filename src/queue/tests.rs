@@ -1,7 +1,7 @@
 use super::*;
 use std::cell::Cell;
 
-/// Most items stay, and one goes and comes at a time. A list that is full each time would be searched
+/// Most items stay, and one at a time is replaced. A list that is full each time would be searched
 /// each time.
 #[test]
 fn a_list_is_seldom_searched_for_items_that_are_gone() {
@@ -51,7 +51,7 @@ fn signals_that_are_gone_take_no_memory_for_long() {
     }
 }
 
-/// The lease was to move into the queue, and has not: its guards must still hear of its end.
+/// The lease was to move into the queue, and has not: its guards must still be notified of its end.
 #[test]
 fn watches_that_are_put_back_are_signalled() {
     let (stays, goes) = (Signal::new(), Signal::new());

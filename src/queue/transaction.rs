@@ -31,7 +31,7 @@ use crate::types::{Key, OwnerId};
 /// See the head of this file.
 #[derive(Debug)]
 pub(crate) struct TransactionCore {
-    /// No other transaction of the manager ever has it. Never 0.
+    /// Unique among all transactions of the manager. Never 0.
     pub(crate) id: u64,
     pub(crate) owner: u64,
     pub(crate) ttl: Duration,
@@ -51,13 +51,13 @@ pub(crate) enum Phase {
     Ended,
 }
 
-/// What a transaction has published.
+/// The state that a transaction shares with other threads.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
     pub(crate) phase: Phase,
-    /// With its owner, its id in the cluster. A restart changes it.
+    /// Its id in the cluster, together with its owner. A restart changes it.
     pub(crate) number: u64,
-    /// There if it has no guard on this node.
+    /// Set if it has no guard on this node.
     pub(crate) part: Option<Box<Part>>,
     /// The tokens of its locks. All are here while it waits, and always if other threads may keep it alive or abort it.
     pub(crate) locks: HashMap<Key, u64, RandomState>,
@@ -116,7 +116,7 @@ impl TransactionCore {
 /// The age that a transaction was given, and its owner. Lower is older.
 pub(crate) type Rank = (u64, u64);
 
-/// How a transaction ranks when one of several has to give way.
+/// How a transaction ranks when one of several has to fail.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Age {
     /// By its caller. Lower is older.
@@ -126,21 +126,22 @@ pub(crate) struct Age {
     pub(crate) was_restarted: bool,
 }
 
-/// What the engine has to know of the transaction that asks for a lock.
+/// The transaction that asks for a lock, as the engine sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Work {
     pub(crate) core: Option<Arc<TransactionCore>>,
     pub(crate) age: Age,
     /// The number of its locks.
     pub(crate) locks: usize,
-    /// The number of its last waiter, if it has given up that wait for the same lock. The new one gets that place.
+    /// The number of its last waiter, if it has given up that wait for the same lock. The new
+    /// waiter gets that position in the queue.
     pub(crate) place: Option<u64>,
     /// The lock is a position or a range of a space.
     pub(crate) is_in_space: bool,
 }
 
-/// The transactions of one owner that have published a lock on one key, by its token. The sharers of a key are asked for one
-/// after the other, and all may have the same owner.
+/// The transactions of one owner that have published a lock on one key, by its token. A search
+/// looks up the sharers of a key one after the other, and all may have the same owner.
 #[derive(Debug, Default)]
 pub(crate) struct HolderCache {
     pub(crate) of: Option<(u64, Key)>,

@@ -1,8 +1,8 @@
 //! The waiters of one key, in the order of their numbers.
 //!
-//! Each waiter has a *class*: the kind of the mode that it wants, and for an upgrade also of the mode that it has. The
-//! same leases keep out all waiters of a class. So the first of a class stands for the others, and a long line is
-//! never scanned.
+//! Each waiter has a *class*: the kind of the mode that it wants, and for an upgrade also of the
+//! mode that it has. The same leases block all waiters of a class. So the first of a class stands
+//! for the others, and a long list is never scanned.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, RangeBounds};
@@ -11,7 +11,7 @@ use super::{Rank, Waiter};
 use crate::sync::Arc;
 use crate::types::Mode;
 
-/// More waiters than this have an index.
+/// A list with more waiters than this has an index.
 const FEW: usize = 16;
 
 /// See the head of this file.
@@ -72,7 +72,7 @@ impl Many {
     }
 }
 
-/// All waiters are in one of the two.
+/// The waiters are all in `few`, or all in `many`.
 #[derive(Debug, Default)]
 pub(super) struct WaitList {
     few: VecDeque<ListItem>,
@@ -155,7 +155,7 @@ impl WaitList {
             .map(|item| &item.waiter)
     }
 
-    /// Whether the line is long, and one of its waiters upgrades the lease with that token.
+    /// Whether the list is long, and one of its waiters upgrades the lease with that token.
     pub(super) fn hides_upgrade_of(&self, token: u64) -> bool {
         let has = |many: &Many| {
             let mut upgrades = many.upgrades.range((token, 0)..=(token, u64::MAX));
@@ -172,7 +172,7 @@ impl WaitList {
         found.map(|item| &item.waiter)
     }
 
-    /// Adds a waiter at the place of its number, which no other one has.
+    /// Adds a waiter in the order of its number, which is unique.
     #[inline]
     pub(super) fn insert(&mut self, class: Class, waiter: Arc<Waiter>) {
         let number = waiter.number();

@@ -33,8 +33,9 @@ pub(crate) struct Waiter {
     /// Its number in the queue. Written under the queue's lock.
     pub(super) number: AtomicU64,
     answer: Mutex<Answer>,
-    /// Set under the lock of the answer, when it is given. It spares a reader that lock, and publishes nothing: a reader
-    /// that finds it set takes the lock before it reads the answer.
+    /// Set under the lock of the answer, when it is given. A reader that finds it unset needs no
+    /// lock. It publishes nothing: a reader that finds it set takes the lock before it reads the
+    /// answer.
     is_answered: AtomicBool,
 }
 
@@ -73,7 +74,7 @@ impl Waiter {
     #[inline(always)]
     pub(crate) fn poll_answered(&self, context: &Context<'_>) -> Poll<()> {
         if !self.is_answered.load(Ordering::Relaxed) {
-            // Cloning and dropping a waker runs code of the user's, which must not happen under the lock.
+            // Cloning and dropping a waker runs user code, which must not happen under the lock.
             let waker = context.waker().clone();
             let mut answer = self.answer.lock();
             let unused = match &mut *answer {
@@ -109,7 +110,8 @@ impl Waiter {
         !matches!(*self.answer.lock(), Answer::Waiting(_))
     }
 
-    /// Takes the waker, to be woken although there is no answer. If the task polls again, it is still there.
+    /// Takes the waker, to be woken although there is no answer. A new poll shows that the task is
+    /// still there.
     pub(crate) fn ask(&self) -> Option<Waker> {
         match &mut *self.answer.lock() {
             Answer::Waiting(waker) => waker.take(),
@@ -155,8 +157,8 @@ impl Waiter {
     }
 }
 
-/// A search for a cycle may have the last reference to a waiter. Its waker is the user's code, which the search has
-/// postponed.
+/// A search for a cycle may have the last reference to a waiter. Its waker is user code, and the
+/// search has postponed such code.
 impl Drop for Waiter {
     fn drop(&mut self) {
         if let Answer::Waiting(waker) = self.answer.get_mut()

@@ -1,4 +1,5 @@
-//! The numbers and tokens of a lease's entries, which move with it. So each guard finds its own entry on the next node.
+//! The numbers and tokens of a lease's entries, which move with it. So after a move each guard
+//! finds its own entry on the next node.
 
 use super::Holder;
 use crate::queue::entries::{Entries, Entry};
@@ -7,10 +8,11 @@ use crate::types::Mode;
 
 /// Each epoch begins its numbers in a window of this size.
 const WINDOW: u64 = 1 << 16;
-/// After so many epochs, the same window serves again. A prime, so that no usual step between epochs is a multiple of it.
+/// After this many epochs, the same window is used again. A prime, so that no usual step between
+/// epochs is a multiple of it.
 const WINDOWS: u64 = 4093;
 
-/// What an export has of a lease's entries, beside those that last.
+/// The numbering of a lease's entries, as an export stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Numbering {
     /// The number of the next entry.
@@ -30,7 +32,7 @@ pub(crate) struct Numbered {
 }
 
 impl Numbering {
-    /// Whether a lease with that token, and so many entries that last, can have it.
+    /// Whether it is valid for a lease with that token and this many entries that last.
     pub(crate) fn fits(&self, token: u64, lasting: usize) -> bool {
         let entries = || self.entries.iter();
         self.next < MAX_ENTRIES
@@ -76,7 +78,7 @@ impl Holder {
         }
     }
 
-    /// The lease has just been imported, with the entries that last.
+    /// Restores the numbering of a lease that has just been imported with the entries that last.
     pub(crate) fn renumber(&mut self, numbering: &Numbering, now: u64) {
         let lasting: Vec<Entry> = self.entries().copied().collect();
         let (mut lasting, mut entries) = (lasting.into_iter(), None::<Entries>);

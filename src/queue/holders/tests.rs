@@ -24,7 +24,7 @@ fn many_holders_are_found_as_few_are() {
             entry.mode = Mode::Shared;
         }
         holders.insert(Holder::new(token, random.u64(0..9), None, entry));
-        // Around the number from which on there is an index.
+        // Around the threshold of the index.
         let most = if token < 1_000 { 20 } else { 200 };
         while holders.len() > random.usize(4..most) {
             let at = random.usize(0..holders.len());

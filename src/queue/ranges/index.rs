@@ -1,15 +1,16 @@
-//! Intervals by the kind of their mode, so that a search meets only those that exclude it.
+//! Intervals by the kind of their mode, so that a search visits only those that exclude it.
 //!
-//! Each kind has an interval tree (Cormen et al., "Introduction to Algorithms", on augmenting data structures): a B+ tree
-//! in the order of the starts, in which each subtree has a note of its last end. A search skips a subtree that ends before
-//! its interval, and stops at the first start behind it. A binary tree would miss the cache on most of its levels.
+//! Each kind has an interval tree (Cormen et al., "Introduction to Algorithms", on augmenting data
+//! structures): a B+ tree in the order of the starts, in which each subtree stores its last end. A
+//! search skips a subtree that ends before its interval, and stops at the first start behind it. A
+//! binary tree would miss the cache on most of its levels.
 
 #[cfg(test)]
 mod tests;
 
 use crate::types::{Interval, KINDS, Mode};
 
-/// A node with so many entries is split.
+/// A node with this many entries is split.
 const FULL: usize = 16;
 /// A node with fewer entries is joined with its neighbour, unless it is the root.
 const LEAST: usize = FULL / 4;
@@ -18,7 +19,8 @@ const LEAST: usize = FULL / 4;
 /// or more.
 type Node<V> = Vec<Entry<V>>;
 
-/// An interval, or a subtree. That has the start and the serial number of its first interval, and the last end of all.
+/// An interval, or a subtree. A subtree has the start and the serial number of its first interval,
+/// and the last end of all.
 #[derive(Debug)]
 struct Entry<V> {
     interval: Interval,
@@ -57,7 +59,7 @@ impl<V> Entry<V> {
     }
 }
 
-/// The number of entries up to the place of that interval.
+/// The number of entries that sort before that interval, or are equal to it.
 fn index_of<V>(node: &[Entry<V>], interval: &Interval, serial: u64) -> usize {
     node.partition_point(|entry| (&entry.interval.start, entry.serial) <= (&interval.start, serial))
 }
@@ -71,7 +73,7 @@ fn split<V>(node: &mut Node<V>) -> Option<Entry<V>> {
     })
 }
 
-/// Makes `child` the subtree at that place, or two if it is full.
+/// Makes `child` the subtree at that index, or two if it is full.
 fn set_child<V>(parent: &mut Node<V>, at: usize, mut child: Node<V>) {
     if let Some(later) = split(&mut child) {
         parent.insert(at + 1, later);
@@ -185,7 +187,8 @@ impl<V: Copy> Index<V> {
         found
     }
 
-    /// Shows the values of the intervals that overlap this one, in these kinds of modes, until `visit` returns something.
+    /// Visits the values of the intervals that overlap this one, in these kinds of modes, until
+    /// `visit` returns something.
     pub(crate) fn find<R>(
         &self,
         kinds: u64,

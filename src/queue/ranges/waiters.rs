@@ -1,16 +1,18 @@
-//! The waiters of a space, and whose turn it is.
+//! The waiters of a space, and the order in which they are served.
 //!
 //! A request is granted if no lock of another transaction excludes it, and no earlier waiter does (I7). Positions and
 //! ranges have one order of arrival.
 //!
-//! There is one exception, as for the upgrade of a key. A waiter in the way of a request may itself wait for a lock of
-//! the same transaction, directly or behind other waiters. Then each would wait for the other. So such a request
-//! *passes* all waiters. That is decided when it arrives. A cycle that closes later, or through the waits of other
-//! transactions, is found by the search for deadlocks, which then lets a waiter pass (`engine/deadlock`).
+//! There is one exception, as for the upgrade of a key. A waiter that blocks a request may itself
+//! wait for a lock of the same transaction, directly or behind other waiters. Then each would wait
+//! for the other. So such a request *passes* all waiters. That is decided when it arrives. A cycle
+//! that closes later, or through the waits of other transactions, is found by the search for
+//! deadlocks, which then lets a waiter pass (`engine/deadlock`).
 //!
-//! Waiters for the same interval in the same mode form a *group*, in which only the first can be next. So the end of a
-//! lock takes time in the number of groups that it has kept out, however long these are. A waiter that passes is a
-//! group by itself. So is one whose own transaction has a lock that would exclude the others of its group.
+//! Waiters for the same interval in the same mode form a *group*, in which only the first can be
+//! next. So the end of a lock takes time in the number of groups that it has blocked, however long
+//! these are. A waiter that passes is a group by itself. So is a waiter whose own transaction has a
+//! lock that would exclude the others of its group.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -23,10 +25,10 @@ use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::types::{Interval, Mode};
 
-/// A waiter looks at so many locks of its transaction one by one.
+/// Up to this many locks of a waiter's transaction are checked one by one.
 const FEW_LOCKS: usize = 16;
 
-/// What a transaction asks of a space.
+/// A transaction's request for a lock in a space.
 #[derive(Clone, Debug)]
 pub(crate) struct RangeAsk {
     pub(crate) interval: Interval,
@@ -86,7 +88,7 @@ impl Waiters {
         self.groups.is_empty()
     }
 
-    /// Shows the groups that exclude that interval and mode, until `visit` returns something.
+    /// Visits the groups that exclude that interval and mode, until `visit` returns something.
     fn find<'w, R>(
         &'w self,
         (interval, mode): (&Interval, Mode),
@@ -116,13 +118,13 @@ impl Waiters {
     }
 }
 
-/// The place of a group among the candidates.
+/// The sort key of a group among the candidates.
 fn turn(id: u64, group: &Group) -> (u64, u64) {
     (if group.passes { 0 } else { group.first() }, id)
 }
 
 impl RangeTable {
-    /// The waiter that keeps the request out, if it has that number.
+    /// An earlier waiter that blocks the request, if the request has that number.
     fn earlier(&self, ask: &RangeAsk, number: u64) -> Option<(u64, &RangeAsk)> {
         if ask.passes {
             return None;
@@ -138,7 +140,8 @@ impl RangeTable {
         self.find_conflict(ask, |_, _| Some(())).is_none() && self.earlier(ask, number).is_none()
     }
 
-    /// The lock that a refusal names: one that excludes the request, or a waiter in its way.
+    /// The lock that a refusal names: one that excludes the request, or excludes a waiter that
+    /// blocks it.
     pub(crate) fn obstacle<'t>(&'t self, ask: &'t RangeAsk) -> Option<(LockName, &'t RangeLock)> {
         let earlier = |&(number, ask): &(u64, &'t RangeAsk)| self.earlier(ask, number);
         let mut asks = std::iter::successors(Some((u64::MAX, ask)), earlier);
@@ -175,7 +178,8 @@ impl RangeTable {
         false
     }
 
-    /// The groups that a lock of the transaction keeps out. Starts from its locks or from the groups, whichever are fewer.
+    /// The groups that a lock of the transaction blocks. Starts from its locks or from the groups,
+    /// whichever are fewer.
     fn waiting_for(
         &self,
         transaction: u64,
@@ -204,8 +208,8 @@ impl RangeTable {
         group.map_or(0, |group| group.members.len())
     }
 
-    /// Whether a lock of the request's transaction would exclude it, were it another one's. Starts from these locks if they
-    /// are few, and else from those that exclude it.
+    /// Whether a lock of the request's transaction would exclude it, if the lock were another
+    /// transaction's. Starts from these locks if they are few, and else from those that exclude it.
     fn meets_own(
         &self,
         ask: &RangeAsk,
@@ -316,7 +320,7 @@ impl RangeTable {
         None
     }
 
-    /// Has [`next_turn`](Self::next_turn) look at all waiters.
+    /// Makes [`next_turn`](Self::next_turn) check all waiters.
     pub(crate) fn retry_all(&mut self) {
         let Waiters {
             groups, candidates, ..
@@ -340,8 +344,9 @@ impl RangeTable {
         groups.flat_map(|(_, group)| group.members.values())
     }
 
-    /// Of each group that keeps that waiter out, the last one before it. That one waits for all that the earlier ones
-    /// do. With each comes whether it asks for the same as the waiter.
+    /// Of each group that blocks that waiter, the last member before it. That member waits for
+    /// everything that the earlier ones wait for. The flag says whether it asks for the same as the
+    /// waiter.
     pub(crate) fn nearest_ahead(&self, ask: &RangeAsk, number: u64) -> Vec<(&Arc<Waiter>, bool)> {
         if ask.passes {
             return vec![];

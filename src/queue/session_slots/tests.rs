@@ -1,6 +1,6 @@
 use super::*;
 
-/// Against a plain list: places are used again, and none is given twice.
+/// Against a plain list: slots are used again, and none is given twice.
 #[test]
 fn a_slot_belongs_to_one_lease_until_that_is_removed() {
     let (mut slots, mut plain) = (Slots::default(), vec![]);

@@ -11,7 +11,7 @@ fn waiter() -> Arc<Waiter> {
     Waiter::new(Request::plain(plain), 1, 0)
 }
 
-/// Leases, waiters and signals: each of them alone is something to do.
+/// A lease, a waiter or a signal alone makes the book non-empty.
 #[test]
 fn a_book_with_a_lease_a_waiter_or_a_signal_is_not_empty() {
     assert!(Book::default().is_empty());
@@ -27,7 +27,7 @@ fn a_book_with_a_lease_a_waiter_or_a_signal_is_not_empty() {
     assert!(!with_watch.is_empty());
 }
 
-/// I9: a session that lasts has many of them.
+/// I9: a long session has many acquisitions.
 #[test]
 fn acquisitions_that_have_ended_take_no_memory_for_long() {
     let mut book = Book::default();

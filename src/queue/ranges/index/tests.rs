@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Checks the order, the sizes and the notes of a tree, and returns its height.
+/// Checks the order, the sizes and the stored bounds of a tree, and returns its height.
 fn checked_height(node: &Node<u64>) -> usize {
     assert!(
         node.len() < FULL && node.is_sorted_by_key(|entry| (&entry.interval.start, entry.serial))
