@@ -1,61 +1,70 @@
-//! The limit on the number of leases, and the line of waiters for a place within it.
+//! The limit on the number of leases, and the waiters for a slot within it.
 //!
-//! A lease takes a *place*, and so does a key that is kept free after a lease. If a key is free and there is
-//! no place for its first waiter, that waiter stands in *line*. There is one line for all keys, in the order
-//! in which the waiters have come.
+//! A lease takes a *slot*, and so does a key under a lock-delay. If a key is free and there is no
+//! slot for its first waiter, that waiter joins the *capacity queue*. There is one such queue for
+//! all keys, in the order of arrival.
 //!
-//! # Which caller gets a place
+//! # Which caller gets a slot
 //!
-//! | caller | the line is empty | waiters stand in line |
+//! | caller | the capacity queue is empty | it has waiters |
 //! |---|---|---|
-//! | a new acquisition | a free place | none |
-//! | the next waiter of a key after its lease has ended | the place of that lease | the same |
-//! | the first waiter of any other key | a free place | a free place, if it is the first in line |
+//! | a new acquisition | a free slot | none |
+//! | the next waiter of a key whose lease has ended | the slot of that lease | the same |
+//! | the first waiter of any other key | a free slot | a free slot, if it is first there |
 //!
-//! So a key that passes on to its next waiter is never short of a place, and no other caller passes the line.
-//! An upgrade takes no place, nor does an owner that enters its lease again.
+//! So a key that passes on to its next waiter is never short of a slot, and no other caller
+//! overtakes the capacity queue. An upgrade takes no slot, nor does an owner that enters its lease
+//! again.
 //!
-//! While the manager has no authority, or its table is shut, no waiter can use a place. The first waiters of
-//! free keys then *stand by*: they stand in line, even if there are free places. When the manager grants again,
-//! they come before new acquisitions. A new acquisition that finds them in line serves them itself.
+//! While the manager has no authority, or its table is shut, no waiter can use a slot. The first
+//! waiters of free keys then *stand by*: they stay in the capacity queue, even if there are free
+//! slots. When the manager grants again, they come before new acquisitions. A new acquisition that
+//! finds them there serves them itself.
 //!
 //! # The word
 //!
-//! `out` is the number of places that are taken, plus [`LINE`] while the line is not empty. One word holds
-//! both, so the order of its changes decides every race:
+//! `used` is the number of slots that are taken, plus [`QUEUED`] while the capacity queue is not
+//! empty. One word holds both, so the order of its changes decides every race:
 //!
-//! - *An operation gives a place back* against *a waiter joins an empty line*. Both change `out`. If the
-//!   place comes first, the waiter sees that there is room, and takes it. If the waiter comes first, the
-//!   operation sees `LINE`, and hands the place on.
-//! - *A caller takes a place* against *a waiter joins*. The caller's compare-and-swap fails once `LINE` is
-//!   there.
+//! - *An operation gives a slot back* against *a waiter joins an empty capacity queue*. Both change
+//!   `used`. If the slot comes first, the waiter sees that it is free, and takes it. If the waiter
+//!   comes first, the operation sees `QUEUED`, and hands the slot on.
+//! - *A caller takes a slot* against *a waiter joins*. The caller's compare-and-swap fails once
+//!   `QUEUED` is set.
 //!
-//! `LINE` is added and taken away under the line's lock, together with the waiter's entry in the line. All
-//! changes are acquire-release. The places themselves guard no other memory.
+//! `QUEUED` is set and cleared under the lock of the capacity queue, together with the waiter's
+//! entry. All changes are acquire-release. The slots themselves guard no other memory.
 //!
-//! # Which operation hands places on
+//! # Which operation hands slots on
 //!
-//! An operation that changes `out` to "a line, and room" has to serve the first in line. It goes on until
-//! there is no line or no room. It looks up which waiter is the first, locks the queue of that key, and
-//! serves it, as every operation on a queue does. So two operations that hand places on at the same time may
-//! both serve the same key, and neither gives a place to a waiter that was not the first.
+//! An operation that leaves `used` with `QUEUED` and a free slot has to serve the first waiter of
+//! the capacity queue. It goes on until there is no such waiter or no free slot. It looks up that
+//! waiter's key, locks the key's queue, and serves it as every operation does. So two operations
+//! that hand slots on at the same time may both serve the same key, and neither gives a slot to a
+//! waiter that was not the first.
 //!
-//! An entry in the line belongs to a queue: only the thread that has the queue's lock changes it. Each time a
-//! queue is served, its entry is brought up to date. If its first waiter has left, or its key is busy by now,
-//! the entry is taken out. So a thread that serves the first in line either gives it a place or takes it out.
+//! An entry in the capacity queue belongs to a key: only the thread that has locked the key's queue
+//! changes it. Each time that queue is served, its entry is updated. If its first waiter has left,
+//! or its key is held by now, the entry is taken out. So a thread that serves the first entry
+//! either gives it a slot or takes it out.
 //!
-//! The line's lock is taken last, inside a queue's lock, and no lock is taken inside it.
+//! The capacity queue is locked last, inside the lock of a key's queue, and no lock is taken inside
+//! it.
 //!
 //! # Loans
 //!
-//! The fast paths do not touch `out`. At the end of a slow operation, a thread borrows some of the free places. Its grants
-//! take their places from that *loan*, and its ends put them there (`table/loan.rs`). `out` counts lent places as taken.
+//! The fast paths do not touch `used`. At the end of a slow operation, a thread borrows some of the
+//! free slots. Its grants take their slots from that *loan*, and the leases that it ends return
+//! them there (`table/loan.rs`). `used` counts lent slots as taken.
 //!
-//! A loan starts and ends under the line's lock. Two rules keep the limit exact, whatever the borrowers do:
+//! A loan starts and ends under the lock of the capacity queue. Two rules keep the limit exact,
+//! whatever the borrowers do:
 //!
-//! - A caller that finds no free place recalls all loans, and looks again under the same lock. Only then is it refused.
-//! - There is no loan while waiters stand in line: the first to join recalls them, and none starts until the last has
-//!   left. So no fast grant passes the line, and each end gives its place to `out`, where it sees `LINE`.
+//! - A caller that finds no free slot recalls all loans, and checks again under the same lock. Only
+//!   then is it refused.
+//! - There is no loan while the capacity queue has waiters: the first to join recalls all loans,
+//!   and none starts until the last has left. So no fast grant overtakes a waiter, and each lease
+//!   that ends returns its slot to `used`, where it sees `QUEUED`.
 //!
 //! A recall takes one swap for each loan that was started since the last one.
 
@@ -65,10 +74,10 @@ use crate::sync::{Arc, AtomicI64, Mutex, Ordering};
 use crate::table::{Counters, LENT_AT_ONCE, Local};
 use crate::types::Key;
 
-/// Added to `out` while the line is not empty. More than there can be places.
+/// Added to `used` while the capacity queue is not empty. It is above any number of slots.
 const QUEUED: i64 = 1 << 40;
 
-/// The limit on the number of leases, and the line. Without a limit nothing is counted.
+/// The limit on the number of leases, and the capacity queue. Without a limit nothing is counted.
 #[derive(Debug)]
 pub(crate) struct Capacity {
     is_limited: bool,
@@ -77,7 +86,7 @@ pub(crate) struct Capacity {
     queue: Mutex<SlotQueue>,
 }
 
-/// At most one of the two has entries.
+/// The capacity queue, and the loans. At most one of the two has entries.
 #[derive(Debug, Default)]
 struct SlotQueue {
     /// The keys of the waiters, by the number of the waiter.
@@ -86,14 +95,15 @@ struct SlotQueue {
     borrowers: Vec<Arc<Counters>>,
 }
 
-/// The key that a waiter in line waits for.
+/// The key of a waiter in the capacity queue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WantedKey {
     pub(super) key: Key,
     pub(super) hash: u64,
 }
 
-/// Whether this operation has a place to spare: it has ended or reserved more leases than it has granted.
+/// Whether this operation has a slot to spare: it has ended or reserved more leases than it has
+/// granted.
 fn has_spare(thread: &Local) -> bool {
     thread.counters.leases() - thread.accounted.get() - thread.reserved < 0
 }
@@ -119,7 +129,8 @@ impl Capacity {
         self.max
     }
 
-    /// Whether all places are taken. If an engine that is not full refuses with `CapacityExceeded`, it has no memory.
+    /// Whether all slots are taken. If an engine that is not full refuses with `CapacityExceeded`,
+    /// it has no memory.
     pub(crate) fn is_full(&self) -> bool {
         self.is_limited && {
             let mut queue = self.queue.lock();
@@ -128,8 +139,8 @@ impl Capacity {
         }
     }
 
-    /// Adds what the thread's operation has granted and ended to the number of places that are taken. True if
-    /// there are places to hand on.
+    /// Adds the grants and ends of the thread's operation to the number of slots that are taken.
+    /// True if there are slots to hand on.
     #[inline]
     pub(super) fn account(&self, thread: &mut Local) -> bool {
         self.is_limited && self.account_limited(thread)
@@ -148,7 +159,7 @@ impl Capacity {
         thread.hands_on
     }
 
-    /// Gives the thread a new loan in place of its old one, if there are free places and no line.
+    /// Gives the thread a new loan in place of its old one, if there are free slots and no waiters.
     #[cold]
     fn lend(&self, thread: &Arc<Counters>) {
         // A quarter, so that other threads can borrow too.
@@ -174,14 +185,15 @@ impl Capacity {
         thread.loan.start(share(used));
     }
 
-    /// False if the thread has no loan. The caller holds the line's lock. There is no waiter to hand the places on to.
+    /// False if the thread has no loan. The caller has locked the capacity queue. There is no
+    /// waiter to hand the slots on to.
     fn end_loan(&self, thread: &Counters) -> bool {
         let left = thread.loan.recall();
         left.inspect(|left| _ = self.used.fetch_sub(left.cast_signed(), Ordering::AcqRel))
             .is_some()
     }
 
-    /// Ends all loans. Until the lock is given up, `out` counts only places that are in use.
+    /// Ends all loans. Until the lock is released, `used` counts only slots that are in use.
     fn recall(&self, queue: &mut SlotQueue) {
         for thread in queue.borrowers.drain(..) {
             self.end_loan(&thread);
@@ -200,8 +212,8 @@ impl Capacity {
         }
     }
 
-    /// Counts `by` more keys that are kept free after a lease. Each takes the place of a lease: that of one
-    /// which this operation has ended, if there is one.
+    /// Counts `by` more keys under a lock-delay. Each takes a slot: that of a lease which this
+    /// operation has ended, if there is one.
     pub(super) fn count_delayed(&self, thread: &mut Local, by: i64) {
         if self.is_limited {
             *thread.accounted.get_mut() -= by;
@@ -209,12 +221,13 @@ impl Capacity {
         }
     }
 
-    /// Whether the operation has ended a lease of the key that it serves, and still has its place.
+    /// Whether the operation has ended a lease of the key that it serves, and still has its slot.
     pub(super) fn has_vacated(&self, thread: &Local) -> bool {
         self.is_limited && has_spare(thread) && thread.vacated > 0
     }
 
-    /// Takes a place for a new acquisition, unless waiters stand in line: the operation's spare one, or a free one.
+    /// Takes a slot for a new acquisition, unless the capacity queue has waiters: the operation's
+    /// spare slot, or a free one.
     pub(super) fn take_for_new(&self, thread: &mut Local) -> bool {
         if has_spare(thread) && !self.is_awaited() {
             return true;
@@ -224,7 +237,8 @@ impl Capacity {
         reserved
     }
 
-    /// Takes a place for the first waiter of a queue, if it is its turn. If not, the waiter stands in line from now on.
+    /// Takes a slot for the first waiter of a queue, if it is its turn. If not, the waiter joins
+    /// the capacity queue.
     pub(super) fn take_for_waiter(
         &self,
         thread: &mut Local,
@@ -237,22 +251,22 @@ impl Capacity {
         taken.is_some()
     }
 
-    /// Whether a new acquisition may take a place.
+    /// Whether a new acquisition may take a slot.
     fn has_free_slot(&self, used: i64) -> bool {
         usize::try_from(used).unwrap_or(0) < self.max
     }
 
-    /// Whether the line is not empty, and there is a place for it.
+    /// Whether the capacity queue has a waiter, and a slot is free for it.
     fn is_due(&self, used: i64) -> bool {
         used >= QUEUED / 2 && self.has_free_slot(used - QUEUED)
     }
 
-    /// Whether the line is not empty.
+    /// Whether the capacity queue has a waiter.
     fn is_awaited(&self) -> bool {
         self.used.load(Ordering::Acquire) >= QUEUED / 2
     }
 
-    /// Takes a place for a new acquisition: none while the line is not empty.
+    /// Takes a slot for a new acquisition: none while the capacity queue has a waiter.
     pub(super) fn reserve(&self) -> bool {
         let take = || self.take(|used| self.has_free_slot(used));
         take() || {
@@ -269,24 +283,25 @@ impl Capacity {
             .is_ok()
     }
 
-    /// Adds `by` to the number of places that are taken. True if the caller has to hand places on.
+    /// Adds `by` to the number of slots that are taken. True if the caller has to hand slots on.
     fn change(&self, by: i64) -> bool {
         if by == 0 {
             return false;
         }
         let used = self.used.fetch_add(by, Ordering::AcqRel) + by;
         if by > 0 && !self.has_free_slot(used - 1) {
-            // An import has brought leases without asking for places. Those that were lent may not exist any more.
+            // An import has brought leases without asking for slots. Those that were lent may not
+            // exist any more.
             self.recall(&mut self.queue.lock());
         }
         by < 0 && self.is_due(used)
     }
 
-    /// Takes a place for the first waiter of a queue, if it is its turn: the `spare` place of the caller's
-    /// operation, or else a free one. Returns `Some(true)` if it took and counted a free one, and `None` if
-    /// there is no place. Then the waiter stands in line from now on.
+    /// Takes a slot for the first waiter of a queue, if it is its turn: the `spare` slot of the
+    /// caller's operation, or else a free one. Returns `Some(true)` if it took and counted a free
+    /// one, and `None` if there is no slot. Then the waiter joins the capacity queue.
     ///
-    /// `in_line` is the number under which the queue stands in the line.
+    /// `slot_ticket` is the number of the key's entry in the capacity queue.
     fn take_turn(
         &self,
         number: u64,
@@ -295,8 +310,8 @@ impl Capacity {
         slot_ticket: &mut Option<u64>,
     ) -> Option<bool> {
         let mut queue = self.queue.lock();
-        // The entry of an earlier waiter of this key, which has left. If it is still there, `LINE` is added
-        // already, and stays for the new entry.
+        // The entry of an earlier waiter of this key, which has left. If it is still there,
+        // `QUEUED` is set already, and stays for the new entry.
         let old = slot_ticket.take().filter(|&old| old != number);
         if let Some(old) = old
             && queue.waiters.remove(&old).is_some()
@@ -329,15 +344,16 @@ impl Capacity {
             *slot_ticket = Some(number);
             let before = queue.waiters.len();
             queue.waiters.insert(number, wanted);
-            // The first waiter to join adds `LINE`. If a place has come free just before, that is still free,
-            // and the loop takes it.
+            // The first waiter to join sets `QUEUED`. If a slot has come free just before, that is
+            // still free, and the loop takes it.
             if before > 0 || !self.is_due(self.used.fetch_add(QUEUED, Ordering::AcqRel) + QUEUED) {
                 return None;
             }
         }
     }
 
-    /// Puts the first waiter of a queue in line, or keeps it there, although it can't use a place yet.
+    /// Puts the first waiter of a key in the capacity queue, or keeps it there, although it can't
+    /// use a slot yet.
     pub(super) fn stand_by(&self, number: u64, wanted: WantedKey, slot_ticket: &mut Option<u64>) {
         let mut queue = self.queue.lock();
         self.recall(&mut queue);
@@ -351,7 +367,7 @@ impl Capacity {
         }
     }
 
-    /// Takes out of the line a waiter that needs no place any more.
+    /// Takes out a waiter that needs no slot any more.
     pub(super) fn leave(&self, number: u64) {
         self.remove(&mut self.queue.lock(), number);
     }
@@ -362,14 +378,14 @@ impl Capacity {
         }
     }
 
-    /// The first in line, if there is a place for it.
+    /// The first waiter of the capacity queue, if a slot is free for it.
     pub(super) fn next(&self) -> Option<(u64, WantedKey)> {
         if !self.is_due(self.used.load(Ordering::Acquire)) {
             return None;
         }
         let queue = self.queue.lock();
         let (&number, &wanted) = queue.waiters.first_key_value()?;
-        // Checked again under the lock: a waiter that joins later looks for a free place itself.
+        // Checked again under the lock: a waiter that joins later looks for a free slot itself.
         self.is_due(self.used.load(Ordering::Acquire))
             .then_some((number, wanted))
     }

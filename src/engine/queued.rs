@@ -11,22 +11,24 @@
 //! | [`LockedKey`] | one key whose lock is held. The key may have no queue |
 //! | [`LockedQueue`] | the same for a key that has a queue |
 //!
-//! A change that may let a waiter go on ends with [`LockedKey::serve`]. That ends the leases that are over, grants the
-//! key to the next waiters in their order, and sets the timer for what comes next.
+//! A change that may let a waiter go on ends with [`LockedKey::serve`]. That ends the leases that
+//! are over, grants the key to the next waiters in their order, and sets the timer for the next
+//! deadline.
 //!
-//! | file | job |
-//! |---|---|
-//! | `enter.rs`, `leave.rs` | an acquisition is granted the key or joins the queue; a waiter leaves it |
-//! | `short_paths.rs` | the same for plain requests, and the release of a light lease |
-//! | `sharing.rs` | grants and releases in the lanes of a busy key, without the lock of its queue |
-//! | `admit.rs` | a queue grants its key, to a new acquisition or to its first waiter |
-//! | `hand_over.rs` | `serve` |
-//! | `holders.rs`, `entries.rs`, `terms.rs` | the leases that a queue holds, their entries, and their times |
-//! | `leases.rs`, `reassign.rs`, `upgrade.rs`, `watch.rs` | operations on a lease by its token |
-//! | `take_over.rs` | a lease moves into a queue |
-//! | `waits.rs`, `shortages.rs` | waiters in a deadlock; waiters for a place, for tokens or for the authority |
-//! | `frozen.rs` | the keys of a shard that is exported or closed, or whose term is lost |
-//! | `observed.rs` | the order of a key's events, and its leases for a survey |
+//! The files:
+//!
+//! - `enter.rs`, `leave.rs`: an acquisition is granted the key or joins the queue; a waiter leaves.
+//! - `short_paths.rs`: the same for plain requests, and the release of a light lease.
+//! - `sharing.rs`: grants and releases in the lanes of a busy key, without the lock of its queue.
+//! - `admit.rs`: a queue grants its key, to a new acquisition or to its first waiter.
+//! - `hand_over.rs`: `serve`.
+//! - `holders.rs`, `entries.rs`: the leases that a queue holds, and their entries.
+//! - `leases.rs`, `reassign.rs`, `upgrade.rs`, `watch.rs`: operations on a lease by its token.
+//! - `take_over.rs`: a lease moves into a queue.
+//! - `waits.rs`: the blockers of a waiter, for deadlock detection.
+//! - `shortages.rs`: waiters for a slot, for tokens or for the authority.
+//! - `frozen.rs`: the keys of a shard that is exported or closed, or whose term is lost.
+//! - `observed.rs`: the order of a key's events, and its leases for a scan.
 
 mod admit;
 mod enter;
@@ -73,7 +75,7 @@ impl QueuedKeys {
         self.0.lanes.assign()
     }
 
-    /// Counts a waiter of a space, and gives it its number. So many `others` wait for the same.
+    /// Counts a waiter of a space, and gives it its number. This many `others` wait for the same.
     pub(super) fn count_waiter(&self, waiter: &Waiter, others: usize) -> Result<(), AcquireError> {
         self.0.admit(waiter, others)
     }
@@ -89,14 +91,14 @@ impl QueuedKeys {
         }
     }
 
-    /// Adds the keys with a queue that `is_meant` picks.
+    /// Adds the keys with a queue that `is_selected` picks.
     pub(super) fn keys(&self, is_selected: impl Fn(Key) -> bool, keys: &mut Vec<Key>) {
         for stripe in self.0.stripes() {
             keys.extend(stripe.lock().queues.keys().filter(|&&key| is_selected(key)));
         }
     }
 
-    /// Gives back the memory of queues that have gone.
+    /// Frees the memory of queues that have gone.
     pub(super) fn trim(&self) {
         for stripe in self.0.stripes() {
             shrink(&mut stripe.lock().queues);
@@ -216,7 +218,7 @@ impl<L: Layout> LockedKey<'_, L> {
         Some(queued)
     }
 
-    /// The key's queue, for a caller that knows of light leases.
+    /// The key's queue, for a caller that handles light leases.
     #[inline]
     fn light_queue(&mut self) -> Option<LockedQueue<'_, L>> {
         Some(LockedQueue {

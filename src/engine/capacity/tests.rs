@@ -5,7 +5,8 @@ use crate::error::AcquireError;
 use crate::reservation::{Block, Memory};
 use crate::{LockManager, ManualClock};
 
-/// A queue whose first waiter has just been given a place, before the others of the same key are served.
+/// A queue whose first waiter has just been given a slot, before the others of the same key are
+/// served.
 #[test]
 fn a_stale_entry_in_the_capacity_queue_does_not_lift_the_limit() {
     let (capacity, key) = (Capacity::new(Some(2), usize::MAX), crate::Key::from_raw(1));
@@ -22,7 +23,8 @@ fn a_stale_entry_in_the_capacity_queue_does_not_lift_the_limit() {
     assert_eq!(capacity.used.load(Ordering::Relaxed), 2);
 }
 
-/// I7: the authority is lost and won again, and a new acquisition comes before the line has been served.
+/// I7: the authority is lost and won again, and a new acquisition comes before the capacity queue
+/// has been served.
 #[test]
 fn the_capacity_queue_keeps_its_order_while_the_authority_is_lost() {
     let builder = LockManager::builder().clock(ManualClock::new());
@@ -32,7 +34,7 @@ fn the_capacity_queue_keeps_its_order_while_the_authority_is_lost() {
     let hour = Duration::from_secs(3_600);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let held = [1_u64, 2].map(|key| locks.try_acquire(key, 1, hour).expect("there is room"));
-    // One waits for a place, and comes too late for one; another waits for a key.
+    // One waits for a slot, and comes too late for one; another waits for a key.
     let mut waiters = [3_u64, 1].map(|key| Box::pin(locks.acquire(key, 2, hour)));
     assert!(
         waiters
@@ -41,7 +43,7 @@ fn the_capacity_queue_keeps_its_order_while_the_authority_is_lost() {
     );
     engine.authority().close_to_grants();
     drop(held);
-    // This one comes meanwhile.
+    // This acquisition arrives meanwhile.
     let mut late = Box::pin(locks.acquire(4_u64, 2, hour));
     assert!(late.as_mut().poll(&mut context).is_pending());
     let block = Block::after(1_000, std::num::NonZeroU64::new(1_000).expect("some"));

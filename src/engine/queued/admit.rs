@@ -1,8 +1,9 @@
 //! How a queue grants its key, to a new acquisition or to its first waiter, and which obstacle it names if it can't.
 //!
-//! A plain lease still stands in the table, with two exceptions that the queue holds as light leases (`queue/light.rs`). One is
-//! the lease of a waiter: more waiters often follow, and then the queue and its mark stay from one holder to the
-//! next. The other is a sharer of a crowded key. The queue holds any other lease too, with a token from the table.
+//! A plain lease still goes to the table, with two exceptions that the queue holds as light leases
+//! (`queue/light.rs`). One is the lease of a waiter: more waiters often follow, and then the queue
+//! and its mark stay from one holder to the next. The other is a sharer of a crowded key. The queue
+//! holds any other lease too, with a token from the table.
 
 use super::LockedQueue;
 use crate::engine::capacity::WantedKey;
@@ -31,7 +32,7 @@ impl From<Denied> for Obstacle {
 }
 
 impl Obstacle {
-    /// Tells what the request can wait for from what ends it.
+    /// Separates a shortage that the request can wait for from a final refusal.
     fn of(denied: Denied, request: &Request) -> Self {
         match &denied {
             Denied::Other(error) => match Shortage::of(error, request) {
@@ -73,8 +74,8 @@ impl Rival<'_> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// Grants the request, if the queue's leases allow it and the key is not kept free. The caller has swept
-    /// the queue, and knows that no waiter comes before this one.
+    /// Grants the request, if the queue's leases allow it and the key is not under a lock-delay.
+    /// The caller has swept the queue, and knows that no waiter comes before this one.
     pub(super) fn admit(
         &mut self,
         request: &Request,
@@ -89,7 +90,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let deadline = base.terms().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| obstacle(Denied::Other(plain.refused(Some(bad)))))?;
         let is_plain = request.fits_table();
-        // Events tell the two kinds of leases apart, and a light lease does not know the number of permits.
+        // Events distinguish the two kinds of leases, and a light lease does not store the number
+        // of permits.
         let is_light =
             is_plain && !self.thread.observed && !matches!(request.mode, Mode::Permit { .. });
         let prefers_queue = matches!(arrival, Arrival::Next(_)) || self.queue.is_crowded();
@@ -122,7 +124,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if request.session.is_none() || request.options != LeaseOptions::default() {
             // Now, because a lease that is granted must not fail later because there is no timer.
             if let Err(cause) = self.need_timer() {
-                // A caller that would not get the key anyway is told that, or waits.
+                // A caller that would not get the key anyway gets that refusal, or waits.
                 let is_held = base.table.in_the_way(self.thread, &ask).is_some();
                 return Err(if is_held {
                     self.busy(request, now)
@@ -172,9 +174,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         Ok(acquired)
     }
 
-    /// Finds a place for a new lease within the limit on the number of leases (`capacity.rs`). Returns true if it is
-    /// the place of a lease of this very key that has just ended: so a key that passes on to its next waiter is never
-    /// short of a place.
+    /// Finds a slot for a new lease within the limit on the number of leases (`capacity.rs`).
+    /// Returns true if it is the slot of a lease of this very key that has just ended: so a key
+    /// that passes on to its next waiter is never short of a slot.
     fn find_slot(&mut self, ask: &Ask, arrival: Arrival, now: u64) -> Result<bool, Obstacle> {
         let (base, thread) = (self.base, &mut *self.thread);
         let held = |lease: Contents| Obstacle::Denied(Denied::held(&base.time, &lease, now));
@@ -188,7 +190,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             }
             return Err(base.table.in_the_way(thread, ask).map_or(no_slot, held));
         };
-        // While the key is held, its next waiter waits for the end of that lease, and does not stand in line.
+        // While the key is held, its next waiter waits for the end of that lease, and does not join
+        // the capacity queue.
         if let Some(lease) = base.table.in_the_way(thread, ask) {
             return Err(held(lease));
         }
@@ -211,7 +214,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let reuses_slot = self.queue.delayed_until.max(self.queue.retry);
         match (reuses_slot, self.queue.wants) {
             (Some(until), _) => {
-                // Another thread may have ended a rival by a later reading of the clock. The answer is of that time.
+                // Another thread may have ended a rival by a later reading of the clock. The answer
+                // has to use that time.
                 let now = self.refresh_now();
                 let remaining = self.base.time.nanos_until(until, now);
                 let is_over = self.queue.delayed_until == reuses_slot && until <= self.thread.now;
@@ -230,10 +234,10 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// The lease of the key that a refusal names, in the queue or in the table; but not that with the token
     /// `but`. `None` if the key has no other lease.
     ///
-    /// Of the leases that exclude the wanted mode it is the one that lasts longest. If all permits are taken, it
-    /// is the one that makes room for another. If no lease is in the way, the caller comes behind others that
-    /// wait, and is told of the lease that lasts longest. So the answer follows from what is held, and not from
-    /// where the leases stand: replicas have to give the same answers.
+    /// If leases exclude the wanted mode, it is the one of them that lasts longest. If all permits
+    /// are taken, it is the one whose end frees a permit. If the caller is blocked only by waiters,
+    /// it is the lease that lasts longest. So the answer depends only on which leases are held, and
+    /// not on where they are stored: replicas have to give the same answers.
     pub(super) fn rival(&mut self, mode: Mode, but: u64, now: u64) -> Option<Denied> {
         self.queue.holders.inflate();
         let (time, queue) = (&self.base.time, &*self.queue);

@@ -2,10 +2,11 @@
 //!
 //! The functions call each other in this order:
 //!
-//! 1. [`QueueHandler::enter`] tries the short paths. `enter_slow` checks the request, locks the key, and runs the rest
-//!    once. If all places are taken, it ends expired leases, and runs the rest once more.
-//! 2. `grant_or_join` loops: it ends what is over ([`LockedKey::serve`]), asks the queue, and adds a waiter if the key
-//!    can't be granted.
+//! 1. [`QueueHandler::enter`] tries the short paths. `enter_slow` checks the request, locks the
+//!    key, and runs the rest once. If all slots are taken, it ends expired leases, and runs the
+//!    rest once more.
+//! 2. `grant_or_join` loops: it ends expired leases ([`LockedKey::serve`]), asks the queue, and
+//!    adds a waiter if the key can't be granted.
 //! 3. `ask_queue` enters a lease that the owner holds already, lets the caller wait behind the other waiters,
 //!    or calls `admit` (`admit.rs`), which grants the key.
 //! 4. `join` puts the key's mark in the table, and adds the caller to the waiters.
@@ -21,11 +22,11 @@ use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, Given, Layout, Marked};
 use crate::types::{MAX_PERMITS, Mode};
 
-/// What an acquisition is ready to wait for.
+/// The resources that an acquisition may wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitsFor {
     Nothing,
-    /// The key, but not a place: one may be free once the wheel has been turned.
+    /// The key, but not a slot: one may be free once the wheel has been turned.
     Key,
     All,
 }
@@ -49,8 +50,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
-    /// If all places are taken, this ends expired leases and asks a second time, since expired leases that
-    /// are not swept yet take places. Only then does the caller wait for a place.
+    /// If all slots are taken, this ends expired leases and asks a second time, since expired
+    /// leases that are not swept yet take slots. Only then does the caller wait for a slot.
     #[inline(never)]
     pub(super) fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, plain) = (self.engine, &request.plain);
@@ -131,8 +132,8 @@ impl<L: Layout> LockedKey<'_, L> {
             {
                 return Err(Denied::Other(AcquireError::SessionOver));
             }
-            // Only a queue can count the entries of a lease. If there is no memory for one, the owner's own
-            // lease is in its way.
+            // Only a queue can count the entries of a lease. If there is no memory for one, the
+            // owner's own lease blocks it.
             let own = |lease: &Contents| request.reentrant && lease.owner == request.plain.owner;
             let enters = request.reentrant && self.take_over(own);
             let obstacle = match self.ask_queue(request, now) {
@@ -286,7 +287,7 @@ impl<L: Layout> LockedKey<'_, L> {
             let now = queued.refresh_now();
             queued.admit_reentrants(request.plain.owner, now);
         }
-        // With its old place, the waiter may be the first, and free to go on.
+        // With its old position, the waiter may be the first, and free to go on.
         let is_back = request
             .work
             .as_ref()

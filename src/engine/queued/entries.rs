@@ -97,7 +97,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         deadline: u64,
     ) -> Holder {
         let mut entry = lease_times::entry(&self.base.time, self.thread.now, request, deadline);
-        // As if it came from the table, which does not know of guards.
+        // As if it came from the table, which does not track guards.
         entry.unguarded |= request.fits_table();
         let mut holder = Holder::new(token, request.plain.owner, Some(now), entry);
         holder.session.clone_from(&request.session);

@@ -1,13 +1,15 @@
-//! The keys of a shard that is exported or closed (`engine/shards/moves.rs`), or whose term is lost.
+//! The keys of a shard that is exported or closed (`engine/moves.rs`), or whose term is lost.
 //!
-//! A frozen lease stays where it is, in the table or in its queue, and its waiters keep their places.
+//! A frozen lease stays where it is, in the table or in its queue, and its waiters keep their
+//! positions.
 //!
 //! An export marks its shard, *then* reads each key under the lock of its queue. A guard releases a lease of the queue under
 //! that lock, and reads the mark there. So the release is in the export, or the guard knows that it is not.
 //!
-//! A keep-alive of a session takes no such lock. So the export first notes the lease in the session's book, *then* reads
-//! the session's deadline. A keep-alive changes the deadline, *then* reads the book. If the note comes first, the keep-alive
-//! goes on to the lease's next node. If the keep-alive does, the export has the new deadline. So it is with a close.
+//! A keep-alive of a session takes no such lock. So the export first notes the lease in the
+//! session's book, *then* reads the session's deadline. A keep-alive changes the deadline, *then*
+//! reads the book. If the note comes first, the keep-alive goes on to the lease's next node. If the
+//! keep-alive does, the export has the new deadline. The same holds for a close.
 //!
 //! Another node may end or transfer an exported lease. So an export is an intervention in each lease
 //! (`lease/interventions.rs`): it marks the shard, *then* changes the owner's counter. A transaction reads the counter, *then*
@@ -24,7 +26,8 @@ use crate::table::Layout;
 use crate::types::{Key, Loss};
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Shows the leases of a key to a cut, and sees to it that their releases are noted (`table/changes.rs`).
+    /// Visits the leases of a key for a cut, and makes sure that their releases are noted
+    /// (`table/changes.rs`).
     pub(in crate::engine) fn read_for_journal(
         self,
         key: Key,
@@ -55,7 +58,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         });
     }
 
-    /// Sets the signals of all leases of the keys that are `meant`. The leases stay.
+    /// Sets the signals of all leases of the keys that `is_selected` picks. The leases stay.
     pub(in crate::engine) fn signal_all(self, is_selected: impl Fn(Key) -> bool, loss: Loss) {
         for stripe in self.engine.queues.0.stripes() {
             let mut wakes = vec![];
@@ -79,7 +82,8 @@ impl<L: Layout> LockedKey<'_, L> {
         self.base.shards().check_grant(self.key)
     }
 
-    /// Shows the leases of a key whose shard has just been marked as exported, and tells their holders.
+    /// Visits the leases of a key whose shard has just been marked as exported, and notifies their
+    /// holders.
     pub(in crate::engine) fn export(&mut self, mut visit: impl FnMut(&Scanned<'_>, u64)) {
         let (base, key) = (self.base, self.key);
         let mut signals = vec![];
@@ -134,7 +138,7 @@ impl<L: Layout> LockedKey<'_, L> {
     pub(in crate::engine) fn evict(&mut self, loss: Loss) -> Vec<Arc<SessionCore>> {
         let (base, key) = (self.base, self.key);
         self.serve();
-        // So that subscribers and watchers are told why they end.
+        // So that subscribers and watchers learn why the leases end.
         if self.thread.observed || self.has_queue() {
             self.take_over(|_| true);
         }
@@ -162,7 +166,7 @@ impl<L: Layout> LockedKey<'_, L> {
         while let Ok(found) = base.table.live(self.thread, key, hash) {
             let lease = found.contents;
             let _intervention = base.interventions.begin(lease.owner, key);
-            // Its guard may be faster.
+            // Its guard may release it first.
             let _ = base.table.revoke(self.thread, (key, hash), lease.token);
         }
     }

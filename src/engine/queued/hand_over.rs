@@ -9,7 +9,7 @@
 //! 3. It calls `admit` (`admit.rs`) for the first waiter, which grants the key if that is free.
 //! 4. `answer` gives the waiter its lease, and takes it out of the queue. If the key is shared, the next
 //!    waiter follows.
-//! 5. `tidy` sets the timer for what comes next, or drops the queue if it is empty.
+//! 5. `tidy` sets the timer for the next deadline, or drops the queue if it is empty.
 //! 6. `notify` (`after_op.rs`) wakes the waiters, when no lock is held.
 
 use super::admit::{Arrival, Obstacle};
@@ -65,8 +65,8 @@ impl<L: Layout> LockedKey<'_, L> {
                 locked.emit_if_idle(last);
             }
         });
-        // A place that a lease of this key has left, and that none of its waiters needs, is for the line
-        // (`capacity.rs`).
+        // A slot that a lease of this key has left, and that none of its waiters needs, goes to the
+        // capacity queue (`capacity.rs`).
         self.thread.vacated = 0;
     }
 
@@ -82,7 +82,7 @@ impl<L: Layout> LockedKey<'_, L> {
         queued.drop_timer();
         let last = queued.queue.last.filter(|_| self.thread.observed);
         self.base.table.take_mark(self.thread, self.key, self.hash);
-        // The queue goes after its mark: a mark without a queue would stand for ever.
+        // The queue goes after its mark: a mark without a queue would stay for ever.
         failpoint!("queue/emptied");
         self.stripe.remove(self.key);
         self.emit_if_idle(last);
@@ -90,7 +90,7 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// Returns what the first waiter now waits for, if that is not the end of a lease. The caller tidies up.
+    /// Returns the resource that the first waiter now lacks, if any. The caller calls `tidy`.
     fn serve_waiters(&mut self) -> Option<Shortage> {
         (self.queue.wants, self.queue.retry) = (None, None);
         let wants = self.answer_waiters();
@@ -122,7 +122,8 @@ impl<L: Layout> LockedQueue<'_, L> {
                     UpgradeOutcome::No => return None,
                 };
                 self.answer(&waiter, answer, now);
-                // Also after a grant: while the upgrade was in the queue, they could still hope to enter its lease.
+                // Also after a grant: while the upgrade was in the queue, its owner's reentrant
+                // waiters could still have entered its lease.
                 self.admit_reentrants(waiter.request.plain.owner, now);
                 continue;
             }
@@ -210,15 +211,15 @@ impl<L: Layout> LockedQueue<'_, L> {
         while let Some(abandoned) = self.queue.first_abandoned() {
             self.queues.0.remove(self.queue, &abandoned);
             self.base.metrics.gave_up(self.thread);
-            // Kept until no lock is held: the last reference to a waiter drops a waker, which is the user's
-            // code.
+            // Kept until no lock is held: the last reference to a waiter drops a waker, which is
+            // user code.
             self.thread.waiters.push(abandoned);
         }
     }
 
-    /// Called after an owner has been granted the key, or has given up an upgrade. Waiting reentrant
-    /// acquisitions of that owner enter its lease now. If its lease keeps such an acquisition out, that would
-    /// wait for ever, and is told of the deadlock.
+    /// Called after an owner has been granted the key, or has given up an upgrade. Waiting
+    /// reentrant acquisitions of that owner enter its lease now. If its lease blocks such an
+    /// acquisition, that would wait for ever, and fails with a deadlock.
     #[inline]
     pub(super) fn admit_reentrants(&mut self, owner: u64, now: u64) {
         if self.queue.has_reentrants() {
@@ -255,7 +256,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[inline(never)]
     fn make_timer(&mut self) -> Result<(), Refused> {
         let (base, key, hash) = (self.base, self.key, self.hash);
-        // The wheel does not know of it before it is set.
+        // The wheel does not visit it before it is set.
         let timer = base.table.timer(
             self.thread,
             Due::KeyQueue { key, hash },
@@ -294,7 +295,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Gives back the timer of a queue that turns out not to be needed.
+    /// Frees the timer of a queue that turns out not to be needed.
     pub(super) fn drop_timer(&mut self) {
         if self.queue.is_empty()
             && let Some(timer) = self.queue.timer.take()

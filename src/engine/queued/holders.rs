@@ -66,7 +66,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
                 return;
             };
-            // Also while the shard is frozen or the term has lapsed: no holder is told of it before they are back.
+            // Also while the shard is frozen or the term has lapsed: no holder sees the new
+            // deadline before the thaw or the next term.
             let deadline = time.deadline_of(now, ttl).unwrap_or(u64::MAX);
             entry.extend(deadline.max(tick + MIN_RENEWED_TICKS).min(time.last_tick()));
             entry.renew_next(tick, time.part(tick, ttl, 3));
@@ -88,8 +89,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Changes a lease. Emits an event if `always` is set, or if the lease's mode or deadline has changed. If the
-    /// lease's mode no longer covers a lapsed entry, the guard of that entry is told that it has lost the lease.
+    /// Changes a lease. Emits an event if `always` is set, or if the lease's mode or deadline has
+    /// changed. If the lease's mode no longer covers a lapsed entry, the guard of that entry is
+    /// notified that it has lost the lease.
     pub(super) fn change_holder<R>(
         &mut self,
         token: u64,
@@ -116,8 +118,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         Some(result)
     }
 
-    /// Ends a lease that the queue holds: counts it, sets the signals, and keeps the key free for a while if
-    /// the lease's terms say so.
+    /// Ends a lease that the queue holds: counts it, sets the signals, and begins the lock-delay if
+    /// the lease's options ask for one.
     pub(super) fn end_holder(&mut self, token: u64, loss: Loss) {
         let Some(holder) = self.queue.holders.remove(token) else {
             return;
@@ -131,7 +133,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         if !clean {
             base.table.keep_name_of_lost(key);
         }
-        // One without a deadline of its own belongs to a caller that never got it: it waits for other keys.
+        // A lease without a deadline belongs to an unfinished `acquire_all`, whose caller never got
+        // it.
         if !clean
             && !matches!(loss, Loss::Revoked | Loss::Moved)
             && holder.deadline() < base.time.last_tick()
@@ -163,14 +166,14 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.queue.last = self.thread.last_end.take();
     }
 
-    /// Keeps the key free until that tick. Meanwhile it takes the place of a lease.
+    /// Extends the lock-delay to that tick. Meanwhile the key takes a slot.
     pub(super) fn delay_until(&mut self, tick: u64) {
         if self.queue.delay_until(tick) {
             self.base.capacity.count_delayed(self.thread, 1);
         }
     }
 
-    /// Returns the tick until which the key would have been kept free.
+    /// Returns the tick at which the lock-delay would have ended.
     pub(super) fn end_lock_delay(&mut self) -> Option<u64> {
         let until = self.queue.delayed_until.take()?;
         self.base.capacity.count_delayed(self.thread, -1);

@@ -37,7 +37,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         })
     }
 
-    /// Looks at a lease that the queue holds, be it over or not.
+    /// Reads a lease that the queue holds, even if it is over.
     pub(in crate::engine) fn read_holder<R>(
         self,
         name: &Name,
@@ -182,8 +182,9 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Ends all leases of a key that has a queue, or that several may share, and returns them.
     ///
-    /// All end at one moment: meanwhile the key has a mark, so that none of them is upgraded, and no other one
-    /// comes. (Without memory for a mark, a lease may come or be upgraded in between, and stay.)
+    /// All end at one moment: meanwhile the key has a mark, so that none of them is upgraded, and
+    /// no other one is granted. (Without memory for a mark, a lease may be granted or upgraded in
+    /// between, and stay.)
     pub(in crate::engine) fn revoke(&mut self) -> Vec<Seen> {
         self.serve();
         let seen = self.end_all();
@@ -209,7 +210,7 @@ impl<L: Layout> LockedKey<'_, L> {
                     locked.end_holder(token, Loss::Revoked);
                     true
                 }
-                // Its holder may have been faster.
+                // Its holder may have released it first.
                 None => base.table.revoke(self.thread, (key, hash), token).is_ok(),
             }
         });

@@ -13,7 +13,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let key = waiter.key();
         failpoint!("cancel/leaving");
         self.leave_queue(waiter, None);
-        // Taken at the end: no caller has had it.
+        // The answer is taken last: no caller has seen this lease.
         if let Some(acquired) = waiter.untaken() {
             failpoint!("cancel/returning");
             let name = Name {
@@ -29,8 +29,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
-    /// Takes a waiter out of the queue, and tells it that error, if there is one. It may have been granted the lease
-    /// meanwhile: then its answer stays, and the result is false.
+    /// Takes a waiter out of the queue, and answers it with that error, if there is one. It may
+    /// have been granted the lease meanwhile: then its answer stays, and the result is false.
     pub(crate) fn leave_queue(self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
         self.with_key(waiter.key(), waiter.hash, |locked| {
             locked.remove_waiter(waiter, error)

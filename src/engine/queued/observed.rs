@@ -1,9 +1,9 @@
-//! What observers need of a key's lock (`engine/observe`): events in the order of the changes, and the leases of a key
-//! at one moment.
+//! The work for observers under a key's lock (`engine/observe`): events in the order of the
+//! changes, and the leases of a key at one moment.
 //!
-//! Plain leases have a short path. A lease that stands alone in its bucket, of a key without a
-//! queue, is granted and released by the table's fast paths. The event is emitted before the key's lock is free again.
-//! Everything else goes the long way.
+//! Plain leases have a short path. A lease that is alone in its bucket, of a key without a queue,
+//! is granted and released by the table's fast paths. The event is emitted before the key's lock is
+//! free again. Everything else takes the slow path.
 
 use super::{LockedKey, QueueHandler};
 use crate::engine::observe::{Change, Scanned};
@@ -98,8 +98,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
         // Rule G needs no note.
         let locked = self.lock_unnoted(thread, key, engine.table.hash(key));
-        // Without observers no renewal or end needs that lock. None is under way any more, but for those that began
-        // before the first observer came.
+        // Without observers no renewal or end needs that lock. None is under way any more, except
+        // those that began before the first observer came.
         let Some(lease) = engine.table.unchanged_lease(handle, key, token) else {
             return false;
         };
@@ -122,13 +122,14 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    /// Shows all leases of the key to `visit`, with the reading of the clock that they are of. Serves no waiter.
+    /// Calls `visit` for all leases of the key, with the clock reading at which they were seen.
+    /// Serves no waiter.
     pub(in crate::engine) fn scan(&mut self, visit: &mut impl FnMut(Scanned<'_>, u64)) {
         let (base, key, hash) = (self.base, self.key, self.hash);
         let queue = self.stripe.get(key).map(|queue| &*queue);
         let (found, _, now) = base.all_in_table(self.thread, (key, hash), queue);
         base.events().emit_ends(self.thread);
-        // After the others, so that it is alone when it is found.
+        // Read after the others, so that it is the key's only lease if it is found.
         let in_session = if queue.is_none() && found.is_empty() {
             self.sessions.as_queue(base, self.thread, key, hash)
         } else {

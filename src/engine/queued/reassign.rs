@@ -102,14 +102,15 @@ impl<L: Layout> QueueHandler<'_, L> {
         Ok(acquired)
     }
 
-    /// Ends the lock-delay or minimum hold that keeps the key free, and hands the key to the waiters. Returns how long
-    /// the key would have been kept free; `None` if it was not. Terms of leases that are live stay as they are.
+    /// Ends the key's lock-delay or minimum hold, and hands the key to the waiters. Returns the
+    /// time that was left of it; `None` if there was none. The options of live leases stay as they
+    /// are.
     pub(crate) fn lift_delay(self, key: Key) -> Option<Duration> {
         let time = &self.engine.time;
         self.with_key(key, self.engine.table.hash(key), |locked| {
             // The delay of a lease that is over but not swept yet starts here, so that it can be lifted too.
             locked.serve();
-            // Before the waiters are served: the first of them may need that place.
+            // Before the waiters are served: the first of them may need that slot.
             let until = locked.queue()?.end_lock_delay()?;
             let lifted = time.until(until, time.now());
             locked.serve();
@@ -129,7 +130,8 @@ impl<L: Layout> LockedKey<'_, L> {
             self.serve();
             let granted = self.changing(|locked| {
                 let ended = locked.end_all();
-                // The new lease takes the place of one of them, also if waiters of other keys stand in line.
+                // The new lease takes the slot of one of them, even if the capacity queue has
+                // waiters.
                 locked.thread.vacated = locked.thread.vacated.max(i64::from(!ended.is_empty()));
                 let now = locked.refresh_now();
                 if let Some(mut queued) = locked.queue() {

@@ -1,8 +1,9 @@
 //! Grants and releases in the lanes of a key (`queue/lanes.rs`), and when a queue opens them.
 //!
-//! Opening and closing cost about as much as ten grants. So lanes open for a key that has a crowd of sharers, and for one in
-//! every few intention locks that meet another lease of their key. A busy table has them soon, and a key that keeps changing
-//! its mode seldom pays for them. They close after a short time, so that an idle key needs no memory (I9).
+//! Opening and closing cost about as much as ten grants. So lanes open for a key that has many
+//! sharers, and for one in every few intention locks that find another lease of their key. A busy
+//! key has them soon, and a key that keeps changing its mode seldom pays for them. They close after
+//! a short time, so that an idle key needs no memory (I9).
 //!
 //! An engine that is observed, or has a limit on leases, opens none.
 
@@ -33,7 +34,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         if !(self.engine.time).is_before(thread.last.now, open.sharing.until) {
             return None;
         }
-        // Rule P: the gate goes by the caller's name.
+        // Rule P: the gate is chosen by the caller's name.
         if let (Some(name), Checks::All(Given::Bytes(own))) = (&open.name, checks)
             && **name != *own
         {
@@ -52,7 +53,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         })
     }
 
-    /// Releases a lease whose deadline `is_live`, if it is still in the seat of its handle. May leave chores.
+    /// Releases a lease whose deadline `is_live`, if it is still in the seat of its handle. May
+    /// leave deferred work.
     #[inline(never)]
     pub(in crate::engine) fn release_in_lane(
         self,
@@ -121,7 +123,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Lets lanes grant that mode, if no waiter comes first and no lease is in the way.
     fn open_lanes(&mut self, mode: Mode, deadline: u64, is_new: bool) -> Option<()> {
         let (base, now) = (self.base, self.thread.now);
-        // Readers and writers often take turns at a key, so a few readers are no reason.
+        // Readers and writers often alternate on a key, so a few readers do not justify lanes.
         let is_worth_it = is_new || mode != Mode::Shared || self.queue.is_crowded();
         if !is_worth_it || !self.queue.is_quiescent(now) {
             return None;

@@ -3,11 +3,11 @@
 //!
 //! They hold the lock of the queue, like all others. They skip `serve` where that would change nothing that matters:
 //!
-//! | the operation | needs no `serve` if |
-//! |---|---|
-//! | a request waits | a live lease keeps out the first waiter, or the request itself if there is none |
-//! | a sharer is released | there is no waiter, and other leases stay |
-//! | the last lease is released | the first waiter wants a plain exclusive lease, and the queue has nothing else to do |
+//! - A request waits, and a live lease blocks the first waiter, or the request itself if there is
+//!   none.
+//! - A sharer is released, there is no waiter, and other leases stay.
+//! - The last lease is released, the first waiter wants a plain exclusive lease, and the queue has
+//!   nothing else to do.
 //!
 //! An engine that is observed takes none of them. One with a limit on leases grants only by `admit`.
 
@@ -67,8 +67,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         is_served
     }
 
-    /// Grants a plain lease in a mode that the table has room for, if that needs no wait. It does not find out which lease
-    /// is in the way.
+    /// Grants a plain lease in a mode that the table can hold, if that needs no wait. It does not
+    /// find out which lease is in the way.
     #[inline(always)]
     pub(crate) fn grant_plain(
         self,
@@ -82,7 +82,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
-    /// The same for a lease that others may stand beside.
+    /// The same for a lease that is not exclusive.
     #[inline(always)]
     fn share(
         self,
@@ -111,7 +111,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         answer.map_err(|_| Conflict::Other)
     }
 
-    /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is made only if it has to.
+    /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is
+    /// built only if it is needed.
     #[inline(always)]
     pub(crate) fn enter_plain(
         self,
@@ -127,7 +128,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.join_plain(plain, (mode, conflict), request)
     }
 
-    /// The rest of that, after [`grant_plain`](Self::grant_plain) has met that hindrance.
+    /// The rest of that, after [`grant_plain`](Self::grant_plain) has found that conflict.
     #[inline(always)]
     pub(crate) fn join_plain(
         self,

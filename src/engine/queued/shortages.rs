@@ -1,8 +1,9 @@
-//! Waiters whose key is free, but for which the manager lacks something else: a place, tokens, memory or the authority.
+//! Waiters whose key is free, but for which the manager lacks something else: a slot, tokens,
+//! memory or the authority.
 //!
 //! | shortage | the queue is served again by |
 //! |---|---|
-//! | a place | the thread that frees one: [`QueueHandler::hand_on_slots`] |
+//! | a slot | the thread that frees one: [`QueueHandler::hand_on_slots`] |
 //! | the authority | the keeper: [`QueueHandler::serve_for_keeper`] |
 //! | tokens | the keeper, and the timer at the next tick |
 //! | memory | the timer at the next tick |
@@ -16,7 +17,7 @@ use crate::queue::{KeyQueue, Request, Shortage};
 use crate::table::Layout;
 
 impl Shortage {
-    /// What to wait for, if `error` goes away without anything that the caller does.
+    /// The shortage behind `error`, if it ends without any action of the caller.
     pub(super) fn of(error: &AcquireError, request: &Request) -> Option<Self> {
         match *error {
             AcquireError::AuthorityLost => Some(Self::Authority),
@@ -44,7 +45,7 @@ impl Shortage {
 }
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Hands free places to the waiters in line, in their order.
+    /// Hands free slots to the waiters in the capacity queue, in their order.
     #[cold]
     #[inline(never)]
     pub(in crate::engine) fn hand_on_slots(self, thread: &mut ThreadState) {
@@ -52,7 +53,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         if !capacity.is_limited() {
             return;
         }
-        // Set until this is done: if a panic comes, the thread goes on with it on the way out.
+        // Set until this is done: if a panic comes, the thread goes on with it while it unwinds.
         thread.hands_on = true;
         let mut served = None;
         while let Some((number, WantedKey { key, hash })) = capacity.next() {
@@ -61,9 +62,10 @@ impl<L: Layout> QueueHandler<'_, L> {
                 queue.slot_ticket.is_some() && queue.wants != Some(Shortage::Capacity)
             };
             if served == Some(number) && locked.stripe.get(key).is_some_and(stands_by) {
-                // So do all others. When the manager grants again, the keeper hands the places on. This must be
-                // a second look: a place that the waiter was given and could not use has come free again only
-                // after the first, and the keeper may have served the queue before.
+                // The first waiter can't use a slot, and so no other can. When the manager grants
+                // again, the keeper hands the slots on. This holds only at the second visit of the
+                // key. A slot that the waiter could not use is freed only after the first visit,
+                // and the keeper may have served the queue before that.
                 break;
             }
             served = Some(number);
@@ -108,7 +110,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 self.lock(thread, key, hash).serve();
             });
         }
-        // Those that wait for a place only may have been left where they stand in line.
+        // Waiters that lack only a slot may still be in the capacity queue.
         engine.with(engine.time.now(), |thread| self.hand_on_slots(thread));
     }
 }
@@ -119,7 +121,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         want != Shortage::Authority || self.base.terms().may_return()
     }
 
-    /// Notes what the first waiter waits for, after the queue was served.
+    /// Notes the shortage of the first waiter, after the queue was served.
     pub(super) fn set_wants(&mut self, wants: Option<Shortage>) {
         let is_notified = matches!(wants, None | Some(Shortage::Capacity | Shortage::Authority));
         self.queue.retry = (!is_notified).then_some(self.thread.now + 1);
@@ -129,7 +131,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Updates the queue's entry in the line for places.
+    /// Updates the queue's entry in the capacity queue.
     fn update_slot_ticket(&mut self) {
         let stands_by = match self.queue.wants {
             Some(Shortage::Capacity) => return,

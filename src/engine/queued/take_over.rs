@@ -11,9 +11,9 @@ use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused, UNKNOWN_TIME};
 
 impl<L: Layout> LockedKey<'_, L> {
-    /// Moves the key's live leases that are `meant` from the table into its queue. Token, owner, mode and
-    /// deadline stay the same, and no other caller can be granted the key in between. False if there is no
-    /// memory for it.
+    /// Moves the key's live leases that are `selected` from the table into its queue. Token, owner,
+    /// mode and deadline stay the same, and no other caller can be granted the key in between.
+    /// False if there is no memory for it.
     pub(super) fn take_over(&mut self, selected: impl Fn(&Contents) -> bool) -> bool {
         if self
             .base
@@ -62,7 +62,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 base.table.end_session_lease(self.thread, &lease, key, hash);
                 continue;
             };
-            // The queue comes first: a mark without a queue would stand for ever.
+            // The queue comes first: a mark without a queue would stay for ever.
             self.stripe.get_or_insert(key).holders.insert(holder);
             if base.table.mark_session_lease(&lease) {
                 let (mut queued, name) = (self.queue_or_new(), (key, lease.token));
@@ -73,7 +73,7 @@ impl<L: Layout> LockedKey<'_, L> {
                             queued.queue.holders.change(lease.token, unguard);
                         }
                     }
-                    // Without a cell for a timer, the record stays, and has the queue served.
+                    // Without a cell for a timer, the record stays, and its timer serves the queue.
                     Backing::Record if queued.need_timer().is_err() => {}
                     Backing::Record => self.sessions.forget_options(lease.holder, name),
                 }
@@ -87,8 +87,8 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
-    /// Makes the key's queue from a checkpoint or an export, with its mark and its timer. The key is kept free until the
-    /// tick `kept`. If it `emits`, subscribers get a grant for each lease.
+    /// Makes the key's queue from a checkpoint or an export, with its mark and its timer. Its
+    /// lock-delay ends at `delayed_until`. If it `emits`, subscribers get a grant for each lease.
     pub(in crate::engine) fn restore(
         &mut self,
         holders: Vec<Holder>,
@@ -145,7 +145,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn take_over(&mut self, selected: impl Fn(&Contents) -> bool) -> bool {
         let (base, key, hash) = (self.base, self.key, self.hash);
         while let Ok(found) = base.table.live_of(self.thread, (key, hash), &selected) {
-            // The wheel has to look at the lease here too.
+            // The wheel has to visit the lease here too.
             if self.need_timer().is_err() {
                 return false;
             }
@@ -163,8 +163,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             let queue = &mut *self.queue;
             let mut holder = Holder::new(token, owner, base.table.granted_in(found.cell), entry);
             holder.adopt(queue.take_watches(token));
-            // The lease goes into the queue first, because it must never be in neither place. A thread that
-            // looks for it in between finds the mark, and waits for the queue's lock.
+            // The lease goes into the queue first, because it must always be in one of the two. A
+            // thread that looks for it in between finds the mark, and waits for the queue's lock.
             queue.holders.insert(holder);
             let take_back = |queue: &mut KeyQueue| {
                 if let Some(holder) = queue.holders.remove(token) {
@@ -177,7 +177,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             if base.table.take_out(self.thread, hash, &found) {
                 failpoint!("queue/inflated");
             } else {
-                // The lease has been renewed, or is over: look again.
+                // The lease has been renewed, or is over: try again.
                 take_back(queue);
             }
         }

@@ -1,8 +1,9 @@
 //! Changes of a lease's mode in its key's queue: upgrades to a stronger one, and downgrades to a weaker one.
 //!
-//! A downgrade keeps the token. An upgrade is a new grant with a new token, which takes the place of the old lease. If
-//! no other lease is in the way and no caller waits for the key, the table does it (`upgrade_in_table` in
-//! `engine/lease`). Otherwise the queue takes the lease over, and the upgrade waits there, before all other waiters.
+//! A downgrade keeps the token. An upgrade is a new grant with a new token, which replaces the old
+//! lease. If no other lease is in the way and no caller waits for the key, the table does it
+//! (`upgrade_in_table` in `engine/lease`). Otherwise the queue takes the lease over, and the
+//! upgrade waits there, before all other waiters.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
@@ -16,12 +17,12 @@ use crate::sync::Arc;
 use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, RenewalFailure};
 use crate::types::{FencingToken, Loss, Mode};
 
-/// What became of the upgrades that wait for a key.
+/// The result of serving the upgrades that wait for a key.
 pub(super) enum UpgradeOutcome {
     Answered(Arc<Waiter>, Result<Acquired, AcquireError>),
-    /// One of them can go on as soon as there is this.
+    /// One of them can go on when this shortage is over.
     Wants(Shortage),
-    /// Leases of others are in their way.
+    /// Other leases block them.
     No,
 }
 
@@ -133,7 +134,7 @@ impl<L: Layout> LockedKey<'_, L> {
             .holders
             .get(token)
             .ok_or_else(|| lapsed(token))?;
-        // A guard goes with a transferred lease, and a transaction does not.
+        // A guard follows a transferred lease, and a transaction does not.
         if request.work.is_none() {
             request.plain.owner = holder.owner;
         }
@@ -141,7 +142,7 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(other) = queued.deadlocked_upgrader(request) {
             return Err(queued.deadlock_of(&[request.plain.owner, other]));
         }
-        // An obstacle that goes away by itself is waited for, as the other holders are.
+        // A temporary shortage is waited for, like the other holders.
         let passes = |answer: &Result<_, _>| match answer {
             Ok(_) => false,
             Err(error) => match Shortage::of(error, request) {
@@ -179,8 +180,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         (!(is_searched(request) && is_searched(other))).then_some(other.plain.owner)
     }
 
-    /// Gives a lease of the queue a stronger mode, with a new token, if no other lease is in the way. `None` if
-    /// there is one, or if the key is kept free.
+    /// Gives a lease of the queue a stronger mode, with a new token, if no other lease is in the
+    /// way. `None` if there is one, or if the key is under a lock-delay.
     fn try_upgrade(
         &mut self,
         request: &Request,

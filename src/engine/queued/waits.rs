@@ -1,4 +1,4 @@
-//! What deadlock detection asks of the queues of keys (`engine/deadlock`).
+//! The queries of deadlock detection on the queues of keys (`engine/deadlock`).
 
 use std::ops::Bound;
 
@@ -11,7 +11,7 @@ use crate::sync::Arc;
 use crate::table::{Contents, Layout};
 use crate::types::{Key, Mode, OwnerId, Prevention};
 
-/// So many light leases of a key stay as they are in a search.
+/// A search inflates the light leases of a key only if there are more than this.
 const FEW_LIGHTS: usize = 16;
 
 type Ranks = (Bound<Rank>, Bound<Rank>);
@@ -56,13 +56,13 @@ impl<L: Layout> QueueHandler<'_, L> {
         })
     }
 
-    /// The same for a caller that looks only at the waiters.
+    /// The same for a caller that reads only the waiters.
     fn read_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> R) -> Option<R> {
         let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
         stripe.get_open(key).map(|queue| read(queue))
     }
 
-    /// What the waiter waits for, but not many more than `most`. `None` if it has left its queue.
+    /// The blockers of the waiter, but not many more than `most`. `None` if it has left its queue.
     pub(in crate::engine) fn blockers(
         self,
         waiter: &Arc<Waiter>,
@@ -78,7 +78,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.read_queue(key, has_other) == Some(true)
     }
 
-    /// Whether the waiter stands behind one that waits for a place within the limit on leases.
+    /// Whether the waiter is behind one that waits for a slot within the limit on leases.
     pub(in crate::engine) fn is_behind_full(self, waiter: &Waiter) -> bool {
         let wants_slot = |queue: &KeyQueue| queue.wants == Some(Shortage::Capacity);
         self.engine.capacity.is_limited()
@@ -219,8 +219,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             .collect()
     }
 
-    /// The kinds of the leases that keep the request out, as bits, and the token of the one that it upgrades, or 0. Other
-    /// permits count only `with_permits`.
+    /// The kinds of the leases that block the request, as bits, and the token of the one that it
+    /// upgrades, or 0. Other permits count only `with_permits`.
     fn excluded_by(&self, request: &Request, with_permits: bool) -> (u64, u64) {
         let held = self.queue.upgraded_by(request);
         let mode = held.map_or(request.mode, |held| request.mode.join(held.mode));
