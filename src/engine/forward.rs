@@ -3,20 +3,21 @@
 //! | file | job |
 //! |---|---|
 //! | this file | the outbox: a call is sent, repeated and answered |
-//! | `call.rs` | a call, its verdict, and the future of several verdicts |
+//! | `../call.rs` | a call, its verdict, and the future of several verdicts |
 //! | `receive.rs` | the node that serves the lock carries the call out |
-//! | `receipts.rs` | it remembers which releases it has carried out |
+//! | `receipts.rs` | the releases that this node has carried out |
 //!
-//! A call names one lock. The embedder's *courier* carries it, and may lose, repeat, delay or misroute it.
+//! A call names one lock. The *courier*, a transport that the embedder provides, carries it, and
+//! may lose, repeat, delay or misroute it.
 //!
 //! | the call | event | becomes |
 //! |---|---|---|
 //! | due | its shard is here again | carried out here |
-//! | due | otherwise | sent; due again after a while of silence |
+//! | due | otherwise | sent; due again after a timeout |
 //! | sent | the verdict `Later` | due after a pause that doubles |
 //! | sent | a verdict for a part of a range | a new call for the rest |
 //! | sent | any other verdict | answered; later verdicts find no call |
-//! | due | it is of no use any more, or has met silence for [`PATIENCE`] | given up |
+//! | due | it is of no use any more, or had no reply for [`PATIENCE`] | given up |
 //!
 //! The caller of a renewal waits for a third of its TTL at most. It has other locks to keep alive, and the copy of this one.
 //!
@@ -48,7 +49,8 @@ const PATIENCE: Duration = Duration::from_secs(300);
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const FIRST_SILENCE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// Each call that is out lengthens the wait for a verdict by this, so that a busy courier is not flooded with repeats.
+/// Each call that is pending lengthens the wait for a verdict by this, so that a busy courier is
+/// not flooded with repeats.
 const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 
 /// Takes a call to the node that serves its position.
@@ -58,9 +60,10 @@ pub(crate) struct Courier {
     pub(crate) send: Box<dyn Fn(Call) + Send + Sync>,
 }
 
-/// The calls that are out, and the verdicts that this node has given.
+/// The calls that are pending, and the verdicts that this node has given.
 pub(super) struct Outbox {
-    /// Tells this engine from all others of the cluster, also from an earlier one at the same address.
+    /// Distinguishes this engine from all others of the cluster, also from an earlier one at the
+    /// same address.
     origin: u64,
     courier: Mutex<Option<Arc<Courier>>>,
     calls: Mutex<Calls>,
@@ -72,7 +75,7 @@ struct Calls {
     by_number: BTreeMap<u64, Pending>,
     /// Ticks and numbers.
     due: BTreeSet<(u64, u64)>,
-    /// The numbers by the positions of their locks. The mode there means nothing.
+    /// The numbers by the positions of their locks. The index's mode is unused.
     by_position: IntervalIndex<u64>,
     count: u64,
     /// The tick of the next alarm.
@@ -86,7 +89,7 @@ struct Pending {
     answers: Weak<Answers>,
     /// The clock reading before it was first sent. Its verdict counts from here.
     asked: u64,
-    /// The tick of the last sign of life.
+    /// The tick of the last reply, or of its start.
     heard: u64,
     due: u64,
     tries: u32,
@@ -177,7 +180,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         Self { engine }
     }
 
-    /// Sets the courier. Without one, the calls that are out are given up.
+    /// Sets the courier. Without one, the calls that are pending are given up.
     pub(crate) fn set_courier(self, courier: Option<Courier>) {
         let Some(courier) = courier else {
             return self.engine.outbox.close();
@@ -290,7 +293,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         route.is_some_and(|(position, _)| self.engine.shards().is_closed_at(&position))
     }
 
-    /// What a transaction makes of the verdicts: the first tick at which one of the locks may end.
+    /// The result of the verdicts for a transaction: the first tick at which one of the locks may
+    /// end.
     pub(crate) fn judge(self, outcome: &Outcome) -> Result<u64, TransactionError> {
         outcome.result().map_err(|(lock, failure)| {
             let (key, token) = (lock.0, FencingToken::granted(lock.1));
@@ -307,7 +311,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         })
     }
 
-    /// What the holder of a lease is told if its call has no verdict.
+    /// The error for the holder of a lease whose call has no verdict.
     pub(crate) fn refusal(self, outcome: &Outcome, key: Key) -> NotServed {
         let mut refusal = self.engine.shards().departure(key);
         if outcome.was_put_off && self.is_on() {
@@ -417,7 +421,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         });
     }
 
-    /// Tries the calls for a shard again that has just thawed, arrived or left.
+    /// Retries the calls for a shard that has just thawed, arrived or left.
     pub(in crate::engine) fn retry_now(self, span: &Span) {
         self.repeat(|calls| {
             let mut numbers = calls.by_position.overlapping(&span.positions());

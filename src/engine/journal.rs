@@ -2,30 +2,34 @@
 //!
 //! A journal ships the *state* of what has changed, and no order of effects. So a grant only notes its key.
 //!
-//! | step | file | |
-//! |---|---|---|
-//! | note | `notes.rs`, `table/changes.rs` | a change of a key, a space or a holder is noted before its call returns |
-//! | cut | `cut.rs`, `holders.rs` | reads what was noted, compares it with the *image*, and makes a *delta* of the differences |
-//! | apply | `log.rs`, `sequence.rs`, `image.rs` | each replica, the leader too, changes its image of the shard by a delta that has committed |
-//! | wait | `waits.rs` | a caller learns that the image has its lock |
-//! | take over | `takeover.rs` | an image becomes an export, and is imported |
+//! 1. *Note* (`notes.rs`, `table/changes.rs`): a change of a key, a space or a holder is marked as
+//!    dirty before its call returns.
+//! 2. *Cut* (`cut.rs`, `holders.rs`): the leader reads the noted state, compares it with the
+//!    *image* (the committed state of the shard), and makes a *delta* of the differences.
+//! 3. *Apply* (`log.rs`, `sequence.rs`, `image.rs`): each replica, the leader too, applies a
+//!    committed delta to its image.
+//! 4. *Wait* (`waits.rs`): a caller learns that the image has its lock.
+//! 5. *Take over* (`takeover.rs`): an image becomes an export, and is imported.
 //!
-//! One delta at a time is in flight. So the leader's image is exactly what the next delta will be applied to, and a stalled log
-//! leaves nothing to pile up but notes, of which there is one for each key that has or had a lock.
+//! One delta at a time is in flight. So the leader's image is exactly what the next delta will be
+//! applied to, and only notes pile up while the log stalls: one for each key that has or had a
+//! lock.
 //!
 //! # A shard on its leader
 //!
-//! | state | the next cut | next state |
-//! |---|---|---|
-//! | new: taken over, split, merged, thawed, or given a higher epoch | names the versions that it continues | in flight |
-//! | idle | has the differences, if there are any | in flight; new |
-//! | in flight | none | idle, when its delta is applied |
+//! - *New*: it was taken over, split, merged, thawed, or given a higher epoch. The next cut names
+//!   the versions that it continues, and is then in flight.
+//! - *Idle*: the next cut has the differences, if there are any, and is then in flight. The shard
+//!   may also become new again.
+//! - *In flight*: there is no cut. The shard is idle once its delta is applied.
 //!
-//! It is closed if its own delta is ignored, or if any other delta changes its image. Then another node has taken it over.
+//! The shard is closed if its own delta is ignored, or if any other delta changes its image. Then
+//! another node has taken it over.
 //!
 //! # Why a durable lock has no second holder
 //!
-//! 1. A wait ends well only if the image has the lock, after a *round* of cuts that began after the wait.
+//! 1. A wait succeeds only if the image has the lock, after a *round* of cuts that began after the
+//!    wait.
 //! 2. All replicas apply the same deltas in the same order. A delta applies only to the version before it. The first one of an
 //!    epoch names the versions that it continues. So a leader whose image was behind changes no image, and ends no wait.
 //! 3. A lock leaves the image only if the leader, which had it, has found it over. A cut and the close of a shard exclude each
@@ -76,7 +80,7 @@ use crate::types::Key;
 /// One journal.
 #[derive(Debug)]
 pub(crate) struct Log {
-    /// Tells its deltas from those of all other journals.
+    /// Distinguishes its deltas from those of all other journals.
     origin: u64,
     state: Mutex<State>,
     inbox: Mutex<Inbox>,
@@ -98,7 +102,7 @@ struct State {
     cuts: u64,
     in_flight: Option<InFlight>,
     round: Option<Round>,
-    /// So many shards are being imported. They are led already, and their keys would look free.
+    /// This many shards are being imported. They are led already, and their keys would look free.
     takeovers: usize,
 }
 
@@ -109,13 +113,14 @@ struct Led {
     pins: Pins,
 }
 
-/// Keep the names of the keys in an image, so that the note of a release finds the way (`table/names`).
+/// Keep the names of the keys in an image, so that the note of a release can be routed
+/// (`table/names`).
 type Pins = HashMap<Key, crate::table::Pin, foldhash::fast::RandomState>;
 
 /// The delta of the last cut, until it is applied.
 #[derive(Debug)]
 struct InFlight {
-    /// Those of its sections, as far as they have been led ever since.
+    /// The spans of its sections that the journal has led ever since.
     spans: SpanMap<()>,
     /// Sorted.
     keys: Vec<Key>,

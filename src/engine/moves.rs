@@ -44,7 +44,7 @@ use crate::sync::{Mutex, Ordering};
 use crate::table::Layout;
 use crate::types::{HolderId, Key, Loss, Mode};
 
-/// What the freeze of a shard has found. No other key of it can get a lease or a queue.
+/// The keys that the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
 struct Frozen {
     keys: Vec<Key>,
@@ -98,7 +98,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         Ok(spans)
     }
 
-    /// Closes the gate of a shard, and returns what its callers are told from now on.
+    /// Closes the gate of a shard, and returns the refusal that its callers get from now on.
     fn shut(self, span: &Span, state: ShardState) -> NotServed {
         let mut shut = None;
         self.routes.change(span, |map| {
@@ -589,7 +589,7 @@ impl Exported {
             && self.holders == Holders::default()
     }
 
-    /// The keys that are held or kept free. One may come several times.
+    /// The keys that are held or under a lock-delay. One may come several times.
     fn keys(&self) -> impl Iterator<Item = Key> {
         let kept = self.content.kept.iter().map(|delay| delay.key);
         self.content

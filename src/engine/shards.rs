@@ -1,18 +1,19 @@
 //! The states of the shards of a node.
 //!
-//! | state | grants and changes of leases | next state |
-//! |---|---|---|
-//! | closed | refused; it has no leases | open, by `open` or `import` at a higher epoch |
-//! | open | served | open at a higher epoch, by `raise_epoch`, `split` or `merge`; frozen; closed |
-//! | frozen | no grants; the leases stay where they are, and so do the waiters | open, by `thaw`; closed |
+//! - *Closed*: the shard has no leases, and refuses grants and changes. `open` or `import` opens it
+//!   at a higher epoch.
+//! - *Open*: it serves them. `raise_epoch`, `split` and `merge` give it a higher epoch. It can be
+//!   frozen or closed.
+//! - *Frozen*: it grants nothing, and its leases and waiters stay. `thaw` opens it again, or it is
+//!   closed.
 //!
 //! | file | job |
 //! |---|---|
-//! | this file | what operations on leases ask: the gate and the limit |
+//! | this file | the checks of operations on leases: the gate and the limit |
 //! | `names.rs` | the name of a key, from its caller to the table |
 //! | `terms.rs`, `served.rs` | the term of each shard; tasks that wait for a shard |
 //!
-//! `moves.rs` has the changes of state.
+//! `engine/moves.rs` has the changes of state.
 
 mod names;
 mod served;
@@ -39,7 +40,7 @@ facade::thread_local! {
     static IS_CALLING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What an engine keeps of its shards, beside their [`Routes`](crate::routing::Routes).
+/// An engine's state for its shards, besides their [`Routes`](crate::routing::Routes).
 #[derive(Debug)]
 pub(super) struct Shards {
     /// Set before the first shard is marked as exported. Until then no holder has to look for a mark.
@@ -61,7 +62,7 @@ impl Shards {
     }
 }
 
-/// What operations on leases ask about shards. On a plain manager every key is served.
+/// The checks of operations on leases against shards. On a plain manager every key is served.
 #[derive(Clone, Copy)]
 pub(crate) struct ShardHandler<'e, L: Layout> {
     shards: &'e Shards,
@@ -123,8 +124,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         }
     }
 
-    /// The error of a request that is refused before a look at its key. A caller that should ask another node is told that,
-    /// whatever the term of this one is.
+    /// The error of a request that is refused before its key is read. A caller that should ask
+    /// another node gets that error, whatever the term of this node is.
     #[cold]
     pub(super) fn refuse(self, plain: &PlainRequest, bad: Option<BadTtl>) -> AcquireError {
         match (bad, self.check(plain.key)) {
@@ -146,7 +147,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             && self.routes().is_some_and(|routes| routes.needs_name(key))
     }
 
-    /// Fails if the shard is above its limit, so that the end of one lease would make no room for another.
+    /// Fails if the shard is above its limit, so that the end of one lease would not allow another.
     pub(super) fn check_replace(self, key: Key) -> Result<(), AcquireError> {
         let Some((routes, limit)) = self.limit() else {
             return Ok(());
@@ -205,7 +206,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.shards.has_exported.load(Ordering::SeqCst)
     }
 
-    /// What the holder of an exported lease is told if its call is not answered.
+    /// The error for the holder of an exported lease whose call is not answered.
     pub(crate) fn departure(self, key: Key) -> NotServed {
         let state = ShardState::Frozen;
         // The shard may have thawed just now.
@@ -247,7 +248,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         }
     }
 
-    /// Runs operations on leases that no export comes in between: it waits for them after it has marked its shard.
+    /// Runs operations on leases so that no export comes between them. An export waits for them
+    /// after it has marked its shard.
     pub(crate) fn calling<T>(self, operations: impl FnOnce() -> T) -> T {
         let outermost = self.routes().filter(|_| !IS_CALLING.with(Cell::get));
         let Some(routes) = outermost else {
@@ -303,7 +305,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         Some(self.routes()?.map().find(position)?.span.clone())
     }
 
-    /// Runs a grant, if the key's shard has room for one more lease.
+    /// Runs a grant, if the key's shard has capacity for one more lease.
     #[inline(always)]
     pub(super) fn within_limit<T>(
         self,
@@ -338,7 +340,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         if routes.count(ask.key) {
             return Ok(());
         }
-        // A caller that would not get the key anyway is told that, or waits. This also ends the key's expired leases.
+        // A caller that would not get the key anyway gets that refusal, or waits. This also ends
+        // the key's expired leases.
         table.check_admissible(thread, ask)?;
         let gate = routes.gate(ask.key);
         if !gate.is_open() {

@@ -16,7 +16,7 @@ const LIFE: Duration = PATIENCE.saturating_mul(2);
 /// Its mutex is held throughout a release, and so comes before the lock of a call by id and those of queues.
 #[derive(Default)]
 pub(super) struct Receipts {
-    /// With the ticks at which they go.
+    /// With the ticks at which they are dropped.
     all: BTreeMap<Receipt, u64>,
     by_tick: BTreeSet<(u64, Receipt)>,
 }

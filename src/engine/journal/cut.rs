@@ -1,10 +1,11 @@
-//! A cut: reads what was noted, and makes a delta of what differs from the images.
+//! A cut: reads the noted state, and makes a delta of its differences from the images.
 //!
 //! A *round* takes all notes of one moment. It is one cut, or several if its keys would make too long a delta. The waits that
 //! began before a round end when its last delta is applied, or at once if nothing differs.
 //!
-//! Each key is read under the lock of its queue. Each space is read under its lock, and only then are its notes taken. So a delta
-//! never has a lock without the end of one that was in its way, or the end of a lock without the upgrade that has replaced it.
+//! Each key is read under the lock of its queue. Each space is read under its lock, and only then
+//! are its notes taken. So a delta never has a lock without the end of one that blocked it, or the
+//! end of a lock without the upgrade that has replaced it.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -28,7 +29,7 @@ use crate::sync::wake::postpone;
 use crate::table::Layout;
 use crate::types::Key;
 
-/// A cut reads no further shard, key or space once its sections take about so many bytes.
+/// A cut reads no further shard, key or space once its sections take about this many bytes.
 const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
@@ -50,7 +51,7 @@ pub(super) struct Round {
     leaving: Vec<Leaving>,
 }
 
-/// What a cut has read of one shard.
+/// The state that a cut has read of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     /// Sorted, since a round reads its keys in order.
@@ -62,13 +63,13 @@ pub(super) struct Reading {
 
 #[derive(Debug, Default)]
 pub(super) struct Touched {
-    /// There if a note or a lease has named it.
+    /// Set if a note or a lease has named it.
     pub(super) core: Option<Core>,
     /// In any order, and with repeats.
     pub(super) keys: Vec<Key>,
     /// The leases that a queue holds for a session.
     pub(super) leases: BTreeSet<LockName>,
-    /// There if it is [leaving](Leaving).
+    /// Set if it is [leaving](Leaving).
     pub(super) released: Option<Vec<(u64, Vec<Bounds>)>>,
 }
 

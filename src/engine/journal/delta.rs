@@ -1,7 +1,7 @@
 //! The content of deltas and snapshots. `node/journal/format.rs` has their bytes.
 //!
-//! Times are readings of the leader's clock, in nanoseconds. That goes for the fields of [`Saved`] and [`SavedRange`] too, which
-//! count from the moment of saving elsewhere.
+//! Times are readings of the leader's clock, in nanoseconds. That holds for the fields of [`Saved`]
+//! and [`SavedRange`] too, which count from the moment of saving elsewhere.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::types::{HolderId, Key};
 pub(crate) struct Delta {
     /// The journal that has cut it, and the count of its cuts. Zeros in a snapshot.
     pub(crate) source: (u64, u64),
-    /// Its place in the log: see `sequence.rs`. Zero in the snapshot of a span.
+    /// Its position in the log: see `sequence.rs`. Zero in the snapshot of a span.
     pub(crate) index: u64,
     pub(crate) sections: Vec<Section>,
 }
@@ -28,7 +28,7 @@ impl Delta {
     }
 }
 
-/// The place of a delta in the history of a shard. Later ones are greater.
+/// The position of a delta in the history of a shard. Later ones are greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version {
     pub(crate) epoch: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Section {
     pub(crate) holders: Vec<HolderChange>,
 }
 
-/// What a section is applied to.
+/// The state that a section is applied to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
     /// The version before it.
@@ -69,7 +69,7 @@ pub(crate) enum Start {
 pub(crate) struct Base {
     pub(crate) span: Span,
     pub(crate) version: Version,
-    /// What turns its times into those of the new leader.
+    /// The offset from its times to those of the new leader.
     pub(crate) shift: i128,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Holder {
     pub(crate) is_session: bool,
 }
 
-/// What is known of a holder beside its locks.
+/// The state of a holder besides its locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Header {
     Transaction {
@@ -105,7 +105,7 @@ pub(crate) enum SessionState {
     Closed,
 }
 
-/// How a holder has come by a lock.
+/// The steps and upgrades by which a holder has got a lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {
     pub(crate) steps: Steps,
@@ -122,7 +122,7 @@ pub(crate) struct HolderChange {
     pub(crate) kept_until: u64,
     pub(crate) header: Header,
     pub(crate) unlisted: Vec<LockName>,
-    /// One that the image lacks is lost.
+    /// A listed lock that the image lacks is lost.
     pub(crate) listed: Vec<(LockName, Listing)>,
     /// See [`SavedTransaction::released`](crate::engine::SavedTransaction).
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
@@ -172,7 +172,7 @@ impl Header {
         }
     }
 
-    /// Adds what another shard knows of the same holder. The later phase counts.
+    /// Merges another shard's header of the same holder. The later phase counts.
     pub(super) fn join(&mut self, other: Self) {
         let rank = |phase: &Phase| match phase {
             Phase::Active => 0,

@@ -1,4 +1,4 @@
-//! What a cut says of transactions and sessions.
+//! The records of transactions and sessions in a cut.
 //!
 //! A holder is read after its locks, and only for the keys that the cut has read. So its cost does not grow with its other locks.
 //! It may be ahead of those readings. Then its key is noted again, and the next cut has the rest.
@@ -28,7 +28,7 @@ struct Present {
     /// Nothing is listed or unlisted yet.
     change: HolderChange,
     locks: BTreeMap<LockName, Listing>,
-    /// Those of its listed locks that it has released, with their pieces that may be left.
+    /// Those of its listed locks that it has released, with their pieces that may still be held.
     released: BTreeMap<LockName, Vec<Bounds>>,
 }
 
@@ -181,7 +181,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         let kept_until = part.map_or(0, |part| time.nanos_until(part.kept_until, 0));
         let mut present = Present::new(holder, core.ttl, kept_until, header);
-        // The guard of an ended transaction releases its locks without a word here.
+        // The guard of an ended transaction releases its locks without updating this state.
         let has_locks = part.is_some() || state.phase != Phase::Ended;
         for &key in &touched.keys {
             if let Some(&token) = state.locks.get(&key).filter(|_| has_locks) {

@@ -20,7 +20,7 @@ use crate::types::Key;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     pub(super) version: Version,
-    /// What turns its times into readings of this node's clock.
+    /// The offset from its times to readings of this node's clock.
     pub(super) offset: i128,
     /// Its time stands still at this one until the next epoch: the shard is on its way, and no heartbeat reaches it.
     pub(super) paused_at: Option<u64>,
@@ -237,7 +237,7 @@ impl Image {
         }
     }
 
-    /// A copy of what lies within the span.
+    /// A copy of the part within the span.
     pub(super) fn within(&self, span: &Span, routes: Router<'_>) -> Self {
         let is_inside = |key, name| routes.at(key, name, |position| span.has(position));
         let mut part = Self {
@@ -281,7 +281,7 @@ impl Image {
                 record.header.join(other.header);
                 record.locks.extend(other.locks);
                 for (lock, rest) in other.released {
-                    // Only the pieces that both count as left may be.
+                    // A piece may still be held only if both records say so.
                     let known = record.released.entry(lock).or_insert_with(|| rest.clone());
                     let pairs = known
                         .iter()
@@ -321,7 +321,7 @@ impl Image {
         }
     }
 
-    /// All of it, at that reading of this node's clock.
+    /// The whole image, at that reading of this node's clock.
     pub(super) fn snapshot(&self, span: Span, now: u64) -> Section {
         let time = self.time_at(now);
         let change = |(&holder, record): (&Holder, &Record)| HolderChange {

@@ -1,4 +1,4 @@
-//! One journal: its images, the shards that it leads, and what a delta that has committed does to both.
+//! One journal: its images, the shards that it leads, and the effect of a committed delta on both.
 //!
 //! | a section that starts from | the journal has | result |
 //! |---|---|---|
@@ -30,7 +30,7 @@ use crate::types::Key;
 /// The holders without locks are forgotten no more often than this, unless deltas come.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a journal has of a shard.
+/// The summary of a shard in a journal.
 #[derive(Debug)]
 pub(crate) struct Summary {
     pub(crate) span: Span,
@@ -413,7 +413,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let (routes, span) = (self.node.routes, &section.span);
         routes.routing.check(span).map_err(ShardError::malformed)?;
         let is_inside = |(key, row): &(Key, Row)| {
-            // Without a name, the key would be placed by what this replica happens to know.
+            // Without a name, the key would be routed by whatever name this replica has.
             let is_named = row.name().is_some() || !routes.needs_name(*key);
             row.is_free()
                 || is_named && routes.at(*key, row.name(), |at| span.has(at)) == Some(true)
@@ -525,7 +525,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         self.node.close_led(log, &led)
     }
 
-    /// Puts a snapshot in place of all that the journal has, and closes the shards that it leads.
+    /// Replaces the journal's content by a snapshot, and closes the shards that it leads.
     pub(crate) fn install(self, log: &Arc<Log>, snapshot: Delta) -> Result<(), ShardError> {
         let is_whole = |section: &Section| matches!(section.start, Start::Empty | Start::Forgotten);
         if !snapshot.is_snapshot() || !snapshot.sections.iter().all(is_whole) {
@@ -553,14 +553,15 @@ impl<L: Layout> JournalHandler<'_, L> {
         self.node.close_led(log, &led)
     }
 
-    /// Called when these shards have taken the place of those in `whole`.
+    /// Called when these shards have replaced those in `whole`.
     pub(in crate::engine) fn reshaped(self, log: &Log, whole: &Span, spans: &[&Span], epoch: u64) {
         let mut state = log.state.lock();
         let old = state.led.remove(whole);
         for (span, _) in &old {
             state.new.remove(span);
         }
-        // Without a part, it has been deposed just now, and is about to close.
+        // If a part is missing, the journal has been deposed just now, and the shard is about to
+        // close.
         if !whole
             .without_all(old.iter().map(|(span, _)| span))
             .is_empty()

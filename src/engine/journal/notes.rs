@@ -1,12 +1,12 @@
 //! The inbox of a journal, and how the notes of changes get there.
 //!
-//! | what has changed | noted | reaches the inbox |
-//! |---|---|---|
-//! | a lease in the table | after the change, by its thread (`table/changes.rs`) | with the next cut, or an alarm |
-//! | a key's queue | when a thread has taken its lock, which the cut takes too | the same |
-//! | a lock in a space | under the lock of the space | at once |
-//! | a transaction has listed a lock | afterwards | at once |
-//! | a session's deadline | afterwards, for each span in its book | at once |
+//! - A lease in the table is noted after the change, by its thread (`table/changes.rs`). The note
+//!   reaches the inbox with the next cut, or an alarm.
+//! - A key's queue is noted when a thread has taken its lock, which the cut takes too. The note
+//!   takes the same way.
+//! - A lock in a space goes to the inbox at once, under the lock of the space.
+//! - A transaction goes there right after it has listed a lock.
+//! - A session goes there right after its deadline has changed, for each span in its book.
 //!
 //! A cut adds its span to the book, *then* reads the deadline. A heartbeat changes the deadline, *then* reads the book. So the cut
 //! has the new deadline, or the heartbeat leaves a note.
@@ -39,14 +39,14 @@ const DELAY: Duration = Duration::from_millis(1);
 /// An inbox with fewer keys is not pruned.
 const FEW_KEYS: usize = 4096;
 
-/// A holder that has something to do with a noted lock.
+/// A holder that has or had a noted lock.
 #[derive(Clone, Debug)]
 pub(crate) enum Core {
     Transaction(Arc<TransactionCore>),
     Session(Arc<SessionCore>),
 }
 
-/// What has changed in a lock of a space.
+/// The kind of change of a lock in a space.
 #[derive(Clone, Debug)]
 pub(crate) enum RangeChange {
     Begun,
@@ -212,7 +212,7 @@ impl Log {
         self.inbox.lock().leaving.extend(leaving);
     }
 
-    /// The number of all that its inbox has.
+    /// The number of items in its inbox.
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(crate) fn notes(&self) -> usize {
         let inbox = self.inbox.lock();

@@ -1,4 +1,4 @@
-//! All that one key has, in a delta or an image. Times are as in `delta.rs`.
+//! The state of one key, in a delta or an image. Times are as in `delta.rs`.
 
 use std::sync::Arc;
 
@@ -6,7 +6,8 @@ use crate::checkpoint::{Renewal, Saved};
 use crate::queue::Numbering;
 use crate::types::{Key, Mode};
 
-/// A key's leases in their shortest form. So equal rows compare equal, and most need no memory but for their names.
+/// A key's leases in their shortest form. So equal rows compare equal, and most need no memory
+/// except for their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Row {
     #[default]
@@ -30,7 +31,7 @@ pub(crate) struct PlainRow {
 pub(crate) struct FullRow {
     /// The entries of its leases, sorted by token.
     pub(crate) leases: Vec<Saved>,
-    /// Until when it is kept free.
+    /// The end of its lock-delay.
     pub(crate) kept: Option<u64>,
     /// Its bytes, if routing or introspection needs them.
     pub(crate) name: Option<Arc<[u8]>>,

@@ -19,7 +19,8 @@ pub(super) struct Sequence {
     unread: Option<(Edges, ShardError)>,
 }
 
-/// The first and the last bytes of an entry: they have its source and its checksum. Damage in one place leaves one of them.
+/// The first and the last bytes of an entry: they have its source and its checksum. Damage in one
+/// spot leaves one of them intact.
 #[derive(Debug)]
 pub(crate) struct Edges {
     head: Vec<u8>,
@@ -27,7 +28,7 @@ pub(crate) struct Edges {
 }
 
 impl Edges {
-    /// `head` is the number of bytes that tell one entry from another.
+    /// `head` is the number of bytes that identify an entry.
     pub(crate) fn new(bytes: &[u8], head: usize) -> Self {
         Self {
             head: bytes.get(..head).unwrap_or(bytes).to_vec(),
@@ -66,7 +67,7 @@ impl Sequence {
         self.unread = Some((edges, error));
     }
 
-    /// Takes note that these bytes were applied.
+    /// Notes that these bytes were applied.
     pub(super) fn has_read(&mut self, bytes: &[u8]) {
         self.unread.take_if(|(edges, _)| edges.fit(bytes));
     }

@@ -80,7 +80,8 @@ impl<T> SpanMap<T> {
         removed.collect()
     }
 
-    /// Removes what lies within the span. `part` makes the value of a part of an entry.
+    /// Removes the parts of entries that lie within the span. `part` makes the value of a part of
+    /// an entry.
     pub(super) fn take(&mut self, span: &Span, part: impl Fn(&T, &Span) -> T) -> Vec<(Span, T)> {
         let mut taken = self.remove(span);
         for (own, value) in &mut taken {

@@ -21,7 +21,7 @@ use crate::routing::{ShardError, Span};
 use crate::table::Layout;
 use crate::types::{HolderId, Key};
 
-/// An export in the making.
+/// An export that is being built.
 #[derive(Default)]
 struct Parts {
     /// In the times of the image.
@@ -32,7 +32,7 @@ struct Parts {
     names: Vec<(Key, Arc<[u8]>)>,
     transferred: Vec<LockName>,
     holders: Holders,
-    /// What the image has, and is over by now. The first cut takes it out.
+    /// The keys whose leases in the image are over by now. The first cut takes them out.
     over: Vec<Key>,
     over_ranges: Vec<(Key, LockName)>,
 }
@@ -58,8 +58,9 @@ impl<L: Layout> JournalHandler<'_, L> {
         });
     }
 
-    /// Keeps the names of the keys in the images of a span, and returns for how long their leases last there. The next leader
-    /// has these, even those that have ended here, so their guards have to find the way.
+    /// Keeps the names of the keys in the images of a span, and returns for how long their leases
+    /// last there. The next leader has these, even those that have ended here, so the calls of
+    /// their guards have to be routed.
     pub(in crate::engine) fn keep_names(self, log: &Log, span: &Span) -> Vec<(Key, Duration)> {
         let (engine, routes, mut kept) = (self.engine, self.node.routes, vec![]);
         if !routes.has_ranges() {

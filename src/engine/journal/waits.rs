@@ -3,12 +3,13 @@
 //! A wait goes into the inbox of each journal that has one of its locks, and counts on the next round there (`cut.rs`). It notes
 //! its keys itself, so it relies on no other thread.
 //!
-//! | what comes first | the wait |
-//! |---|---|
-//! | its round ends, and the images have its locks | ends well, with their first deadline there |
-//! | its round ends, and they lack one | fails: the lock is lost |
-//! | one of its shards closes | fails: only the next leader knows |
-//! | no delta commits for as long as the timeout | fails. Until one does, further waits fail at once |
+//! The first of these events decides:
+//!
+//! - Its round ends. If the images have its locks, it succeeds with their first deadline there. If
+//!   they lack one, it fails: the lock is lost.
+//! - One of its shards closes. It fails: only the next leader knows the outcome.
+//! - No delta commits for as long as the timeout. It fails, and until one commits, further waits
+//!   fail at once.
 //!
 //! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and *then* fails its waits.
 
@@ -50,7 +51,7 @@ struct Answer {
     waker: Option<Waker>,
 }
 
-/// What a caller waits for. In a [`Wait`], it lies in one shard.
+/// The target of a wait. In a [`Wait`], it lies in one shard.
 #[derive(Debug)]
 enum Wanted {
     /// A lock with one position. Most are, and a span would take three times as long to look up.
@@ -248,7 +249,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         self.wait(vec![Wanted::In(span, None)], u64::MAX, true)
     }
 
-    /// Passes each part of what is wanted to `add`, with its journal. If it `is_strict`, all parts need one.
+    /// Passes each part of the target to `add`, with its journal. If it `is_strict`, all parts need
+    /// one.
     fn divide(
         self,
         map: &ShardMap,

@@ -7,10 +7,11 @@ use crate::routing::{Routing, ShardError, Span};
 use crate::table::{CHUNK, Layout};
 use crate::types::Key;
 
-/// Buckets for one operation. What follows from the moves of a resize is done between two.
+/// The number of buckets for one operation. The deferred work of a resize is done between two
+/// operations.
 const STEP: usize = 4096;
 
-/// What a shard holds.
+/// The leases and waiters of a shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ShardCounts {
     pub(crate) leases: usize,
@@ -121,7 +122,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         engine.queues().with_key(key, engine.table.hash(key), f)
     }
 
-    /// The keys, whose memory is asked for a chunk ahead, so that their cache misses overlap.
+    /// The keys, prefetched one chunk ahead, so that their cache misses overlap.
     pub(super) fn fetching(self, keys: &[Key]) -> impl Iterator<Item = Key> {
         let chunks = keys.chunks(CHUNK).inspect(move |keys| self.fetch(keys));
         chunks.flatten().copied()

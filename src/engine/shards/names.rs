@@ -1,4 +1,5 @@
-//! The name of a key on its way from the caller to the table, which keeps it for routing or for people (`table/names`).
+//! The name of a key on its way from the caller to the table, which keeps it for routing or for
+//! introspection (`table/names`).
 
 use super::ShardHandler;
 use crate::routing::NotServed;
@@ -12,7 +13,7 @@ impl<L: Layout> ShardHandler<'_, L> {
         self.table.has_names()
     }
 
-    /// Whether the table may want the bytes of that name. It costs nothing to tell for an integer.
+    /// Whether the table may want the bytes of that name. For an integer the check is free.
     #[inline(always)]
     pub(crate) fn may_pin(self, named: &impl ToKey) -> bool {
         (named.key_bytes().is_some() || named.is_key_identity()) && self.wants_names()

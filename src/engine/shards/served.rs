@@ -1,7 +1,7 @@
 //! Tasks that wait until a position is served: its shard is open, and has a term.
 //!
-//! A task adds its waker, *then* looks at the shard. A change opens the shard, *then* takes the wakers. Both take the mutex
-//! in between, so the task finds the shard open, or is woken.
+//! A task adds its waker, *then* checks the shard. A change opens the shard, *then* takes the
+//! wakers. Both take the mutex in between, so the task finds the shard open, or is woken.
 
 use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
@@ -12,7 +12,7 @@ use crate::sync::Mutex;
 use crate::sync::wake::wake_all;
 use crate::table::Layout;
 
-/// A position, and a number that tells its tasks apart.
+/// A position, and a number that identifies the task.
 pub(crate) type Awaited = (Box<[u8]>, u64);
 
 #[derive(Debug, Default)]

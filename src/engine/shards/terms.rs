@@ -5,11 +5,11 @@
 //! an alarm stops the gates of the shards that have lapsed, and moves the horizon on. Until then, all grants take the slow
 //! path.
 //!
-//! | the shard | its gate | becomes |
-//! |---|---|---|
-//! | has a term | lets grants through | lapsed, by the clock |
-//! | has lapsed, and the alarm has not rung | the same; the horizon has passed | stopped by the alarm, or renewed |
-//! | is stopped | refuses with `AuthorityLost` | renewed: the horizon falls to its term if need be, *then* the gate opens |
+//! - The shard *has a term*, and its gate lets grants through. It lapses by the clock.
+//! - It *has lapsed*, and the alarm has not fired. The gate is the same, but the horizon has
+//!   passed. The alarm stops the shard, or it is renewed.
+//! - It *is stopped*, and its gate refuses with `AuthorityLost`. A renewal lowers the horizon to
+//!   its term if necessary, and *then* opens the gate.
 //!
 //! A renewal holds the read lock of the map, and the other two changes hold its write lock.
 //!
