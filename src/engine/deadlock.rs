@@ -1,20 +1,20 @@
-//! Deadlocks: what happens when an acquisition begins to wait.
+//! Deadlock detection and prevention, which run when an acquisition begins to wait.
 //!
 //! | file | job |
 //! |---|---|
 //! | this file | the steps of a new wait, and the choice of a victim |
 //! | `search.rs` | the search for a cycle |
-//! | `owners.rs` | the waiters of each owner, if acquisitions outside of transactions look for cycles too |
+//! | `owners.rs` | the waiters of each owner, for detection outside of transactions |
 //! | `prevention.rs` | wait-die and wound-wait |
 //! | `edges.rs` | the graph, for a detector of the embedder's |
 //!
 //! A cycle is broken in the first of these ways that applies:
 //!
-//! | the cycle has | then |
-//! |---|---|
-//! | a wait that wait-die or wound-wait forbids, and that its own thread has yet to check | the rule is applied |
-//! | a waiter in a space that is only behind another one | it passes, and none fails. PostgreSQL reorders its queues too |
-//! | neither | a victim fails with `Deadlock` |
+//! 1. If wait-die or wound-wait forbids one of its waits, and that waiter's thread has yet to check
+//!    it, the rule is applied.
+//! 2. If one of its waiters is in a space and waits only for an earlier waiter, it passes that one,
+//!    and none fails. PostgreSQL reorders its queues too.
+//! 3. Otherwise a victim fails with `Deadlock`.
 //!
 //! # Races
 //!
@@ -22,12 +22,12 @@
 //! under its owner, and the search reads others under theirs. So of several waiters that close a cycle together, the one
 //! that is published last finds it.
 //!
-//! The search takes no lock for long, and so may see waits that never existed at the same time. Or two searches may find
-//! the same cycle. So a cycle is confirmed under one lock, and its victim leaves before that lock is free. Only a
-//! deadlock, or what looks like one, takes that lock.
+//! The search takes no lock for long, and so may see waits that never existed at the same time. Or
+//! two searches may find the same cycle. So a cycle is confirmed under one lock, and its victim
+//! leaves before that lock is free. Only a search that suspects a deadlock takes that lock.
 //!
-//! A look at a queue is an operation like others: it may move a part of a resize, or end a lease. So the wakers that it has
-//! to call are postponed until the search is over.
+//! Reading a queue is an operation like others: it may move a part of a resize, or end a lease. So
+//! the wakers that it has to call are postponed until the search is over.
 
 mod edges;
 mod owners;
@@ -50,9 +50,10 @@ use crate::types::{Key, OwnerId, Prevention, Victim};
 /// Number of cycles that are kept for inspection.
 const KEPT: usize = 16;
 
-/// A transaction with up to so many locks asks whether anything waits for it at all, before it searches.
+/// A transaction with at most this many locks first checks whether any waiter waits for them,
+/// before it searches.
 const FEW_LOCKS: usize = if MODELLED { 1 } else { 8 };
-/// Each asks so after that many edges, and one more for each of its locks.
+/// Any other makes that check after this many edges, and one more for each of its locks.
 const SHORT_SEARCH: usize = if MODELLED { 1 } else { 16 };
 
 /// How a manager deals with deadlocks.
@@ -73,14 +74,15 @@ pub(crate) struct Detector {
     found: Mutex<VecDeque<Cycle>>,
 }
 
-/// What keeps a waiter out.
+/// A lease or a waiter that blocks a waiter.
 #[derive(Debug)]
 pub(super) enum Blocker {
     Lease {
         owner: u64,
         key: Key,
         token: u64,
-        /// The lease keeps out this earlier waiter of the same key, and the later one only through it.
+        /// The lease blocks this earlier waiter of the same key, and so blocks the later one
+        /// indirectly.
         behind: Option<Arc<Waiter>>,
     },
     /// An earlier waiter.
@@ -115,7 +117,8 @@ impl Blocker {
 /// Which of a waiter's blockers are wanted.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum BlockerQuery {
-    /// Enough to find each cycle. A wait for a permit has none: any of the holders may make room.
+    /// Enough to find each cycle. A wait for a permit has none: any of the holders may release its
+    /// permit.
     Cycles,
     /// The same, with the holders of permits.
     Knots,
@@ -151,12 +154,13 @@ impl Detector {
         self.policy.prevention.is_some()
     }
 
-    /// Whether a cycle of two with this request is left to the search, which may let the other waiter give way.
+    /// Whether a cycle of two with this request is left to the search, which may choose the other
+    /// waiter as its victim.
     pub(super) fn chooses_for(&self, request: &Request) -> bool {
         request.work.is_some() || self.policy.max_depth >= 2 && self.goes_by_age()
     }
 
-    /// The index of the waiter that gives way. The first one has closed the cycle.
+    /// The index of the waiter that fails. The first one has closed the cycle.
     fn choose(&self, cycle: &[Arc<Waiter>]) -> usize {
         let age = |waiter: &Waiter| {
             waiter
@@ -180,7 +184,8 @@ impl Detector {
         let may_fail =
             |member: &(usize, &Arc<Waiter>)| self.is_on() || member.1.request.work.is_some();
         let all = || cycle.iter().enumerate().filter(may_fail);
-        // A transaction that has an age of its own gives way only to older ones. So the oldest gets through.
+        // A transaction that has an age of its own fails only in favour of older ones. So the
+        // oldest gets through.
         let fresh =
             || all().filter(|member| age(member.1).given.is_none() && !age(member.1).was_restarted);
         let chosen = match self.policy.victim {
@@ -194,7 +199,7 @@ impl Detector {
         chosen.map_or(0, |(index, _)| index)
     }
 
-    /// Gives back the memory of waiters that have ended.
+    /// Frees the memory of waiters that have ended.
     pub(super) fn trim(&self) {
         self.owners.lock().trim();
     }
@@ -258,8 +263,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
-    /// Fails a transaction that has a lock and would wait for a place, behind another waiter. The places may all be those of
-    /// waiting transactions, and no search would see that cycle.
+    /// Fails a transaction that has a lock and would wait for a slot, behind another waiter. The
+    /// slots may all be those of waiting transactions, and no search would see that cycle.
     pub(super) fn refuse_slot(self, waiter: &Arc<Waiter>) -> bool {
         let capacity = self.engine.capacity.max();
         waiter.request.waits == WaitPolicy::ForNoSlot
@@ -296,8 +301,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     fn may_be_in_cycle(self, waiter: &Arc<Waiter>) -> bool {
-        // All that may wait for a transaction at the end of a queue are its locks. With `deadlock_detection`, its owner's
-        // other leases count too.
+        // If a transaction is at the end of a queue, other waiters can wait only for its locks.
+        // With `deadlock_detection`, its owner's other leases count too.
         let work = waiter.request.work.as_ref();
         let work = work.filter(|work| work.place.is_none() && !self.engine.detector.is_on());
         let is_awaited = || {
@@ -328,10 +333,11 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
-    /// Breaks a cycle through a waiting transaction that no holder of a permit can end.
+    /// Breaks a *knot*: a cycle through a waiting transaction that no holder of a permit can end.
     ///
-    /// A cycle through a permit is no deadlock while another holder can make room. So such a cycle is not looked for when
-    /// it closes, but each time that the locks of a waiting holder of a permit are renewed.
+    /// A cycle through a permit is no deadlock while another holder can release a permit. So such a
+    /// cycle is not looked for when it closes, but each time that the locks of a waiting holder of
+    /// a permit are renewed.
     pub(super) fn break_knot(self, waiter: &Arc<Waiter>) {
         let _postponed = postpone();
         let _confirming = self.engine.detector.confirming.lock();
@@ -366,7 +372,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
             waiter.request.is_in_space() && spaces.is_only_behind(waiter, next)
         };
         let is_behind: Vec<_> = waits_of(cycle).map(is_behind).collect();
-        // Of several in a row, the one whose lock is awaited.
+        // Of several such waiters in a row, this picks the one whose lock is awaited.
         let is_first =
             |&at: &usize| is_behind[at] && !is_behind[(at + cycle.len() - 1) % cycle.len()];
         let first = (0..cycle.len()).find(is_first);
@@ -391,7 +397,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         self.leave(waiter, Some(error))
     }
 
-    /// Takes a waiter out, and tells it that error, if there is one. False if it has its answer already.
+    /// Takes a waiter out, and answers it with that error, if there is one. False if it has its
+    /// answer already.
     pub(crate) fn leave(self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
         if waiter.request.is_in_space() {
             self.engine.spaces().leave(waiter, error)
@@ -400,7 +407,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
-    /// What the waiter waits for, but not many more than `most`. `None` if it has its answer.
+    /// The blockers of the waiter, but not many more than `most`. `None` if it has its answer.
     fn blockers(
         self,
         waiter: &Arc<Waiter>,
@@ -420,7 +427,7 @@ fn waits_of(cycle: &[Arc<Waiter>]) -> impl Iterator<Item = (&Arc<Waiter>, &Arc<W
     cycle.iter().zip(cycle.iter().cycle().skip(1))
 }
 
-/// What each of them waits for.
+/// The owner and the key of each waiter.
 fn cycle_of(waiters: &[Arc<Waiter>]) -> Cycle {
     let wait = |waiter: &Arc<Waiter>| (OwnerId(waiter.request.plain.owner), waiter.key());
     Cycle {

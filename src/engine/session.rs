@@ -159,7 +159,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         }
     }
 
-    /// Ends all sessions as if they had expired. An `acquire_all` that has no key yet keeps its place.
+    /// Ends all sessions as if they had expired. An `acquire_all` that has no key yet keeps its
+    /// position in the queue.
     pub(super) fn expire_all(self) {
         for core in self
             .engine
@@ -234,7 +235,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         }
     }
 
-    /// Frees what a session has held, and refuses the acquisitions that wait in it. The session is over.
+    /// Ends the leases of a session, and refuses the acquisitions that wait in it. The session is
+    /// over.
     fn wind_up(self, thread: &mut ThreadState, core: &Arc<SessionCore>) {
         let (mut held, mut waiters, mut watches) = {
             let mut book = core.book.lock();

@@ -12,9 +12,9 @@
 //! | `locks.rs` | operations on a lock by its key and token |
 //! | `regions.rs` | on a node: which spaces have locks in a shard |
 //! | `shards.rs` | on a node: which shards a lock is in; freeze and close |
-//! | `journal.rs` | on a node: notes changes for journals, and shows them to a cut |
+//! | `journal.rs` | on a node: notes changes for journals, and reads them for a cut |
 //! | `stored.rs` | snapshots, checkpoints and exports |
-//! | `waits.rs` | what deadlock detection asks |
+//! | `waits.rs` | the queries of deadlock detection |
 
 mod grant;
 mod journal;
@@ -47,7 +47,7 @@ use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::table::{Contents, Due, Layout};
 use crate::types::{Key, Loss};
 
-/// Spaces are in so many maps.
+/// Spaces are in this many maps.
 const STRIPES: usize = 16;
 
 /// The spaces that have a handle, a lock or a waiter. Others are dropped now and then.
@@ -413,12 +413,12 @@ impl<L: Layout> LockedSpace<'_, L> {
         if self.thread.observed {
             let change = Change::of_range(kind, lock, granted);
             self.base.events().emit(self.thread, &change);
-            // That is for the queues of keys.
+            // Only the queues of keys use that.
             self.thread.last_end = None;
         }
     }
 
-    /// Sets the timer to the next tick at which something is due, or gives it back.
+    /// Sets the timer to the next tick at which something is due, or frees it.
     fn set_timer(&mut self) {
         let (base, state) = (self.base, &mut *self.state);
         let first = state.table.first_due().map(|first| first.0);

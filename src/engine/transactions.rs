@@ -5,10 +5,10 @@
 //! |---|---|
 //! | this file | the registry; begin, abort and end |
 //! | `renewal.rs` | the timer that renews the locks during a wait, or automatically |
-//! | `locks.rs` | operations on one lock, be it a key's or a space's |
+//! | `locks.rs` | operations on one lock, of a key or of a space |
 //! | `parts.rs`, `listed.rs` | on a node: calls by id; calls for one lock of a part |
 //! | `moves.rs`, `publishers.rs` | exports and imports |
-//! | `takeover.rs` | where a journal's record overrules what the node remembers |
+//! | `takeover.rs` | a journal's record overrules the state of a deposed leader |
 
 mod listed;
 mod locks;
@@ -38,7 +38,8 @@ use crate::types::{HolderId, Key, OwnerId};
 
 const STRIPE_BITS: u32 = if MODELLED { 1 } else { 6 };
 
-/// The number of a guard's transaction is `[restarts | id]`, mixed with the origin of its engine. The id has so many bits.
+/// The number of a guard's transaction is `[restarts | id]`, mixed with the origin of its engine.
+/// The id has this many bits.
 const ID_BITS: u32 = 48;
 
 /// The transactions that have a shared part, by owner and id. The lock of a stripe comes before that of a transaction.
@@ -187,13 +188,13 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         has_guard.then_some(core)
     }
 
-    /// The guard's transaction or the part with that id. It is kept no longer for this.
+    /// The guard's transaction or the part with that id. This does not prolong its life.
     pub(in crate::engine) fn find_by_id(self, id: HolderId) -> Option<Arc<TransactionCore>> {
         self.with_guard(id)
             .or_else(|| self.engine.transactions.parts.get(id))
     }
 
-    /// Tells the journals of these locks that the transaction has them, or has changed.
+    /// Notes for the journals of these locks that the transaction has them, or has changed.
     #[inline]
     pub(crate) fn note(self, core: &TransactionCore, locks: impl IntoIterator<Item = LockName>) {
         if let Some(journals) = self.engine.journals() {
@@ -233,7 +234,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
     }
 
-    /// Tells a lock in a space which transaction it belongs to. Unless the node forwards, a part answers only for what is here.
+    /// Links a lock in a space to its transaction. Unless the node forwards, a part answers only
+    /// for the pieces on this node.
     pub(crate) fn link(self, core: &TransactionCore, lock: LockName) {
         let spaces = self.engine.spaces();
         if let Some(space) = spaces.of(lock.0) {
@@ -335,7 +337,7 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
 }
 
 impl TransactionCore {
-    /// What another node has to know of the transaction that forwards a call.
+    /// The description of the transaction in a call that it forwards.
     pub(crate) fn member(&self) -> Member {
         let state = self.state.lock();
         Member::Transaction {

@@ -9,7 +9,7 @@ use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 
-/// Waiters that have ended are not looked for among fewer owners.
+/// With fewer owners than this, the waiters that have ended are not swept.
 const FEW: usize = 16;
 
 /// The caller has postponed wakers: the last reference to a waiter may be dropped here.
@@ -17,7 +17,7 @@ const FEW: usize = 16;
 pub(super) struct Owners {
     /// Those that have ended are dropped now and then.
     waiters: HashMap<u64, Vec<Weak<Waiter>>, RandomState>,
-    /// The number of owners after that was last done.
+    /// The number of owners after the last sweep.
     cleared: usize,
     /// The owners that may have several waiters, of which one is outside of a transaction.
     several: HashSet<u64, RandomState>,

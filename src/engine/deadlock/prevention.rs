@@ -3,14 +3,15 @@
 //! Each rule allows waits in one direction of age only, so no cycle can form, across any number of managers. A wait
 //! begins in one of two ways, and the thread that causes it checks it:
 //!
-//! | the wait begins when | checked against |
-//! |---|---|
-//! | a transaction joins a queue | the holders that exclude it or a waiter before it, and those waiters; the waiters behind it, if it is not the last |
-//! | a transaction is granted a lock, or resumes one | the waiters of that lock |
+//! - *A transaction joins a queue.* It is checked against the holders that exclude it or a waiter
+//!   before it, and against those waiters. If it is not the last, the waiters behind it are checked
+//!   too.
+//! - *A transaction is granted a lock, or resumes one.* The waiters of that lock are checked.
 //!
-//! The waiter joins, *then* looks for the holder's transaction. The holder publishes its lock, *then* looks for waiters.
-//! Each side writes and reads under the mutexes of the queue and of the transaction, so one of them sees the other.
-//! Until then a search of a third thread may find a cycle with the forbidden wait. It applies the rule in their place.
+//! The waiter joins, *then* looks for the holder's transaction. The holder publishes its lock,
+//! *then* looks for waiters. Each side writes and reads under the mutexes of the queue and of the
+//! transaction, so one of them sees the other. Until then a search of a third thread may find a
+//! cycle with the forbidden wait. That thread then applies the rule.
 
 use super::{Blocker, BlockerQuery, WaitHandler, waits_of};
 use crate::error::AcquireError;
@@ -41,7 +42,8 @@ impl<L: Layout> WaitHandler<'_, L> {
                 .unwrap_or_default()
         };
         let (indirect, direct): (Vec<_>, _) = rivals().into_iter().partition(is_indirect);
-        // The waiters before it may be gone after the first step, and with them the wait for what keeps those out.
+        // The waiters before it may be gone after the first step, and with them the wait for their
+        // blockers.
         let may_wait = self.allow_waits(rule, waiter, direct)
             && (indirect.is_empty() || self.allow_waits(rule, waiter, rivals()));
         if !may_wait {
@@ -102,7 +104,7 @@ impl<L: Layout> WaitHandler<'_, L> {
             };
             let may_wait = self.allow(rule, waiter, other);
             let phase = other.state.lock().phase;
-            // The thread that has aborted it may not have come that far.
+            // The thread that has aborted it may not have failed its waiter yet.
             if let Phase::Aborted(by) = phase {
                 self.fail(next, AcquireError::Aborted { by });
             }

@@ -1,6 +1,7 @@
 //! The search for a cycle among waiters (Holt, 1972): breadth first from the new waiter, so it finds the shortest.
 //!
-//! A waiter leads to the leases that keep it out. A lease leads to the waiters that keep its holder from releasing it:
+//! A waiter leads to the leases that block it. A lease leads to the waiters that keep its holder
+//! from releasing it:
 //!
 //! | the lease | leads to |
 //! |---|---|
@@ -10,9 +11,10 @@
 //!
 //! So a transaction has an identity of its own, and other acquisitions have that of their owner.
 //!
-//! A waiter also waits for all before it in its queue. Those lead only to the holders of the same key, so the queue names
-//! these at once, and its length does not count. But an earlier waiter outside of a transaction keeps the key until the
-//! other waits of its owner are over, so it leads to those too.
+//! A waiter also waits for all waiters before it in its queue. Those lead only to the holders of
+//! the same key, so the queue names these at once, and its length does not count. But an earlier
+//! waiter outside of a transaction keeps the key until the other waits of its owner are over, so it
+//! leads to those too.
 
 use std::collections::{HashMap, HashSet};
 
@@ -32,7 +34,7 @@ pub(super) enum Found {
     TooFar,
 }
 
-/// A waiter that the search has come to.
+/// A waiter that the search has reached.
 #[derive(Debug)]
 struct Step {
     waiter: Arc<Waiter>,
@@ -46,7 +48,7 @@ struct Step {
 pub(super) struct Search<'e, L: Layout> {
     waits: WaitHandler<'e, L>,
     steps: Vec<Step>,
-    /// The numbers of the waiters in `steps`, but the first.
+    /// The numbers of the waiters in `steps`, except the first.
     seen: HashSet<u64, RandomState>,
     holders: HolderCache,
 }
@@ -67,7 +69,7 @@ impl<'e, L: Layout> Search<'e, L> {
         }
     }
 
-    /// Follows so many edges at most.
+    /// Follows this many edges at most.
     pub(super) fn find_cycle(mut self, mut edges: usize) -> Found {
         let start = Arc::clone(&self.steps[0].waiter);
         let max_depth = match start.request.work {
@@ -221,7 +223,7 @@ impl<'e, L: Layout> Search<'e, L> {
         };
         let transaction = self.holders.get(&engine.transactions, owner, (key, token));
         let mut next = vec![];
-        // A reentrant acquisition enters its owner's lease, or is told at once that it can't.
+        // A reentrant acquisition enters its owner's lease, or fails at once.
         let enters = from.request.reentrant && from.request.plain.owner == owner;
         if engine.detector.is_on() && !enters {
             next = engine.detector.owners.lock().of(owner);

@@ -1,17 +1,21 @@
 //! Deferred leases: the table holds them at first, and their queue or session is made only when something needs it.
 //!
-//! Most leases with an automatic renewal or a lock-delay are released before that matters, and so are most results of
-//! `acquire_all`. Each key then gets the cell of a session's lease (`table/session.rs`), which sends every other caller to
-//! the key's queue. The cell names a [`Record`] in place of a session. The record has what the queue or session would have.
+//! Most leases with an automatic renewal or a lock-delay are released before that matters, and so
+//! are most results of `acquire_all`. Each key then gets the cell of a session's lease
+//! (`table/session.rs`), which sends every other caller to the key's queue. The cell names a
+//! [`Record`] in place of a session. The record has the data from which the queue or session is
+//! made.
 //!
-//! | the record | event | result |
-//! |---|---|---|
-//! | `Unfinished` | all its keys are granted | `WithOptions` or `Set` |
-//! | `Unfinished` | a key is in use | its cells end; `Free` |
-//! | `WithOptions` and unread, or `Set` without a session | its guard releases it in time | its cells end; `Free` |
-//! | `WithOptions` | a thread locks the key's queue, or the record is due | the queue holds the lease; `Free` once that has a timer |
-//! | `Set` without a session | a thread locks the queue of a key, the guard needs the session, or the record is due | `Set` with a session |
-//! | `Set` with a session | its guard has ended the session | `Free` |
+//! A record changes its kind like this:
+//!
+//! - `Unfinished` becomes `WithOptions` or `Set` when all its keys are granted. If a key is in use,
+//!   its cells end, and it is `Free`.
+//! - An unread `WithOptions`, or a `Set` without a session, is `Free` when its guard releases it in
+//!   time. Its cells end.
+//! - `WithOptions` passes its lease to the key's queue when a thread locks that queue, or when the
+//!   record is due. It is `Free` once the queue has a timer.
+//! - A `Set` gets a session when a thread locks the queue of one of its keys, when the guard needs
+//!   the session, or when the record is due. It is `Free` once its guard has ended the session.
 //!
 //! Records are in a few lists, and each thread adds to one of them. A list has one timer, which is set to the first tick at
 //! which one of its records is due.
@@ -45,16 +49,17 @@ use crate::types::{FencingToken, Key, Mode};
 /// The number of lists. They take the lowest numbers of sessions.
 pub(super) const LISTS: usize = if MODELLED { 1 } else { 16 };
 
-/// A list has so many records at most, since its timer looks at all of them. Further leases begin in their queues.
+/// A list has this many records at most, since its timer scans all of them. Further leases begin in
+/// their queues.
 const MOST_RECORDS: usize = 1_024;
 
-/// A set has so many keys at most, since its list is locked while they are granted.
+/// A set has this many keys at most, since its list is locked while they are granted.
 const MOST_KEYS: usize = 256;
 
-/// A free record keeps room for so many keys.
+/// A free record keeps capacity for this many keys.
 const KEPT_KEYS: usize = 16;
 
-/// The tick of what is never due.
+/// The tick of a record that is never due.
 const NEVER: u64 = u64::MAX;
 
 /// All records.
@@ -64,7 +69,7 @@ pub(super) struct Deferred(Box<[CachePadded<Mutex<List>>; LISTS]>);
 #[derive(Debug, Default)]
 struct List {
     records: Vec<Record>,
-    /// The places of the records that are free.
+    /// The slots of the records that are free.
     free: Vec<u32>,
     timer: Option<Timer>,
 }
@@ -91,7 +96,7 @@ enum Kind {
         mode: Mode,
         /// In nanoseconds of the manager's clock.
         granted: u64,
-        /// The thread was panicking already when it asked.
+        /// The thread was already panicking when it made the request.
         unwinding: bool,
         /// A thread has read the record, and may turn its cell into a mark at any moment.
         is_read: bool,
@@ -100,7 +105,7 @@ enum Kind {
     Set {
         ttl: Duration,
         deadline: u64,
-        /// An address that tells its thread or task from others.
+        /// An address that identifies its thread or task.
         caller: usize,
         session: Option<Arc<SessionCore>>,
     },
@@ -115,10 +120,10 @@ struct InTable {
     handle: Handle,
 }
 
-/// What a record has for a queue that takes over one of its leases.
+/// The data of a record, for a queue that takes over one of its leases.
 pub(super) enum Recorded {
     WithOptions(Box<Holder>),
-    /// With the lease's place in the book of the session.
+    /// With the lease's slot in the book of the session.
     InSet(Arc<SessionCore>, u32),
 }
 
@@ -146,7 +151,7 @@ impl Deferred {
         self.0[number as usize % LISTS].lock()
     }
 
-    /// Gives back the memory of the lists that are not in use.
+    /// Frees the memory of the lists that are not in use.
     pub(super) fn trim(&self) {
         for list in &*self.0 {
             let mut list = list.lock();
@@ -158,7 +163,7 @@ impl Deferred {
 }
 
 impl List {
-    /// The place of a record that is free, and no longer counts as such.
+    /// The slot of a record that is free, and no longer counts as such.
     #[inline]
     fn take_slot(&mut self) -> Option<u32> {
         self.free.pop().or_else(|| self.grow())
@@ -189,7 +194,7 @@ impl List {
         self.free.push(slot);
     }
 
-    /// The record in that place, if it has the lease, and the lease's index there.
+    /// The record in that slot, if it has the lease, and the lease's index there.
     #[inline]
     fn find(&mut self, slot: u32, (key, token): (Key, u64)) -> Option<(&mut Record, usize)> {
         let record = self.records.get_mut(slot as usize)?;
@@ -218,7 +223,8 @@ impl Record {
 }
 
 impl<L: Layout> SessionHandler<'_, L> {
-    /// Grants a lease with those terms, if the key has no other lease and no queue. `None` if the case is not that simple.
+    /// Grants a lease with those options, if the key has no other lease and no queue. `None` if the
+    /// case is not that simple.
     #[inline(never)]
     pub(crate) fn grant_with_options(
         self,
@@ -312,7 +318,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         self.engine.take_fast()
     }
 
-    /// Grants all of the keys under a new record, which the caller `completes`, or none. Fills in their tokens.
+    /// Grants all of the keys under a new record, which `complete` fills in, or none. Fills in
+    /// their tokens.
     #[inline(always)]
     fn defer<R>(
         self,
@@ -367,7 +374,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         list.free_slot(slot);
     }
 
-    /// Ends a lease that no queue can take over. So the word of its grant will do (rule G).
+    /// Ends a lease that no queue can take over. So the word of its grant is enough (rule G).
     #[inline(always)]
     fn end_unread(self, thread: &mut ThreadState, lease: &InTable) {
         let cell = self.engine.table.cell(lease.handle.cell());
@@ -401,7 +408,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         Some(())
     }
 
-    /// Releases a lease with terms that is live, and that no queue has looked at. False if it is not such a lease.
+    /// Releases a lease with options that is live, and that no queue has read. False if it is not
+    /// such a lease.
     #[inline]
     pub(super) fn release_with_options(
         self,
@@ -469,7 +477,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         list.records[set.place as usize].deadline()
     }
 
-    /// The deadline of a lease with terms. It counts only if the lease still stands in its cell afterwards.
+    /// The deadline of a lease with options. It counts only if the lease is still in its cell
+    /// afterwards.
     pub(super) fn deadline_with_options(self, name: InSession, lease: (Key, u64)) -> Option<u64> {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         list.find(name.place, lease)?.0.deadline()

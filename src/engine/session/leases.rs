@@ -1,9 +1,10 @@
 //! Leases that last as long as a session, while the table holds them.
 //!
-//! Such a lease is granted and released here, without the lock of its key's queue. Everything else is up to the queue:
-//! a thread that has its lock and finds that the key has none calls `take_over_session_lease` first
-//! (`table/session.rs` has the protocol). The session's book knows the lease from its grant to its end, wherever it
-//! stands. So the end of the session finds it.
+//! Such a lease is granted and released here, without the lock of its key's queue. Everything else
+//! is up to the queue: a thread that has its lock and finds that the key has none calls
+//! `take_over_session_lease` first (`table/session.rs` has the protocol). The session's book lists
+//! the lease from its grant to its end, in the table or in a queue. So the end of the session finds
+//! it.
 //!
 //! Other sessions' leases begin in the queue: those with options, permits, and those of an unfinished `acquire_all`.
 //! So do all leases of a manager that is observed.
@@ -16,17 +17,17 @@
 //! owners may hold the key. So a grant checks the session again when it has its token. It holds the lock of the book
 //! throughout:
 //!
-//! | the lease is | its cell | the book | becomes |
-//! |---|---|---|---|
-//! | unconfirmed | `SESSION` | locked, without the lease | confirmed if the session is live at a new reading of the clock; else taken back |
-//! | confirmed | `SESSION` | has the lease | the caller's |
-//! | taken back | ended | unchanged, and the session is `OVER` | nothing: the caller gets `SessionOver` from the queue |
+//! - *Unconfirmed*: the cell is `SESSION`, and the book is locked and lacks the lease. The lease is
+//!   confirmed if the session is live at a new reading of the clock. Otherwise it is taken back.
+//! - *Confirmed*: the cell is `SESSION`, and the book has the lease. The caller gets it.
+//! - *Taken back*: the cell has ended, the book is unchanged, and the session is `OVER`. The caller
+//!   gets `SessionOver` from the queue.
 //!
 //! - *The check* loads the session's word and the clock after the compare-and-swap on the bucket. That acquires all that
 //!   the key's earlier holders have seen. If one of them saw the session over or its deadline passed, so does the check.
-//! - *A thread that finds the cell* waits for the book before it looks at the session (`holder_of`). If the grant is
-//!   confirmed, the lease is real. If it is taken back, that thread finds the session over. So no caller is told of an
-//!   unconfirmed lease, and no queue takes one over.
+//! - *A thread that finds the cell* waits for the book before it reads the session (`holder_of`).
+//!   If the grant is confirmed, the lease is real. If it is taken back, that thread finds the
+//!   session over. So no caller sees an unconfirmed lease, and no queue takes one over.
 //! - *A thread that ends the session* changes its word, and then locks the book. If the check comes first, that thread
 //!   finds the lease in the book. If the change does, the lease is taken back.
 //!
@@ -46,16 +47,17 @@ use crate::sync::Arc;
 use crate::table::{Contents, Handle, InSession, Layout, Name, SessionLease};
 use crate::types::{Key, Mode};
 
-/// What knows of a lease while the table holds it.
+/// The session or the record that backs a lease while the table holds it.
 pub(in crate::engine) enum Backing {
-    /// A session, in that place of its book.
+    /// A session, in that slot of its book.
     Session(Arc<SessionCore>, u32),
-    /// The record of a lease with terms.
+    /// The record of a lease with options.
     Record,
 }
 
 impl<L: Layout> SessionHandler<'_, L> {
-    /// Grants a request that is in a session or has terms, if that is simple. `None` says nothing.
+    /// Grants a request that is in a session or has options, if that is simple. `None` is no
+    /// refusal: the queue decides then.
     pub(in crate::engine) fn grant_request(self, request: &Request) -> Option<Acquired> {
         let (plain, mode) = (&request.plain, request.mode);
         if request.unguarded || request.upgrade.is_some() {
@@ -309,8 +311,8 @@ impl Sessions {
         Some((Backing::Session(session, slot), holder))
     }
 
-    /// A queue that holds the session's lease on the key, for a caller that only looks. The caller holds the lock of
-    /// the key's queue, and there is none.
+    /// A queue that holds the session's lease on the key, for a caller that only reads. The caller
+    /// holds the lock of the key's queue, and there is none.
     pub(in crate::engine) fn as_queue<L: Layout>(
         &self,
         base: &Base<L>,

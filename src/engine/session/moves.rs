@@ -121,14 +121,15 @@ impl<L: Layout> SessionHandler<'_, L> {
             .filter(|core| core.owner == id.owner().0)
     }
 
-    /// Tells the journals of its leases that a session has changed.
+    /// Notes for the journals of its leases that a session has changed.
     pub(crate) fn note(self, core: &Arc<SessionCore>) {
         if let Some(journals) = self.engine.journals() {
             journals.note_session(core);
         }
     }
 
-    /// Gives the id to a new session, unless another one has it that `stays`. Returns the one that has it.
+    /// Gives the id to a new session, unless its present session `stays`. Returns the session that
+    /// has it.
     fn give_id(
         self,
         id: HolderId,
@@ -163,7 +164,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             .alarm(time.after(deadline, ttl.unwrap_or_default()), forget);
     }
 
-    /// Has exports of the shards of its leases carry a session with an id. Called before it ends.
+    /// Makes exports of the shards of its leases carry a session with an id. Called before it ends.
     pub(super) fn touch_all(self, core: &SessionCore) {
         if let Member::Session(id) = core.member() {
             let keys = core.book.lock().keys();
@@ -229,7 +230,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         cores.any(|core| core.book.lock().moved.contains(&lease))
     }
 
-    /// Tells the session of a lease that has left and come back the token of its upgrade.
+    /// Gives the session of a lease that has left and come back the token of its upgrade.
     pub(crate) fn follow_upgrade(self, owner: u64, old: LockName, token: u64) {
         for core in self.engine.sessions.exported_of(owner) {
             let mut book = core.book.lock();
@@ -361,7 +362,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         Some(core)
     }
 
-    /// What follows once the gate is open: the session may have been closed here or there, or lasts longer here.
+    /// Runs once the gate is open: the session may have been closed on either node, or may last
+    /// longer here.
     pub(in crate::engine) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
         let (engine, now) = (self.engine, self.engine.time.now());
         for &(key, token) in &saved.leases {

@@ -12,7 +12,8 @@ use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle, Layout};
 use crate::types::{FencingToken, Key, Loss, Mode};
 
-/// After so many ticks, a waiter that lacked the authority or tokens is tried again. Usually the keeper does it first.
+/// After this many ticks, a waiter that lacked the authority or tokens is tried again. Usually the
+/// keeper does it first.
 const RETRY_TICKS: u64 = 16;
 
 /// A request of a transaction. If that has a lock with the same key, the request upgrades it.
@@ -34,7 +35,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     ) -> Result<Entered, AcquireError> {
         let enter = || self.with(space, |locked| locked.enter(asked, own.cloned()));
         let entered = match enter() {
-            // Expired leases take places until they are swept.
+            // Expired leases take slots until they are swept.
             Err(AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. }) => {
                 self.engine.expiry().advance();
                 enter()
@@ -47,7 +48,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         }
     }
 
-    /// Takes a waiter out, and tells it that error, if there is one. False if it has its answer already.
+    /// Takes a waiter out, and answers it with that error, if there is one. False if it has its
+    /// answer already.
     pub(in crate::engine) fn leave(
         self,
         waiter: &Arc<Waiter>,
@@ -96,7 +98,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let waits_for_authority = *may_wait && base.authority.is_awaited_by(request);
         match self.deadline(ask, plain.ttl) {
             Err(BadTtl::NoAuthority) if waits_for_authority => {}
-            // A caller that should ask another node is told that.
+            // A caller that should ask another node gets that error.
             Err(BadTtl::NoAuthority) => {
                 return Err(match self.gate(&ask.interval, false) {
                     Err(error) if error.remedy() == Remedy::Elsewhere => error,
@@ -145,7 +147,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             .get_or_insert(self.thread.now + RETRY_TICKS);
     }
 
-    /// Grants a request that no lock and no waiter is in the way of.
+    /// Grants a request that no lock and no waiter blocks.
     fn grant(&mut self, request: &Request, ask: &RangeAsk) -> Result<Acquired, AcquireError> {
         let (base, plain) = (self.base, &request.plain);
         let deadline = self.deadline(ask, plain.ttl);
@@ -157,7 +159,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             let token = FencingToken::granted(token);
             deadline = deadline.max(old.ok_or(AcquireError::Lapsed { token })?.deadline);
         } else if base.capacity.is_limited() && !base.capacity.take_for_new(self.thread) {
-            // Unlike a key, it waits for no place: see `WaitPolicy::ForNoSlot`.
+            // Unlike a key, it waits for no slot: see `WaitPolicy::ForNoSlot`.
             let capacity = base.capacity.max();
             return Err(AcquireError::CapacityExceeded { capacity });
         }

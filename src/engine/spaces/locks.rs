@@ -140,7 +140,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         signal
     }
 
-    /// The lock, if its transaction can rely on it: on the whole, or `in_part` on what this node has.
+    /// The lock, if its transaction can rely on it: on the whole, or `in_part` on the pieces on
+    /// this node.
     pub(crate) fn owned(
         self,
         space: &SpaceCore,
@@ -152,7 +153,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Gives the lock to the transaction with that id. If that is `in_part`, it answers only for what this node has.
+    /// Gives the lock to the transaction with that id. If that is `in_part`, it answers only for
+    /// the pieces on this node.
     pub(in crate::engine) fn set_transaction(
         self,
         space: &SpaceCore,
@@ -179,7 +181,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Whether its transaction has nothing to learn about parts of the lock that have left.
+    /// Whether its transaction knows of all parts of the lock that have left.
     pub(in crate::engine) fn is_whole_for_holder(self, space: &SpaceCore, name: LockName) -> bool {
         self.with(space, |locked| locked.owned(name, false).is_ok())
     }
@@ -211,7 +213,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Renews the lock of a transaction. What is left here of an exported one is prolonged, too.
+    /// Renews the lock of a transaction. The local copy of an exported one is prolonged, too.
     pub(in crate::engine) fn renew_owned(
         self,
         space: &SpaceCore,
@@ -227,8 +229,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Releases the lock of a transaction, as far as it is here. Fails unless that could rely on it until now. If a live
-    /// piece was here, it also returns the pieces that were not.
+    /// Releases the lock of a transaction, as far as it is here. Fails unless the transaction could
+    /// rely on it until now. If a live piece was here, it also returns the pieces that were not.
     pub(in crate::engine) fn release_owned(
         self,
         space: &SpaceCore,
@@ -245,7 +247,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 return (owned, None);
             };
             let rest = (!own.has_left()).then(|| own.missing());
-            // A range that has lost one piece may have others on other nodes. Their release has to find the way.
+            // A range that has lost one piece may have others on other nodes. Their release has to
+            // be routed.
             if owned.is_err()
                 && !in_part
                 && self.engine.forward().is_on()
@@ -321,7 +324,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         Ok(lock)
     }
 
-    /// The same if its transaction can rely on it: on the whole, or `in_part` on what this node should have.
+    /// The same if its transaction can rely on it: on the whole, or `in_part` on the pieces that
+    /// belong on this node.
     fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         loop {
             // A shard opens without the lock of the space. Gates and marks from before and after that make a lock look lost.

@@ -1,4 +1,5 @@
-//! On a node: which spaces may have a lock or a waiter in a span. So a move looks at the spaces of its shard only.
+//! On a node: which spaces may have a lock or a waiter in a span. So a move visits the spaces of
+//! its shard only.
 //!
 //! A space has *regions*: disjoint intervals of positions, which cover all its locks and waiters. With slots, its one region
 //! is the slot of its name. With ranges of keys, a region is the span that a shard had when the space was first asked for a
@@ -22,7 +23,8 @@ use crate::sync::Mutex;
 use crate::table::Layout;
 use crate::types::{Interval, Key, Mode, Point};
 
-/// A space may have so many regions more than twice those that it needed last.
+/// Regions are narrowed when there are this many more than twice the number after the last
+/// narrowing.
 const SPARE: usize = 8;
 /// The index has a tree for each kind of mode. Regions need only one.
 const ANY: Mode = Mode::Exclusive;

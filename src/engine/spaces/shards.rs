@@ -21,7 +21,7 @@ use crate::types::{Interval, Loss, Point};
 /// How often the node asks whether a lock that has left still has its transaction here.
 const ROUTE_CHECK: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// Of a part that no shard of this node has ever had.
+/// The refusal for a part that no shard of this node has ever had.
 const UNKNOWN: NotServed = NotServed {
     state: ShardState::Closed,
     epoch: 0,
@@ -272,7 +272,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         parts.try_for_each(check).map_err(Gone::NotServed)
     }
 
-    /// The same for its holder, who is served until the export.
+    /// The same for its holder, which is served until the export.
     pub(super) fn check_for_holder(&self, lock: &RangeLock) -> Result<(), Gone> {
         match self.check_served(lock) {
             Err(Gone::NotServed(refusal)) if !self.is_exported(lock) => {
@@ -283,7 +283,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
-    /// Whether a shard is marked as exported that has what this node has of the lock, or had it last.
+    /// Whether a shard with a local piece of the lock is marked as exported. If no piece is left,
+    /// any shard of the lock counts.
     pub(super) fn is_exported(&self, lock: &RangeLock) -> bool {
         if lock.has_left() {
             return self.is_exported_in(&lock.whole);
@@ -343,8 +344,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         Ok(Some(refusal.unwrap_or(UNKNOWN)))
     }
 
-    /// Keeps the bounds of an exported lock whose copy has expired, while its transaction is here. Its next node may have
-    /// renewed it, and calls have to find the way. False for any other lock.
+    /// Keeps the bounds of an exported lock whose copy has expired, while its transaction is here.
+    /// Its next node may have renewed it, and calls have to be routed. False for any other lock.
     pub(super) fn keep_route(&mut self, name: LockName) -> bool {
         let is_needed = |lock: &RangeLock| {
             self.is_exported(lock) && (self.has_transaction)(lock.owner, lock.transaction)
@@ -357,7 +358,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         true
     }
 
-    /// Ends what this node has of a lock, and keeps its bounds until that tick.
+    /// Ends the local pieces of a lock, and keeps its bounds until that tick.
     pub(super) fn leave_route(&mut self, name: LockName, loss: Loss, until: u64) {
         let Some(mut lock) = self.state.table.remove(name) else {
             return;
@@ -382,7 +383,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         waiters.map(|entry| entry.0.clone()).collect()
     }
 
-    /// Has the transactions of these locks look at them, and sets their signals.
+    /// Makes the transactions of these locks validate them, and sets their signals.
     pub(super) fn notify_holders(&mut self, names: &[LockName], loss: Loss) {
         for &name in names {
             if let Some(lock) = self.state.table.get_mut(name) {

@@ -1,4 +1,4 @@
-//! What deadlock detection asks of spaces (`engine/deadlock`).
+//! The queries of deadlock detection on spaces (`engine/deadlock`).
 
 use super::{SpaceCore, SpaceHandler};
 use crate::engine::deadlock::{Blocker, BlockerQuery};
@@ -7,7 +7,7 @@ use crate::sync::Arc;
 use crate::table::Layout;
 
 impl<L: Layout> SpaceHandler<'_, L> {
-    /// What the waiter waits for, but no more than `most` leases. `None` if it has its answer.
+    /// The blockers of the waiter, but no more than `most` leases. `None` if it has its answer.
     pub(in crate::engine) fn blockers(
         self,
         waiter: &Arc<Waiter>,
@@ -31,7 +31,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 }
                 _ => {
                     let nearest = table.nearest_ahead(ask, number).into_iter();
-                    // One that asks for the same waits for nothing else.
+                    // A waiter that asks for the same has no further blockers.
                     let is_needed =
                         |entry: &(_, bool)| !entry.1 || matches!(what, BlockerQuery::Edges);
                     nearest.filter(is_needed).map(|entry| entry.0).collect()
@@ -67,7 +67,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         });
     }
 
-    /// The later waiters that this one keeps out.
+    /// The later waiters that this one blocks.
     pub(in crate::engine) fn behind(self, waiter: &Arc<Waiter>) -> Vec<Arc<Waiter>> {
         let behind = self.with_waiter(waiter, |locked, ask| {
             let against = locked.state.table.waiters_against(&ask.interval, ask.mode);
@@ -78,7 +78,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         behind.unwrap_or_default()
     }
 
-    /// Waiters of other transactions that the lock keeps out, but no more than `most`.
+    /// Waiters of other transactions that the lock blocks, but no more than `most`.
     pub(in crate::engine) fn blocked_by(
         self,
         space: &SpaceCore,

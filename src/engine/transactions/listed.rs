@@ -2,8 +2,9 @@
 //!
 //! Each runs inside a [call](TransactionHandler::call) of the part.
 //!
-//! A range may lie in several shards, and each of its pieces is released where it is. The part notes which pieces may be left,
-//! and that note moves with it. So a node can tell a piece that was released before its shard came from one that was lost.
+//! A range may lie in several shards, and each of its pieces is released where it is. The part
+//! notes which pieces may still be held, and that note moves with it. So a node can distinguish a
+//! piece that was released before its shard came from one that was lost.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{HolderId, Interval, Key, Mode};
 
-/// A rollback of no further step: it gives a lock the mode of the steps that stand.
+/// A rollback of no further step: it gives a lock the mode of its remaining steps.
 pub(super) const SETTLE: Op = Op::Rollback(0, 0);
 
 pub(super) fn check_running(state: &Published) -> Result<(), TransactionError> {
@@ -38,7 +39,7 @@ pub(super) fn check_not_aborted(state: &Published) -> Result<(), TransactionErro
     }
 }
 
-/// An abort or a rollback does not care whether a lock was in force.
+/// An abort or a rollback ignores whether a lock was in force.
 fn unless_moved(error: TransactionError) -> Result<u64, TransactionError> {
     match error {
         TransactionError::Moved { .. } => Err(error),
@@ -87,7 +88,7 @@ impl Published {
         }
     }
 
-    /// Takes out a lock that was given up, but for these pieces on other nodes.
+    /// Takes out a lock that was given up, except for these pieces on other nodes.
     fn note_released(&mut self, lock: LockName, positions: Option<&Interval>, rest: Vec<Interval>) {
         if let Some(part) = &mut self.part {
             part.add_released(fingerprint(lock), positions, rest);
@@ -261,7 +262,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Does to the part what the forwarded call has done on its own node.
+    /// Applies to the part the effect that the forwarded call has had on its own node.
     fn follow(self, core: &TransactionCore, call: &Call) {
         match call.op {
             Op::Abort(by) => _ = self.abort_and_ask(core, by),
@@ -329,7 +330,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 };
                 self.apply_to_listed(core, lock, op)
             }
-            // Another node has carried out the rollback, and the sender has not heard of it.
+            // Another node has carried out the rollback, and the sender does not know it yet.
             (Op::Check | Op::Renew(_) | Op::Prepare, Some(own))
                 if own == token && has_released && is_rolled_back =>
             {
@@ -390,7 +391,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Gives a lock the mode of its steps that stand. A permit that was made exclusive stays exclusive.
+    /// Gives a lock the mode of its remaining steps. A permit that was made exclusive stays
+    /// exclusive.
     fn roll_back_to(
         self,
         core: &TransactionCore,
@@ -408,7 +410,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         Ok(ENDLESS)
     }
 
-    /// Releases what this node has of a lock. Only a release and a commit fail if that was not in force.
+    /// Releases the local pieces of a lock. Only a release and a commit fail if that was not in
+    /// force.
     fn give_up(
         self,
         core: &TransactionCore,
@@ -432,7 +435,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         let is_lost = match released {
             Err(moved @ TransactionError::Moved { .. }) => return Err(moved),
-            // The term stood when the call began.
+            // The term was valid when the call began.
             Ok(()) | Err(TransactionError::AuthorityLost) => false,
             Err(_) => true,
         };

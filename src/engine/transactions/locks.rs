@@ -132,7 +132,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return if shards.refusal(key).is_some_and(has_left) && shards.is_exported(key) {
                 Location::Left
             } else if shards.has_exported() && shards.has_forgotten(key) {
-                // It is lost, in a shard that can't be told. Both halves of the transaction have to fail.
+                // It is lost, in a shard that is unknown. Both halves of the transaction have to
+                // fail.
                 Location::LeftInPart
             } else {
                 Location::Here
@@ -170,8 +171,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         Some(self.find(key, token)?.mode)
     }
 
-    /// Makes each lock last for `ttl` from now at least. Returns the first deadline, and the locks that have left. A lock that
-    /// is lost comes before other errors. An error counts only if its lock `is_meant` afterwards.
+    /// Makes each lock last for `ttl` from now at least. Returns the first deadline, and the locks
+    /// that have left. A lock that is lost comes before other errors. An error counts only if its
+    /// lock `is_selected` afterwards.
     pub(crate) fn renew_all(
         self,
         locks: impl IntoIterator<Item = LockName>,

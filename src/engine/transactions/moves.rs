@@ -36,7 +36,7 @@ impl SavedTransaction {
 /// The transaction that an import has joined a record to.
 pub(in crate::engine) struct Joined {
     core: Arc<TransactionCore>,
-    /// The rollbacks that it has learnt of.
+    /// The rollbacks that are new to it.
     undone: Vec<Range<u64>>,
 }
 
@@ -124,7 +124,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 && part.standing_mode(lock.0).is_some()
                 && !part.has_released(lock)
         });
-        // The node keeps the way to each lock of a running part, until the lock is over.
+        // The node keeps the route to each lock of a running part, until the lock is over.
         let is_running = state.phase != Phase::Ended;
         drop(state);
         lost.retain(|&lock| {
@@ -267,9 +267,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
         joined
     }
 
-    /// What follows once the gate is open: the transaction may have ended here or there, or renews its locks.
+    /// Runs once the gate is open: the transaction may have ended on either node, or may have to
+    /// renew its locks.
     ///
-    /// It may have locks in thousands of shards. So this looks only at those that have arrived, or that the record rolls back.
+    /// It may have locks in thousands of shards. So this handles only those that have arrived, or
+    /// that the record rolls back.
     pub(in crate::engine) fn settle_import(self, saved: &SavedTransaction, joined: &Joined) {
         let core = &joined.core;
         let arrived = || saved.locks.iter().map(|(lock, _)| *lock).collect();

@@ -7,12 +7,16 @@
 //! |---|---|---|---|---|
 //! | active, prepared | as the phase allows | done | ends it | ends it |
 //! | wounded | `Aborted` | `Aborted` | `Aborted` | ends it |
-//! | ended by a commit | `Aborted` | `Ended` | releases what has arrived since; the same answer | `Ended` |
-//! | ended by an abort | `Aborted` | `Aborted` | `Aborted` | asks again for the locks that have left |
+//! | ended by a commit | `Aborted` | `Ended` | repeated | `Ended` |
+//! | ended by an abort | `Aborted` | `Aborted` | `Aborted` | repeated |
 //!
-//! It is forgotten a TTL after its last call and after the end of its last lock. A move does not prolong that. After a
-//! rollback it stays for three TTLs, and for as long as it is renewed automatically. The node that has granted the lock may
-//! still list it: that node may grant another lock a TTL later, and be asked for both after a further one.
+//! A repeated commit releases the locks that have arrived since, and gives the same answer. A
+//! repeated abort asks again for the locks that have left.
+//!
+//! A part is forgotten a TTL after its last call and after the end of its last lock. A move does
+//! not prolong that. After a rollback it stays for three TTLs, and for as long as it is renewed
+//! automatically. The node that has granted the lock may still list it: that node may grant another
+//! lock a TTL later, and be asked for both after a further one.
 //!
 //! Each call holds [`TransactionCore::calls`], inside [`calling`](crate::engine::shards::ShardHandler::calling). A request for
 //! a lock gives both up only while it waits. An export and an import take that mutex too. So each of them finds the others
@@ -143,7 +147,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         let tick = time.tick_of(time.precise_now());
         let locks = core.locks();
-        // Until the next check, for the way to a lock that has left.
+        // Until the next check, for the route to a lock that has left.
         for &(key, _) in &locks {
             self.engine.keep_name(key, core.ttl);
         }
@@ -181,7 +185,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Has exports of the shard at that position carry the part.
+    /// Makes exports of the shard at that position carry the part.
     pub(crate) fn touch(self, id: HolderId, position: &[u8]) {
         if let Some(span) = self.engine.shards().span_at(position) {
             self.engine.transactions.parts.touch(id, &span);
@@ -351,7 +355,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 return Err(TransactionError::Ended);
             }
             let answers = self.abort_and_ask(core, None);
-            // It says that the part is aborted.
+            // An error says that the part is aborted.
             let _ = self.end_part(core);
             let repeat = || self.apply_to_all(core, core.locks(), Op::Abort(None));
             answers.map_or_else(repeat, Ok)
@@ -422,8 +426,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let _ = self.apply_to_all(core, vec![lock], op);
     }
 
-    /// Takes the locks that have left with the shard off the lists of parts, if a guard has them. It keeps track of them
-    /// itself, and may release them without a word to this node.
+    /// Takes the locks that have left with the shard off the lists of parts, if a guard has them.
+    /// The guard keeps track of them itself, and may release them without a call to this node.
     pub(in crate::engine) fn forget_guarded(self, exported: &[(HolderId, Vec<LockName>)]) {
         for (id, locks) in exported {
             let Some(core) = self.engine.transactions.parts.get(*id) else {

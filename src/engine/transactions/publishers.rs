@@ -1,4 +1,5 @@
-//! Finds the transactions of a shard's leases for its export. A lease does not know its transaction, only its owner.
+//! Finds the transactions of a shard's leases for its export. A lease stores only its owner, and
+//! not its transaction.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,7 +1,8 @@
 //! Keeps the locks of a transaction alive: while it waits, and throughout if it has asked for that.
 //!
-//! Its timer is due each time that a third of the TTL has passed. Most transactions end before, so they pay for the timer
-//! and for no renewal. A timer that finds the transaction running is given back, and the next wait takes a new one.
+//! Its timer is due each time that a third of the TTL has passed. Most transactions end before, so
+//! they pay for the timer and for no renewal. A timer that finds the transaction running is freed,
+//! and the next wait takes a new one.
 //!
 //! Each renewal is an operation of its own. So the timer leaves a waker, which runs them when its own operation is over.
 
@@ -109,7 +110,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         Ok((first?, answers))
     }
 
-    /// Has the manager renew the transaction's locks for `max_hold` from now.
+    /// Makes the manager renew the transaction's locks for `max_hold` from now.
     pub(crate) fn renew_for(self, core: &TransactionCore, max_hold: Duration) {
         let time = &self.engine.time;
         let until = time.after(time.tick_of(time.now()) + 1, max_hold);
@@ -127,7 +128,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self.maintain(core);
     }
 
-    /// Takes notice of locks that an import has brought. They may have less than a third of the TTL left.
+    /// Schedules the renewal of locks that an import has brought. They may have less than a third
+    /// of the TTL left.
     pub(super) fn renew_arrived(self, core: &TransactionCore, locks: Vec<LockName>) {
         let waiter = core.waiter();
         let mut state = core.state.lock();

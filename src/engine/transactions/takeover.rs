@@ -1,15 +1,18 @@
-//! What a node has done to a transaction by id as a deposed leader, and has never committed.
+//! Undoes the changes that a deposed leader has made to a transaction by id, and has never
+//! committed.
 //!
-//! After a move, all that the old node remembers is true. After a takeover it may not be, since the coordinator has gone on with
-//! the next leader. So the journal's record counts for more:
+//! After a move, all that the old node remembers is true. After a takeover it may not be, since the
+//! coordinator has gone on with the next leader. So the journal's record wins, according to the
+//! deposed leader's state:
 //!
-//! | the deposed leader remembers | the record has | result |
-//! |---|---|---|
-//! | a wound | a prepared transaction | it is prepared. The locks that the wound has released are listed again, live or lost |
-//! | a further lock | a prepared transaction | the lock is forgotten: the `prepare` has not named it |
-//! | an upgrade | the earlier lock | that one is listed |
-//! | a loss that a commit has found | that lock | the commit can be repeated |
-//! | an abort, a commit or a rollback | the locks | it stands, since the coordinator has asked for it |
+//! - *A wound*, and the record has a prepared transaction: it is prepared. The locks that the wound
+//!   has released are listed again, live or lost.
+//! - *A further lock*, and the record has a prepared transaction: the lock is forgotten, since the
+//!   `prepare` has not named it.
+//! - *An upgrade*, and the record has the earlier lock: that lock is listed.
+//! - *A loss that a commit has found*, and the record has that lock: the commit can be repeated.
+//! - *An abort, a commit or a rollback*, and the record has the locks: it stays in effect, since
+//!   the coordinator has asked for it.
 //!
 //! A wound also reaches other nodes, as a forwarded call or in the record of another shard. There it spares a prepared transaction. If
 //! the wound has taken a lock for good, the `prepare` that names this lock fails, and the coordinator aborts all parts.
