@@ -11,7 +11,8 @@ use super::*;
 use crate::engine::authority::Keeper;
 use crate::reservation::{Block, Reservation, ReservationError};
 
-/// What the backend records. These are plain locks and atomics: shuttle does not switch threads at them.
+/// The record of the backend's calls. These are plain locks and atomics: shuttle does not switch
+/// threads at them.
 #[derive(Default)]
 struct Ledger {
     blocks: PlainMutex<Vec<Block>>,
@@ -77,6 +78,9 @@ fn ask(world: &World, owner: u64, resigns: bool) -> Option<Lease<'_>> {
 }
 
 /// The authority is not given up while any caller has a lease, even if that moves into the queue.
+///
+/// Has found: only the counts of leases are checked, or the queues before the table; the table is
+/// not shut, or not moved; a grant goes by the last version of its array.
 #[test]
 fn shuttle_an_authority_is_given_up_when_no_lease_is_out() {
     check(|| {
@@ -112,6 +116,9 @@ fn shuttle_an_authority_is_given_up_when_no_lease_is_out() {
 
 /// Every token is from a block, and higher than the tokens before it, while the table is shut and opened
 /// repeatedly.
+///
+/// Has found: the table is not shut, or not moved; grants or issued tokens go by old versions; the
+/// base is not raised to the block; the authority stops meanwhile.
 #[test]
 fn shuttle_tokens_are_of_blocks_that_do_not_follow() {
     check(|| {
@@ -142,8 +149,11 @@ fn shuttle_tokens_are_of_blocks_that_do_not_follow() {
     });
 }
 
-/// The authority is lost and won again, or the block changes, while a place comes free that another caller waits for.
-/// A caller that does not wait never passes the line (I7).
+/// The authority is lost and won again, or the block changes, while a slot comes free that another
+/// caller waits for. A caller that does not wait never overtakes the capacity queue (I7).
+///
+/// Has found: a waiter leaves the capacity queue while there is no authority; a thread that gives
+/// back a slot that it could not use does not check the capacity queue again.
 #[test]
 fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
     check(|| {
@@ -190,6 +200,8 @@ fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
 
 /// An `acquire_all` is granted its last key while the authority is given up. If it returns its leases, they
 /// last.
+///
+/// Has found: the session is closed whatever its deadline is by then (in 40,000 runs).
 #[test]
 fn shuttle_a_lease_acquired_at_the_last_moment_lasts() {
     check(|| {

@@ -1,8 +1,8 @@
-//! The line of waiters for a place within the limit on leases.
+//! The capacity queue: waiters for a slot within the limit on leases.
 
 use super::*;
 
-/// A manager with a limit of one lease, and the lease that has the place.
+/// A manager with a limit of one lease, and the lease that has the slot.
 fn full() -> (Arc<World>, Lease<'static>) {
     let world = World::with(64, Some(1), false);
     let held = world.locks.try_acquire(KEY, 1, LONG);
@@ -10,7 +10,7 @@ fn full() -> (Arc<World>, Lease<'static>) {
     (world, held)
 }
 
-/// Waits for a place as a blocked thread, and works there alone.
+/// Waits for a slot as a blocked thread, and works there alone.
 fn wait_for_slot(world: &World, key: u64) {
     let lease = world.locks.acquire(key, key, LONG).wait();
     world
@@ -18,7 +18,9 @@ fn wait_for_slot(world: &World, key: u64) {
         .work_beside(lease.expect("every waiter is given a place"));
 }
 
-/// Holders of one key that share it take a place each, beside that of another key.
+/// Holders of one key that share it take a slot each, beside that of another key.
+///
+/// Has found: an operation gives a waiter a slot that it does not have to spare.
 #[test]
 fn shuttle_sharers_take_a_slot_each() {
     check(|| {
@@ -59,8 +61,10 @@ fn shuttle_sharers_take_a_slot_each() {
     });
 }
 
-/// The owner of a lease enters it again, for which the lease moves from the table to its queue. Another thread finds
-/// in the bucket what is left of it. The lease takes one place all the time.
+/// The owner of a lease enters it again, for which the lease moves from the table to its queue.
+/// Another thread finds its dead cell in the bucket. The lease takes one slot all the time.
+///
+/// Has found: the dead cell of the lease counts as an end.
 #[test]
 fn shuttle_a_lease_keeps_its_slot_on_its_way_to_the_queue() {
     check(|| {
@@ -88,7 +92,11 @@ fn shuttle_a_lease_keeps_its_slot_on_its_way_to_the_queue() {
     });
 }
 
-/// A place comes free while a waiter joins the empty line: one of the two threads sees the other (I7).
+/// A slot comes free while a waiter joins the empty capacity queue: one of the two threads sees the
+/// other (I7).
+///
+/// Has found: a waiter that joins the capacity queue does not check whether a slot has come free
+/// before.
 #[test]
 fn shuttle_a_free_slot_and_a_new_waiter_see_each_other() {
     check(|| {
@@ -100,8 +108,10 @@ fn shuttle_a_free_slot_and_a_new_waiter_see_each_other() {
     });
 }
 
-/// A waiter leaves the line while it may be given the place. Another one joins the line, and a third caller
-/// does not wait.
+/// A waiter leaves the capacity queue while it may be given the slot. Another one joins it, and a
+/// third caller does not wait.
+///
+/// Has found: a thread that frees a slot serves only the first waiter.
 #[test]
 fn shuttle_a_waiter_that_leaves_the_capacity_queue_passes_its_slot_on() {
     check(|| {
@@ -123,8 +133,10 @@ fn shuttle_a_waiter_that_leaves_the_capacity_queue_passes_its_slot_on() {
     });
 }
 
-/// The waiters in line are given the place in their order, whichever thread frees it. A caller that does not
-/// wait never passes them.
+/// The waiters in the capacity queue are given the slot in their order, whichever thread frees it.
+/// A caller that does not wait never passes them.
+///
+/// Has found: a new acquisition takes a free slot although the capacity queue has waiters.
 #[test]
 fn shuttle_the_capacity_queue_is_served_in_order() {
     check(|| {
@@ -160,8 +172,10 @@ fn shuttle_the_capacity_queue_is_served_in_order() {
     });
 }
 
-/// Two threads have one lease at a time, under a limit of two. So neither is refused, whichever has borrowed the places.
-/// With one key, a grant that has its place may lose its bucket.
+/// Two threads have one lease at a time, under a limit of two. So neither is refused, whichever has
+/// borrowed the slots. With one key, a grant that has its slot may lose its bucket.
+///
+/// Has found: no recall before a refusal; a plain store on a loan; a failed grant keeps its slot.
 #[test]
 fn shuttle_a_loan_neither_hides_a_slot_nor_adds_one() {
     check(|| {
@@ -187,7 +201,10 @@ fn shuttle_a_loan_neither_hides_a_slot_nor_adds_one() {
     });
 }
 
-/// A place goes back to its loan while a waiter joins the empty line, and the thread then does nothing more.
+/// A slot goes back to its loan while a waiter joins the empty capacity queue, and the thread then
+/// does nothing more.
+///
+/// Has found: no recall before it joins.
 #[test]
 fn shuttle_a_lent_slot_and_a_new_waiter_see_each_other() {
     check(|| {

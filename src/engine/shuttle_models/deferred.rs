@@ -4,6 +4,8 @@ use super::*;
 use crate::error::SessionError;
 
 /// The guard and the queue that takes the lease over agree on which of them ends it.
+///
+/// Has found: a queue does not note that it has read the record.
 #[test]
 fn shuttle_a_lease_with_options_ends_once() {
     check(|| {
@@ -19,6 +21,8 @@ fn shuttle_a_lease_with_options_ends_once() {
 }
 
 /// A set is released as a whole, or has lost a key. No key is left either way.
+///
+/// Has found: a release ignores the session.
 #[test]
 fn shuttle_a_set_is_released_or_has_lost_a_key() {
     check(|| {
@@ -43,6 +47,8 @@ fn shuttle_a_set_is_released_or_has_lost_a_key() {
 }
 
 /// A set that finds one key in use takes the others back, while other threads find their cells.
+///
+/// Has found no fault: a cell that it leaves is ended by the next caller of that key.
 #[test]
 fn shuttle_a_set_that_is_taken_back_leaves_nothing() {
     check(|| {
@@ -63,6 +69,8 @@ fn shuttle_a_set_that_is_taken_back_leaves_nothing() {
 }
 
 /// A lease that is granted while the timer of its list fires is renewed in time.
+///
+/// Has found: the timer is stopped without a second check of the records.
 #[test]
 fn shuttle_a_new_record_and_the_timer_see_each_other() {
     const TTL: Duration = Duration::from_millis(9);

@@ -5,9 +5,12 @@ use crate::error::{ReleaseError, RenewError};
 
 const SHORT: Duration = Duration::from_millis(4);
 
-/// The clock reaches a deadline while the holder renews. Either the holder keeps the lease until the new
-/// deadline, or it is told that the lease is over. Then the waiter gets the key without further help (I4,
+/// The clock reaches a deadline while the holder renews. Either the holder keeps the lease until
+/// the new deadline, or its renewal fails. Then the waiter gets the key without further help (I4,
 /// I5).
+///
+/// Has found: the wheel ends the lease although its state has changed; a renewal changes another
+/// state than it saw, or a lease that is over; a kill does not look for the mark.
 #[test]
 fn shuttle_a_renewal_and_an_expiry_agree() {
     check(|| {
@@ -56,6 +59,9 @@ fn shuttle_a_renewal_and_an_expiry_agree() {
 
 /// An expired lease passes on whether the driver, an acquisition or a query finds it. The next waiter's lease
 /// expires too: the driver is woken for it if it sleeps.
+///
+/// Has found: the grant to the next waiter, or a copy, is not registered; a registration does not
+/// wake the driver; the driver does not check the wheel again before it sleeps (in 60,000 runs).
 #[test]
 fn shuttle_an_expired_lease_passes_on() {
     check(|| {
@@ -94,8 +100,8 @@ fn shuttle_an_expired_lease_passes_on() {
         if first < second {
             assert!(ends == (0, 2) || ends == (0, 3), "{ends:?}");
         } else {
-            // The first waiter's lease expired before its task looked, so it waited again, behind the second. The
-            // driver may not have come to its last lease.
+            // The first waiter's lease expired before its task polled it, so it waited again,
+            // behind the second. The driver may not have come to its last lease.
             assert!(ends == (1, 2) || ends == (0, 3), "{ends:?}");
         }
         assert_eq!(engine.queues().waiting(), 0, "a waiter is left");
@@ -104,6 +110,9 @@ fn shuttle_an_expired_lease_passes_on() {
 
 /// A revocation against a release, with two waiters. Each lease that ends passes on to the next waiter, and
 /// ends once.
+///
+/// Has found: a kill or a release does not look for the mark; the thread that puts the mark does
+/// not check the lease again.
 #[test]
 fn shuttle_a_revoked_lease_passes_on() {
     check(|| {
@@ -111,7 +120,7 @@ fn shuttle_a_revoked_lease_passes_on() {
         let (held, above) = world.hold(LONG);
         let [waiter] = world.queue(LONG);
         let revoking = world.spawn(|world| world.locks.revoke(KEY).map(|holder| holder.token));
-        // Not with `visit`: a holder is not told of the revocation.
+        // Not with `visit`: a holder is not notified of the revocation.
         let end = |lease: Lease<'_>| {
             let token = lease.token();
             let released = lease.release();
@@ -132,7 +141,8 @@ fn shuttle_a_revoked_lease_passes_on() {
         let held = end(held);
         let ends = [held, join(first), join(second)];
         let revoked = join(revoking).ok();
-        // A waiter's lease may be revoked before its thread looks. Then it waits again, behind the other one.
+        // A waiter's lease may be revoked before its thread polls it. Then it waits again, behind
+        // the other one.
         let unseen = revoked.is_some_and(|token| ends.iter().all(|end| end.0 != token));
         assert!(
             unseen || ends.is_sorted_by(|a, b| a.0 < b.0),
@@ -153,6 +163,8 @@ fn shuttle_a_revoked_lease_passes_on() {
 
 /// The last handle of the manager is dropped while two acquisitions wait, a third arrives, and the lease is
 /// released. Each gets an answer: either a lease that was released, or that the manager is closed.
+///
+/// Has found: closing leaves the queues open to new acquisitions, or wakes no waiter.
 #[test]
 fn shuttle_a_closed_manager_answers_all_waiters() {
     check(|| {

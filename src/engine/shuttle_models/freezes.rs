@@ -1,4 +1,5 @@
-//! The export of a shard against the operations on its leases: what has succeeded is in the export.
+//! The export of a shard against the operations on its leases: each change that has succeeded is in
+//! the export.
 
 use super::*;
 use crate::Mode;
@@ -52,6 +53,7 @@ impl World {
     }
 }
 
+/// Has found: the sweep only reads the buckets.
 #[test]
 fn shuttle_a_grant_is_refused_or_exported() {
     check(|| {
@@ -77,6 +79,7 @@ fn shuttle_a_grant_is_refused_or_exported() {
     });
 }
 
+/// Has found: a queue changes a lease without reading the gate.
 #[test]
 fn shuttle_a_renewal_is_refused_or_exported() {
     check(|| {
@@ -102,6 +105,7 @@ fn shuttle_a_renewal_is_refused_or_exported() {
     });
 }
 
+/// Has found: a release does not read the gate.
 #[test]
 fn shuttle_a_release_is_refused_or_leaves_nothing_to_export() {
     check(|| {
@@ -121,6 +125,7 @@ fn shuttle_a_release_is_refused_or_leaves_nothing_to_export() {
     });
 }
 
+/// Has found: a waiter that reads its answer after the shard has closed takes its lease for over.
 #[test]
 fn shuttle_a_waiter_is_refused_or_its_lease_exported() {
     check(|| {
@@ -174,6 +179,8 @@ fn shuttle_a_thaw_leaves_no_waiter_behind() {
     });
 }
 
+/// Has found: a freeze is no intervention, or is one before it closes the gate; the transaction
+/// does not read the gate, or reads it before the counter.
 #[test]
 fn shuttle_a_transaction_stops_once_a_lock_is_exported() {
     check(|| {
@@ -203,6 +210,7 @@ fn shuttle_a_transaction_stops_once_a_lock_is_exported() {
     });
 }
 
+/// Has found: the freeze leaves no note in the session's book.
 #[test]
 fn shuttle_a_keep_alive_is_refused_or_exported() {
     check(|| {
@@ -221,6 +229,7 @@ fn shuttle_a_keep_alive_is_refused_or_exported() {
     });
 }
 
+/// Has found: the call is not repeated although the gate has opened meanwhile.
 #[test]
 fn shuttle_a_lease_is_never_reported_as_over_while_its_shard_thaws() {
     check(|| {
@@ -238,6 +247,7 @@ fn shuttle_a_lease_is_never_reported_as_over_while_its_shard_thaws() {
     });
 }
 
+/// Has found: the freeze is no intervention for its transaction.
 #[test]
 fn shuttle_a_range_is_refused_or_exported() {
     check(|| {
@@ -262,6 +272,8 @@ fn shuttle_a_range_is_refused_or_exported() {
 }
 
 /// The granter has an index of the ranges from before the freeze.
+///
+/// Has found: a stale index of the ranges is used.
 #[test]
 fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
     check(|| {
@@ -298,6 +310,9 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
 
 /// Two slots share a limit of two leases. Grants and ends in both race with the recall of their allowances, and with a
 /// split and a merge.
+///
+/// Has found: no recall in a full shard, or at a split; a plain store on an allowance; a failed
+/// grant keeps its count.
 #[test]
 fn shuttle_a_shard_grants_exactly_up_to_its_limit() {
     check(|| {

@@ -9,6 +9,11 @@ use super::*;
 ///
 /// The model has only these two threads and little else, because the window between their steps is one or two
 /// steps long.
+///
+/// Has found: a kill does not look for the mark, or looks before its CAS; the thread that puts the
+/// mark does not check the lease again, or serves no waiter when it finds the lease over, or
+/// replaces another bucket word than the one under which it found the lease (in 120,000 runs); the
+/// blocked thread is unparked before it has its answer.
 #[test]
 fn shuttle_an_arrival_and_a_release_see_each_other() {
     check(|| {
@@ -32,6 +37,9 @@ fn shuttle_an_arrival_and_a_release_see_each_other() {
 }
 
 /// A caller that does not wait never gets the key between two waiters.
+///
+/// Has found: a grant ignores a mark; a new acquisition ignores the waiters; a release does not
+/// look for the mark; the queue is served from its end.
 #[test]
 fn shuttle_a_passer_by_does_not_barge_in() {
     check(|| {
@@ -58,6 +66,10 @@ fn shuttle_a_passer_by_does_not_barge_in() {
 
 /// A waiter leaves while it is granted the key. The key passes on to the next waiter, before any that arrives
 /// meanwhile.
+///
+/// Has found: a waiter that leaves keeps the lease that it was granted, or checks for one before it
+/// leaves the queue; it takes the mark away while others wait; a poll reads the answer and leaves
+/// its waker in two steps; a hand-over drops the waker.
 #[test]
 fn shuttle_a_waiter_that_leaves_passes_the_lease_on() {
     check(|| {
@@ -77,6 +89,9 @@ fn shuttle_a_waiter_that_leaves_passes_the_lease_on() {
 
 /// A queue is made and dropped repeatedly while the key changes hands. Its mark is there as long as the
 /// queue, and no longer.
+///
+/// Has found: a waiter that leaves takes the mark away after it has unlocked the queue; a hand-over
+/// takes it away while others wait.
 #[test]
 fn shuttle_a_queue_that_comes_and_goes_loses_no_waiter() {
     check(|| {
@@ -99,8 +114,10 @@ fn shuttle_a_queue_that_comes_and_goes_loses_no_waiter() {
     });
 }
 
-/// With a limit of one lease, a key that passes on is never short of a place, and there is never a second
-/// lease.
+/// With a limit of one lease, a key that passes on is never short of a slot, and there is never a
+/// second lease.
+///
+/// Has found: the lease that has ended leaves no slot to the next waiter.
 #[test]
 fn shuttle_a_lease_that_passes_on_keeps_its_slot() {
     check(|| {

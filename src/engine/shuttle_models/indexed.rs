@@ -26,7 +26,11 @@ fn close(world: &World, span: &Span) {
     assert_eq!(node.close(std::slice::from_ref(span)), Ok(()));
 }
 
-/// The only place is taken in another shard. So the waiter's key has a mark and no lease, and only the close can wake it.
+/// The only slot is taken in another shard. So the waiter's key has a mark and no lease, and only
+/// the close can wake it.
+///
+/// Has found: the index is read without a wait for the locks of queues; a lone mark does not note
+/// its key.
 #[test]
 fn shuttle_a_close_finds_a_waiter_for_a_free_key_in_the_index() {
     check(|| {
@@ -40,6 +44,7 @@ fn shuttle_a_close_finds_a_waiter_for_a_free_key_in_the_index() {
     });
 }
 
+/// Has found: the region is added after the gate is read.
 #[test]
 fn shuttle_a_close_finds_the_first_lock_of_a_space() {
     check(|| {

@@ -44,6 +44,8 @@ impl World {
     }
 }
 
+/// Has found: a cut does not raise the bucket's version, or does not check again afterwards (in
+/// 20,000 runs); it drops the last note of a ring.
 #[test]
 fn shuttle_a_change_is_in_a_cut_or_noted_for_the_next() {
     check(|| {
@@ -70,6 +72,7 @@ fn shuttle_a_change_is_in_a_cut_or_noted_for_the_next() {
     });
 }
 
+/// Has found: the key is noted before its queue is locked.
 #[test]
 fn shuttle_a_hand_over_is_in_a_cut_or_noted_for_the_next() {
     check(|| {
@@ -95,6 +98,7 @@ fn shuttle_a_hand_over_is_in_a_cut_or_noted_for_the_next() {
     });
 }
 
+/// Has found: a cut reads the deadline before the session's book.
 #[test]
 fn shuttle_a_heartbeat_is_in_a_cut_or_noted_for_the_next() {
     check(|| {
@@ -114,7 +118,10 @@ fn shuttle_a_heartbeat_is_in_a_cut_or_noted_for_the_next() {
     });
 }
 
-/// A wait that ends well has its lock in the image, also if the shard closes during a cut. No wait is left behind.
+/// A wait that succeeds has its lock in the image, also if the shard closes during a cut. No wait
+/// is left behind.
+///
+/// Has found: the journal learns of the close after the leases have ended (in 20,000 runs).
 #[test]
 fn shuttle_a_durable_lock_outlives_the_close_of_its_shard() {
     check(|| {
@@ -138,7 +145,10 @@ fn shuttle_a_durable_lock_outlives_the_close_of_its_shard() {
     });
 }
 
-/// Each image on the way has exactly one lock of the range: the shared one, or the one that has replaced it.
+/// Each intermediate image has exactly one lock of the range: the shared one, or the one that has
+/// replaced it.
+///
+/// Has found: its notes are taken before the space is locked.
 #[test]
 fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
     check(|| {

@@ -29,6 +29,7 @@ impl World {
     }
 }
 
+/// Has found: a queue does not close its lanes; the token is taken after the lane is unlocked.
 #[test]
 fn shuttle_a_writer_waits_for_the_leases_in_lanes() {
     check(|| {
@@ -57,6 +58,7 @@ fn shuttle_a_writer_waits_for_the_leases_in_lanes() {
     });
 }
 
+/// Has found: a closed lane keeps its leases.
 #[test]
 fn shuttle_a_lease_in_a_lane_ends_once() {
     check(|| {
@@ -73,6 +75,7 @@ fn shuttle_a_lease_in_a_lane_ends_once() {
     });
 }
 
+/// Has found: a queue does not close its lanes.
 #[test]
 fn shuttle_a_grant_in_a_lane_is_refused_or_exported() {
     check(|| {

@@ -19,6 +19,8 @@ impl Clock for Running {
 
 /// One thread waits for a lease that is released, and another for one that expires. Either may be the first
 /// in the list of blocked threads, and be gone when the wheel has to be turned (I8).
+///
+/// Has found: a thread that leaves the list does not wake the new first.
 #[test]
 fn shuttle_one_of_the_blocked_threads_turns_the_wheel() {
     check(|| {
@@ -42,8 +44,10 @@ fn shuttle_one_of_the_blocked_threads_turns_the_wheel() {
     });
 }
 
-/// A task is granted a lease, which expires before the task reads its answer. Once another owner has the key,
-/// the task must not be told that it holds it (I1, I4). It is the next to get the key.
+/// A task is granted a lease, which expires before the task reads its answer. Once another owner
+/// has the key, the task must not get that lease (I1, I4). It is the next to get the key.
+///
+/// Has found: a lease is returned although it is over.
 #[test]
 fn shuttle_a_late_answer_is_no_lease_of_the_past() {
     check(|| {
@@ -79,6 +83,9 @@ fn shuttle_a_late_answer_is_no_lease_of_the_past() {
 
 /// An `acquire_all` holds its first key, and its time runs out. Another owner asks for that key while the
 /// future is polled. The future keeps all its keys, or has lost them all (I1).
+///
+/// Has found: a thread finds a session over without changing its word, and the keys are not counted
+/// at the end.
 #[test]
 fn shuttle_a_poll_keeps_all_keys_or_none() {
     check(|| {
@@ -114,6 +121,9 @@ fn shuttle_a_poll_keeps_all_keys_or_none() {
 
 /// An acquisition in a session races with the session's deadline. If another owner has had the key after that deadline,
 /// the session gets no later token (I4). If a query has shown the session's lease, the acquisition has it.
+///
+/// Has found: the session is not checked again after the grant, in the table or in the queue; a
+/// query does not wait for the session's book.
 #[test]
 fn shuttle_a_session_that_is_over_is_granted_nothing() {
     check(|| {

@@ -3,6 +3,8 @@
 use super::*;
 
 /// A lease that was handed over ends by its guard or by its token, and the next waiter follows either way.
+///
+/// Has found: a release does not serve the queue.
 #[test]
 fn shuttle_a_light_lease_ends_once() {
     check(|| {
@@ -29,6 +31,8 @@ fn shuttle_a_light_lease_ends_once() {
 }
 
 /// A sharer is released while the queue takes over the crowd. A writer follows when all have gone.
+///
+/// Has found: it keeps a lease that has ended in the table.
 #[test]
 fn shuttle_a_crowd_moves_to_its_queue() {
     check(|| {

@@ -4,6 +4,9 @@ use super::*;
 use crate::{Loss, Mode, ReleaseError};
 
 /// Readers and a writer. The key has a queue only while one of them waits.
+///
+/// Has found: a token is issued beside the table's lease; a grant ignores a mark; the mark stays
+/// after its queue.
 #[test]
 fn shuttle_sharers_and_writers_never_meet() {
     check(|| {
@@ -52,6 +55,8 @@ fn shuttle_sharers_and_writers_never_meet() {
 
 /// Two holders of shared leases want to upgrade. One is refused and releases its lease, and the other one is
 /// upgraded.
+///
+/// Has found: an upgrade ignores the other holders; the second upgrade is not refused.
 #[test]
 fn shuttle_of_two_upgraders_one_goes_on() {
     check(|| {
@@ -91,6 +96,9 @@ fn shuttle_of_two_upgraders_one_goes_on() {
 }
 
 /// The owner of a plain lease enters it again, while other threads renew it and release it by its token.
+///
+/// Has found: an entry that is left is not counted; the table's lease is taken over although its
+/// state has changed.
 #[test]
 fn shuttle_a_lease_that_is_entered_again_ends_once() {
     check(|| {
@@ -126,6 +134,9 @@ fn lease_was(token: FencingToken, locks: &LockManager) -> bool {
 }
 
 /// A session reaches its deadline while it is kept alive. All its leases go on, or none.
+///
+/// Has found: a thread finds a session over without changing its word; a keep-alive does not check
+/// whether it is over; its end serves no waiter.
 #[test]
 fn shuttle_a_session_lives_or_dies_for_all() {
     check(|| {
@@ -162,7 +173,11 @@ fn shuttle_a_session_lives_or_dies_for_all() {
     });
 }
 
-/// A session's lease is released while the session ends, and another caller waits for the key or looks at it.
+/// A session's lease is released while the session ends, and another caller waits for the key or
+/// queries it.
+///
+/// Has found: the queue takes over a lease that has ended; the session's end does not look for
+/// leases in the table.
 #[test]
 fn shuttle_a_lease_of_a_session_ends_once() {
     check(|| {
@@ -175,7 +190,7 @@ fn shuttle_a_lease_of_a_session_ends_once() {
             if waits {
                 assert!(world.wait(5) > token, "I2");
             } else {
-                // It is told of the session's lease, or of none.
+                // It sees the session's lease, or of none.
                 let holder = world.locks.holder(KEY);
                 assert!(holder.is_none_or(|holder| holder.token == token));
             }
@@ -197,7 +212,11 @@ fn shuttle_a_lease_of_a_session_ends_once() {
     });
 }
 
-/// A thread that watches a lease is told of its end, in whatever way it ends, and of nothing else.
+/// A thread that watches a lease is notified of its end, in whatever way it ends, and of nothing
+/// else.
+///
+/// Has found: a thread that adds a signal does not check the lease again after the mark; a thread
+/// that ends a lease does not set the signals.
 #[test]
 fn shuttle_a_loss_is_signalled_once_and_always() {
     check(|| {
@@ -221,6 +240,9 @@ fn shuttle_a_loss_is_signalled_once_and_always() {
 }
 
 /// Two acquisitions of the same two keys, in different orders, and a third that is given up halfway.
+///
+/// Has found: the keys are acquired in the order given; dropping the future does not close its
+/// session.
 #[test]
 fn shuttle_acquisitions_of_the_same_keys_all_get_them() {
     check(|| {

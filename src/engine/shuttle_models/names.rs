@@ -21,6 +21,8 @@ fn name(letter: &str, is_long: bool) -> String {
 }
 
 /// Other names come and go, and make the table grow, while a key is granted and handed over.
+///
+/// Has found: a copy or a mark gets no label.
 #[test]
 fn shuttle_a_name_stays_while_its_key_is_held() {
     check(|| {
@@ -46,6 +48,7 @@ fn shuttle_a_name_stays_while_its_key_is_held() {
     });
 }
 
+/// Has found: the reader does not load the bucket again.
 #[test]
 fn shuttle_a_name_is_read_whole_or_not_at_all() {
     check(|| {

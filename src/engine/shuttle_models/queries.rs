@@ -1,4 +1,4 @@
-//! What queries, snapshots and refusals say about leases that come and go.
+//! The answers of queries, snapshots and refusals about leases that come and go.
 
 use super::*;
 
@@ -34,6 +34,8 @@ fn ask(world: &World, key: u64) -> Vec<Duration> {
 }
 
 /// A lease that ends with its session is reported with its last deadline, or not at all.
+///
+/// Has found: the deadline is read from a session that is over by then.
 #[test]
 fn shuttle_a_lease_is_reported_as_it_was_while_its_session_closes() {
     check(|| {
@@ -57,6 +59,9 @@ fn shuttle_a_lease_is_reported_as_it_was_while_its_session_closes() {
 
 /// The time of an unfinished `acquire_all` begins with its last key. Its first keys are reported as if that
 /// were granted now, and never as endless.
+///
+/// Has found: a checkpoint reads the session's deadline twice; the deadline that the session has
+/// until then is reported.
 #[test]
 fn shuttle_an_unfinished_acquire_all_is_reported_as_if_it_ended_now() {
     check(|| {
@@ -81,8 +86,11 @@ fn shuttle_an_unfinished_acquire_all_is_reported_as_if_it_ended_now() {
     });
 }
 
-/// A key that is kept free after the end of its session is reported as held or as kept free, and never as
-/// free.
+/// A key under a lock-delay after the end of its session is reported as held or as delayed, and
+/// never as free.
+///
+/// Has found: a checkpoint checks twice whether a session is over; a snapshot reads the lock-delay
+/// alone.
 #[test]
 fn shuttle_a_key_under_a_lock_delay_is_reported_throughout() {
     check(|| {
@@ -111,6 +119,8 @@ fn shuttle_a_key_under_a_lock_delay_is_reported_throughout() {
 }
 
 /// A plain lease that moves into a queue is reported before, after and during the move.
+///
+/// Has found: a snapshot reads the queues first.
 #[test]
 fn shuttle_a_lease_that_moves_to_its_queue_is_reported_throughout() {
     check(|| {
@@ -152,6 +162,8 @@ fn ask_at_once(world: &World) -> usize {
 }
 
 /// An owner that waits for the key, or has been granted it meanwhile, is in the snapshot.
+///
+/// Has found: it reads the queues only after the table.
 #[test]
 fn shuttle_the_next_holder_is_reported_throughout() {
     check(|| {
@@ -184,8 +196,10 @@ fn shuttle_the_next_holder_is_reported_throughout() {
     });
 }
 
-/// A thread that turns the wheel by hand is told the next deadline in time, although another thread is
+/// A thread that turns the wheel by hand gets the next deadline in time, although another thread is
 /// turning the wheel too.
+///
+/// Has found: `next_wakeup` asks only the wheel.
 #[test]
 fn shuttle_the_next_wakeup_is_not_late_beside_another_turn() {
     check(|| {
@@ -193,7 +207,7 @@ fn shuttle_the_next_wakeup_is_not_late_beside_another_turn() {
         let lease = world.locks.try_acquire(KEY, 1, 100 * TICK).expect("free");
         let lease = lease.into_owned();
         world.clock.advance(50 * TICK);
-        // The renewed lease stays where it is in the wheel, which looks at it at its old deadline.
+        // The renewed lease stays where it is in the wheel, which visits it at its old deadline.
         let until = lease.renew(100 * TICK).expect("it is live");
         world.clock.advance(51 * TICK);
         let turn = world.spawn(|world| _ = world.locks.advance());

@@ -5,6 +5,8 @@ use crate::Mode;
 
 /// Two writers lock positions, and a reader the range. One writer locks two, and so may pass the range that waits for
 /// it.
+///
+/// Has found: a position does not check the ranges.
 #[test]
 fn shuttle_a_range_and_positions_exclude_each_other() {
     check(|| {

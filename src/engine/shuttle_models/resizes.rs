@@ -7,6 +7,8 @@ const OTHERS: u64 = 12;
 
 /// A key with waiters is handed over while its bucket moves several times. No waiter is forgotten or passed
 /// over, and tokens rise from array to array.
+///
+/// Has found: marks are not frozen, or not copied; a copy's version starts anew.
 #[test]
 fn shuttle_a_queue_moves_with_its_bucket() {
     check(|| {
@@ -39,6 +41,8 @@ fn shuttle_a_queue_moves_with_its_bucket() {
 }
 
 /// Waiters that leave take the mark away, wherever it has moved.
+///
+/// Has found: the mark stays; a frozen mark is taken for the only one.
 #[test]
 fn shuttle_a_mark_is_taken_away_while_it_moves() {
     check(|| {

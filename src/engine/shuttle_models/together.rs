@@ -62,6 +62,8 @@ fn keep_session(world: &Arc<World>, keys: [u64; 2]) -> JoinHandle<()> {
 /// and one wants to share. A session holds two other keys, and a caller waits for one of them. Meanwhile a
 /// crowd makes the table grow, and time passes. Each waiter is granted its key, in turn and never early (I1
 /// to I5, I7).
+///
+/// Has found: a copy is not registered.
 #[test]
 fn shuttle_all_at_once() {
     check(|| {
@@ -147,6 +149,8 @@ fn shuttle_all_at_once() {
 /// With a driver, and no other thread that would find expired leases. A session ends, and its key has
 /// waiters, one of which gives up. The lease of another key expires, and three callers wait for its two
 /// permits. Everything passes on by itself.
+///
+/// Has found: a copy is not registered.
 #[test]
 fn shuttle_all_at_once_is_driven() {
     check(|| {

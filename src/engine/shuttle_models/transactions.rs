@@ -20,6 +20,8 @@ fn lock(
 }
 
 /// An abort against a grant, a wait and a commit (`queue/transaction.rs`). The second lock is never free, or comes free.
+///
+/// Has found: a lock is published, or a wait begins, although the transaction is aborted.
 #[test]
 fn shuttle_an_abort_leaves_no_lock_and_no_waiter() {
     check(|| {
@@ -53,6 +55,8 @@ fn shuttle_an_abort_leaves_no_lock_and_no_waiter() {
 }
 
 /// An abort against the last step of a transaction: its commit, or the upgrade of a lock that the abort releases.
+///
+/// Has found: a commit ignores the phase; an upgrade takes the released lock for lapsed.
 #[test]
 fn shuttle_an_abort_is_reported_as_such() {
     check(|| {
@@ -78,6 +82,8 @@ fn shuttle_an_abort_is_reported_as_such() {
 }
 
 /// Two transactions close a cycle at the same time (`engine/deadlock`).
+///
+/// Has found: a waiter searches before it is published; a cycle is confirmed without the lock.
 #[test]
 fn shuttle_a_cycle_has_exactly_one_victim() {
     check(|| {
@@ -96,6 +102,8 @@ fn shuttle_a_cycle_has_exactly_one_victim() {
 }
 
 /// A scan and two transactions in ascending order begin to wait at the same time. Only the order of arrival can close a cycle.
+///
+/// Has found: the search lets no waiter pass.
 #[test]
 fn shuttle_a_cycle_of_the_order_has_no_victim() {
     check(|| {
@@ -120,6 +128,9 @@ fn shuttle_a_cycle_of_the_order_has_no_victim() {
 }
 
 /// A cycle of two with ages: the rule breaks the cycle, whichever thread finds it.
+///
+/// Has found: the search does not apply the rule, or fails a victim that is being aborted (in
+/// 250,000 runs).
 #[test]
 fn shuttle_no_deadlock_is_reported_among_ages() {
     check(|| {
@@ -155,6 +166,8 @@ fn shuttle_no_deadlock_is_reported_among_ages() {
 
 /// A waiter against the transaction that is granted the lock at that moment (`engine/deadlock/prevention.rs`). That one
 /// never ends by itself, so a wait that the rule has missed lasts for ever.
+///
+/// Has found: a new holder does not look for waiters.
 #[test]
 fn shuttle_no_wait_escapes_wait_die_or_wound_wait() {
     check(|| {
@@ -191,6 +204,9 @@ fn shuttle_no_wait_escapes_wait_die_or_wound_wait() {
 }
 
 /// No lock is granted once another has been seen to be lost (`engine/lease/interventions.rs`).
+///
+/// Has found: a validation is trusted, or a watch covers a lock, although an intervention was under
+/// way.
 #[test]
 fn shuttle_a_lost_lock_is_noticed_by_the_next_one() {
     check(|| {
@@ -218,6 +234,8 @@ fn shuttle_a_lost_lock_is_noticed_by_the_next_one() {
 }
 
 /// A transfer against the end of the lease's transaction or session.
+///
+/// Has found: the session ends a lease that has left it.
 #[test]
 fn shuttle_a_transferred_lease_lives() {
     check(|| {
