@@ -13,12 +13,12 @@
 //! # How an operation runs
 //!
 //! 1. It reads the clock (`ticks.rs`).
-//! 2. It takes the calling thread's state out of a thread-local variable (`thread_state.rs`). The state holds
-//!    free cells, the thread's counters, and lists of what the operation leaves to do.
+//! 2. It takes the calling thread's state out of a thread-local variable (`thread_state.rs`). The
+//!    state holds free cells, the thread's counters, and lists of the operation's deferred work.
 //! 3. It does its work in the table, without a lock. If the key has a queue, it locks that queue and does its
 //!    work there.
-//! 4. It does what follows from the work (`after_op.rs`): it registers new deadlines with the wheel, serves
-//!    the queues of leases that have ended, puts the thread's state back, and wakes waiters.
+//! 4. It does the *deferred work* (`after_op.rs`): it registers new deadlines with the wheel,
+//!    serves the queues of leases that have ended, puts the thread's state back, and wakes waiters.
 //!
 //! A function with a name that ends in `_fast` covers the simple case, which leaves nothing for step 4. If
 //! the case is not simple, the caller goes on with the slower function that the `_fast` one names.
@@ -116,7 +116,7 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) threads: Registry,
     /// How far a counter may be raised at once.
     max_raise: u64,
-    /// The number of buckets when the maps were last checked for memory to give back.
+    /// The number of buckets when the maps were last checked for memory to free.
     trimmed: AtomicUsize,
 }
 
@@ -304,7 +304,8 @@ impl<L: Layout> Engine<L> {
         result
     }
 
-    /// Runs an operation `f` at the clock reading `now`, and then what follows from it (`after_op.rs`).
+    /// Runs an operation `f` at the clock reading `now`, and then its deferred work
+    /// (`after_op.rs`).
     #[inline]
     fn with<R>(&self, now: u64, f: impl FnOnce(&mut ThreadState) -> R) -> R {
         self.with_state(thread_state::take(self), now, f)
@@ -333,7 +334,8 @@ impl<L: Layout> Engine<L> {
         result
     }
 
-    /// Puts back a state from [`take_fast`](Self::take_fast), after a short path that may have left chores.
+    /// Puts back a state from [`take_fast`](Self::take_fast), after a short path that may have left
+    /// deferred work.
     #[inline(always)]
     fn finish(&self, state: Box<ThreadState>, now: u64) {
         if state.may_be_unfinished() {
@@ -346,7 +348,7 @@ impl<L: Layout> Engine<L> {
     #[cold]
     #[inline(never)]
     fn finish_slow(&self, state: Box<ThreadState>, now: u64) {
-        // With chores, the thread keeps its spare places for the queues that it serves.
+        // With deferred work, the thread keeps its spare slots for the queues that it serves.
         if state.has_deferred_work() || !self.table.settle(&state) {
             self.with_state(state, now, |_| ());
         } else {
@@ -358,7 +360,7 @@ impl<L: Layout> Engine<L> {
         self.table.size()
     }
 
-    /// The number of names that are stored, if there are so many `leases`.
+    /// The number of names that are stored, if there are this many `leases`.
     pub(crate) fn names(&self, leases: usize) -> usize {
         self.table.pinned_names() + if self.table.labels_all() { leases } else { 0 }
     }
@@ -372,7 +374,7 @@ impl<L: Layout> Engine<L> {
         self.table.cells()
     }
 
-    /// Gives back what the calling thread keeps, and then trims all maps.
+    /// Frees the calling thread's state, and then trims all maps.
     pub(crate) fn trim_thread(&self) {
         thread_state::forget(self);
         self.expiry().trim_keys();
@@ -381,8 +383,8 @@ impl<L: Layout> Engine<L> {
 
     /// Trims all maps if the table has become smaller since the last call. The caller holds no lock.
     ///
-    /// Maps do not shrink by themselves. Everything in them needs cells of the table, so a smaller table is the sign
-    /// that they can, and they are trimmed no more often than the table shrinks.
+    /// Maps do not shrink by themselves. Everything in them needs cells of the table, so a smaller
+    /// table shows that they can shrink, and they are trimmed no more often than the table shrinks.
     fn trim_if_smaller(&self, buckets: usize) {
         if self.trimmed.swap(buckets, Ordering::Relaxed) > buckets {
             self.trim();

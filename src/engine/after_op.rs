@@ -1,14 +1,14 @@
-//! What follows from an operation, once it has done its own work.
+//! Deferred work: the steps that follow an operation, once it has done its own work.
 //!
-//! In the table or under a queue's lock, an operation only notes what follows from it in the thread's state:
-//! moved cells, leases that ended, timers that have fired, and wakers of waiters that were granted a lease. At
-//! the end of the operation these functions do it, in this order:
+//! In the table or under a queue's lock, an operation only notes its deferred work in the thread's
+//! state: moved cells, leases that ended, timers that have fired, and wakers of waiters that were
+//! granted a lease. At the end of the operation these functions do it, in this order:
 //!
 //! 1. [`do_deferred_work`] registers the moved cells with the wheel, and gives a resize its share of time.
 //! 2. [`follow_ends`], called by `do_deferred_work`, goes through the keys of the leases that have ended. It locks the queue of
 //!    each key, and serves it (`queued/hand_over.rs`). [`follow_timers`] does the same for timers that are due.
 //! 3. [`notify`] puts the thread's state back, and then wakes the waiters. No lock is held: a waker
-//!    is the user's code, and may call the manager.
+//!    is user code, and may call the manager.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -21,7 +21,7 @@ use crate::table::{Due, Layout, Moved};
 /// An operation on many keys wakes waiters as soon as it has this many wakers, rather than at its end.
 const WAKES_AT_ONCE: usize = 64;
 
-/// Does everything that the thread's state has noted, and what follows from that in turn.
+/// Does all deferred work in the thread's state, including the work that this causes in turn.
 #[cold]
 pub(super) fn do_deferred_work<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
     while thread.has_deferred_work() {
@@ -44,8 +44,8 @@ pub(super) fn do_deferred_work<L: Layout>(engine: &Engine<L>, thread: &mut Threa
     }
 }
 
-/// Registers with the wheel the cells that a resize has moved in this operation. Until then the wheel
-/// does not look at them, so an operation without a bound calls this on its way.
+/// Registers with the wheel the cells that a resize has moved in this operation. Until then the
+/// wheel does not visit them, so a long operation calls this between its steps.
 fn schedule_moved<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
     if thread.moved.is_empty() {
         return;
@@ -105,8 +105,8 @@ fn follow_timers<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
     ScopeGuard::into_inner(rest);
 }
 
-/// Called between two keys of an operation on many. The wheel must not have to wait for the last key
-/// before it can look at the cells of the first, nor the first key's waiters before they are woken.
+/// Called between two keys of an operation on many keys. The wheel and the waiters of the first key
+/// must not have to wait until the last key is done.
 pub(super) fn between_keys<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
     schedule_moved(engine, thread);
     if thread.wakes.len() >= WAKES_AT_ONCE {
@@ -124,8 +124,8 @@ pub(super) fn put(state: Box<ThreadState>) {
     }
 }
 
-/// Puts the thread's state back, and then wakes the waiters and tells the subscribers that this operation
-/// has news for.
+/// Puts the thread's state back, and then wakes the waiters and delivers the reports of this
+/// operation.
 #[cold]
 #[inline(never)]
 fn notify(mut state: Box<ThreadState>) {
@@ -146,7 +146,7 @@ fn notify(mut state: Box<ThreadState>) {
     let waiters = std::mem::take(&mut thread.waiters);
     thread_state::put(state);
     failpoint!("handover/waking");
-    // The user's code: it may use the manager.
+    // Runs user code, which may use the manager.
     drop(wakes);
     if !reports.is_empty() {
         report::deliver(reports);

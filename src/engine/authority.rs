@@ -16,7 +16,7 @@
 //! 6. If the authority is lost or given up, [`AuthorityHandler::close_to_grants`] ends all grants, and all
 //!    leases expire with the term (`lapse.rs`). After the authority has been won again, step 3 follows.
 //!
-//! # What keeps an engine from granting too much
+//! # The bounds on grants
 //!
 //! There are two bounds. The *limit* is a point in time (`ticks/term.rs`): nothing is granted or confirmed
 //! after it. The *allowance* is the last token of the block (`table/token_limit.rs`). A fast path
@@ -52,7 +52,7 @@ use crate::sync::{AtomicBool, AtomicU64, Ordering};
 /// The state of an engine's reservation, if it has one.
 #[derive(Debug)]
 pub(crate) struct Authority {
-    /// There is a reservation. Never reset, so that a thread that only asks needs no lock.
+    /// There is a reservation. Never reset, so that a thread that only reads it needs no lock.
     exists: AtomicBool,
     /// Calls the backend. A thread holds this lock while it does the keeper's work.
     keeper: Mutex<Option<Keeper>>,
@@ -191,7 +191,7 @@ impl Authority {
         is_keeper && *self.maintained_by.lock() != Some(me)
     }
 
-    /// Called by the keeper's thread before each step: what was wanted before is seen in this step.
+    /// Called by the keeper's thread before each step: the step sees all earlier requests.
     fn start_step(&self) {
         self.woken.swap(false, Ordering::AcqRel);
     }
@@ -247,9 +247,9 @@ impl Authority {
         self.is_back.store(true, Ordering::Release);
     }
 
-    /// Whether a new acquisition waits for the authority, if the manager has none. While another manager has
-    /// the authority, only an acquisition with [`WaitPolicy::Always`] waits: the others had better ask the
-    /// other manager.
+    /// Whether a new acquisition waits for the authority, if the manager has none. While another
+    /// manager has the authority, only an acquisition with [`WaitPolicy::Always`] waits: the others
+    /// should ask the other manager.
     pub(super) fn is_awaited_by(&self, request: &Request) -> bool {
         let elsewhere = self.is_elsewhere.load(Ordering::Acquire);
         let waits = match request.waits {

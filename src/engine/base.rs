@@ -27,10 +27,11 @@ use crate::sync::{AtomicBool, Ordering};
 use crate::table::{Ask, BY_TOKEN, Found, Granted, Layout, MAX_TOKEN, Name, Refused, Table};
 use crate::types::{HashSeed, Key};
 
-/// A name stays for so long after its lease would have ended here. The way to the next node is added to the lease.
+/// A name stays for so long after its lease would have ended here. The move to the next node adds
+/// time to the lease.
 const NAME_GRACE: Duration = Duration::from_secs(60);
 
-/// The table, and the parts that record or limit what happens in it.
+/// The table, and the parts that record or limit its changes.
 #[derive(Debug)]
 pub(crate) struct Base<L: Layout> {
     pub(crate) seed: HashSeed,
@@ -75,9 +76,9 @@ impl<L: Layout> Base<L> {
         ShardHandler::new(&self.shards, &self.table)
     }
 
-    /// Makes sure that the wheel looks at a published cell by its deadline. `word` is the cell's wheel word,
-    /// loaded after the cell was published: loaded before, it could show a registration that the wheel has
-    /// used up.
+    /// Makes sure that the wheel visits a published cell by its deadline. `word` is the cell's
+    /// wheel word, loaded after the cell was published: loaded before, it could show a registration
+    /// that the wheel has used up.
     #[inline(always)]
     pub(super) fn schedule(&self, cell: u32, word: u64, deadline: u64) {
         if !self.timers.wheel().is_linked_by(word, deadline) {
@@ -102,12 +103,12 @@ impl<L: Layout> Base<L> {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// A new stream that buffers so many events.
+    /// A new stream that buffers this many events.
     pub(crate) fn subscribe(&self, capacity: usize) -> Arc<Stream> {
         self.observers.subscribe(capacity, || self.is_closed())
     }
 
-    /// Grants a lease in the table, and has the wheel look at it by its deadline.
+    /// Grants a lease in the table, and registers it with the wheel.
     #[inline]
     pub(super) fn grant_and_schedule(
         &self,
@@ -120,7 +121,8 @@ impl<L: Layout> Base<L> {
         Ok(granted)
     }
 
-    /// Keeps the name of a key whose lease may last for so long on another node, so that its holder's calls find the way.
+    /// Keeps the name of a key whose lease may last for so long on another node, so that its
+    /// holder's calls can be routed.
     pub(super) fn keep_name(&self, key: Key, lasting: Duration) {
         let time = &self.time;
         let until = || time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
@@ -129,8 +131,9 @@ impl<L: Layout> Base<L> {
         }
     }
 
-    /// The leases of a key that the table holds, with a reading of the clock at which none of them was over, nor was
-    /// any more of the queue's than when the table was read. The flag says whether the key has a mark.
+    /// The leases of a key that the table holds, whether the key has a mark, and a reading of the
+    /// clock. At that reading none of these leases was over, and no lease of the queue had expired
+    /// since the table was read.
     pub(super) fn all_in_table(
         &self,
         thread: &mut ThreadState,
@@ -149,7 +152,8 @@ impl<L: Layout> Base<L> {
             }
         }
     }
-    /// What a caller is told if the table has refused. `capacity` is the number of leases to name if there is no room.
+    /// The error for a refusal of the table. `capacity` is the limit to report if no slot or cell
+    /// is free.
     pub(super) fn denial(&self, refused: Refused, capacity: usize, now: u64) -> Denied {
         Denied::Other(match refused {
             Refused::Held(lease) => return Denied::held(&self.time, &lease, now),

@@ -1,7 +1,7 @@
 //! The transactions and sessions that have an id in the cluster, and the shards that each has *touched*.
 //!
-//! An export has the record of each one that has touched its shard, also without a lock there. So the next node knows what
-//! has ended, and a late call revives nothing.
+//! An export has the record of each one that has touched its shard, also without a lock there. So
+//! the next node knows which ones have ended, and a late call revives nothing.
 //!
 //! The mutex of a stripe comes before those of transactions and sessions.
 
@@ -31,7 +31,7 @@ struct Stripe<T> {
 /// The ids, by the span that a shard had when they touched it. Such spans may overlap.
 #[derive(Debug, Default)]
 struct Touched {
-    /// Each span has a number, which the index finds by its positions. The mode there means nothing.
+    /// Each span has a number, which the index finds by its positions. The index's mode is unused.
     numbers: BTreeMap<Span, u64>,
     index: IntervalIndex<u64>,
     ids: BTreeMap<u64, HashSet<HolderId, RandomState>>,
@@ -91,7 +91,8 @@ impl<T> ById<T> {
         Some(Arc::clone(&self.stripe(id).holders.get(&id)?.0))
     }
 
-    /// Gives the id to `new`, unless another one has it that `stays`. Returns the one that has it now.
+    /// Gives the id to `new`, unless its present holder `stays`. Returns the holder that has it
+    /// now.
     pub(in crate::engine) fn insert(
         &self,
         id: HolderId,

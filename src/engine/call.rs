@@ -1,4 +1,4 @@
-//! A forwarded call, its verdict, and the verdicts that a holder waits for.
+//! A forwarded call, its *verdict* (the reply), and the verdicts that a holder waits for.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
@@ -10,7 +10,7 @@ use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Mode, OwnerId};
 
-/// What a holder asks of one lock.
+/// A holder's request about one lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Call {
     /// The sender, and the number of the call there.
@@ -59,7 +59,7 @@ pub(crate) enum Op {
     Rollback(u64, u64),
 }
 
-/// What the lock belongs to.
+/// The holder that the lock belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Member {
     /// A guard with the number of its entry, or a session without an id, with `BY_TOKEN`. It follows the lease through a
@@ -99,7 +99,7 @@ pub(crate) enum Failure {
     Unanswered,
 }
 
-/// What has become of several calls.
+/// The combined result of several calls.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     /// The first tick at which one of the locks that are in force may end.
@@ -112,7 +112,7 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    /// The failure that says most.
+    /// The most significant failure, if there is one.
     pub(crate) fn result(&self) -> Result<u64, (LockName, Failure)> {
         let weight = |(_, failure): &&(LockName, Failure)| match failure {
             Failure::Aborted(_) => 0,
@@ -208,7 +208,7 @@ impl Answers {
         given_up.map(|lock| self.outcome_so_far(lock))
     }
 
-    /// What is known so far. A missing verdict counts as a failure of that lock.
+    /// The verdicts so far. A missing verdict counts as a failure of that lock.
     pub(crate) fn outcome_so_far(&self, lock: LockName) -> Outcome {
         let state = self.0.lock();
         let mut outcome = state.outcome.clone();
@@ -219,7 +219,7 @@ impl Answers {
     }
 
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Outcome> {
-        // Cloning and dropping a waker runs code of the user's, which must not happen under the lock.
+        // Cloning and dropping a waker runs user code, which must not happen under the lock.
         let waker = context.waker().clone();
         let old = self.0.lock().waker.replace(waker);
         drop(old);

@@ -54,8 +54,8 @@ impl Timers {
         &self.wheel
     }
 
-    /// Registers a cell for its deadline, unless its wheel word says that the wheel looks at it by then. Wakes the
-    /// driver if that sleeps for longer.
+    /// Registers a cell for its deadline, unless its wheel word says that the wheel visits it by
+    /// then. Wakes the driver if that sleeps for longer.
     #[inline]
     pub(super) fn register<L: Layout>(
         &self,

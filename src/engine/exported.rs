@@ -1,4 +1,4 @@
-//! What a shard takes along when it moves: its locks, and the records of their holders.
+//! The content of an export: the locks of a shard that moves, and the records of their holders.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(crate) struct Exported {
     pub(crate) holders: Holders,
 }
 
-/// What an export knows of the holders of its leases. Each list is sorted.
+/// The holders of the leases in an export. Each list is sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Holders {
     /// The names that introspection shows, of the keys that need none to be routed.
@@ -41,7 +41,7 @@ pub(crate) struct Holders {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SavedSession {
     pub(crate) id: HolderId,
-    /// If it is over, for how long it is still remembered.
+    /// Its TTL. If it is over, the time for which it is still remembered.
     pub(crate) ttl: Duration,
     /// Zero if it was closed. [`EXPIRED`], without a lease, if it has expired.
     pub(crate) remaining: Duration,
@@ -63,7 +63,8 @@ pub(crate) struct SavedTransaction {
     /// Its locks in the shard, sorted. Those that the export lacks are lost.
     pub(crate) locks: Vec<(LockName, Steps)>,
     pub(crate) undone: Vec<Range<u64>>,
-    /// Sorted; see [`Part::released`](crate::queue::Part). Each with its pieces that may be left.
+    /// Sorted; see [`Part::released`](crate::queue::Part). Each with its pieces that may still be
+    /// held.
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// Sorted; see [`Part::earlier`](crate::queue::Part). The bytes of an export have them among the released ones.
     pub(crate) earlier: Vec<(LockName, Vec<u64>)>,

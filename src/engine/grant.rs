@@ -2,13 +2,14 @@
 //!
 //! They run in this order, until one gives an answer:
 //!
-//! 1. [`grant_fast`](Engine::grant_fast): the thread has a *stamp* for this TTL and this reading of the clock, which is
-//!    the deadline in all forms that a grant needs. If not, `restamp` reads the clock and makes one.
+//! 1. [`grant_fast`](Engine::grant_fast): the thread has a *stamp* for this TTL and this reading of
+//!    the clock, which is the deadline in all forms that a grant needs. If it has none, `restamp`
+//!    reads the clock and makes one.
 //! 2. `grant_stamped`: the word of the bucket rules out the key, and one compare-and-swap grants the lease. Or the first lease in
 //!    the bucket is the key's, and the caller is refused.
 //! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few leases and no mark.
-//! 4. `grant_slow` in `slow.rs`: everything else that the table can decide, such as expired leases, a resize, or a
-//!    thread that has no place left under the limit on leases.
+//! 4. `grant_slow` in `slow.rs`: everything else that the table can decide, such as expired leases,
+//!    a resize, or a thread that has no slot left under the limit on leases.
 //! 5. `enter_now` in `queued/enter.rs`: the key has a queue, which decides.
 //!
 //! Steps 1 and 2 are inlined into the caller. A value that only a later step needs would take one of their registers.
@@ -66,8 +67,8 @@ impl Unstamped {
 }
 
 impl<L: Layout> Engine<L> {
-    /// Grants a lease in any mode that the table has room for, or says why not. Never waits. `None` if there is
-    /// no fast path for it: then the caller goes on with [`GrantHandler::grant`].
+    /// Grants a lease in any mode that the table can hold, or says why not. Never waits. `None` if
+    /// there is no fast path for it: then the caller goes on with [`GrantHandler::grant`].
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
@@ -116,7 +117,7 @@ impl<L: Layout> Engine<L> {
     #[cold]
     #[inline(never)]
     fn restamp(&self, state: Box<ThreadState>, ttl: Duration) -> Option<Box<ThreadState>> {
-        // The clock may be the user's code.
+        // The clock may be user code.
         thread_state::put_back(state);
         self.take_stamped(self.time.now(), ttl)
     }
@@ -188,8 +189,9 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// Ends an operation that a short path of the table has answered by the thread's stamp. If it has not, the state
-    /// comes back. If the attempt `is_second`, the first may have left a place. A grant has used that one.
+    /// Ends an operation that a short path of the table has answered by the thread's stamp. If it
+    /// has not, the state comes back. If the attempt `is_second`, the first may have left a slot. A
+    /// grant has used that one.
     #[inline(always)]
     fn conclude<'e>(
         &self,
@@ -258,7 +260,7 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// The same for a lease that others may stand beside.
+    /// The same for a lease that is not exclusive.
     #[cold]
     #[inline(never)]
     fn grant_beside(
@@ -278,7 +280,8 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// Grants such a lease with the thread's stamp, by a short walk. It stands beside others of its key only if it `may_join`.
+    /// Grants such a lease with the thread's stamp, by a short walk. It joins other leases of its
+    /// key only if it `may_join`.
     #[inline(always)]
     fn try_beside(
         &self,
@@ -381,7 +384,7 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// The same for a lease that others may stand beside, which the thread's lane may grant too.
+    /// The same for a lease that is not exclusive, which the thread's lane may grant too.
     #[inline(never)]
     pub(super) fn grant_shared_or_wait(
         &self,
@@ -397,7 +400,7 @@ impl<L: Layout> Engine<L> {
             self.queues()
                 .grant_in_lane(&mut state, asked, mode, Checks::All(given))
         {
-            // A short grant leaves no chores, and an engine with lanes has no limit.
+            // A short grant leaves no deferred work, and an engine with lanes has no limit.
             thread_state::put_back(state);
             return Ok(acquired);
         }
@@ -426,7 +429,7 @@ impl<L: Layout> Engine<L> {
         answer
     }
 
-    /// The rest of those two, if the short walk has no answer.
+    /// The rest of those two functions, if the short walk has no answer.
     #[cold]
     #[inline(never)]
     fn explain(

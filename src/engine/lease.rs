@@ -249,7 +249,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         self.engine.queues().read_holder(name, |holder| {
             let deadline = match name.entry {
                 BY_TOKEN => Some(holder.deadline()),
-                // Another entry may be left at any time, and takes its deadline along.
+                // Another entry may be left at any time, and then its deadline no longer counts.
                 entry => holder.entry_deadline(entry),
             };
             deadline.filter(|_| !holder.was_transferred)

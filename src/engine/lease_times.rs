@@ -1,4 +1,4 @@
-//! The times that follow from the terms of a queue's lease. These functions change nothing.
+//! The times that follow from the options of a queue's lease. These functions change nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::types::Loss;
 /// The least length of a lease that the manager renews, in ticks: one tick for each third.
 pub(super) const MIN_RENEWED_TICKS: u64 = 3;
 
-/// What the request asks of its lease, counted from `tick`.
+/// The entry that the request asks for, counted from `tick`.
 pub(super) fn entry(time: &Timeline, tick: u64, request: &Request, deadline: u64) -> Entry {
     let mut entry = entry_of(time, tick, request.plain.ttl, &request.options, deadline);
     entry.mode = request.mode;
@@ -54,8 +54,8 @@ pub(super) fn entry_of(
     entry
 }
 
-/// A tick that is not after the first renewal or the end of a lease, which is granted at the clock reading `now`. `None` if
-/// its terms may give it another deadline than that one.
+/// A tick that is not after the first renewal or the end of a lease, which is granted at the clock
+/// reading `now`. `None` if its options may give it another deadline than that one.
 #[inline]
 pub(super) fn first_due(
     time: &Timeline,
@@ -75,10 +75,10 @@ pub(super) fn first_due(
         .then_some(tick + part)
 }
 
-/// The deadline that other callers are told. It differs from the lease's own in two cases. If the lease's
-/// session has been closed since the lease was found live, it is the deadline that the session had. If
-/// the lease is one of an unfinished `acquire_all`, its time begins with the last key, so it is told as
-/// if that were granted now.
+/// The deadline that is reported to other callers. It differs from the lease's own in two cases. If
+/// the lease's session has been closed since the lease was found live, it is the deadline that the
+/// session had. If the lease is one of an unfinished `acquire_all`, its time begins with the last
+/// key, so it is reported as if that were granted now.
 pub(super) fn reported_deadline(time: &Timeline, holder: &Holder) -> u64 {
     let deadline = holder.deadline();
     match &holder.session {
@@ -89,12 +89,12 @@ pub(super) fn reported_deadline(time: &Timeline, holder: &Holder) -> u64 {
     }
 }
 
-/// How long the lease lasts, in nanoseconds, as other callers are told.
+/// How long the lease lasts, in nanoseconds, as it is reported to other callers.
 pub(super) fn remaining(time: &Timeline, holder: &Holder, now: u64) -> u64 {
     time.nanos_until(reported_deadline(time, holder), now)
 }
 
-/// The tick until which the key is kept free after a lease that has ended in that way.
+/// The end of the lock-delay after a lease that has ended in that way.
 pub(super) fn delayed_until(time: &Timeline, holder: &Holder, loss: Loss, now: u64) -> Option<u64> {
     let end = match loss {
         _ if is_clean(holder, loss) => None,
@@ -113,8 +113,8 @@ pub(super) fn delayed_until(time: &Timeline, holder: &Holder, loss: Loss, now: u
     until.max().filter(|&until| until > now)
 }
 
-/// The queue's leases that are over at that tick, swept or not, and the tick until which the key is kept
-/// free.
+/// The queue's leases that are over at that tick, swept or not, and the end of the key's
+/// lock-delay.
 pub(super) fn over_and_delayed(
     time: &Timeline,
     queue: &KeyQueue,
@@ -125,7 +125,7 @@ pub(super) fn over_and_delayed(
         let holder = queue.holders.get(token)?;
         delayed_until(time, holder, loss, tick)
     };
-    // A lease that is not swept yet keeps the key free as it will when it is swept.
+    // A lease that is not swept yet counts with the lock-delay that its sweep will begin.
     let lock_delay_end = over.iter().filter_map(left_by).chain(queue.delayed_until);
     let lock_delay_end = lock_delay_end.filter(|&until| until > tick).max();
     (over, lock_delay_end)

@@ -98,7 +98,8 @@ impl Observers {
         }
     }
 
-    /// A new stream with room for `room` events. Either [`close`](Self::close) finds it, or it is closed here.
+    /// A new stream that buffers `capacity` events. Either [`close`](Self::close) finds it, or it
+    /// is closed here.
     pub(super) fn subscribe(&self, capacity: usize, is_closed: impl Fn() -> bool) -> Arc<Stream> {
         let stream = Stream::new(capacity);
         let mut streams = self.streams.lock();

@@ -1,4 +1,4 @@
-//! Reports for metrics recorders and tracing subscribers, which are the user's code.
+//! Reports for metrics recorders and tracing subscribers, which are user code.
 //!
 //! They are kept in the thread's state, and delivered after the operation, with no lock held.
 
@@ -17,11 +17,11 @@ use crate::types::Key;
     allow(dead_code, reason = "each feature hears of some of it")
 )]
 pub(crate) enum Report {
-    /// A waiting acquisition got its answer after so many nanoseconds.
+    /// A waiting acquisition got its answer after this many nanoseconds.
     Waited(u64),
     /// An acquisition has left its queue with nothing.
     GaveUp,
-    /// A lease has ended that was held for so many nanoseconds.
+    /// A lease has ended that was held for this many nanoseconds.
     Held(u64),
     Deadlock(Box<Cycle>),
     /// The manager stops renewing a lease, which has reached its `max_hold`.
@@ -81,8 +81,8 @@ impl Report {
     }
 }
 
-/// Delivers reports to recorders and subscribers. If one of them panics, the others get theirs all the same.
-/// The caller holds no lock, or has postponed the user's code.
+/// Delivers reports to recorders and subscribers. If one of them panics, the other reports are
+/// still delivered. The caller holds no lock, or has postponed user code.
 pub(crate) fn deliver(reports: Vec<Report>) {
     call_each(reports, |report| report.deliver());
 }

@@ -1,4 +1,4 @@
-//! A lease as a caller sees it, wherever it stands.
+//! A lease as a caller sees it, in the table or in a queue.
 
 use super::lease_times::reported_deadline;
 use super::ticks::Timeline;
@@ -22,7 +22,7 @@ impl Seen {
         }
     }
 
-    /// A lease with these contents, for a caller that does not need to know where it stands.
+    /// A lease with these contents, for a caller that does not need to know where it is stored.
     pub(crate) fn plain(contents: Contents) -> Self {
         Self {
             contents,
@@ -46,7 +46,7 @@ impl Seen {
         }
     }
 
-    /// The same with the deadline that other callers are told.
+    /// The same with the deadline that is reported to other callers.
     pub(in crate::engine) fn reported(time: &Timeline, key: Key, holder: &Holder) -> Self {
         Self::queued(key, holder, reported_deadline(time, holder))
     }

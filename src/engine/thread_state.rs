@@ -4,10 +4,11 @@
 //! it, each at its engine's number (`identity.rs`), so a thread finds any of them in constant time. An operation
 //! takes the state out of the slot, and puts it back at its end, so no borrow has to be tracked.
 //!
-//! The first places of the list are *near*: beside the slot, where a grant reaches them without a borrow.
+//! The first entries of the list are *near*: beside the slot, where a grant reaches them without a
+//! borrow.
 //!
-//! Numbers are reused, so the state at a number may be that of an engine that is gone. Only the whole id says
-//! whose a state is.
+//! Numbers are reused, so the state at a number may be that of an engine that is gone. Only the
+//! whole id identifies the engine of a state.
 //!
 //! A thread gives its states back to their engines when it ends. If an engine is gone, its state is dropped
 //! the next time that the thread uses a new engine. Dropping a state may run any code, so the list is never
@@ -35,7 +36,7 @@ use crate::sync::{Arc, MODELLED, facade};
 use crate::table::Local;
 use crate::types::{Key, Loss};
 
-/// What this file needs of an engine: it opens a thread's state, and takes it back.
+/// The interface of an engine for this file: it opens a thread's state, and takes it back.
 pub(crate) trait StateOwner: Debug + Send + Sync {
     /// The id of the engine, which no other engine of this process ever has.
     fn id(&self) -> u64;
@@ -43,7 +44,7 @@ pub(crate) trait StateOwner: Debug + Send + Sync {
     fn open(&self) -> Local;
     /// Its lane.
     fn lane(&self) -> u32;
-    /// Does what an operation that was interrupted has left to do, as far as possible.
+    /// Does the deferred work of an interrupted operation, as far as possible.
     fn wind_up(&self, state: &mut ThreadState);
     /// Takes back the cells and the counters of a state that is dropped.
     fn close(&self, state: &mut ThreadState);
@@ -51,24 +52,26 @@ pub(crate) trait StateOwner: Debug + Send + Sync {
     fn weak(&self) -> Weak<dyn StateOwner>;
 }
 
-/// What a thread keeps for one engine.
+/// A thread's state for one engine.
 #[derive(Debug)]
 pub(crate) struct ThreadState {
-    /// The table's part: free cells, counters, and what the operation under way leaves to do.
+    /// The table's part: free cells, counters, and the deferred work of the running operation.
     pub(crate) local: Local,
     /// Wakers of the waiters that this operation has granted a lease to. They are woken after it.
     pub(crate) wakes: Vec<Waker>,
-    /// Reports for metrics recorders and tracing subscribers. They are told after the operation.
+    /// Reports for metrics recorders and tracing subscribers. They are delivered after the
+    /// operation.
     pub(crate) reports: Vec<Report>,
-    /// Waiters that this operation has looked at. The last reference to a waiter drops a waker, which must not happen
-    /// under a lock.
+    /// Waiters that this operation has used. The last reference to a waiter drops a waker, which
+    /// must not happen under a lock.
     pub(crate) waiters: Vec<Arc<Waiter>>,
     /// The session that this thread has used last.
     pub(crate) session: Option<Arc<SessionCore>>,
     /// The lane in which it grants the leases of busy keys (`queue/lanes.rs`).
     pub(crate) lane: u32,
     pub(crate) contention: Contention,
-    /// The name of the key that it has locked last while the engine was observed. The event of an end comes after the label.
+    /// The name of the key that it has locked last while the engine was observed. The event of an
+    /// end is emitted when the label is gone.
     pub(crate) named: Option<(Key, Arc<str>)>,
     id: u64,
     /// Made while the thread is ending: dropped after one operation.
@@ -102,7 +105,7 @@ impl ThreadState {
             .extend(signals.filter_map(|signal| signal.set(loss)));
     }
 
-    /// Whether there is something to wake or to tell after the operation.
+    /// Whether the operation has left wakers to call, reports to deliver or waiters to drop.
     #[inline]
     pub(crate) fn has_notifications(&self) -> bool {
         !(self.wakes.is_empty() & self.reports.is_empty() & self.waiters.is_empty())
@@ -131,8 +134,8 @@ impl Drop for ThreadState {
             return;
         };
         if thread::panicking() {
-            // An operation was interrupted by a panic. What it has left to do is done now. A second panic on the
-            // way out would end the process, so it is caught.
+            // An operation was interrupted by a panic. Its deferred work is done now. A second
+            // panic during unwinding would end the process, so it is caught.
             let _ = catch_unwind(AssertUnwindSafe(|| engine.wind_up(self)));
         } else {
             engine.wind_up(self);
@@ -144,7 +147,8 @@ impl Drop for ThreadState {
 /// The states of the engines used before the last one.
 #[derive(Debug)]
 struct List {
-    /// By the engine's number, but for those that are near. Boxed, because a state is over a kilobyte and moves to and from the slot.
+    /// By the engine's number, except for those that are near. Boxed, because a state is over a
+    /// kilobyte and moves to and from the slot.
     entries: Vec<Entry>,
     /// [`identity::engines_gone`] at the last sweep.
     swept_at: u64,
@@ -173,8 +177,8 @@ impl List {
         put(&mut self.entries[at])
     }
 
-    /// Takes out the states of engines that are gone. Looks at the states only if an engine has gone since the last
-    /// sweep, so that a thread's first use of n engines does not take n^2 steps.
+    /// Takes out the states of engines that are gone. Checks the states only if an engine has gone
+    /// since the last sweep, so that a thread's first use of n engines does not take n^2 steps.
     fn sweep(&mut self) -> Vec<ThreadState> {
         let gone = identity::engines_gone();
         if mem::replace(&mut self.swept_at, gone) == gone {
@@ -218,7 +222,7 @@ facade::thread_local! {
 type Slot = Cell<Option<ManuallyDrop<Box<ThreadState>>>>;
 type Entry = Option<Box<ThreadState>>;
 
-/// The number of near places.
+/// The number of near entries.
 const NEAR: usize = if MODELLED { 1 } else { 32 };
 
 struct Slots {
@@ -235,7 +239,7 @@ fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
     )
 }
 
-/// Runs `f` on the place of that number, if it is near.
+/// Runs `f` on the entry of that number, if it is near.
 fn with_near<R>(at: usize, f: impl FnOnce(&mut Entry) -> R) -> Option<R> {
     with_slots(|slots| {
         let slot = slots.near.get(at)?;
@@ -267,8 +271,8 @@ fn with_list<R>(f: impl FnOnce(&mut List) -> R) -> Option<R> {
 
 /// Takes the state out of this thread's slot, if it `is_right`.
 ///
-/// Only for operations that call no code of the user's. If such code called the manager, the inner call would
-/// put a state of its own into the slot. [`put`] copes with that, and [`put_back`] does not.
+/// Only for operations that call no user code. If such code called the manager, the inner call
+/// would put a state of its own into the slot. [`put`] copes with that, and [`put_back`] does not.
 #[inline(always)]
 pub(crate) fn take_if(is_right: impl FnOnce(&ThreadState) -> bool) -> Option<Box<ThreadState>> {
     let state = ManuallyDrop::into_inner(with_last(Cell::take)?);
@@ -313,7 +317,7 @@ fn switch(last: Box<ThreadState>, id: u64) -> Option<Box<ThreadState>> {
                 Some(ManuallyDrop::into_inner(state))
             }
             (one, other) => {
-                // In this order: both may be the same place, and then `other` is none.
+                // In this order: both may be the same entry, and then `other` is none.
                 to.set(other);
                 from.set(one);
                 switch_slow(last, id)
@@ -358,7 +362,7 @@ pub(crate) fn take<E: StateOwner>(engine: &E) -> Box<ThreadState> {
     }
 }
 
-/// Puts a state back after an operation that may have called code of the user's. If that code has used a
+/// Puts a state back after an operation that may have called user code. If that code has used a
 /// manager, there is another state in the slot by now.
 pub(crate) fn put(state: Box<ThreadState>) {
     if state.transient {

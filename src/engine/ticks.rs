@@ -162,7 +162,7 @@ impl Timeline {
         self
     }
 
-    /// How long a thread may sleep that has something to do after `left`.
+    /// How long a thread may sleep if it has work after `left`.
     pub(crate) fn max_sleep(&self, left: Duration) -> Duration {
         // The system's timers stand still while the machine is suspended. With one long sleep, work that has
         // become due meanwhile would wait for the rest of that sleep.
@@ -200,8 +200,9 @@ impl Timeline {
         }
     }
 
-    /// The same if one load can tell. If not, a number that is not below [`now`](Self::now), and equals no reading
-    /// that a deadline was made of. So a fast path compares it without another test, and falls back if that fails.
+    /// The same if one load is enough. If not, a number that is not below [`now`](Self::now), and
+    /// equals no reading that a deadline was made of. So a fast path compares it without another
+    /// test, and falls back if that fails.
     #[inline(always)]
     pub(crate) fn now_at_most(&self) -> u64 {
         self.ticking.at_most()
@@ -284,8 +285,9 @@ impl Timeline {
         Ok(nanos.saturating_add(self.slack))
     }
 
-    /// The tick at which a lease of `ttl` is over that is granted at the reading `now`. If shards have terms, a slow path asks
-    /// [`AuthorityHandler::deadline`](super::authority::AuthorityHandler::deadline) instead.
+    /// The tick at which a lease of `ttl` is over that is granted at the reading `now`. If shards
+    /// have terms, a slow path asks
+    /// [`TermHandler::deadline`](super::authority::TermHandler::deadline) instead.
     #[inline(always)]
     pub(crate) fn deadline(&self, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
         let deadline = self.deadline_of(now, ttl)?;

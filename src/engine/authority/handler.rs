@@ -42,10 +42,10 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             self.engine.time.stop_grants();
         }
         let shut = self.in_steps(|thread, steps| self.engine.table.shut(thread, steps));
-        // An `acquire_all` that has some of its keys must start again, because those leases are from before.
-        // One that has none keeps its place in the queue. If a token was issued before the table was shut,
-        // its lease is in the session's book by the time that the queue can be locked. So each queue is
-        // locked once first.
+        // An `acquire_all` that has some of its keys must start again, because those leases are
+        // from before. One that has none keeps its position in the queue. If a token was issued
+        // before the table was shut, its lease is in the session's book by the time that the queue
+        // can be locked. So each queue is locked once first.
         self.engine.queues.synchronize();
         self.engine.sessions().close_gathering();
         self.end_if_lost();
@@ -76,9 +76,10 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         opened
     }
 
-    /// Goes on with a block that does not follow on the last one. The authority stands meanwhile, and with it
-    /// all leases, renewals and waiters. While the table is shut, a grant is refused as it is when a block is
-    /// late. False if there is no memory for it, or if the manager resigns.
+    /// Goes on with a block that does not follow on the last one. The authority stays valid
+    /// meanwhile, and with it all leases, renewals and waiters. While the table is shut, a grant is
+    /// refused as it is when a block is late. False if there is no memory for it, or if the manager
+    /// resigns.
     pub(in crate::engine) fn change_block(self, block: Block) -> bool {
         let shut = self.in_steps(|thread, steps| self.engine.table.shut(thread, steps));
         if !shut || !self.open_table(block) {
@@ -114,7 +115,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         let until = Instant::now().checked_add(timeout);
         wake_before_blocking();
         loop {
-            // Read without the lock: the clock may be the user's code, which may call the manager.
+            // Read without the lock: the clock may be user code, which may call the manager.
             let now = self.engine.time.now();
             let mut state = self.engine.authority.state.lock();
             // `is_open` alone is not enough: the limit may have passed, and no thread has closed the engine
@@ -177,7 +178,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         }
     }
 
-    /// Serves all that waits for the term of a node, or of one of its shards.
+    /// Serves all waiters for the term of a node, or of one of its shards.
     pub(in crate::engine) fn serve_after_lapse(self, span: Option<&Span>) {
         let engine = self.engine;
         // A thread in `wait_until_open` reads the limit under this lock: it sees the new one, or waits already.
@@ -225,7 +226,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         self.close_to_grants();
         self.engine.authority.changed.notify_all();
         self.engine.authority.wake();
-        // The acquisitions that wait for the authority are told that it will not come back.
+        // The acquisitions that wait for the authority fail: it will not come back.
         self.engine.authority.is_back.store(true, Ordering::Release);
         self.serve_waiters();
     }
@@ -253,9 +254,9 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             return false;
         }
         self.engine.expiry().advance();
-        // The counts may lag: a grant is counted after it is published. So if they say that there is no lease,
-        // each place is checked. The table is shut, so no lease appears there, and an operation on a queue
-        // holds the queue's lock.
+        // The counts may lag: a grant is counted after it is published. So if they say that there
+        // is no lease, the table and the queues are read. The table is shut, so no lease appears
+        // there, and an operation on a queue holds the queue's lock.
         self.engine.threads.totals().leases <= 0 && checkpoint::save(self.engine).len() == 0
     }
 
@@ -268,8 +269,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         })
     }
 
-    /// Runs an operation of several steps, with what follows from it after each step: some steps move many
-    /// leases.
+    /// Runs an operation of several steps, with its deferred work after each step: some steps move
+    /// many leases.
     fn in_steps(self, step: impl Fn(&mut ThreadState, &mut Steps) -> Option<bool>) -> bool {
         let mut steps = Steps::default();
         loop {

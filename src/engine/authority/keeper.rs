@@ -1,22 +1,24 @@
 //! The keeper of a reservation: it keeps the manager's authority alive, and reserves blocks of tokens. It is
 //! the only caller of the backend.
 //!
-//! | state | until | what happens |
-//! |---|---|---|
-//! | without authority | a campaign is won | acquisitions fail with `AuthorityLost`; one campaign follows the other |
-//! | won, but leases of an earlier term may be live | these are over | the authority is kept alive; still no grants |
-//! | with authority | it is lost, or its term is over | grants; the authority is renewed every third of the term; a block is reserved when half of the last one is granted |
-//! | resigning | no lease is held | no grants |
-//! | resigned | for ever | no grants |
+//! Its states are:
+//!
+//! - *Without authority*, until a campaign is won. Acquisitions fail with `AuthorityLost`, and one
+//!   campaign follows the other.
+//! - *Won*, while leases of an earlier term may be live. The authority is kept alive, but nothing
+//!   is granted yet.
+//! - *With authority*, until that is lost or its term is over. The manager grants. The authority is
+//!   renewed every third of the term, and a block is reserved when half of the last one is granted.
+//! - *Resigning*, until no lease is held, and then *resigned* for ever. Nothing is granted.
 //!
 //! [`Keeper::maintain`] runs one step. It calls `campaign` without authority, and `keep` with it. `keep` renews
 //! the term (`ask_term`), and then calls `open` for the first block of a term, or `keep_supplied` for the
 //! next one.
 //!
-//! The term counts from before the backend was asked. The manager's limit lies before the end of the term, by
-//! a margin for clocks of different speed and by the clock's resolution. No lease is live beyond the
-//! limit. So a successor that gets the authority after the term meets no live lease, even if this process
-//! stands still meanwhile.
+//! The term counts from before the backend was asked. The manager's limit lies before the end of
+//! the term, by a margin for clocks of different speed and by the clock's resolution. No lease is
+//! live beyond the limit. So a successor that gets the authority after the term meets no live
+//! lease, even if this process is paused meanwhile.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -34,14 +36,14 @@ use crate::sync::wake::{has_postponed, wake_before_blocking};
 
 /// How long a campaign waits. Closing a manager may have to wait as long.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(250);
-/// How soon a campaign is tried again that has found another manager with the authority.
+/// The pause after a campaign that has found another manager with the authority.
 const RETRY_HELD: Duration = Duration::from_millis(50);
 /// How soon a call that failed is tried again.
 const RETRY: Duration = Duration::from_millis(200);
 /// How often a resigning manager checks whether its leases are over.
 const RESIGNING: Duration = Duration::from_millis(10);
 
-/// A backend, with what the manager has got from it.
+/// A backend, with the state of the authority that it has granted.
 pub(crate) struct Keeper {
     backend: Box<dyn Reservation>,
     tokens: NonZeroU64,
@@ -49,7 +51,7 @@ pub(crate) struct Keeper {
     state: KeeperState,
     /// The latest limit that leases were granted under.
     limit: u64,
-    /// The clock reading from which on the next block can be asked for again.
+    /// The clock reading from which the next block can be asked for again.
     next_block: u64,
     /// The last step has stopped before it called the backend; see [`pauses`](Self::pauses).
     paused: bool,
@@ -96,8 +98,8 @@ impl Keeper {
         }
     }
 
-    /// Does what is due, and waits for the authority for up to `timeout`. Returns how soon it has to be
-    /// called again; `None` if only when the thread is woken.
+    /// Does the work that is due, and waits for the authority for up to `timeout`. Returns how soon
+    /// it has to be called again; `None` if only when the thread is woken.
     fn maintain(&mut self, engine: &Engine, timeout: Duration) -> Option<Duration> {
         self.resumes = std::mem::take(&mut self.paused);
         if engine.authority.is_resigning() {
@@ -296,9 +298,9 @@ impl Keeper {
         Ok(())
     }
 
-    /// Whether the step has to stop here, before it calls the backend. That may take long, and the wakers that
-    /// the step has postponed must not wait for it. A step that resumes does not stop again, whatever it has
-    /// postponed: on a busy manager there may always be some.
+    /// Whether the step has to stop here, before it calls the backend. That may take long, and the
+    /// wakers that the step has postponed must not wait for it. A step that resumes does not stop
+    /// again, even with postponed wakers: a busy manager may always have some.
     fn pauses(&mut self) -> bool {
         self.paused = !self.resumes && has_postponed();
         self.paused
@@ -419,7 +421,8 @@ fn keep(engine: &Engine) {
     end(engine);
 }
 
-/// What the keeper's thread does between two sleeps. Returns how long it may sleep; `None` for ever.
+/// The work of the keeper's thread between two sleeps. Returns how long it may sleep; `None` for
+/// ever.
 pub(crate) fn step(engine: &Engine) -> Option<Duration> {
     let began = Instant::now();
     engine.authority.start_step();
@@ -439,8 +442,9 @@ pub(crate) fn step(engine: &Engine) -> Option<Duration> {
     }
 }
 
-/// Runs a step of the keeper, and wakes the tasks that it has news for. Returns how soon to call this again;
-/// `None` if only when the keeper's thread is woken. The error is a panic of the backend.
+/// Runs a step of the keeper, and wakes the tasks that it has answered. Returns how soon to call
+/// this again; `None` if only when the keeper's thread is woken. The error is a panic of the
+/// backend.
 pub(crate) fn maintain(engine: &Engine, timeout: Duration) -> thread::Result<Option<Duration>> {
     loop {
         let Some(mut maintenance) = engine.authority.maintain() else {

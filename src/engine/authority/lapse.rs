@@ -1,16 +1,21 @@
-//! What a term means for a lease, and what happens when it lapses.
+//! The effect of a term on a lease. A *term* is the time for which a manager has the authority to
+//! grant; a *lapse* is the time from its end until its renewal.
 //!
-//! | the term of the key | grants and renewals | the lease | its waiters |
-//! |---|---|---|---|
-//! | stands | served | live; its holder is told the earlier of its deadline and the end of the term | served |
-//! | has lapsed | `AuthorityLost` | not live; `lost` resolves; it still expires, unless a renewal on a node or an automatic one prolongs it | wait |
-//! | is renewed late | served | live again, unless it has expired | served in their order |
-//! | is lost for good | `AuthorityLost` | has expired at the end of the term | wait for the next term |
+//! - *The key's term is valid.* Grants, renewals and waiters are served. The lease is live, and its
+//!   holder gets the earlier of its deadline and the end of the term.
+//! - *It has lapsed.* Grants and renewals fail with `AuthorityLost`, and waiters wait. The lease is
+//!   not live, and `lost` resolves. It still expires, unless a renewal on a node or an automatic
+//!   one prolongs it.
+//! - *It is renewed late.* All are served again, the waiters in their order. The lease is live
+//!   again, unless it has expired.
+//! - *It is lost for good.* Grants and renewals fail with `AuthorityLost`, and waiters wait for the
+//!   next term. The lease has expired at the end of the term.
 //!
 //! A term is lost for good if a reservation's backend says so, or if a shard skips an epoch during a lapse. Then another
 //! manager may have granted the keys.
 //!
-//! Each operation compares the time with the term by itself. An alarm at the end of the term only tells the watchers.
+//! Each operation compares the time with the term by itself. An alarm at the end of the term only
+//! notifies the watchers.
 //!
 //! - *A watcher* against *the alarm*. The watcher adds its signal, *then* reads the time. The alarm reads the time, *then*
 //!   the signals, under the same locks. So one of them sets the signal.
@@ -29,7 +34,8 @@ use crate::table::Layout;
 use crate::types::{Key, Loss};
 
 impl<L: Layout> AuthorityHandler<'_, L> {
-    /// The tick until which no other manager grants what that lock has. The caller holds no lock of a space.
+    /// The tick until which no other manager grants the key or range of that lock. The caller holds
+    /// no lock of a space.
     pub(crate) fn term_end(self, key: Key, token: u64) -> u64 {
         let (time, spaces) = (&self.engine.time, self.engine.spaces());
         if !time.has_shard_terms() {
@@ -61,12 +67,12 @@ impl<L: Layout> AuthorityHandler<'_, L> {
             .confirm_within(self.term_end(key, token), deadline)
     }
 
-    /// Makes sure that an alarm rings by that tick, at which a term ends.
+    /// Makes sure that an alarm fires by that tick, at which a term ends.
     pub(in crate::engine) fn watch_term(self, end: u64) {
         let alarm = &self.engine.authority.alarm;
         if end != ENDLESS && alarm.fetch_min(end, Ordering::SeqCst) > end {
             self.engine.expiry().alarm(end, move |engine| {
-                // An earlier alarm that was set later has set its own successor.
+                // If an earlier alarm was set after this one, it has set its own successor.
                 let alarm = &engine.authority.alarm;
                 let _ = alarm.compare_exchange(end, ENDLESS, Ordering::SeqCst, Ordering::SeqCst);
                 engine.authority().check_terms();
@@ -74,7 +80,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         }
     }
 
-    /// Tells the watchers of the leases whose terms have lapsed, and sets the next alarm.
+    /// Notifies the watchers of the leases whose terms have lapsed, and sets the next alarm.
     fn check_terms(self) {
         let (engine, time) = (self.engine, &self.engine.time);
         let (tick, safe) = (time.tick_of(time.precise_now()), time.safe_tick());

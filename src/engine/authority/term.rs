@@ -1,4 +1,4 @@
-//! What an operation asks about the term of its key. `lapse.rs` says what a term means for a lease.
+//! Checks an operation against the term of its key. `lapse.rs` has the effect of a term on a lease.
 
 use std::time::Duration;
 
@@ -77,8 +77,8 @@ impl<'e, L: Layout> TermHandler<'e, L> {
         if self.time.authority(now) == Some(Duration::ZERO) {
             return AcquireError::AuthorityLost;
         }
-        // The block is being changed. This is read first: if the table is still shut after it, it is the block
-        // before.
+        // The block is being changed. This is read first: if the table is still shut after it, the
+        // value is that of the previous block.
         let before = self.authority.last_token.load(Ordering::Acquire);
         let (wanted, last) = match self.table.last_allowed() {
             0 => (wanted.max(before + 1), before),
@@ -87,7 +87,7 @@ impl<'e, L: Layout> TermHandler<'e, L> {
         AcquireError::TokensNotReserved { wanted, last }
     }
 
-    /// Whether the authority may come back, so that waiters keep their places without it.
+    /// Whether the authority may come back, so that waiters keep their positions without it.
     pub(in crate::engine) fn may_return(self) -> bool {
         self.authority.campaigns() || self.table.routes.is_some()
     }

@@ -20,9 +20,10 @@ pub(crate) fn restore<L: Layout>(
     grace: Duration,
 ) -> Result<(), RestoreError> {
     let leases = content.len() + content.kept.len();
-    // A checkpoint is not of one moment: a place may have passed from one of its leases to another in between, so it
-    // may have a few more than `max_keys`. They keep their places, and the next ones are given when enough of them
-    // have ended. (Of a replica, `Content::check` has compared the number with the limit of the log.)
+    // A checkpoint is not an atomic snapshot: a slot may have passed from one of its leases to
+    // another in between, so it may have a few more than `max_keys`. They keep their slots, and the
+    // next ones are given when enough of them have ended. (Of a replica, `Content::check` has
+    // compared the number with the limit of the log.)
     let limit = L::MAX_LEASES;
     if leases > limit {
         return Err(RestoreError::MaxKeys { leases, limit });
@@ -107,8 +108,8 @@ impl<L: Layout> Restorer<'_, L> {
         resumed.ok_or(RestoreError::TooLong { key, grace })
     }
 
-    /// The tick that is `left` nanoseconds away, or the last one. After a restart a key is kept free for longer rather
-    /// than shorter.
+    /// The tick that is `left` nanoseconds away, or the last one. After a restart a lock-delay is
+    /// rather too long than too short.
     fn after(self, left: u64) -> u64 {
         let time = &self.engine.time;
         time.resumed(self.now, left).unwrap_or(time.last_tick())

@@ -34,7 +34,7 @@ pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
 pub(in crate::engine) struct Saver<'e, L: Layout> {
     engine: &'e Engine<L>,
     pub(in crate::engine) now: u64,
-    /// The holders are still there after a move. So what the manager would renew for them is saved too.
+    /// The holders are still there after a move. So their automatic renewals are saved too.
     is_export: bool,
     leases: Vec<Saved>,
     kept: Vec<SavedDelay>,
@@ -42,7 +42,7 @@ pub(in crate::engine) struct Saver<'e, L: Layout> {
     pub(in crate::engine) ranges: Vec<SavedRange>,
     /// The keys and tokens of the leases that were transferred. Only an export has them.
     pub(in crate::engine) transferred: Vec<(Key, u64)>,
-    /// Only for an export, too.
+    /// Only an export has these, too.
     pub(in crate::engine) numberings: Vec<((Key, u64), Numbering)>,
 }
 
@@ -151,7 +151,7 @@ impl<'e, L: Layout> Saver<'e, L> {
             .extend(numbering.map(|numbering| ((key, holder.token), numbering)));
     }
 
-    /// The number of entries and kept keys so far.
+    /// The number of entries and lock-delays so far.
     pub(in crate::engine) fn len(&self) -> usize {
         self.leases.len() + self.kept.len()
     }
@@ -170,7 +170,7 @@ fn remaining(time: &Timeline, tick: u64, now: u64) -> u64 {
     time.nanos_until(tick, now).min(nanos(LONGEST_TTL))
 }
 
-/// A token such that no token granted before the call is above it.
+/// An upper bound of all tokens that were granted before the call.
 fn newest_token<L: Layout>(engine: &Engine<L>) -> u64 {
     let bits = engine.scan().class_bits();
     let newest = |class| {

@@ -16,8 +16,8 @@ use crate::engine::{Engine, after_op};
 use crate::sync::Ordering;
 use crate::table::{GROUPS_A_STEP, Layout, Visit};
 
-/// Number of cells that a turn looks at between two readings of the clock. Each look takes some hundred
-/// nanoseconds.
+/// The number of cells that a turn visits between two readings of the clock. Each visit takes some
+/// hundred nanoseconds.
 const VISITS_PER_READING: u64 = 256;
 
 /// Turns the wheel.
@@ -45,12 +45,12 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
                 self.engine.table.keep_sized(thread);
                 self.engine.table.help_resize(thread, GROUPS_A_STEP);
             }
-            // The chores may have registered leases that are due already.
+            // The deferred work may have registered leases that are due already.
             while thread.has_deferred_work() {
                 after_op::do_deferred_work(self.engine, thread);
                 self.turn(thread);
             }
-            // Hands on the places of a thread that died of a second panic before it could.
+            // Hands on the slots of a thread that died of a second panic before it could.
             self.engine.queues().hand_on_slots(thread);
             let ended = thread.counters.expired.load(Ordering::Relaxed) - before;
             (ended, self.engine.table.catch_up(thread))
@@ -87,8 +87,8 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
         }
     }
 
-    /// Reads the clock again during a long turn. The last leases of such a turn are reported late, and the
-    /// lag that is counted for them has to say so.
+    /// Reads the clock again during a long turn. The last leases of such a turn are reported late,
+    /// and the lag that is counted for them has to show that.
     #[cold]
     #[inline(never)]
     fn read_clock(self, thread: &mut ThreadState) {
@@ -106,8 +106,9 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
         turn.into_iter().chain(trim).min()
     }
 
-    /// The same for a caller that is not woken when an earlier tick is registered. While another thread is
-    /// turning the wheel, the answer is "now": the cells that it has in hand are in no list.
+    /// The same for a caller that is not woken when an earlier tick is registered. While another
+    /// thread is turning the wheel, the answer is "now": the cells that it is visiting are in no
+    /// list.
     pub(crate) fn next_wakeup(self) -> Option<u64> {
         let due = self
             .engine

@@ -11,25 +11,25 @@
 //!
 //! | thread | is | until |
 //! |---|---|---|
-//! | first of the list | turning the wheel, or asleep for as long as the wheel allows | its future is ready, or its time is up |
-//! | any other | asleep | its waker is called, its time is up, or it becomes the first |
+//! | the first | turning the wheel, or asleep until its next tick | it is ready, or times out |
+//! | any other | asleep | it is woken, times out, or is first |
 //!
-//! - *A thread becomes the first* against *it goes to sleep*. The thread that leaves changes the list, and
-//!   then unparks the new first. Each thread looks at the list, and then parks. If the change comes before
-//!   the look, the thread sees that it is the first. If the change comes after the look, so does the unpark,
-//!   and `park` returns at once. No code of the user's runs between the look and `park`: it could park the
-//!   thread itself, and use up the unpark.
+//! - *A thread becomes the first* against *it goes to sleep*. The thread that leaves changes the
+//!   list, and then unparks the new first. Each thread checks the list, and then parks. If the
+//!   change comes before the check, the thread sees that it is the first. If the change comes after
+//!   the check, so does the unpark, and `park` returns at once. No user code runs between the check
+//!   and `park`: it could park the thread itself, and use up the unpark.
 //! - *A registration* against *the first thread goes to sleep*. The rules are those of a driver
-//!   (`wheel.rs`), with one more step: a thread that registers an earlier tick than the sleep allows
-//!   looks in the list for the thread to wake. A thread is the first in the list before it says how long it
-//!   will sleep. So the registering thread finds it, or finds a later first thread that has yet to look at
-//!   the wheel.
+//!   (`wheel.rs`), with one more step: a thread that registers an earlier tick than the sleep
+//!   allows searches the list for the thread to wake. A thread is the first in the list before it
+//!   publishes the length of its sleep. So the registering thread finds it, or finds a later first
+//!   thread that has yet to check the wheel.
 //!
 //! # In a waker
 //!
-//! A waker may block the thread that has called it. If that is the driver, the driver turns the wheel from
-//! there, and if it is the keeper of the reservation, that goes on with its steps. The waker may wait for a lease
-//! that expires, or for the manager's authority.
+//! A waker may block the thread that has called it. If that is the driver, the driver turns the
+//! wheel from there, and if it is the keeper of the reservation, the keeper runs its steps from
+//! there. The waker may wait for a lease that expires, or for the manager's authority.
 //!
 //! # On a manual clock
 //!
@@ -145,7 +145,7 @@ impl Wake for Parker {
 /// The threads that are blocked in a manager without a driver, on a clock that runs in real time. The first
 /// one turns the wheel; see the head of this file.
 ///
-/// While this lock is held, no other lock is taken and no code of the user's runs.
+/// While this lock is held, no other lock is taken and no user code runs.
 #[derive(Debug, Default)]
 pub(super) struct Blocked(Mutex<Vec<Arc<Parker>>>);
 
@@ -169,8 +169,8 @@ impl Blocked {
         let mut blocked = self.0.lock();
         let index = blocked.iter().position(|other| Arc::ptr_eq(other, parker));
         if let Some(index) = index {
-            // The last thread of the list takes the free place. It came last, so it will probably wait for
-            // longest.
+            // The last thread of the list takes the free index. It came last, so it will probably
+            // wait for longest.
             blocked.swap_remove(index);
             if index == 0
                 && let Some(first) = blocked.first()
@@ -181,7 +181,7 @@ impl Blocked {
     }
 }
 
-/// What a blocked thread does for its engine.
+/// The work that a blocked thread does for its engine.
 enum Role<'e> {
     /// Nothing: there is a driver, or the engine is gone.
     Driven,
@@ -191,7 +191,7 @@ enum Role<'e> {
     Listed(&'e Engine, &'e Arc<Parker>),
     /// Turns the wheel: it is the driver, in a waker.
     Driver(&'e Engine),
-    /// Keeps the reservation: it is the keeper, in a waker.
+    /// Maintains the reservation: it is the keeper, in a waker.
     Keeper(&'e Engine),
 }
 

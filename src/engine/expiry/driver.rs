@@ -88,17 +88,17 @@ fn drive(engine: &Engine) {
     }
 }
 
-/// Does what is due, and then sleeps until more is due, or until the thread is unparked. `sleep` gets the
-/// longest time that it may take.
+/// Does the work that is due, and then sleeps until more is due, or until the thread is unparked.
+/// `sleep` gets the longest time that it may take.
 ///
-/// Only one thread of a manager does this at a time. No code of the user's runs between the look at the wheel
-/// and the sleep: it could use up an unpark.
+/// Only one thread of a manager does this at a time. No user code runs between the check of the
+/// wheel and the sleep: it could use up an unpark.
 pub(super) fn turn(engine: &Engine, sleep: impl FnOnce(Option<Duration>)) {
     failpoint!("driver/turning");
     engine.expiry().advance();
     // If this runs within a waker, the turn has only noted which tasks to wake.
     wake_before_blocking();
-    // Read before the look at the wheel, because the clock may be the user's code.
+    // Read before the check of the wheel, because the clock may be user code.
     let now = engine.time.precise_now();
     let next = engine.expiry().next_due();
     if next == Some(0) {

@@ -1,8 +1,9 @@
-//! Drops what is kept of keys that are no longer in use: their names (`table/names/pins.rs`), and their entries in a node's
-//! index (`table/shard_index.rs`).
+//! Drops the leftovers of keys that are no longer in use: their names (`table/pins.rs`), and their
+//! entries in a node's index (`table/shard_index.rs`).
 //!
-//! New keys have old ones checked, which is enough while new keys come. This file covers an engine that has become idle. All
-//! keys are checked when the table has shrunk, when a shard has closed, or on request. A name that was kept for a moved lease goes at its tick.
+//! Each new key causes a check of old ones, which is enough while new keys come. This file covers
+//! an engine that has become idle. All keys are checked when the table has shrunk, when a shard has
+//! closed, or on request. A name that was kept for a moved lease goes at its tick.
 //!
 //! The thread that turns the wheel does a share in each turn, so that no expiry waits long. It first ends any resize:
 //! until then the table can't tell cheaply whether a key is in use.
@@ -27,7 +28,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
         now.or_else(|| self.engine.table.names_due())
     }
 
-    /// Does a share of what is due at the clock reading `now`. False if nothing is.
+    /// Does a share of the work that is due at the clock reading `now`. False if there is none.
     pub(in crate::engine) fn trim_some(self, now: u64) -> bool {
         let (engine, tick) = (self.engine, self.engine.time.tick_of(now));
         if self.trim_due().is_none_or(|due| due > tick) {
@@ -43,7 +44,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
         true
     }
 
-    /// Does all of it.
+    /// Checks all keys now.
     pub(in crate::engine) fn trim_keys(self) {
         self.begin_trim();
         let now = self.engine.time.now();

@@ -50,7 +50,7 @@ impl<L: Layout> Engine<L> {
                 let granted =
                     self.grants()
                         .grant_slow(state, (now, *hash), &{ plain }, Mode::Exclusive);
-                // The slow path may have taken a while, or have run code of the user's.
+                // The slow path may have taken a while, or have run user code.
                 now = self.time.now();
                 Ok(self.locate(granted?))
             });

@@ -19,11 +19,11 @@ pub(crate) enum Denied {
         /// In nanoseconds.
         remaining: u64,
     },
-    /// No lease holds the key, but it is kept free: no caller is granted it for this many nanoseconds.
+    /// No lease holds the key, but it is under a lock-delay for this many nanoseconds.
     Delayed {
         remaining: u64,
     },
-    /// The lease that stood in the way has just ended: ask again. Never leaves the base.
+    /// The blocking lease has just ended: ask again. Never leaves the engine.
     Again,
     Other(AcquireError),
 }

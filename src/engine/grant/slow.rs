@@ -41,7 +41,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         plain: &PlainRequest,
         mode: Mode,
     ) -> Result<Acquired, Denied> {
-        // A short grant that has failed may have left its place.
+        // A short grant that has failed may have left its slot.
         let state = if self.engine.table.settle(&state) {
             state
         } else {
@@ -152,7 +152,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 .shards()
                 .check_grant(ask.key)
                 .map_err(Denied::Other)?;
-            // Ends the key's own leases if they have expired, which makes room.
+            // Ends the key's own leases if they have expired, which frees slots.
             let held = self.engine.with(now, |thread| {
                 let held = self.engine.table.in_the_way(thread, ask);
                 let marked = held.is_none()
@@ -163,7 +163,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             });
             match held {
                 Some(Some(held)) => return Err(Denied::held(&self.engine.time, &held, now)),
-                // The key has a queue, which may have a place for this caller, or a lease that only a queue can name.
+                // The key has a queue, which may have a slot for this caller, or a lease that only
+                // a queue can name.
                 Some(None) => return Ok(None),
                 None => {}
             }

@@ -94,13 +94,15 @@ impl<L: Layout> LeaseHandler<'_, L> {
             if changed.is_some() {
                 return Ok(deadline);
             }
-            // The queue holds it, its bucket is too long, or others change that all the time.
+            // The queue holds it, its bucket is too long, or other threads keep changing the
+            // bucket.
             engine.queues().set_deadline(thread, name, deadline)
         })
     }
 
-    /// Has all later grants of the key get a higher token than `to`, if the lease is live. It may have ended by the
-    /// time that this returns: only a renewal afterwards shows that it lasted so long.
+    /// Gives all later grants of the key a higher token than `to`, if the lease is live. It may
+    /// have ended by the time that this returns: only a renewal afterwards shows that it lasted so
+    /// long.
     pub(crate) fn raise(self, name: &Name, to: u64) -> Result<(), RaiseFailure> {
         let now = self.engine.time.now();
         // A caller without a lease must not use up tokens.

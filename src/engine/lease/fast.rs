@@ -28,8 +28,8 @@ impl<L: Layout> Engine<L> {
         self.table.renew_unchanged(handle, key, token, wanted)
     }
 
-    /// Renews through a handle, if the lease still stands in the cell that the handle names. Needs no thread
-    /// state. If this returns `None`, `renew_by_key` decides.
+    /// Renews through a handle, if the lease is still in the cell that the handle names. Needs no
+    /// thread state. If this returns `None`, `renew_by_key` decides.
     #[inline]
     pub(crate) fn renew_fast(
         &self,
@@ -150,7 +150,7 @@ impl<L: Layout> Engine<L> {
         self.release_any(handle, key, token, now, false)
     }
 
-    /// Both in one call.
+    /// [`release_simple`](Self::release_simple) and its fallback in one call, for tests.
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(crate) fn release(
         &self,
@@ -307,7 +307,7 @@ impl<L: Layout> Engine<L> {
     #[cold]
     #[inline(never)]
     fn drop_slow(&self, handle: Handle, key: Key, token: u64, now: u64) {
-        // An error says that the lease has expired, which is as good.
+        // An error says that the lease has expired, which frees the key too.
         let _ = self.release_any(handle, key, token, now, true);
     }
 
@@ -373,7 +373,7 @@ impl<L: Layout> Engine<L> {
         thread_state::put(state);
     }
 
-    /// Like [`release`](Self::release), but one reading of the clock serves all releases that are simple.
+    /// Releases like a guard, but one reading of the clock serves all releases that are simple.
     #[inline(always)]
     pub(crate) fn release_in_chunk(
         &self,

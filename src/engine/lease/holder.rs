@@ -1,10 +1,10 @@
-//! Calls of a lease's holder where the table does not have the last word: on a node, and under a term.
+//! Calls of a lease's holder that the table can't decide alone: on a node, and under a term.
 //!
 //! | the key's shard | a guard or a transaction | a call by token |
 //! |---|---|---|
 //! | open | served | served |
 //! | frozen | served: the export will have the change | refused |
-//! | exported, be it frozen or closed | forwarded, or refused | refused |
+//! | exported (frozen or closed) | forwarded, or refused | refused |
 //! | closed without an export | the lease is over | refused |
 //!
 //! An export marks its shard, *then* reads the leases. A holder changes its lease, *then* reads the mark. Both are
@@ -28,7 +28,7 @@ pub(crate) enum ReleaseFailure {
 }
 
 impl<L: Layout> LeaseHandler<'_, L> {
-    /// Whether the key's term stands at that reading, and its shard is not exported.
+    /// Whether the key's term is valid at that reading, and its shard is not exported.
     #[inline(always)]
     pub(crate) fn is_sure(self, key: Key, now: u64) -> bool {
         let engine = self.engine;

@@ -16,10 +16,11 @@
 //!
 //! # Resumed locks
 //!
-//! A transaction may resume a lock that the former one still lists. Then the former's release is an intervention for the new
-//! one. So resumptions are counted by owner too, before the locks are looked at. A transaction that has seen another one's
-//! resumption since it began makes each release an intervention. A release that has begun before the resumption is none:
-//! the new transaction finds that loss only when it renews or commits.
+//! A transaction may resume a lock that the former one still lists. Then the former's release is an
+//! intervention for the new one. So resumptions are counted by owner too, before the locks are
+//! read. A transaction that has seen another one's resumption since it began makes each release an
+//! intervention. A release that has begun before the resumption is no intervention: the new
+//! transaction finds that loss only when it renews or commits.
 //!
 //! # Large transactions
 //!
@@ -125,14 +126,15 @@ impl Interventions {
         })
     }
 
-    /// Has every transaction validate at its next grant.
+    /// Makes every transaction validate at its next grant.
     pub(crate) fn count_for_all(&self) {
         for slot in self.slots.get().into_iter().flat_map(|slots| &**slots) {
             slot.counter.0.fetch_add(FINISHED, Ordering::SeqCst);
         }
     }
 
-    /// Called before a transaction of that owner looks at the locks that it resumes. Returns the count before.
+    /// Called before a transaction of that owner reads the locks that it resumes. Returns the count
+    /// before.
     pub(crate) fn count_resumption(&self, owner: u64) -> u64 {
         self.slot(owner).resumptions.fetch_add(1, Ordering::SeqCst)
     }

@@ -12,7 +12,7 @@ use crate::sync::Arc;
 use crate::table::{Contents, Layout, LeaseEnd, Name, UNKNOWN_TIME};
 use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp};
 
-/// A change of a lease, as events tell it.
+/// A change of a lease, as events report it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct Change {
     kind: EventKind,

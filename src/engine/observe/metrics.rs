@@ -1,4 +1,4 @@
-//! Counts and times besides those of leases, taken where they cost no fast path anything.
+//! Counts and times besides those of leases, taken where they add no cost to a fast path.
 
 use crate::engine::report::Report;
 use crate::engine::thread_state::ThreadState;

@@ -1,4 +1,4 @@
-//! Looks at all keys: for `iter`, snapshots and checkpoints.
+//! Scans all keys: for `iter`, snapshots and checkpoints.
 //!
 //! # Why no lease is missed, and each key is seen as it was at one moment
 //!
@@ -6,13 +6,14 @@
 //! ([`Table::collect`](crate::table::Table::collect)). A key has a queue as long as it has a mark in its bucket
 //! (rule 8). So a key without a mark has all of its leases in the bucket, at the moment at which that was read.
 //!
-//! A key with a mark is looked at once more, with its queue locked. Under that lock no lease of the key comes,
-//! and none moves from the table to the queue. So the two together have all of its leases, also if the queue
-//! has gone meanwhile.
+//! A key with a mark is read again, with its queue locked. Under that lock no lease of the key is
+//! granted, and none moves from the table to the queue. So the two together have all of its leases,
+//! also if the queue has gone meanwhile.
 //!
-//! The clock is read before the leases are, and time goes on. If one of several leases is over by then, another one
-//! may have ended later, and before it was looked at: then the one that is left was alone at no moment. So the clock
-//! is read again afterwards. If a lease is over at that reading, the key is looked at once more.
+//! The clock is read before the leases, and time passes in between. Of two shared leases, one may
+//! expire meanwhile, and then the other may be released. By the first reading the expired one would
+//! appear as the only holder, which it never was. So the clock is read again afterwards. If a
+//! shared lease is over at that reading, its key is read again.
 
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, Seen};
@@ -20,7 +21,7 @@ use crate::queue::KeyQueue;
 use crate::table::{Collected, Contents, Layout};
 use crate::types::{Key, Mode};
 
-/// A part of what there is to see.
+/// One item of a scan.
 pub(in crate::engine) enum Scanned<'q> {
     /// A live lease in the table.
     Lease(&'q Contents),
@@ -29,7 +30,7 @@ pub(in crate::engine) enum Scanned<'q> {
     Queue(Key, &'q KeyQueue),
 }
 
-/// Looks at all keys of an engine.
+/// Scans all keys of an engine.
 #[derive(Clone, Copy)]
 pub(crate) struct Scan<'e, L: Layout> {
     pub(super) engine: &'e Engine<L>,
@@ -45,7 +46,7 @@ impl<'e, L: Layout> Scan<'e, L> {
         self.engine.table.size().0.ilog2()
     }
 
-    /// Shows all keys to `visit`, each with the reading of the clock that it is of.
+    /// Calls `visit` for all keys, each with the clock reading at which it was seen.
     pub(in crate::engine) fn all(self, mut visit: impl FnMut(Scanned<'_>, u64)) {
         let (bits, mut collected) = (self.class_bits(), Collected::default());
         for class in 0..1 << bits {
@@ -86,8 +87,8 @@ impl<'e, L: Layout> Scan<'e, L> {
         });
     }
 
-    /// The lease, if it is live. One that is over is ended: a caller that is not told of a lease must not see
-    /// it renewed later, by a thread that read the clock before (I4).
+    /// The lease, if it is live. One that is over is ended: if a scan leaves out a lease, the
+    /// caller must not see it renewed later by a thread that read the clock before (I4).
     fn seen_live(self, thread: &mut ThreadState, lease: &Contents) -> Option<Contents> {
         if lease.deadline > thread.now {
             return Some(*lease);

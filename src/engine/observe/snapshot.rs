@@ -12,7 +12,7 @@ use crate::table::{Contents, Layout};
 use crate::types::{FencingToken, Key, OwnerId};
 
 impl<L: Layout> Scan<'_, L> {
-    /// Snapshots of all keys that are held, waited for or kept free, in their order.
+    /// Snapshots of all keys that are held, waited for or under a lock-delay, in their order.
     pub(crate) fn snapshot(self) -> Vec<KeySnapshot> {
         let mut keys: BTreeMap<Key, KeySnapshot> = BTreeMap::new();
         self.all(|part, now| {

@@ -12,7 +12,7 @@ use crate::{Mode, Session, Timestamp};
 const KEY: u64 = 1;
 const TTL: Duration = Duration::from_millis(10);
 
-/// What happens during a pause, and the number of readings before it.
+/// The number of readings before a pause, and the code that runs during it.
 type Pause = (usize, Box<dyn FnOnce() + Send>);
 
 /// A manual clock that pauses one reader, and then returns what it read before the pause.
@@ -27,7 +27,7 @@ impl Pausing {
         LockManager::builder().clock(self.clone()).driver(false)
     }
 
-    /// Runs `meanwhile` within the reading that follows so many others.
+    /// Runs `meanwhile` within the reading that follows this many others.
     fn pause(&self, readings: usize, meanwhile: impl FnOnce() + Send + 'static) {
         *self.pause.lock().unwrap() = Some((readings, Box::new(meanwhile)));
     }
@@ -224,7 +224,8 @@ fn a_plain_lease_whose_ttl_passes_during_the_call_is_never_live() {
     });
 }
 
-/// I4: the keep-alive has read the clock in time, but another caller has since been told that the lease is over.
+/// I4: the keep-alive has read the clock in time, but another caller has since seen that the lease
+/// is over.
 #[test]
 fn a_late_keep_alive_revives_no_lease_that_a_query_has_left_out() {
     let queries: [fn(&LockManager) -> bool; 4] = [

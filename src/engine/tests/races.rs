@@ -53,7 +53,7 @@ fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
         clock.advance(10 * MS);
         engine.with(engine.time.now(), |thread| {
             engine.expiry().turn(thread);
-            // What is due has not been followed up yet. The other thread has read the clock before the
+            // The deferred work has not run yet. The other thread has read the clock before the
             // deadline.
             std::thread::scope(|scope| {
                 let renewal = scope.spawn(|| engine.leases().renew_by_key(&name, 20, before));
@@ -97,8 +97,8 @@ fn narrow(clock: &ManualClock, max_leases: Option<usize>) -> Arc<Engine<Narrow>>
     .expect("memory")
 }
 
-/// I9: a key that is kept free takes two cells and a queue, so it counts within the limit on leases.
-/// Otherwise the memory would grow with the number of keys that were ever used.
+/// I9: a key that is under a lock-delay takes two cells and a queue, so it counts within the limit
+/// on leases. Otherwise the memory would grow with the number of keys that were ever used.
 #[test]
 fn keys_under_a_lock_delay_are_within_the_limit() {
     let clock = ManualClock::new();
@@ -150,7 +150,8 @@ fn one_session_too_many_is_refused() {
     assert!(sessions.iter().any(Result::is_err));
 }
 
-/// A lease that is watched takes a mark. If there is no cell for it, the watcher is told so.
+/// A lease that is watched takes a mark. If there is no cell for it, the watcher is notified of
+/// that.
 #[test]
 fn all_leases_of_a_full_table_can_be_watched() {
     let clock = ManualClock::new();
@@ -260,7 +261,7 @@ fn a_full_table_ends_in_time_each_lease_that_it_grants() {
     assert_eq!(left, 0, "queues that are never served");
 }
 
-/// Leases that are over but not swept yet do not keep new ones out.
+/// Leases that are over but not swept yet do not block new ones.
 #[test]
 fn a_table_that_is_full_of_expired_leases_grants() {
     let clock = ManualClock::new();
@@ -421,8 +422,8 @@ fn a_walk_passes_over_leases_of_a_session_that_is_over() {
     assert!(save(&engine).leases.is_empty());
 }
 
-/// A session's timer may be set while a thread with a clock that is ahead finds the session over. The timer
-/// must ring all the same.
+/// A session's timer may be set while a thread with a clock that is ahead finds the session over.
+/// The timer must fire all the same.
 #[test]
 fn a_timer_that_is_set_as_its_session_ends_fires() {
     let clock = ManualClock::new();
@@ -507,7 +508,8 @@ fn a_full_table_downgrades_and_refuses_to_wait() {
     assert_eq!(over, Err(RenewalFailure::Ended(Ended::Expired)));
 }
 
-/// I4: if a caller is not told of a lease, a thread that read the clock before must not be able to renew it.
+/// I4: if a query leaves out a lease, a thread that read the clock before must not be able to renew
+/// it.
 #[test]
 fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
     let clock = ManualClock::new();
@@ -539,7 +541,7 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
             owner: 2,
             ..plain(key, 10)
         });
-        // With a queue, a key is looked at another way.
+        // With a queue, a key is scanned another way.
         let _waiter = (key == 2).then(|| engine.queues().enter(&next, true));
         let before = engine.time.now();
         clock.advance(10 * MS);
@@ -552,8 +554,8 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
     }
 }
 
-/// A session is found over by a thread with a clock that is ahead of this one's. Its key is kept free for no
-/// shorter time.
+/// A session is found over by a thread with a clock that is ahead of this one's. That does not
+/// shorten the lock-delay.
 #[test]
 fn a_lock_delay_begins_at_the_deadline_of_the_session() {
     let clock = ManualClock::new();
@@ -606,7 +608,7 @@ fn an_acquisition_that_comes_while_the_manager_is_closed_enters_its_owners_lease
             panic!("it waits for its own owner's lease: {detects}, {shared}");
         };
         assert!(outer.is_live() && inner.is_live());
-        // A shared lease may stand beside the other one as well.
+        // A shared lease may coexist with the other one as well.
         assert!(shared || inner.token() == outer.token());
     }
 }

@@ -38,7 +38,7 @@ fn manager(driver: bool) -> (LockManager, BootClock) {
     (locks.expect("a block"), boot)
 }
 
-/// Only the next tick of the clock tells a thread that the machine was suspended.
+/// A thread notices a suspend of the machine only at the next tick of the clock.
 #[test]
 fn a_thread_that_goes_on_granting_after_a_suspend_is_stopped_by_the_next_tick_of_the_clock() {
     let mut windows = vec![];

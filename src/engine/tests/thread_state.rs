@@ -156,7 +156,7 @@ fn a_fast_grant_finds_the_state_of_each_of_thousands_of_managers() {
     let work = || {
         let leases = all.iter().map(|locks| locks.try_acquire(1, 1, TTL));
         let mut leases: Vec<_> = leases.map(Result::ok).collect();
-        // The last state has not left the slot yet, so the list may have no place for it.
+        // The last state has not left the slot yet, so the list may have no entry for it.
         assert!(all[0].holder(1).is_some());
         // A prime, so that each manager has one turn.
         for at in (0..MANAGERS).map(|turn| turn * 769 % MANAGERS) {

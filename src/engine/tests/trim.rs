@@ -1,4 +1,4 @@
-//! Memory that is given back once many leases have ended.
+//! Memory that is freed once many leases have ended.
 
 use std::sync::mpsc;
 use std::thread;

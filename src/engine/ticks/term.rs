@@ -21,11 +21,12 @@ pub(super) struct Term {
     limit: AtomicU64,
     /// The tick until which no other manager grants the keys. It stays when the authority is lost.
     safe: AtomicU64,
-    /// The first reading at which a grant has to look at the term of its key.
+    /// The first reading at which a grant has to check the term of its key.
     grants: AtomicU64,
     /// The same for a release that says whether its lease was in force.
     releases: AtomicU64,
-    /// The last reading that a deadline may be made of without a look at a term or a shard; 0 if there is a term or a shard.
+    /// The last reading from which a deadline may be computed without a check of a term or a shard;
+    /// 0 if there is a term or a shard.
     unconfined: AtomicU64,
     /// Each shard has a term of its own.
     is_by_shard: bool,
@@ -80,7 +81,8 @@ impl Timeline {
         self.change_term(|_| self.store_term(end, |_, new| new));
     }
 
-    /// Grants and renewals go on until that reading. What holders were told stands, even if it was later.
+    /// Grants and renewals go on until that reading. The deadlines that holders were given stay
+    /// valid, even if they are later.
     pub(crate) fn renew_term(&self, end: u64) {
         self.change_term(|_| self.store_term(end, u64::max));
     }
@@ -172,7 +174,8 @@ impl Timeline {
         }
     }
 
-    /// Whether the term of each lease stands at that reading. If not, only a look at its key can tell.
+    /// Whether the term of each lease is valid at that reading. If not, the term of its key has to
+    /// be checked.
     #[inline(always)]
     pub(crate) fn vouches_for_all(&self, now: u64) -> bool {
         now < self.term.releases.load(Ordering::Acquire)

@@ -39,7 +39,7 @@ impl Clock for Parks {
     }
 }
 
-/// I8: a clock is the user's code, and may park the driver's thread.
+/// I8: a clock is user code, and may park the driver's thread.
 #[test]
 fn a_clock_that_parks_does_not_make_the_driver_sleep_too_long() {
     let clock = Parks {
