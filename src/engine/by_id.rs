@@ -1,7 +1,7 @@
 //! The transactions and sessions that have an id in the cluster, and the shards that each has *touched*.
 //!
-//! An export has the record of each one that has touched its shard, also without a lock there. So the next node knows what
-//! has ended, and a late call revives nothing.
+//! An export has the record of each one that has touched its shard, also without a lock there. So
+//! the next node knows which ones have ended, and a late call revives nothing.
 //!
 //! The mutex of a stripe comes before those of transactions and sessions.
 
@@ -31,7 +31,7 @@ struct Stripe<T> {
 /// The ids, by the span that a shard had when they touched it. Such spans may overlap.
 #[derive(Debug, Default)]
 struct Touched {
-    /// Each span has a number, which the index finds by its positions. The mode there means nothing.
+    /// Each span has a number, which the index finds by its positions. The index's mode is unused.
     numbers: BTreeMap<Span, u64>,
     index: IntervalIndex<u64>,
     ids: BTreeMap<u64, HashSet<HolderId, RandomState>>,
@@ -40,7 +40,7 @@ struct Touched {
 impl Touched {
     fn insert(&mut self, span: &Span, id: HolderId) {
         let number = *self.numbers.entry(span.clone()).or_insert_with(|| {
-            let number = self.ids.last_key_value().map_or(0, |it| it.0 + 1);
+            let number = self.ids.last_key_value().map_or(0, |last| last.0 + 1);
             (self.index).insert(Mode::Exclusive, &span.positions(), number, number);
             number
         });
@@ -91,7 +91,8 @@ impl<T> ById<T> {
         Some(Arc::clone(&self.stripe(id).holders.get(&id)?.0))
     }
 
-    /// Gives the id to `new`, unless another one has it that `stays`. Returns the one that has it now.
+    /// Gives the id to `new`, unless its present holder `stays`. Returns the holder that has it
+    /// now.
     pub(in crate::engine) fn insert(
         &self,
         id: HolderId,
@@ -123,7 +124,12 @@ impl<T> ById<T> {
         for stripe in &self.0 {
             let stripe = stripe.lock();
             for id in stripe.touched.overlapping(span) {
-                found.extend(stripe.holders.get(&id).map(|it| (id, Arc::clone(&it.0))));
+                found.extend(
+                    stripe
+                        .holders
+                        .get(&id)
+                        .map(|entry| (id, Arc::clone(&entry.0))),
+                );
             }
         }
         found
@@ -136,10 +142,15 @@ impl<T> ById<T> {
         goes: impl FnOnce(&Arc<T>) -> bool,
     ) -> bool {
         let stripe = &mut *self.stripe(id);
-        if !stripe.holders.get(&id).is_some_and(|it| goes(&it.0)) {
+        if !stripe.holders.get(&id).is_some_and(|entry| goes(&entry.0)) {
             return false;
         }
-        for span in stripe.holders.remove(&id).into_iter().flat_map(|it| it.1) {
+        for span in stripe
+            .holders
+            .remove(&id)
+            .into_iter()
+            .flat_map(|entry| entry.1)
+        {
             stripe.touched.remove(&span, id);
         }
         shrink(&mut stripe.holders);

@@ -1,6 +1,6 @@
-//! A lease as a caller sees it, wherever it stands.
+//! A lease as a caller sees it, in the table or in a queue.
 
-use super::lease_times::told_deadline;
+use super::lease_times::reported_deadline;
 use super::ticks::Timeline;
 use crate::queue::Holder;
 use crate::table::{Contents, FIRST_ENTRY, Found, Handle, Layout};
@@ -22,7 +22,7 @@ impl Seen {
         }
     }
 
-    /// A lease with these contents, for a caller that does not need to know where it stands.
+    /// A lease with these contents, for a caller that does not need to know where it is stored.
     pub(crate) fn plain(contents: Contents) -> Self {
         Self {
             contents,
@@ -46,8 +46,8 @@ impl Seen {
         }
     }
 
-    /// The same with the deadline that other callers are told.
-    pub(in crate::engine) fn told(time: &Timeline, key: Key, holder: &Holder) -> Self {
-        Self::queued(key, holder, told_deadline(time, holder))
+    /// The same with the deadline that is reported to other callers.
+    pub(in crate::engine) fn reported(time: &Timeline, key: Key, holder: &Holder) -> Self {
+        Self::queued(key, holder, reported_deadline(time, holder))
     }
 }

@@ -12,9 +12,9 @@
 //! | `locks.rs` | operations on a lock by its key and token |
 //! | `regions.rs` | on a node: which spaces have locks in a shard |
 //! | `shards.rs` | on a node: which shards a lock is in; freeze and close |
-//! | `journal.rs` | on a node: notes changes for journals, and shows them to a cut |
+//! | `journal.rs` | on a node: notes changes for journals, and reads them for a cut |
 //! | `stored.rs` | snapshots, checkpoints and exports |
-//! | `waits.rs` | what deadlock detection asks |
+//! | `waits.rs` | the queries of deadlock detection |
 
 mod grant;
 mod journal;
@@ -47,7 +47,7 @@ use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::table::{Contents, Due, Layout};
 use crate::types::{Key, Loss};
 
-/// Spaces are in so many maps.
+/// Spaces are in this many maps.
 const STRIPES: usize = 16;
 
 /// The spaces that have a handle, a lock or a waiter. Others are dropped now and then.
@@ -163,7 +163,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         }
         let strays = stripe.strays.remove(&number).unwrap_or_default();
         let has_strays = !strays.is_empty();
-        let regions = node.map(|it| regions.add_space(number, name, it.routes.routing));
+        let regions = node.map(|node| regions.add_space(number, name, node.routes.routing));
         let state = SpaceState {
             strays,
             regions: regions.unwrap_or_default(),
@@ -252,7 +252,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         match span {
             Some(span) => self.in_span(span, f),
             None => self.with_each(|locked| {
-                let names = locked.state.table.locks().map(|it| it.0).collect();
+                let names = locked.state.table.locks().map(|entry| entry.0).collect();
                 f(locked, names);
             }),
         }
@@ -291,7 +291,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
                 .state
                 .table
                 .locks()
-                .filter(|it| !it.1.watches.is_empty());
+                .filter(|entry| !entry.1.watches.is_empty());
             let lapsed = watched.filter(|(_, lock)| is_over(locked.term_over(lock.intervals())));
             let signals: Vec<_> = lapsed.flat_map(|(_, lock)| lock.watches.clone()).collect();
             locked.thread.signal_loss(&signals, Loss::Expired);
@@ -308,7 +308,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
                 wakes.extend(waiter.answer(Err(AcquireError::Closed)));
             }
             let signals = table.locks().flat_map(|(_, lock)| &lock.watches);
-            wakes.extend(signals.filter_map(|it| it.upgrade()?.set(Loss::Closed)));
+            wakes.extend(signals.filter_map(|signal| signal.upgrade()?.set(Loss::Closed)));
         }
         wakes
     }
@@ -349,7 +349,11 @@ impl<L: Layout> LockedSpace<'_, L> {
                 self.end(name, Loss::Expired);
             }
         }
-        if self.state.retry.is_some_and(|it| it <= self.thread.now) {
+        if self
+            .state
+            .retry
+            .is_some_and(|retry| retry <= self.thread.now)
+        {
             self.retry();
         }
     }
@@ -409,15 +413,15 @@ impl<L: Layout> LockedSpace<'_, L> {
         if self.thread.observed {
             let change = Change::of_range(kind, lock, granted);
             self.base.events().emit(self.thread, &change);
-            // That is for the queues of keys.
+            // Only the queues of keys use that.
             self.thread.last_end = None;
         }
     }
 
-    /// Sets the timer to the next tick at which something is due, or gives it back.
+    /// Sets the timer to the next tick at which something is due, or frees it.
     fn set_timer(&mut self) {
         let (base, state) = (self.base, &mut *self.state);
-        let first = state.table.first_due().map(|it| it.0);
+        let first = state.table.first_due().map(|first| first.0);
         let due = first.into_iter().chain(state.retry).min();
         let set = match (due, state.timer) {
             (None, timer) => {

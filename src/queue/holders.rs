@@ -45,13 +45,13 @@ pub(crate) struct Holder {
     has_skipped: bool,
     /// The tokens of the entries that were there when another one upgraded the lease, by their numbers.
     former: BTreeMap<u64, u64>,
-    /// The tick until which the key is kept free after this lease, because of entries that were left or have
+    /// The end of the lock-delay that follows this lease because of entries that were left or have
     /// lapsed.
     pub(crate) delayed_until: u64,
     /// The signals of guards that watch for the end of the lease, with the numbers of their entries.
     watches: Vec<(u64, Weak<Signal>)>,
-    /// The signals of guards that have lost the lease because their entries were forgotten, and have yet to
-    /// be told.
+    /// The signals, not set yet, of guards that have lost the lease because their entries were
+    /// forgotten.
     gone: Vec<Weak<Signal>>,
     /// Entries that were granted to waiters, until the waiters take them.
     offered: Vec<(u64, Weak<Waiter>)>,
@@ -93,8 +93,8 @@ impl Holder {
         holder
     }
 
-    /// Updates mode, deadline and next look from the entries. If no entry holds the lease any more, the mode
-    /// stays what it was.
+    /// Updates mode, deadline and next visit from the entries. If no entry holds the lease any
+    /// more, the mode is unchanged.
     fn update(&mut self, now: u64) {
         let summary = self.entries.summary(now);
         if summary.deadline > now {
@@ -105,7 +105,7 @@ impl Holder {
         self.visit = summary.visit;
     }
 
-    /// The lease's mode at a tick, even if the lease has not been tended by then.
+    /// The lease's mode at a tick, even if the lease has not been maintained by then.
     pub(crate) fn mode_at(&self, now: u64) -> Mode {
         match self.visit {
             Some(visit) if visit <= now && self.deadline > now => self.entries.summary(now).mode,
@@ -115,7 +115,10 @@ impl Holder {
 
     /// The tick at which the lease is over, unless it is renewed.
     pub(crate) fn until(&self) -> u64 {
-        let session = self.session.as_ref().map_or(u64::MAX, |it| it.until());
+        let session = self
+            .session
+            .as_ref()
+            .map_or(u64::MAX, |session| session.until());
         self.deadline.min(session)
     }
 
@@ -127,12 +130,15 @@ impl Holder {
 
     /// The deadline, even if the lease was ended before it.
     pub(crate) fn deadline(&self) -> u64 {
-        let session = self.session.as_ref().map_or(u64::MAX, |it| it.deadline());
+        let session = self
+            .session
+            .as_ref()
+            .map_or(u64::MAX, |session| session.deadline());
         self.deadline.min(session)
     }
 
-    /// How the lease has ended by that tick, if it has. The answer stays the same, whatever happens to the
-    /// session later.
+    /// How the lease has ended by that tick, if it has. Later changes of the session do not change
+    /// the answer.
     pub(crate) fn over(&self, now: u64) -> Option<Loss> {
         if self.deadline <= now {
             return Some(if self.capped {
@@ -156,16 +162,19 @@ impl Holder {
         // In order, because the numbers rise.
         let at = self.offered.binary_search_by_key(&number, |offer| offer.0);
         let waiter = at.ok().and_then(|at| self.offered[at].1.upgrade());
-        waiter.is_some_and(|it| it.untaken().is_some())
+        waiter.is_some_and(|waiter| waiter.untaken().is_some())
     }
 
     /// The entries that callers have taken, in the order in which they were made.
     pub(crate) fn taken(&self) -> impl Iterator<Item = &Entry> {
-        let taken = self.entries.iter().filter(|it| !self.is_offered(it.0));
+        let taken = self
+            .entries
+            .iter()
+            .filter(|numbered| !self.is_offered(numbered.0));
         taken.map(|(_, entry)| entry)
     }
 
-    /// All entries with their numbers, in that order.
+    /// All entries with their numbers, in the order in which they were made.
     pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &Entry)> {
         self.entries.iter()
     }
@@ -181,8 +190,8 @@ impl Holder {
     }
 
     /// Whether the lease may be entered once more.
-    pub(crate) fn has_room(&self) -> bool {
-        self.entries.has_room() && self.next_number + 2 < MAX_ENTRIES
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.entries.has_capacity() && self.next_number + 2 < MAX_ENTRIES
     }
 
     /// The entry with that number, if its guard is still good; see `entries.rs`.
@@ -203,14 +212,14 @@ impl Holder {
         if self.former.is_empty() {
             return Some(BY_TOKEN);
         }
-        let has_it = |number| *self.former.get(&number).unwrap_or(&self.token) == token;
+        let has_token = |number| *self.former.get(&number).unwrap_or(&self.token) == token;
         let own = self
             .entries
             .iter()
-            .filter(|it| it.1.deadline > now && has_it(it.0));
+            .filter(|numbered| numbered.1.deadline > now && has_token(numbered.0));
         let latest = own.max_by_key(|(number, entry)| (entry.unguarded, *number));
         latest
-            .map(|it| it.0)
+            .map(|numbered| numbered.0)
             .or((token == self.token).then_some(BY_TOKEN))
     }
 
@@ -243,7 +252,7 @@ impl Holder {
         now: u64,
         after: impl Fn(u64, Duration) -> u64,
     ) -> u64 {
-        // Forgets two for each one that comes, so that their number falls.
+        // Forgets two entries for each new one, so that their number falls.
         for _ in 0..2 {
             if let Some((number, lapsed)) = self.entries.forget_lapsed(now) {
                 self.former.remove(&number);
@@ -265,7 +274,7 @@ impl Holder {
         number
     }
 
-    /// Takes an entry out, with everything that it has asked for except its minimum hold.
+    /// Takes an entry out. Only its minimum hold stays.
     pub(crate) fn leave(&mut self, number: u64, now: u64) -> LeaveOutcome {
         let Some(number) = self.entries.named(number, now) else {
             return LeaveOutcome::Lapsed;
@@ -282,8 +291,9 @@ impl Holder {
         self.take_out(number, now)
     }
 
-    /// The entries that end with the session of a lease that has moved. There the lease does not know its session, and its
-    /// owner may also enter it without one. So the numbers tell them apart: those of a session's entries are even.
+    /// The entries that end with the session of a lease that has moved. On the new node the lease
+    /// has no link to its session, and its owner may also enter it without one. So the entries of a
+    /// session have even numbers.
     pub(crate) fn session_entries(&self) -> Vec<u64> {
         let numbers = self.entries.iter().map(|(number, _)| number);
         numbers.filter(|number| number.is_multiple_of(2)).collect()
@@ -336,8 +346,9 @@ impl Holder {
         }
     }
 
-    /// Renews the entry of a guard, or all entries that last for a caller that has only the token. Returns
-    /// the tick until which they last at least. `None` if the guard's entry has lapsed and is no longer good.
+    /// Renews the entry of a guard, or, for a caller that has only the token, all entries that
+    /// last. Returns the tick until which they last at least. `None` if the guard's entry has
+    /// lapsed and is no longer good.
     pub(crate) fn renew(&mut self, number: u64, deadline: u64, now: u64) -> Option<u64> {
         let renewed = if number == BY_TOKEN {
             let lasting = self
@@ -361,10 +372,13 @@ impl Holder {
         Some(renewed.unwrap_or(self.deadline))
     }
 
-    /// Makes the lease end at that tick, or at the cap of its longest entry if that is earlier. It is not renewed by itself
-    /// any more.
+    /// Makes the lease end at that tick, or at the cap of its longest entry if that is earlier. Its
+    /// automatic renewal ends.
     pub(crate) fn set_deadline(&mut self, deadline: u64, now: u64) {
-        let lasting = self.entries.iter().filter(|it| it.1.deadline > now);
+        let lasting = self
+            .entries
+            .iter()
+            .filter(|numbered| numbered.1.deadline > now);
         let numbers: Vec<u64> = lasting.map(|(number, _)| number).collect();
         for number in numbers {
             self.entries.change(number, |entry| {
@@ -407,7 +421,7 @@ impl Holder {
         entry.times = 1;
         entry.extend(deadline);
         let (mut entries, mut former) = (Entries::One(number, entry), BTreeMap::new());
-        for (other, entry) in self.entries.iter().filter(|it| it.0 != number) {
+        for (other, entry) in self.entries.iter().filter(|numbered| numbered.0 != number) {
             if by_guard && self.is_good(other, now) {
                 entries.insert(other, *entry);
                 former.insert(other, *self.former.get(&other).unwrap_or(&self.token));
@@ -510,7 +524,7 @@ impl Holder {
         let session = match (&self.session, &request.session) {
             (None, None) => true,
             (Some(mine), Some(other)) => Arc::ptr_eq(mine, other),
-            // After a move or a takeover, only the session knows its lease.
+            // After a move or a takeover, only the session records that the lease is its own.
             (None, Some(other)) => {
                 let lease = (request.plain.key, self.token);
                 other.book.lock().moved.contains(&lease)
@@ -524,7 +538,7 @@ impl Holder {
     }
 }
 
-/// The tick until which an entry keeps the key free that has ended uncleanly at the tick `end`.
+/// The end of the lock-delay of an entry that has ended uncleanly at the tick `end`.
 pub(crate) fn delayed(entry: &Entry, end: u64, after: impl Fn(u64, Duration) -> u64) -> u64 {
     if entry.lock_delay.is_zero() {
         0
@@ -533,7 +547,7 @@ pub(crate) fn delayed(entry: &Entry, end: u64, after: impl Fn(u64, Duration) -> 
     }
 }
 
-/// The next ticks at which a lease needs something.
+/// The next ticks at which a lease is due: its deadline and its renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct HolderDue {
     token: u64,
@@ -553,7 +567,7 @@ impl HolderDue {
     }
 }
 
-/// An index of many leases: by owner, and by the tick at which a lease needs something.
+/// An index of many leases: by owner, and by the tick at which a lease is due.
 #[derive(Debug, Default)]
 struct HolderIndex {
     /// Owners and tokens.
@@ -586,7 +600,7 @@ impl HolderIndex {
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
     lights: Lights,
-    /// Boxed, because a node of the map has room for eleven leases, and most queues have one.
+    /// Boxed, because a node of the map has capacity for eleven leases, and most queues have one.
     by_token: BTreeMap<u64, Box<Holder>>,
     index: Option<Box<HolderIndex>>,
     /// The number of leases in each kind of mode.
@@ -675,8 +689,8 @@ impl Holders {
         let mut later = self
             .upgraded
             .range(token..)
-            .filter_map(|it| self.by_token.get(it));
-        let named = later.find(|holder| holder.former.values().any(|&it| it == token));
+            .filter_map(|upgraded| self.by_token.get(upgraded));
+        let named = later.find(|holder| holder.former.values().any(|&former| former == token));
         named.map_or(token, |holder| holder.token)
     }
 
@@ -754,7 +768,7 @@ impl Holders {
         *count = count.wrapping_add_signed(by);
     }
 
-    /// The number of permits that are out.
+    /// The number of permits that are held.
     pub(crate) fn permits(&self) -> usize {
         self.kinds[Mode::Permit { of: 0 }.kind() as usize]
     }
@@ -775,9 +789,9 @@ impl Holders {
         spare && (self.is_empty() || self.are_compatible(mode))
     }
 
-    /// Whether another lease than that of the token keeps its holder from that mode.
+    /// Whether a lease other than that of the token blocks its upgrade to that mode.
     pub(crate) fn is_in_the_way(&self, token: u64, mode: Mode) -> bool {
-        let own = self.get(token).map(|it| it.mode.kind());
+        let own = self.get(token).map(|holder| holder.mode.kind());
         let others = |kind, count| count > usize::from(own == Some(kind));
         let mut kinds = (0..).zip(self.kinds);
         kinds.any(|(kind, count)| others(kind, count) && !are_compatible(mode.kind(), kind))
@@ -785,11 +799,16 @@ impl Holders {
 
     /// The leases in these kinds of modes, which are given as bits.
     pub(crate) fn of_kinds(&self, kinds: u64) -> impl Iterator<Item = &Holder> {
-        let is_meant = move |kind: u64| kinds >> kind & 1 == 1;
-        let indexed = self.index.iter().flat_map(|it| (0..).zip(&it.deadlines));
-        let indexed = indexed.filter(move |it| is_meant(it.0)).flat_map(|it| it.1);
+        let is_selected = move |kind: u64| kinds >> kind & 1 == 1;
+        let indexed = self
+            .index
+            .iter()
+            .flat_map(|index| (0..).zip(&index.deadlines));
+        let indexed = indexed
+            .filter(move |of_kind| is_selected(of_kind.0))
+            .flat_map(|of_kind| of_kind.1);
         let all = self.iter().take_while(|_| self.index.is_none());
-        let few = all.filter(move |it| is_meant(it.mode.kind()));
+        let few = all.filter(move |holder| is_selected(holder.mode.kind()));
         few.chain(indexed.filter_map(|due| self.get(due.1)))
     }
 
@@ -806,11 +825,14 @@ impl Holders {
         Some(entered?.token)
     }
 
-    /// The leases that end first, in that order: so many of them.
+    /// The `count` leases that end first, in that order.
     pub(crate) fn first(&self, count: usize) -> Vec<&Holder> {
         let mut holders: Vec<&Holder> = match &self.index {
             Some(index) => {
-                let first = index.deadlines.iter().flat_map(|it| it.iter().take(count));
+                let first = index
+                    .deadlines
+                    .iter()
+                    .flat_map(|deadlines| deadlines.iter().take(count));
                 first.filter_map(|due| self.get(due.1)).collect()
             }
             None => self.iter().collect(),
@@ -826,9 +848,9 @@ impl Holders {
             let others = self.of_kinds(kinds).filter(|holder| holder.token != but);
             return others.max_by_key(|holder| holder.until());
         };
-        let meant = (0..).zip(&index.deadlines);
-        let meant = meant.filter(|it| kinds >> it.0 & 1 == 1);
-        let last = meant.filter_map(|it| it.1.iter().rfind(|due| due.1 != but));
+        let selected = (0..).zip(&index.deadlines);
+        let selected = selected.filter(|of_kind| kinds >> of_kind.0 & 1 == 1);
+        let last = selected.filter_map(|of_kind| of_kind.1.iter().rfind(|due| due.1 != but));
         self.get(last.max()?.1)
     }
 
@@ -844,7 +866,7 @@ impl Holders {
         }
         let of_kinds = index.deadlines.iter();
         let mut over: Vec<_> = of_kinds
-            .flat_map(|it| it.range(..=(now, u64::MAX)))
+            .flat_map(|deadlines| deadlines.range(..=(now, u64::MAX)))
             .collect();
         over.sort_unstable();
         let over = over.into_iter();
@@ -862,7 +884,7 @@ impl Holders {
         self.iter().filter(due).map(|holder| holder.token).collect()
     }
 
-    /// The next tick at which a lease needs something. (Sessions have timers of their own.)
+    /// The next tick at which a lease is due. (Sessions have timers of their own.)
     pub(crate) fn next_due(&self) -> Option<u64> {
         let next = if self.are_light() {
             None

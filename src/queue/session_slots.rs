@@ -1,17 +1,17 @@
 //! The leases of a session that the table holds.
 //!
-//! Each has a place in a list, and its cell in the table names that place. So adding one and taking it out takes no
-//! search.
+//! Each has a slot in a list, and its cell in the table names that slot. So adding one and taking
+//! it out takes no search.
 
 use crate::types::Key;
 
-/// A list with more room than this is dropped when it is empty.
+/// A list with more capacity than this is dropped when it is empty.
 const SMALL: usize = 64;
 
-/// A list begins with room for so many leases.
-const FIRST_ROOM: usize = 16;
+/// The initial capacity of a list.
+const INITIAL_CAPACITY: usize = 16;
 
-/// The end of the list of free places.
+/// The end of the list of free slots.
 const NONE: u32 = u32::MAX;
 
 /// Set in the token of a lease that has no guard. No token has this bit.
@@ -20,13 +20,13 @@ const UNGUARDED: u64 = 1 << 63;
 #[derive(Clone, Copy, Debug)]
 struct SessionEntry {
     key: Key,
-    /// 0 if the place is free.
+    /// 0 if the slot is free.
     token: u64,
-    /// The hash of the key; of a free place, the next free one.
+    /// The hash of the key. In a free slot, the index of the next free one.
     hash: u64,
 }
 
-/// The places of a session's leases.
+/// The slots of a session's leases.
 #[derive(Debug)]
 pub(crate) struct Slots {
     all: Vec<SessionEntry>,
@@ -49,27 +49,30 @@ impl Slots {
         self.taken as usize
     }
 
-    /// The place that the next lease gets. After this, [`add`](Self::add) needs no memory.
+    /// The slot that the next lease gets. After this, [`add`](Self::add) needs no memory.
     #[inline]
     pub(crate) fn next(&mut self) -> u32 {
         if self.first_free != NONE {
             return self.first_free;
         }
-        self.all
-            .reserve(if self.all.is_empty() { FIRST_ROOM } else { 1 });
+        self.all.reserve(if self.all.is_empty() {
+            INITIAL_CAPACITY
+        } else {
+            1
+        });
         self.all.len() as u32
     }
 
-    /// Adds a lease in the [`next`](Self::next) place.
+    /// Adds a lease in the [`next`](Self::next) slot.
     #[inline]
     pub(crate) fn add(&mut self, key: Key, token: u64, hash: u64) {
-        let place = SessionEntry { key, token, hash };
+        let slot = SessionEntry { key, token, hash };
         match self.all.get_mut(self.first_free as usize) {
             Some(free) => {
                 self.first_free = free.hash as u32;
-                *free = place;
+                *free = slot;
             }
-            None => self.all.push(place),
+            None => self.all.push(slot),
         }
         self.taken += 1;
     }
@@ -77,24 +80,24 @@ impl Slots {
     /// Notes that a lease has no guard any more. False if it is not there.
     pub(crate) fn unguard(&mut self, at: u32, lease: (Key, u64)) -> bool {
         let found = self.all.get_mut(at as usize);
-        let found = found.filter(|place| (place.key, place.token) == lease);
-        found.map(|place| place.token |= UNGUARDED).is_some()
+        let found = found.filter(|slot| (slot.key, slot.token) == lease);
+        found.map(|slot| slot.token |= UNGUARDED).is_some()
     }
 
     pub(crate) fn is_unguarded(&self, at: u32, token: u64) -> bool {
         let found = self.all.get(at as usize);
-        found.is_some_and(|place| place.token == token | UNGUARDED)
+        found.is_some_and(|slot| slot.token == token | UNGUARDED)
     }
 
     /// Takes a lease out. False if it is not there.
     #[inline]
     pub(crate) fn remove(&mut self, at: u32, token: u64) -> bool {
         let found = self.all.get_mut(at as usize);
-        let Some(place) = found.filter(|place| place.token & !UNGUARDED == token) else {
+        let Some(slot) = found.filter(|slot| slot.token & !UNGUARDED == token) else {
             return false;
         };
-        place.token = 0;
-        place.hash = u64::from(self.first_free);
+        slot.token = 0;
+        slot.hash = u64::from(self.first_free);
         self.first_free = at;
         self.taken -= 1;
         if self.taken == 0 && self.all.len() > SMALL {
@@ -105,8 +108,8 @@ impl Slots {
 
     /// All leases, by key and token, with the hashes of the keys.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, u64), u64)> {
-        let taken = self.all.iter().filter(|place| place.token != 0);
-        taken.map(|place| ((place.key, place.token & !UNGUARDED), place.hash))
+        let taken = self.all.iter().filter(|slot| slot.token != 0);
+        taken.map(|slot| ((slot.key, slot.token & !UNGUARDED), slot.hash))
     }
 }
 

@@ -20,9 +20,10 @@ pub(crate) fn restore<L: Layout>(
     grace: Duration,
 ) -> Result<(), RestoreError> {
     let leases = content.len() + content.kept.len();
-    // A checkpoint is not of one moment: a place may have passed from one of its leases to another in between, so it
-    // may have a few more than `max_keys`. They keep their places, and the next ones are given when enough of them
-    // have ended. (Of a replica, `Content::check` has compared the number with the limit of the log.)
+    // A checkpoint is not an atomic snapshot: a slot may have passed from one of its leases to
+    // another in between, so it may have a few more than `max_keys`. They keep their slots, and the
+    // next ones are given when enough of them have ended. (Of a replica, `Content::check` has
+    // compared the number with the limit of the log.)
     let limit = L::MAX_LEASES;
     if leases > limit {
         return Err(RestoreError::MaxKeys { leases, limit });
@@ -58,7 +59,7 @@ pub(in crate::engine) fn import<L: Layout>(
 }
 
 fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(), RestoreError> {
-    let kept_free = |key: Key| {
+    let delay_of = |key: Key| {
         let found = content.kept.binary_search_by_key(&key, |kept| kept.key);
         found.ok().map(|at| content.kept[at].remaining)
     };
@@ -67,7 +68,7 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
         if !restorer.is_import {
             restorer.engine.spaces().note_stray(key);
         }
-        match (leases, kept_free(key)) {
+        match (leases, delay_of(key)) {
             (leases, None) if Saved::fit_table(leases) => {
                 for lease in leases {
                     restorer.restore_plain(lease)?;
@@ -76,7 +77,7 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
             (_, kept) => restorer.restore_queue(key, leases, kept)?,
         }
     }
-    let held = |key| content.leases.binary_search_by_key(&key, |it| it.key);
+    let held = |key| content.leases.binary_search_by_key(&key, |lease| lease.key);
     for &SavedDelay { key, remaining } in &content.kept {
         if held(key).is_err() {
             restorer.restore_queue(key, &[], Some(remaining))?;
@@ -107,8 +108,8 @@ impl<L: Layout> Restorer<'_, L> {
         resumed.ok_or(RestoreError::TooLong { key, grace })
     }
 
-    /// The tick that is `left` nanoseconds away, or the last one. After a restart a key is kept free for longer rather
-    /// than shorter.
+    /// The tick that is `left` nanoseconds away, or the last one. After a restart a lock-delay is
+    /// rather too long than too short.
     fn after(self, left: u64) -> u64 {
         let time = &self.engine.time;
         time.resumed(self.now, left).unwrap_or(time.last_tick())

@@ -16,7 +16,7 @@ const LIFE: Duration = PATIENCE.saturating_mul(2);
 /// Its mutex is held throughout a release, and so comes before the lock of a call by id and those of queues.
 #[derive(Default)]
 pub(super) struct Receipts {
-    /// With the ticks at which they go.
+    /// With the ticks at which they are dropped.
     all: BTreeMap<Receipt, u64>,
     by_tick: BTreeSet<(u64, Receipt)>,
 }
@@ -83,9 +83,9 @@ impl<L: Layout> ForwardHandler<'_, L> {
             number: 0,
         };
         let receipts = self.engine.outbox.receipts.lock();
-        let own = (receipts.all.range(first..)).take_while(|it| span.has(&it.0.position));
+        let own = (receipts.all.range(first..)).take_while(|entry| span.has(&entry.0.position));
         let own = own.map(|(receipt, &until)| (receipt.clone(), time.until(until, now)));
-        own.filter(|it| !it.1.is_zero()).collect()
+        own.filter(|entry| !entry.1.is_zero()).collect()
     }
 
     pub(in crate::engine) fn import_receipts(self, saved: &[(Receipt, Duration)]) {

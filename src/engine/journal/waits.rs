@@ -3,12 +3,13 @@
 //! A wait goes into the inbox of each journal that has one of its locks, and counts on the next round there (`cut.rs`). It notes
 //! its keys itself, so it relies on no other thread.
 //!
-//! | what comes first | the wait |
-//! |---|---|
-//! | its round ends, and the images have its locks | ends well, with their first deadline there |
-//! | its round ends, and they lack one | fails: the lock is lost |
-//! | one of its shards closes | fails: only the next leader knows |
-//! | no delta commits for as long as the timeout | fails. Until one does, further waits fail at once |
+//! The first of these events decides:
+//!
+//! - Its round ends. If the images have its locks, it succeeds with their first deadline there. If
+//!   they lack one, it fails: the lock is lost.
+//! - One of its shards closes. It fails: only the next leader knows the outcome.
+//! - No delta commits for as long as the timeout. It fails, and until one commits, further waits
+//!   fail at once.
 //!
 //! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and *then* fails its waits.
 
@@ -50,7 +51,7 @@ struct Answer {
     waker: Option<Waker>,
 }
 
-/// What a caller waits for. In a [`Wait`], it lies in one shard.
+/// The target of a wait. In a [`Wait`], it lies in one shard.
 #[derive(Debug)]
 enum Wanted {
     /// A lock with one position. Most are, and a span would take three times as long to look up.
@@ -248,7 +249,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         self.wait(vec![Wanted::In(span, None)], u64::MAX, true)
     }
 
-    /// Passes each part of what is wanted to `add`, with its journal. If it `is_strict`, all parts need one.
+    /// Passes each part of the target to `add`, with its journal. If it `is_strict`, all parts need
+    /// one.
     fn divide(
         self,
         map: &ShardMap,
@@ -317,8 +319,8 @@ impl<L: Layout> JournalHandler<'_, L> {
                 let (round, commit) = (inbox.rounds + 1, Arc::downgrade(&commit));
                 if inbox.waits.len() == inbox.waits.capacity() {
                     inbox.waits.retain(|wait| wait.commit.strong_count() > 0);
-                    let room = inbox.waits.len();
-                    inbox.waits.reserve(room);
+                    let remaining = inbox.waits.len();
+                    inbox.waits.reserve(remaining);
                 }
                 inbox.waits.push_back(Wait {
                     round,
@@ -392,7 +394,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let answer = |wait: Wait| {
             let mut wanted = wait.wanted.iter();
             let result = wanted.try_fold(u64::MAX, |until, wanted| {
-                Ok(until.min(judge(state, wanted, now)?))
+                Ok(until.min(durable_until(state, wanted, now)?))
             });
             wait.answer(result)
         };
@@ -411,22 +413,22 @@ fn closed(epoch: u64, lock: Option<LockName>) -> CommitFailure {
 }
 
 /// Until when the images have a lock.
-fn judge(state: &State, wanted: &Wanted, now: u64) -> Result<u64, CommitFailure> {
+fn durable_until(state: &State, wanted: &Wanted, now: u64) -> Result<u64, CommitFailure> {
     let lock = wanted.lock();
     match wanted {
         Wanted::At(position, _) => {
             let is_led = state.led.find(position).is_some();
-            judge_by(state.images.find(position).into_iter(), is_led, lock, now)
+            durable_until_in(state.images.find(position).into_iter(), is_led, lock, now)
         }
         Wanted::In(span, _) => {
             let led = state.led.overlapping(span).map(|(own, _)| own);
             let is_led = span.without_all(led).is_empty();
-            judge_by(state.images.overlapping(span), is_led, lock, now)
+            durable_until_in(state.images.overlapping(span), is_led, lock, now)
         }
     }
 }
 
-fn judge_by<'s>(
+fn durable_until_in<'s>(
     images: impl Iterator<Item = &'s (Span, Image)>,
     is_led: bool,
     lock: Option<LockName>,

@@ -7,10 +7,11 @@ use crate::routing::{Routing, ShardError, Span};
 use crate::table::{CHUNK, Layout};
 use crate::types::Key;
 
-/// Buckets for one operation. What follows from the moves of a resize is done between two.
+/// The number of buckets for one operation. The deferred work of a resize is done between two
+/// operations.
 const STEP: usize = 4096;
 
-/// What a shard holds.
+/// The leases and waiters of a shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ShardCounts {
     pub(crate) leases: usize,
@@ -20,7 +21,7 @@ pub(crate) struct ShardCounts {
 /// Which of these sorted spans has that position.
 fn index_of(spans: &[Span], position: &[u8]) -> Option<usize> {
     let at = spans
-        .partition_point(|it| it.start() <= position)
+        .partition_point(|span| span.start() <= position)
         .checked_sub(1)?;
     spans[at].has(position).then_some(at)
 }
@@ -91,14 +92,14 @@ impl<L: Layout> NodeHandler<'_, L> {
     fn scan_for(
         self,
         stops: bool,
-        is_meant: impl Fn(Key, Option<&[u8]>) -> bool,
+        is_selected: impl Fn(Key, Option<&[u8]>) -> bool,
     ) -> Result<Vec<Key>, ShardError> {
         let sweep = || if stops { self.sweep_all() } else { Ok(()) };
-        let mut keys = self.engine.table.scan_keys(sweep, &is_meant)?;
+        let mut keys = self.engine.table.scan_keys(sweep, &is_selected)?;
         // After the cells: a lease gets its queue before it leaves the table, and never goes back.
         self.engine
             .queues
-            .keys(|key| is_meant(key, None), &mut keys);
+            .keys(|key| is_selected(key, None), &mut keys);
         Ok(keys)
     }
 
@@ -121,7 +122,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         engine.queues().with_key(key, engine.table.hash(key), f)
     }
 
-    /// The keys, whose memory is asked for a chunk ahead, so that their cache misses overlap.
+    /// The keys, prefetched one chunk ahead, so that their cache misses overlap.
     pub(super) fn fetching(self, keys: &[Key]) -> impl Iterator<Item = Key> {
         let chunks = keys.chunks(CHUNK).inspect(move |keys| self.fetch(keys));
         chunks.flatten().copied()

@@ -1,8 +1,9 @@
 //! Grants and releases in the lanes of a key (`queue/lanes.rs`), and when a queue opens them.
 //!
-//! Opening and closing cost about as much as ten grants. So lanes open for a key that has a crowd of sharers, and for one in
-//! every few intention locks that meet another lease of their key. A busy table has them soon, and a key that keeps changing
-//! its mode seldom pays for them. They close after a short time, so that an idle key needs no memory (I9).
+//! Opening and closing cost about as much as ten grants. So lanes open for a key that has many
+//! sharers, and for one in every few intention locks that find another lease of their key. A busy
+//! key has them soon, and a key that keeps changing its mode seldom pays for them. They close after
+//! a short time, so that an idle key needs no memory (I9).
 //!
 //! An engine that is observed, or has a limit on leases, opens none.
 
@@ -33,7 +34,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         if !(self.engine.time).is_before(thread.last.now, open.sharing.until) {
             return None;
         }
-        // Rule P: the gate goes by the caller's name.
+        // Rule P: the gate is chosen by the caller's name.
         if let (Some(name), Checks::All(Given::Bytes(own))) = (&open.name, checks)
             && **name != *own
         {
@@ -52,7 +53,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         })
     }
 
-    /// Releases a lease whose deadline `is_live`, if it is still in the seat of its handle. May leave chores.
+    /// Releases a lease whose deadline `is_live`, if it is still in the seat of its handle. May
+    /// leave deferred work.
     #[inline(never)]
     pub(in crate::engine) fn release_in_lane(
         self,
@@ -62,7 +64,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         is_live: impl Fn(u64) -> bool,
     ) -> bool {
         let lanes = &self.engine.queues.0.lanes;
-        let is_released = (handle.seat()).is_some_and(|it| lanes.release(lease, Seat(it), is_live));
+        let is_released =
+            (handle.seat()).is_some_and(|seat| lanes.release(lease, Seat(seat), is_live));
         if is_released {
             thread.counters.add_end();
             self.engine.table.note_change(thread, lease.0);
@@ -85,7 +88,10 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     fn open_lane(&mut self, mode: Mode, deadline: u64) -> Option<()> {
         let (base, key) = (self.base, self.key);
-        let open = self.stripe.get_open(key).and_then(|it| it.lanes.as_ref());
+        let open = self
+            .stripe
+            .get_open(key)
+            .and_then(|queue| queue.lanes.as_ref());
         if !open.is_some_and(|lanes| lanes.sharing.allows(mode, deadline)) {
             let is_new = !self.has_queue();
             if is_new
@@ -117,16 +123,16 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Lets lanes grant that mode, if no waiter comes first and no lease is in the way.
     fn open_lanes(&mut self, mode: Mode, deadline: u64, is_new: bool) -> Option<()> {
         let (base, now) = (self.base, self.thread.now);
-        // Readers and writers often take turns at a key, so a few readers are no reason.
+        // Readers and writers often alternate on a key, so a few readers do not justify lanes.
         let is_worth_it = is_new || mode != Mode::Shared || self.queue.is_crowded();
-        if !is_worth_it || !self.queue.is_calm(now) {
+        if !is_worth_it || !self.queue.is_quiescent(now) {
             return None;
         }
         let in_table = base.table.all_live(self.thread, self.key, self.hash).0;
         let fits = |strongest: &Mode| {
             (mode == *strongest || mode == Mode::IntentionShared)
                 && self.queue.holders.admit(*strongest)
-                && (in_table.iter()).all(|it| strongest.is_compatible(it.contents.mode.get()))
+                && (in_table.iter()).all(|found| strongest.is_compatible(found.contents.mode.get()))
         };
         let mode = [Mode::IntentionExclusive, Mode::Shared]
             .into_iter()

@@ -1,8 +1,9 @@
 //! Changes of a lease's mode in its key's queue: upgrades to a stronger one, and downgrades to a weaker one.
 //!
-//! A downgrade keeps the token. An upgrade is a new grant with a new token, which takes the place of the old lease. If
-//! no other lease is in the way and no caller waits for the key, the table does it (`upgrade_in_table` in
-//! `engine/lease`). Otherwise the queue takes the lease over, and the upgrade waits there, before all other waiters.
+//! A downgrade keeps the token. An upgrade is a new grant with a new token, which replaces the old
+//! lease. If no other lease is in the way and no caller waits for the key, the table does it
+//! (`upgrade_in_table` in `engine/lease`). Otherwise the queue takes the lease over, and the
+//! upgrade waits there, before all other waiters.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
@@ -16,12 +17,12 @@ use crate::sync::Arc;
 use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, RenewalFailure};
 use crate::types::{FencingToken, Loss, Mode};
 
-/// What became of the upgrades that wait for a key.
-pub(super) enum Served {
+/// The result of serving the upgrades that wait for a key.
+pub(super) enum UpgradeOutcome {
     Answered(Arc<Waiter>, Result<Acquired, AcquireError>),
-    /// One of them can go on as soon as there is this.
+    /// One of them can go on when this shortage is over.
     Wants(Shortage),
-    /// Leases of others are in their way.
+    /// Other leases block them.
     No,
 }
 
@@ -112,7 +113,7 @@ impl<L: Layout> LockedKey<'_, L> {
     fn take_over_token(&mut self, token: u64) -> Result<(), AcquireError> {
         self.base.shards().refusal(self.key).map_or(Ok(()), Err)?;
         self.serve();
-        if !self.take_over(|it| it.token == token) {
+        if !self.take_over(|lease| lease.token == token) {
             return Err(Shortage::Memory.error(&self.base.capacity));
         }
         Ok(())
@@ -133,7 +134,7 @@ impl<L: Layout> LockedKey<'_, L> {
             .holders
             .get(token)
             .ok_or_else(|| lapsed(token))?;
-        // A guard goes with a transferred lease, and a transaction does not.
+        // A guard follows a transferred lease, and a transaction does not.
         if request.work.is_none() {
             request.plain.owner = holder.owner;
         }
@@ -141,7 +142,7 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(other) = queued.deadlocked_upgrader(request) {
             return Err(queued.deadlock_of(&[request.plain.owner, other]));
         }
-        // An obstacle that goes away by itself is waited for, as the other holders are.
+        // A temporary shortage is waited for, like the other holders.
         let passes = |answer: &Result<_, _>| match answer {
             Ok(_) => false,
             Err(error) => match Shortage::of(error, request) {
@@ -172,15 +173,15 @@ impl<L: Layout> LockedQueue<'_, L> {
             let held = request
                 .upgrade
                 .and_then(|token| self.queue.holders.get(token));
-            let wanted = held.map_or(request.mode, |it| it.mode.join(request.mode));
+            let wanted = held.map_or(request.mode, |holder| holder.mode.join(request.mode));
             self.base.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
         };
         let other = &self.queue.deadlocked_upgrader(request)?.request;
         (!(is_searched(request) && is_searched(other))).then_some(other.plain.owner)
     }
 
-    /// Gives a lease of the queue a stronger mode, with a new token, if no other lease is in the way. `None` if
-    /// there is one, or if the key is kept free.
+    /// Gives a lease of the queue a stronger mode, with a new token, if no other lease is in the
+    /// way. `None` if there is one, or if the key is under a lock-delay.
     fn try_upgrade(
         &mut self,
         request: &Request,
@@ -191,8 +192,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let lapsed = Some(Err(lapsed(token)));
         let token = self.queue.holders.current(token);
         // A lease that was transferred meanwhile keeps its token.
-        let is_own = |it: &&Holder| {
-            it.owner == plain.owner && !(it.was_transferred && request.work.is_some())
+        let is_own = |holder: &&Holder| {
+            holder.owner == plain.owner && !(holder.was_transferred && request.work.is_some())
         };
         let Some(old) = self.queue.holders.get(token).filter(is_own) else {
             return lapsed;
@@ -256,12 +257,13 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Answers the first of the waiting upgrades that can be answered now.
-    pub(super) fn serve_upgraders(&mut self, now: u64) -> Served {
+    pub(super) fn serve_upgraders(&mut self, now: u64) -> UpgradeOutcome {
         for waiter in self.queue.upgraders_to_try() {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
                 // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else is due at its end.
                 let lease = self.queue.upgraded_by(&waiter.request);
-                let cap = lease.and_then(|it| it.cap_of(waiter.request.entry, self.thread.now));
+                let cap =
+                    lease.and_then(|holder| holder.cap_of(waiter.request.entry, self.thread.now));
                 if let Some(cap) = cap.filter(|&cap| cap < self.base.time.last_tick()) {
                     self.set_timer_by(cap);
                 }
@@ -270,10 +272,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             let error = answer.as_ref().err();
             let want = error.and_then(|error| Shortage::of(error, &waiter.request));
             if let Some(want) = want.filter(|&want| self.keeps_turn(want)) {
-                return Served::Wants(want);
+                return UpgradeOutcome::Wants(want);
             }
-            return Served::Answered(waiter, answer);
+            return UpgradeOutcome::Answered(waiter, answer);
         }
-        Served::No
+        UpgradeOutcome::No
     }
 }

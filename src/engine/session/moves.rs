@@ -27,8 +27,8 @@ pub(in crate::engine) const EXPIRED: Duration = Duration::from_nanos(1);
 impl SessionCore {
     fn member(&self) -> Member {
         let number = self.book.lock().number;
-        number.map_or(Member::Guard(BY_TOKEN), |it| {
-            Member::Session(HolderId::new(self.owner, it))
+        number.map_or(Member::Guard(BY_TOKEN), |number| {
+            Member::Session(HolderId::new(self.owner, number))
         })
     }
 
@@ -38,7 +38,7 @@ impl SessionCore {
         wake_all(
             watches
                 .iter()
-                .filter_map(|it| it.upgrade()?.set(loss))
+                .filter_map(|signal| signal.upgrade()?.set(loss))
                 .collect(),
         );
     }
@@ -52,7 +52,7 @@ impl SessionCore {
         wake_all(
             watches
                 .iter()
-                .filter_map(|it| it.upgrade()?.set(Loss::Revoked))
+                .filter_map(|signal| signal.upgrade()?.set(Loss::Revoked))
                 .collect(),
         );
     }
@@ -121,14 +121,15 @@ impl<L: Layout> SessionHandler<'_, L> {
             .filter(|core| core.owner == id.owner().0)
     }
 
-    /// Tells the journals of its leases that a session has changed.
+    /// Notes for the journals of its leases that a session has changed.
     pub(crate) fn note(self, core: &Arc<SessionCore>) {
         if let Some(journals) = self.engine.journals() {
             journals.note_session(core);
         }
     }
 
-    /// Gives the id to a new session, unless another one has it that `stays`. Returns the one that has it.
+    /// Gives the id to a new session, unless its present session `stays`. Returns the session that
+    /// has it.
     fn give_id(
         self,
         id: HolderId,
@@ -163,7 +164,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             .alarm(time.after(deadline, ttl.unwrap_or_default()), forget);
     }
 
-    /// Has exports of the shards of its leases carry a session with an id. Called before it ends.
+    /// Makes exports of the shards of its leases carry a session with an id. Called before it ends.
     pub(super) fn touch_all(self, core: &SessionCore) {
         if let Member::Session(id) = core.member() {
             let keys = core.book.lock().keys();
@@ -229,13 +230,13 @@ impl<L: Layout> SessionHandler<'_, L> {
         cores.any(|core| core.book.lock().moved.contains(&lease))
     }
 
-    /// Tells the session of a lease that has left and come back the token of its upgrade.
+    /// Gives the session of a lease that has left and come back the token of its upgrade.
     pub(crate) fn follow_upgrade(self, owner: u64, old: LockName, token: u64) {
         for core in self.engine.sessions.exported_of(owner) {
             let mut book = core.book.lock();
-            let has_it = book.moved.remove(&old) && book.moved.insert((old.0, token));
+            let had_lease = book.moved.remove(&old) && book.moved.insert((old.0, token));
             drop(book);
-            if let Some(journals) = self.engine.journals().filter(|_| has_it) {
+            if let Some(journals) = self.engine.journals().filter(|_| had_lease) {
                 journals.note_session_lease(&core, (old.0, token));
             }
         }
@@ -361,7 +362,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         Some(core)
     }
 
-    /// What follows once the gate is open: the session may have been closed here or there, or lasts longer here.
+    /// Runs once the gate is open: the session may have been closed on either node, or may last
+    /// longer here.
     pub(in crate::engine) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
         let (engine, now) = (self.engine, self.engine.time.now());
         for &(key, token) in &saved.leases {

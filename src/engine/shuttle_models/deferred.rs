@@ -4,21 +4,25 @@ use super::*;
 use crate::error::SessionError;
 
 /// The guard and the queue that takes the lease over agree on which of them ends it.
+///
+/// Has found: a queue does not note that it has read the record.
 #[test]
-fn shuttle_a_lease_with_terms_ends_once() {
+fn shuttle_a_lease_with_options_ends_once() {
     check(|| {
         let world = World::new();
         let waiter = world.spawn(|world| world.wait(2));
-        let looker = toss().then(|| world.spawn(|world| world.locks.holder(KEY)));
+        let reader = toss().then(|| world.spawn(|world| world.locks.holder(KEY)));
         let lease = world.locks.acquire(KEY, 1, LONG).auto_renew(LONG).wait();
         world.visits.visit(lease.expect("it is granted or waits"));
         join(waiter);
-        looker.map(join);
+        reader.map(join);
         world.settle();
     });
 }
 
 /// A set is released as a whole, or has lost a key. No key is left either way.
+///
+/// Has found: a release ignores the session.
 #[test]
 fn shuttle_a_set_is_released_or_has_lost_a_key() {
     check(|| {
@@ -26,11 +30,11 @@ fn shuttle_a_set_is_released_or_has_lost_a_key() {
         let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
         let set = set.expect("the keys are free");
         let key = either(KEY, OTHER);
-        let looker = world.spawn(move |world| world.locks.holder(key));
+        let reader = world.spawn(move |world| world.locks.holder(key));
         let token = set.token(world.locks.key(key));
         let released = set.release();
         assert_eq!(released, Ok(()), "a look loses no key");
-        assert!(join(looker).is_none_or(|it| Some(it.token) == token));
+        assert!(join(reader).is_none_or(|holder| Some(holder.token) == token));
 
         let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
         let set = set.expect("the keys are free");
@@ -43,6 +47,8 @@ fn shuttle_a_set_is_released_or_has_lost_a_key() {
 }
 
 /// A set that finds one key in use takes the others back, while other threads find their cells.
+///
+/// Has found no fault: a cell that it leaves is ended by the next caller of that key.
 #[test]
 fn shuttle_a_set_that_is_taken_back_leaves_nothing() {
     check(|| {
@@ -63,6 +69,8 @@ fn shuttle_a_set_that_is_taken_back_leaves_nothing() {
 }
 
 /// A lease that is granted while the timer of its list fires is renewed in time.
+///
+/// Has found: the timer is stopped without a second check of the records.
 #[test]
 fn shuttle_a_new_record_and_the_timer_see_each_other() {
     const TTL: Duration = Duration::from_millis(9);

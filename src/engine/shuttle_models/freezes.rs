@@ -1,4 +1,5 @@
-//! The export of a shard against the operations on its leases: what has succeeded is in the export.
+//! The export of a shard against the operations on its leases: each change that has succeeded is in
+//! the export.
 
 use super::*;
 use crate::Mode;
@@ -43,7 +44,7 @@ impl World {
         assert_eq!(self.shards().freeze(&[Span::from(0)]), Ok(()));
         let export = self.shards().export(&Span::from(0), 2).expect("frozen");
         let mut leases = export.content.leases.into_iter();
-        leases.find(|it| it.key == Key::from_raw(KEY.into()))
+        leases.find(|lease| lease.key == Key::from_raw(KEY.into()))
     }
 
     pub(super) fn close_shard(&self) {
@@ -52,6 +53,7 @@ impl World {
     }
 }
 
+/// Has found: the sweep only reads the buckets.
 #[test]
 fn shuttle_a_grant_is_refused_or_exported() {
     check(|| {
@@ -71,12 +73,13 @@ fn shuttle_a_grant_is_refused_or_exported() {
                 Err(other) => panic!("{other:?}"),
             }
         });
-        let exported = world.export().map(|it| it.token);
+        let exported = world.export().map(|lease| lease.token);
         assert_eq!(join(granter), exported);
         world.close_shard();
     });
 }
 
+/// Has found: a queue changes a lease without reading the gate.
 #[test]
 fn shuttle_a_renewal_is_refused_or_exported() {
     check(|| {
@@ -94,12 +97,15 @@ fn shuttle_a_renewal_is_refused_or_exported() {
                 Err(other) => panic!("{other:?}"),
             }
         });
-        let exported = world.export().map(|it| Duration::from_nanos(it.remaining));
+        let exported = world
+            .export()
+            .map(|lease| Duration::from_nanos(lease.remaining));
         assert!(Some(join(renewer)) <= exported, "I5");
         world.close_shard();
     });
 }
 
+/// Has found: a release does not read the gate.
 #[test]
 fn shuttle_a_release_is_refused_or_leaves_nothing_to_export() {
     check(|| {
@@ -119,6 +125,7 @@ fn shuttle_a_release_is_refused_or_leaves_nothing_to_export() {
     });
 }
 
+/// Has found: a waiter that reads its answer after the shard has closed takes its lease for over.
 #[test]
 fn shuttle_a_waiter_is_refused_or_its_lease_exported() {
     check(|| {
@@ -130,10 +137,10 @@ fn shuttle_a_waiter_is_refused_or_its_lease_exported() {
             Err(other) => panic!("{other:?}"),
         });
         let releaser = world.spawn(move |_| drop(lease));
-        let exported = world.export().filter(|it| it.owner == 2);
+        let exported = world.export().filter(|lease| lease.owner == 2);
         join(releaser);
         world.close_shard();
-        assert_eq!(join(waiter), exported.map(|it| it.token));
+        assert_eq!(join(waiter), exported.map(|lease| lease.token));
     });
 }
 
@@ -161,7 +168,7 @@ fn shuttle_a_thaw_leaves_no_waiter_behind() {
         let (lease, _above) = world.hold(LONG);
         let waiter = world.spawn(|world| world.locks.acquire(KEY, 2, LONG).wait().map(drop));
         let releaser = world.spawn(move |_| drop(lease));
-        assert!(world.export().is_none_or(|it| it.owner <= 2));
+        assert!(world.export().is_none_or(|lease| lease.owner <= 2));
         assert_eq!(world.shards().thaw(&Span::from(0), 3), Ok(()));
         join(releaser);
         let answer = join(waiter);
@@ -172,6 +179,8 @@ fn shuttle_a_thaw_leaves_no_waiter_behind() {
     });
 }
 
+/// Has found: a freeze is no intervention, or is one before it closes the gate; the transaction
+/// does not read the gate, or reads it before the counter.
 #[test]
 fn shuttle_a_transaction_stops_once_a_lock_is_exported() {
     check(|| {
@@ -201,6 +210,7 @@ fn shuttle_a_transaction_stops_once_a_lock_is_exported() {
     });
 }
 
+/// Has found: the freeze leaves no note in the session's book.
 #[test]
 fn shuttle_a_keep_alive_is_refused_or_exported() {
     check(|| {
@@ -219,8 +229,9 @@ fn shuttle_a_keep_alive_is_refused_or_exported() {
     });
 }
 
+/// Has found: the call is not repeated although the gate has opened meanwhile.
 #[test]
-fn shuttle_a_lease_is_never_told_to_be_over_while_its_shard_thaws() {
+fn shuttle_a_lease_is_never_reported_as_over_while_its_shard_thaws() {
     check(|| {
         let world = World::node();
         let (lease, _above) = world.hold(TICK);
@@ -236,6 +247,7 @@ fn shuttle_a_lease_is_never_told_to_be_over_while_its_shard_thaws() {
     });
 }
 
+/// Has found: the freeze is no intervention for its transaction.
 #[test]
 fn shuttle_a_range_is_refused_or_exported() {
     check(|| {
@@ -247,10 +259,10 @@ fn shuttle_a_range_is_refused_or_exported() {
         });
         assert_eq!(world.shards().freeze(&[Span::from(0)]), Ok(()));
         let export = world.shards().export(&Span::from(0), 2).expect("frozen");
-        let exported = export.content.ranges.first().map(|it| it.token);
+        let exported = export.content.ranges.first().map(|range| range.token);
         let (granted, mut scan) = join(scanner);
         assert!(
-            granted.is_none_or(|it| Some(it.get()) == exported),
+            granted.is_none_or(|token| Some(token.get()) == exported),
             "I1: {granted:?} is left behind"
         );
         assert!(granted.is_none() || scan.prepare().is_err());
@@ -260,6 +272,8 @@ fn shuttle_a_range_is_refused_or_exported() {
 }
 
 /// The granter has an index of the ranges from before the freeze.
+///
+/// Has found: a stale index of the ranges is used.
 #[test]
 fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
     check(|| {
@@ -270,7 +284,7 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
             move |world| {
                 assert_eq!(world.shards().freeze(std::slice::from_ref(&all)), Ok(()));
                 let export = world.shards().export(&all, 2).expect("frozen");
-                let tokens = export.content.leases.iter().map(|it| it.token);
+                let tokens = export.content.leases.iter().map(|lease| lease.token);
                 tokens.collect::<Vec<_>>()
             }
         });
@@ -296,8 +310,11 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
 
 /// Two slots share a limit of two leases. Grants and ends in both race with the recall of their allowances, and with a
 /// split and a merge.
+///
+/// Has found: no recall in a full shard, or at a split; a plain store on an allowance; a failed
+/// grant keeps its count.
 #[test]
-fn shuttle_a_shard_has_room_for_exactly_its_limit() {
+fn shuttle_a_shard_grants_exactly_up_to_its_limit() {
     check(|| {
         let (whole, reshapes) = (Span::from(0..2), toss());
         let world = World::routed(Routing::Caller { slots: 2 }, &whole, Some(2));

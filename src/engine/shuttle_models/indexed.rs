@@ -26,20 +26,25 @@ fn close(world: &World, span: &Span) {
     assert_eq!(node.close(std::slice::from_ref(span)), Ok(()));
 }
 
-/// The only place is taken in another shard. So the waiter's key has a mark and no lease, and only the close can wake it.
+/// The only slot is taken in another shard. So the waiter's key has a mark and no lease, and only
+/// the close can wake it.
+///
+/// Has found: the index is read without a wait for the locks of queues; a lone mark does not note
+/// its key.
 #[test]
 fn shuttle_a_close_finds_a_waiter_for_a_free_key_in_the_index() {
     check(|| {
         let world = indexed(Routing::Caller { slots: 2 }, &Span::from(0), Some(1));
         open(&world, &Span::from(1));
         let [key, other] = [0, 1].map(|slot| Key::from_raw(1).in_slot(slot, &world.engine.seed));
-        let _only_place = world.locks.try_acquire(other, 1, LONG).expect("free");
+        let _only_slot = world.locks.try_acquire(other, 1, LONG).expect("free");
         let waiter = world.spawn(move |world| world.locks.acquire(key, 2, LONG).wait().map(drop));
         close(&world, &Span::from(0));
         assert!(matches!(join(waiter), Err(AcquireError::NotServed { .. })));
     });
 }
 
+/// Has found: the region is added after the gate is read.
 #[test]
 fn shuttle_a_close_finds_the_first_lock_of_a_space() {
     check(|| {

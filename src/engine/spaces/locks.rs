@@ -82,7 +82,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 .state
                 .table
                 .get(name)
-                .is_some_and(|it| it.whole.is_position());
+                .is_some_and(|lock| lock.whole.is_position());
             if is_position && seen.contents.owner != owner {
                 let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
                 locked.state.table.change(name, |lock| {
@@ -132,7 +132,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             };
             match (loss, locked.state.table.get_mut(name)) {
                 (None, Some(lock)) => {
-                    add_watch(&mut lock.watches, Arc::downgrade(&signal), |it| it);
+                    add_watch(&mut lock.watches, Arc::downgrade(&signal), |watch| watch);
                 }
                 (loss, _) => _ = signal.set(loss.unwrap_or(Loss::Revoked)),
             }
@@ -140,7 +140,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         signal
     }
 
-    /// The lock, if its transaction can rely on it: on the whole, or `in_part` on what this node has.
+    /// The lock, if its transaction can rely on it: on the whole, or `in_part` on the pieces on
+    /// this node.
     pub(crate) fn owned(
         self,
         space: &SpaceCore,
@@ -152,7 +153,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Gives the lock to the transaction with that id. If that is `in_part`, it answers only for what this node has.
+    /// Gives the lock to the transaction with that id. If that is `in_part`, it answers only for
+    /// the pieces on this node.
     pub(in crate::engine) fn set_transaction(
         self,
         space: &SpaceCore,
@@ -171,11 +173,15 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// The id of the lock's transaction, or 0.
     pub(in crate::engine) fn transaction_of(self, space: &SpaceCore, name: LockName) -> u64 {
         self.with(space, |locked| {
-            locked.state.table.get(name).map_or(0, |it| it.transaction)
+            locked
+                .state
+                .table
+                .get(name)
+                .map_or(0, |lock| lock.transaction)
         })
     }
 
-    /// Whether its transaction has nothing to learn about parts of the lock that have left.
+    /// Whether its transaction knows of all parts of the lock that have left.
     pub(in crate::engine) fn is_whole_for_holder(self, space: &SpaceCore, name: LockName) -> bool {
         self.with(space, |locked| locked.owned(name, false).is_ok())
     }
@@ -193,7 +199,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 .state
                 .table
                 .get_mut(name)
-                .filter(|it| it.owner == owner);
+                .filter(|lock| lock.owner == owner);
             own.ok_or(OVER)?.is_known_in_part = true;
             Ok(seen)
         })
@@ -207,7 +213,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Renews the lock of a transaction. What is left here of an exported one is prolonged, too.
+    /// Renews the lock of a transaction. The local copy of an exported one is prolonged, too.
     pub(in crate::engine) fn renew_owned(
         self,
         space: &SpaceCore,
@@ -223,8 +229,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Releases the lock of a transaction, as far as it is here. Fails unless that could rely on it until now. If a live
-    /// piece was here, it also returns the pieces that were not.
+    /// Releases the lock of a transaction, as far as it is here. Fails unless the transaction could
+    /// rely on it until now. If a live piece was here, it also returns the pieces that were not.
     pub(in crate::engine) fn release_owned(
         self,
         space: &SpaceCore,
@@ -237,11 +243,12 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 return (owned, None);
             }
             let own = locked.state.table.get(name);
-            let Some(own) = own.filter(|it| !it.was_transferred) else {
+            let Some(own) = own.filter(|lock| !lock.was_transferred) else {
                 return (owned, None);
             };
             let rest = (!own.has_left()).then(|| own.missing());
-            // A range that has lost one piece may have others on other nodes. Their release has to find the way.
+            // A range that has lost one piece may have others on other nodes. Their release has to
+            // be routed.
             if owned.is_err()
                 && !in_part
                 && self.engine.forward().is_on()
@@ -317,7 +324,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         Ok(lock)
     }
 
-    /// The same if its transaction can rely on it: on the whole, or `in_part` on what this node should have.
+    /// The same if its transaction can rely on it: on the whole, or `in_part` on the pieces that
+    /// belong on this node.
     fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         loop {
             // A shard opens without the lock of the space. Gates and marks from before and after that make a lock look lost.
@@ -352,14 +360,14 @@ impl<L: Layout> LockedSpace<'_, L> {
         let table = &self.state.table;
         let mut names = match key.as_position() {
             Some(at) => table.overlapping(&Interval::of_position(at)),
-            None => table.locks().map(|it| it.0).collect(),
+            None => table.locks().map(|entry| entry.0).collect(),
         };
         names.retain(|name| name.0 == key);
         names.sort_unstable();
         let mut holders = vec![];
         for (name, lock) in names
             .into_iter()
-            .filter_map(|it| Some((it, table.get(it)?)))
+            .filter_map(|name| Some((name, table.get(name)?)))
         {
             match self.check_served(lock) {
                 Ok(()) => holders.push(Seen::plain(contents(name, lock))),

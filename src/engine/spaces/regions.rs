@@ -1,4 +1,5 @@
-//! On a node: which spaces may have a lock or a waiter in a span. So a move looks at the spaces of its shard only.
+//! On a node: which spaces may have a lock or a waiter in a span. So a move visits the spaces of
+//! its shard only.
 //!
 //! A space has *regions*: disjoint intervals of positions, which cover all its locks and waiters. With slots, its one region
 //! is the slot of its name. With ranges of keys, a region is the span that a shard had when the space was first asked for a
@@ -22,7 +23,8 @@ use crate::sync::Mutex;
 use crate::table::Layout;
 use crate::types::{Interval, Key, Mode, Point};
 
-/// A space may have so many regions more than twice those that it needed last.
+/// Regions are narrowed when there are this many more than twice the number after the last
+/// narrowing.
 const SPARE: usize = 8;
 /// The index has a tree for each kind of mode. Regions need only one.
 const ANY: Mode = Mode::Exclusive;
@@ -111,8 +113,10 @@ impl Regions {
 /// The positions of the shard that has this one; all, if there is no such shard.
 fn shard_at(routes: Router<'_>, position: &Point) -> Interval {
     let (mut buffer, map) = ([0; 16], routes.map());
-    let record = position.bytes(&mut buffer).and_then(|it| map.find(it));
-    record.map_or_else(Interval::all, |it| it.span.positions())
+    let record = position
+        .bytes(&mut buffer)
+        .and_then(|bytes| map.find(bytes));
+    record.map_or_else(Interval::all, |record| record.span.positions())
 }
 
 /// The smallest interval that has both.
@@ -125,12 +129,12 @@ fn hull(one: Interval, other: &Interval) -> Interval {
 
 /// A position in `part` that a lock or a waiter has.
 fn used_in(table: &RangeTable, part: &Interval) -> Option<Point> {
-    let start_in = |it: &Interval| Some(it.within(part)?.start);
+    let start_in = |interval: &Interval| Some(interval.within(part)?.start);
     let lock = table.any_overlapping(part);
-    let held = lock.and_then(|it| it.intervals().iter().find_map(start_in));
+    let held = lock.and_then(|lock| lock.intervals().iter().find_map(start_in));
     held.or_else(|| {
         let mut waiters = table.waiters_against(part, Mode::Exclusive);
-        waiters.find_map(|it| start_in(&it.1.interval))
+        waiters.find_map(|waiter| start_in(&waiter.1.interval))
     })
 }
 

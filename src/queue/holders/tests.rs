@@ -24,7 +24,7 @@ fn many_holders_are_found_as_few_are() {
             entry.mode = Mode::Shared;
         }
         holders.insert(Holder::new(token, random.u64(0..9), None, entry));
-        // Around the number from which on there is an index.
+        // Around the threshold of the index.
         let most = if token < 1_000 { 20 } else { 200 };
         while holders.len() > random.usize(4..most) {
             let at = random.usize(0..holders.len());
@@ -43,9 +43,9 @@ fn many_holders_are_found_as_few_are() {
         let but = random.u64(token.saturating_sub(30)..=token);
         let others = holders.iter().filter(|holder| holder.token != but);
         let last = others.max_by_key(|holder| (holder.deadline, holder.token));
-        let told = holders.last_of(u64::MAX, but);
-        let told = told.map(|holder| holder.token);
-        assert_eq!(told, last.map(|holder| holder.token));
+        let found = holders.last_of(u64::MAX, but);
+        let found = found.map(|holder| holder.token);
+        assert_eq!(found, last.map(|holder| holder.token));
     }
     assert_eq!(indexed, [true, true]);
 }

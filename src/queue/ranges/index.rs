@@ -1,15 +1,16 @@
-//! Intervals by the kind of their mode, so that a search meets only those that exclude it.
+//! Intervals by the kind of their mode, so that a search visits only those that exclude it.
 //!
-//! Each kind has an interval tree (Cormen et al., "Introduction to Algorithms", on augmenting data structures): a B+ tree
-//! in the order of the starts, in which each subtree has a note of its last end. A search skips a subtree that ends before
-//! its interval, and stops at the first start behind it. A binary tree would miss the cache on most of its levels.
+//! Each kind has an interval tree (Cormen et al., "Introduction to Algorithms", on augmenting data
+//! structures): a B+ tree in the order of the starts, in which each subtree stores its last end. A
+//! search skips a subtree that ends before its interval, and stops at the first start behind it. A
+//! binary tree would miss the cache on most of its levels.
 
 #[cfg(test)]
 mod tests;
 
 use crate::types::{Interval, KINDS, Mode};
 
-/// A node with so many entries is split.
+/// A node with this many entries is split.
 const FULL: usize = 16;
 /// A node with fewer entries is joined with its neighbour, unless it is the root.
 const LEAST: usize = FULL / 4;
@@ -18,7 +19,8 @@ const LEAST: usize = FULL / 4;
 /// or more.
 type Node<V> = Vec<Entry<V>>;
 
-/// An interval, or a subtree. That has the start and the serial number of its first interval, and the last end of all.
+/// An interval, or a subtree. A subtree has the start and the serial number of its first interval,
+/// and the last end of all.
 #[derive(Debug)]
 struct Entry<V> {
     interval: Interval,
@@ -36,7 +38,7 @@ impl<V> Entry<V> {
     /// The subtree of a node that is not empty.
     fn over(node: Node<V>) -> Self {
         let first = &node[0];
-        let ends = node.iter().map(|it| &it.interval.end);
+        let ends = node.iter().map(|entry| &entry.interval.end);
         let interval = Interval {
             start: first.interval.start.clone(),
             end: ends.fold(&first.interval.end, Ord::max).clone(),
@@ -57,9 +59,9 @@ impl<V> Entry<V> {
     }
 }
 
-/// The number of entries up to the place of that interval.
-fn place_of<V>(node: &[Entry<V>], interval: &Interval, serial: u64) -> usize {
-    node.partition_point(|it| (&it.interval.start, it.serial) <= (&interval.start, serial))
+/// The number of entries that sort before that interval, or are equal to it.
+fn index_of<V>(node: &[Entry<V>], interval: &Interval, serial: u64) -> usize {
+    node.partition_point(|entry| (&entry.interval.start, entry.serial) <= (&interval.start, serial))
 }
 
 /// Takes the later half off a node that is full.
@@ -71,7 +73,7 @@ fn split<V>(node: &mut Node<V>) -> Option<Entry<V>> {
     })
 }
 
-/// Makes `child` the subtree at that place, or two if it is full.
+/// Makes `child` the subtree at that index, or two if it is full.
 fn set_child<V>(parent: &mut Node<V>, at: usize, mut child: Node<V>) {
     if let Some(later) = split(&mut child) {
         parent.insert(at + 1, later);
@@ -81,17 +83,17 @@ fn set_child<V>(parent: &mut Node<V>, at: usize, mut child: Node<V>) {
 
 /// May leave the node full.
 fn insert<V>(node: &mut Node<V>, new: Entry<V>) {
-    let place = place_of(node, &new.interval, new.serial);
-    let at = place.saturating_sub(1);
+    let index = index_of(node, &new.interval, new.serial);
+    let at = index.saturating_sub(1);
     let Some(Entry {
         interval: all,
         below: Below::Node(child),
         ..
     }) = node.get_mut(at)
     else {
-        return node.insert(place, new);
+        return node.insert(index, new);
     };
-    let is_within = place > 0 && new.interval.end <= all.end;
+    let is_within = index > 0 && new.interval.end <= all.end;
     insert(child, new);
     if !is_within || child.len() >= FULL {
         let child = std::mem::take(child);
@@ -101,7 +103,7 @@ fn insert<V>(node: &mut Node<V>, new: Entry<V>) {
 
 /// May leave the node with too few entries.
 fn remove<V>(node: &mut Node<V>, interval: &Interval, serial: u64) {
-    let Some(at) = place_of(node, interval, serial).checked_sub(1) else {
+    let Some(at) = index_of(node, interval, serial).checked_sub(1) else {
         return;
     };
     let entry = &mut node[at];
@@ -128,8 +130,10 @@ fn find<V: Copy, R>(
     wanted: &Interval,
     visit: &mut impl FnMut(V) -> Option<R>,
 ) -> Option<R> {
-    let not_before = node.iter().filter(|it| it.interval.end > wanted.start);
-    let mut overlapping = not_before.take_while(|it| it.interval.start < wanted.end);
+    let not_before = node
+        .iter()
+        .filter(|entry| entry.interval.end > wanted.start);
+    let mut overlapping = not_before.take_while(|entry| entry.interval.start < wanted.end);
     overlapping.find_map(|entry| match &entry.below {
         Below::Value(value) => visit(*value),
         Below::Node(child) => find(child, wanted, visit),
@@ -183,7 +187,8 @@ impl<V: Copy> Index<V> {
         found
     }
 
-    /// Shows the values of the intervals that overlap this one, in these kinds of modes, until `visit` returns something.
+    /// Visits the values of the intervals that overlap this one, in these kinds of modes, until
+    /// `visit` returns something.
     pub(crate) fn find<R>(
         &self,
         kinds: u64,
@@ -193,7 +198,7 @@ impl<V: Copy> Index<V> {
         if interval.is_empty() {
             return None;
         }
-        let mut roots = (0..).zip(&self.0).filter(|it| kinds >> it.0 & 1 == 1);
+        let mut roots = (0..).zip(&self.0).filter(|root| kinds >> root.0 & 1 == 1);
         roots.find_map(|(_, root)| find(root, interval, &mut visit))
     }
 }
