@@ -49,7 +49,7 @@ use crate::types::{Key, OwnerId, ToKey};
 ///
 /// All shards share one table, one timing wheel and one driver thread. A grant reads one more word than on a plain
 /// manager. An idle shard takes a few hundred bytes. To [freeze](Self::freeze) or [close](Self::close) a shard reads the
-/// whole table, without holding up other shards.
+/// whole table, without blocking other shards.
 ///
 /// # Differences from a plain manager
 ///
@@ -101,7 +101,7 @@ pub struct ShardInfo {
     pub tokens_left: u64,
 }
 
-/// What a shard holds; see [`Shard::stats`].
+/// The numbers of a shard's leases and waiters; see [`Shard::stats`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShardStats {
@@ -183,7 +183,9 @@ impl Node {
     #[must_use]
     pub fn route(&self, key: impl ToKey) -> Option<ShardInfo> {
         let routes = self.handler().routes;
-        routes.at(self.key(&key), key.key_bytes(), |it| self.info_at(it))?
+        routes.at(self.key(&key), key.key_bytes(), |position| {
+            self.info_at(position)
+        })?
     }
 
     /// Returns the smallest span that has `key`: its slot, or its bytes alone. `None` if the key can't be routed.
@@ -217,15 +219,15 @@ impl Node {
         let map = self.handler().routes.map();
         let here = map
             .iter()
-            .filter(|it| it.gate.state() != ShardState::Closed);
+            .filter(|record| record.gate.state() != ShardState::Closed);
         here.map(|record| self.info(record)).collect()
     }
 
-    /// Returns the same with what each shard holds. Reads the table once, and takes a lock for each key in it.
+    /// Returns the same with the statistics of each shard. Reads the table once, and takes a lock for each key in it.
     #[must_use]
     pub fn shard_stats(&self) -> Vec<(ShardInfo, ShardStats)> {
         let shards = self.shards();
-        let spans: Vec<Span> = shards.iter().map(|it| it.span.clone()).collect();
+        let spans: Vec<Span> = shards.iter().map(|shard| shard.span.clone()).collect();
         let counts = self.handler().counts(&spans).into_iter();
         shards.into_iter().zip(counts.map(Into::into)).collect()
     }

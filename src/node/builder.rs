@@ -49,7 +49,7 @@ impl NodeBuilder {
     /// Sets the options of the node's manager: its clock, its limits, deadlock detection and so on. It can't have a
     /// [`reservation`](Builder::reservation), since tokens come from epochs.
     ///
-    /// All nodes need one [`key_hash`](Builder::key_hash) and one [`hash_seed`](Builder::hash_seed). By default that
+    /// All nodes need one [`key_hash`](Builder::key_hash) and one [`hash_seed`](Builder::hash_seed). By default the seed
     /// follows from the cluster's name. Set a
     /// secret one if clients must not be able to search for two names that share a lock or a space: see
     /// [security](crate::manual::security).
@@ -104,7 +104,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets the node grant only during a term, which [`Node::extend_term`] prolongs. It starts without one.
+    /// Lets the node grant only under an authority lease, its *term*, which [`Node::extend_term`]
+    /// prolongs. It starts without one.
     ///
     /// With the feature `boot-time`, the node's clock then counts the time for which the machine is suspended.
     pub fn with_term(mut self) -> Self {

@@ -11,7 +11,9 @@
 //! | id | owner `u64`, number `u64` |
 //! | mode | its index in [`MODES`] `u8`, permits `u32` |
 //! | steps | list of: step `u64`, mode |
-//! | frame | magic of 8 bytes, format `u32`, the content, and SipHash-2-4 of all that under a key of zeros, `u64` |
+//!
+//! A *frame* is a magic of 8 bytes, the format as a `u32`, the content, and SipHash-2-4 of all that
+//! under a key of zeros, as a `u64`.
 //!
 //! The checksum detects torn writes and corruption. It is no signature, so the content is checked as well.
 
@@ -37,7 +39,7 @@ pub(super) const MODES: [Mode; 6] = [
 pub(super) fn index_of(mode: Mode) -> u8 {
     MODES
         .iter()
-        .take_while(|it| it.kind() != mode.kind())
+        .take_while(|other| other.kind() != mode.kind())
         .count() as u8
 }
 
@@ -107,7 +109,7 @@ impl Writer {
     }
 
     pub(super) fn owner(&mut self, owner: Option<OwnerId>) {
-        self.option(owner.map(|it| it.0), Self::number);
+        self.option(owner.map(|owner| owner.0), Self::number);
     }
 
     pub(super) fn steps(&mut self, steps: &[(u64, Mode)]) {
@@ -179,7 +181,7 @@ impl<'b> Reader<'b> {
         self.0.split_off(..length)
     }
 
-    /// Reserves no room by the length: each item has to be there.
+    /// Does not allocate by the stored length: each item has to be there.
     pub(super) fn list<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         (0..self.number()?).map(|_| read(self)).collect()
     }
@@ -214,7 +216,7 @@ impl<'b> Reader<'b> {
 
     #[expect(clippy::option_option, reason = "the outer one is the error")]
     pub(super) fn owner(&mut self) -> Option<Option<OwnerId>> {
-        self.option(|it| it.number().map(OwnerId))
+        self.option(|reader| reader.number().map(OwnerId))
     }
 
     pub(super) fn mode(&mut self) -> Option<Mode> {
@@ -225,7 +227,7 @@ impl<'b> Reader<'b> {
     }
 
     pub(super) fn steps(&mut self) -> Option<Steps> {
-        self.list(|it| Some((it.number()?, it.mode()?)))
+        self.list(|reader| Some((reader.number()?, reader.mode()?)))
     }
 
     /// The rest of a mode whose index was read.

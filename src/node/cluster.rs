@@ -2,7 +2,7 @@
 //!
 //! Each [`Cluster`] is one member: a [`Node`], and its threads that talk to the [`Store`]. The members spread the shards
 //! evenly, and take over those of a member that has died. A shard that moves, splits or merges keeps its leases, and
-//! their guards go on working: the members carry their calls through the store.
+//! their guards continue working: the members carry their calls through the store.
 //!
 //! | you need | use |
 //! |---|---|
@@ -43,33 +43,33 @@
 //!
 //! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at the same time share them.
 
+mod blobs;
 mod builder;
+mod commands;
 mod error;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod file;
 mod format;
-mod holdings;
 mod hooks;
 mod journaled;
-#[cfg(any(feature = "etcd", feature = "postgres"))]
-mod lanes;
+mod local_shards;
 mod log;
 mod lookup;
-mod mail;
 mod map;
 mod memory;
-mod orders;
 mod outbox;
-mod parcel;
 mod pending;
+mod pending_hooks;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+mod pool;
 #[cfg(feature = "postgres")]
 mod postgres;
-mod questions;
 mod record;
 mod records;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 mod registry;
+mod relay;
 mod request;
 mod restarts;
 mod routes;
@@ -114,7 +114,7 @@ use crate::node::{Node, NodeBuilder, Span};
 /// No call blocks. A call that needs the store returns a [`Pending`] answer, and waits for as long as the store is
 /// unavailable. Any member can change any shard. If the member stops, all such calls fail with the reason.
 ///
-/// A member that can't reach the store for a term stops granting. When the store is back, it goes on with the locks and
+/// A member that can't reach the store before its authority lease (its *term*) ends stops granting. When the store is back, it continues with the locks and
 /// waiters of each shard that no other member has taken over. After three terms without the store it closes its shards,
 /// unless it has a [journal](ClusterBuilder::with_journal).
 ///
@@ -140,7 +140,7 @@ pub enum Status {
     Joined,
     /// It has no term, and serves no shard. It tries to renew its session, or else to join again.
     Rejoining,
-    /// It has stopped for ever, for this reason.
+    /// It has stopped forever, for this reason.
     Stopped(ClusterError),
 }
 
@@ -211,7 +211,7 @@ impl Cluster {
         if let Some(reason) = &state.stopped {
             return Pending::ready(Err(reason.clone()));
         }
-        // Under the lock: the worker stores new routes first, and then looks for watchers.
+        // Under the lock: the worker stores new routes first, and then checks for watchers.
         if self.shared().routes.load().version() > version {
             return Pending::ready(Ok(()));
         }
@@ -352,7 +352,7 @@ impl Cluster {
     ///
     /// [`ClusterError::TermLost`] if it could not reach the store in time. It has stopped then too.
     pub fn leave(&self) -> Pending<()> {
-        self.submit(|state, reply| state.leavers.push(reply))
+        self.submit(|state, reply| state.leave_replies.push(reply))
     }
 
     fn reshape(&self, goal: Option<Goal>) -> Pending<()> {

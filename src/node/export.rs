@@ -3,26 +3,36 @@
 //! An export has the lowest format that can hold it: 3 if it has any of the lists of that format, or else 2 if a space has a
 //! lock in the shard. Times count from the export. `bytes.rs` has the frame, whose magic is `tenureSX`, and the forms.
 //!
-//! | field | form |
-//! |---|---|
-//! | fingerprint of the cluster | `u128` |
-//! | span | 0 and two `u32`, or 1 and two strings |
-//! | the shard's epoch, and the next | two `u64` |
-//! | entries of leases, by key and token | list of: key `u128`, owner `u64`, token `u64`, mode `u8` (plus 128 if the lease was transferred), permits `u32`, times entered `u32`, remaining `u64`, option of terms |
-//! | (terms) | lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of a renewal's TTL and next time, two `u64` |
-//! | keys that are kept free | list of: key `u128`, remaining `u64` |
-//! | names, by key | list of: key `u128`, string |
-//! | from format 2: locks of spaces, by key and token | list of: space `u128`, key `u128`, owner `u64`, token `u64`, mode `u8` (plus 128 if it was transferred, 64 if its bounds are numbers), remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it) |
-//! | (bounds) | the first string, option of the first string behind |
-//! | format 3: names that only people read, by key | as the other names |
-//! | format 3: transactions, by id | list of: id, TTL, option of age `u64`, phase, time of automatic renewal, time for which it is remembered, list of its locks, list of the steps that were rolled back (two `u64` each), list of its released locks |
-//! | (phase) | 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended |
-//! | (its locks) | lock, steps. One that the export lacks is lost |
-//! | (a released lock) | its fingerprint `u64`, list of the bounds of its pieces that may be left |
-//! | format 3: sessions, by id | list of: id, TTL, remaining, list of locks. If it was closed: id, time for which it is remembered, 0, list of locks. If it has expired: the same with 1 and no lock |
-//! | format 3: leases that were entered more than once, sorted | list of: lock, number of the next entry `u64`, list of its entries |
-//! | (its entries) | number `u64` (even if it is the first, or of a session), token `u64`, 1 if it has a guard or else 0 `u8`, option of the mode if it has lapsed |
-//! | format 3: receipts of forwarded releases, sorted | list of: position as a string, the caller's node and the number of its call (two `u64`), remaining |
+//! - fingerprint of the cluster: `u128`
+//! - span: 0 and two `u32`, or 1 and two strings
+//! - the shard's epoch, and the next: two `u64`
+//! - entries of leases, by key and token: list of: key `u128`, owner `u64`, token `u64`, mode `u8`
+//!   (plus 128 if the lease was transferred), permits `u32`, times entered `u32`, remaining `u64`,
+//!   option of lease options
+//!   - lease options: lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of a
+//!     renewal's TTL and next time, two `u64`
+//! - keys in a lock-delay or minimum hold: list of: key `u128`, remaining `u64`
+//! - names, by key: list of: key `u128`, string
+//! - from format 2: locks of spaces, by key and token: list of: space `u128`, key `u128`, owner
+//!   `u64`, token `u64`, mode `u8` (plus 128 if it was transferred, 64 if its bounds are numbers),
+//!   remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it)
+//!   - bounds: the first string, option of the first string behind
+//! - format 3: display names, by key: as the other names
+//! - format 3: transactions, by id: list of: id, TTL, option of age `u64`, phase, time of automatic
+//!   renewal, time for which it is remembered, list of its locks, list of the steps that were
+//!   rolled back (two `u64` each), list of its released locks
+//!   - phase: 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended
+//!   - its locks: lock, steps. One that the export lacks is lost
+//!   - a released lock: its fingerprint `u64`, list of the bounds of its pieces that may be left
+//! - format 3: sessions, by id: list of: id, TTL, remaining, list of locks. If it was closed: id,
+//!   time for which it is remembered, 0, list of locks. If it has expired: the same with 1 and no
+//!   lock
+//! - format 3: leases that were entered more than once, sorted: list of: lock, number of the next
+//!   entry `u64`, list of its entries
+//!   - its entries: number `u64` (even if it is the first, or of a session), token `u64`, 1 if it
+//!     has a guard or else 0 `u8`, option of the mode if it has lapsed
+//! - format 3: receipts of forwarded releases, sorted: list of: position as a string, the caller's
+//!   node and the number of its call (two `u64`), remaining
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,7 +46,7 @@ use crate::types::Key;
 
 const MAGIC: [u8; 8] = *b"tenureSX";
 const FORMAT: u32 = 3;
-/// The length of an entry without terms.
+/// The length of an entry without options.
 const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
 const NUMERIC: u8 = 64;
@@ -85,8 +95,8 @@ impl Export {
         self.shard.content.leases.is_empty() && self.shard.content.ranges.is_empty()
     }
 
-    /// Returns the same leases without their transactions, sessions and the names that only people read. For a node that
-    /// answers [`Format`](ShardError::Format) with `known` 2, during an upgrade. Their holders then go on by token.
+    /// Returns the same leases without their transactions, sessions and display names. For a node that
+    /// answers [`Format`](ShardError::Format) with `known` 2, during an upgrade. Their holders then continue by token.
     #[must_use]
     pub fn without_holders(&self) -> Self {
         let mut export = self.clone();
@@ -148,7 +158,7 @@ impl Export {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ShardError> {
         let (format, mut reader) = Reader::new(bytes, MAGIC, FORMAT)?;
         let export = reader.export(format);
-        let export = export.filter(|it| reader.len() == 0 && it.format() == format);
+        let export = export.filter(|export| reader.len() == 0 && export.format() == format);
         let export =
             export.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))?;
         let Exported {
@@ -287,11 +297,11 @@ impl Writer {
         self.mode(entry.mode, u8::from(was_transferred) * TRANSFERRED);
         self.put(entry.entries.to_le_bytes());
         self.number(entry.remaining);
-        self.option(entry.terms, |out, terms| {
-            out.number(terms.lock_delay);
-            out.number(terms.min_hold);
-            out.option(terms.max_hold, Self::number);
-            out.option(terms.renewal, |out, renewal| {
+        self.option(entry.terms, |out, options| {
+            out.number(options.lock_delay);
+            out.number(options.min_hold);
+            out.option(options.max_hold, Self::number);
+            out.option(options.renewal, |out, renewal| {
                 out.number(renewal.ttl);
                 out.number(renewal.due);
             });
@@ -318,8 +328,8 @@ impl Reader<'_> {
             }
             leases.push(entry);
         }
-        let kept = self.list(|it| {
-            let (key, remaining) = (it.key()?, it.number()?);
+        let kept = self.list(|reader| {
+            let (key, remaining) = (reader.key()?, reader.number()?);
             Some(SavedDelay { key, remaining })
         })?;
         let names = self.list(Self::name)?;
@@ -353,33 +363,33 @@ impl Reader<'_> {
         Some(Holders {
             labels: self.list(Self::name)?,
             transactions: self.list(Self::transaction)?,
-            sessions: self.list(|it| {
+            sessions: self.list(|reader| {
                 Some(SavedSession {
-                    id: it.id()?,
-                    ttl: it.time()?,
-                    remaining: it.time()?,
-                    leases: it.list(Self::lock)?,
+                    id: reader.id()?,
+                    ttl: reader.time()?,
+                    remaining: reader.time()?,
+                    leases: reader.list(Self::lock)?,
                 })
             })?,
-            entries: self.list(|it| Some((it.lock()?, it.numbering()?)))?,
-            receipts: self.list(|it| {
+            entries: self.list(|reader| Some((reader.lock()?, reader.numbering()?)))?,
+            receipts: self.list(|reader| {
                 let receipt = Receipt {
-                    position: it.string()?.into(),
-                    origin: it.number()?,
-                    number: it.number()?,
+                    position: reader.string()?.into(),
+                    origin: reader.number()?,
+                    number: reader.number()?,
                 };
-                Some((receipt, it.time()?))
+                Some((receipt, reader.time()?))
             })?,
         })
     }
 
     pub(super) fn numbering(&mut self) -> Option<Numbering> {
-        let entry = |it: &mut Self| {
+        let entry = |reader: &mut Self| {
             Some(Numbered {
-                number: it.number()?,
-                token: it.number()?,
-                is_guarded: it.option(|_| Some(()))?.is_some(),
-                lapsed: it.option(Self::mode)?,
+                number: reader.number()?,
+                token: reader.number()?,
+                is_guarded: reader.option(|_| Some(()))?.is_some(),
+                lapsed: reader.option(Self::mode)?,
             })
         };
         Some(Numbering {
@@ -415,9 +425,9 @@ impl Reader<'_> {
             phase: self.phase()?,
             renewed_for: self.time()?,
             kept_for: self.time()?,
-            locks: self.list(|it| Some((it.lock()?, it.steps()?)))?,
-            undone: self.list(|it| Some(it.number()?..it.number()?))?,
-            released: self.list(|it| Some((it.number()?, it.list(Self::bounds)?)))?,
+            locks: self.list(|reader| Some((reader.lock()?, reader.steps()?)))?,
+            undone: self.list(|reader| Some(reader.number()?..reader.number()?))?,
+            released: self.list(|reader| Some((reader.number()?, reader.list(Self::bounds)?)))?,
         })
     }
 
@@ -433,7 +443,7 @@ impl Reader<'_> {
             mode,
             entries: self.small()?,
             remaining: self.number()?,
-            terms: self.option(Self::terms)?,
+            terms: self.option(Self::options)?,
         };
         Some((entry, index >= TRANSFERRED))
     }
@@ -462,13 +472,13 @@ impl Reader<'_> {
         })
     }
 
-    fn terms(&mut self) -> Option<SavedOptions> {
+    fn options(&mut self) -> Option<SavedOptions> {
         Some(SavedOptions {
             lock_delay: self.number()?,
             min_hold: self.number()?,
             max_hold: self.option(Self::number)?,
-            renewal: self.option(|it| {
-                let (ttl, due) = (it.number()?, it.number()?);
+            renewal: self.option(|reader| {
+                let (ttl, due) = (reader.number()?, reader.number()?);
                 Some(Renewal { ttl, due })
             })?,
         })

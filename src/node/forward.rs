@@ -37,7 +37,7 @@ impl Forwarded {
 ///
 /// A [cluster](super::cluster) sets this up by itself.
 impl Node {
-    /// Lets guards, transactions and sessions go on after their locks have left this node. It hands each of their calls to
+    /// Lets guards, transactions and sessions continue after their locks have left this node. It hands each of their calls to
     /// `send`, which takes its bytes to [`receive`](Self::receive) of the node that serves its span, and brings the answer
     /// back to `receive` of this one.
     ///

@@ -1,4 +1,4 @@
-//! The journal as its embedder sees it. `engine/journal` has the protocol.
+//! The public API of a journal. `engine/journal` has the protocol.
 
 mod format;
 mod next;
@@ -84,7 +84,7 @@ impl Handle {
     }
 }
 
-/// What a journal has applied of a shard.
+/// The state of a shard in a journal, as far as it was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JournalShard {
@@ -116,7 +116,7 @@ impl Journal {
 
     /// Applies a delta that has committed, or the [snapshot of a span](Self::snapshot_of).
     ///
-    /// Call it on every replica, in the order of the log. On the leader this is what makes locks durable, and lets it cut again.
+    /// Call it on every replica, in the order of the log. On the leader this makes locks durable, and lets it cut again.
     /// A repeated delta changes nothing, and neither does one of a leader that has been replaced. If a delta of another leader
     /// changes a shard that this journal leads, the shard is closed.
     ///
@@ -197,7 +197,7 @@ impl Journal {
     /// Returns `None` if nothing has, and while the last delta has not been applied. So changes gather while the log is busy.
     /// Propose each delta until it has committed, again if need be, or else [`resign`](Self::resign).
     ///
-    /// A delta stays below 512 KiB, unless one key, space or holder has more changes than that, or one shard takes the place of
+    /// A delta stays below 512 KiB, unless one key, space or holder has more changes than that, or one shard replaces
     /// thousands.
     #[must_use = "no further delta comes until this one is applied"]
     pub fn cut(&self) -> Option<Vec<u8>> {
@@ -213,7 +213,7 @@ impl Journal {
         NextDelta::new(self.clone())
     }
 
-    /// Returns all that was applied, for [`install`](Self::install). It takes the place of the deltas so far.
+    /// Returns all that was applied, for [`install`](Self::install). It replaces the deltas so far.
     ///
     /// It reads no lock on the node, and stops no grant.
     ///
@@ -248,7 +248,7 @@ impl Journal {
 
     /// Drops what was applied in a span that has left this log, and closes the shards that the journal leads there.
     ///
-    /// Call it on every replica at the same place in the log. Late deltas for the span are ignored, and a later
+    /// Call it on every replica at the same index in the log. Late deltas for the span are ignored, and a later
     /// [`lead`](Self::lead) there needs a higher epoch than it had.
     ///
     /// # Errors
@@ -276,7 +276,7 @@ impl Journal {
     /// Begins a planned move, which keeps the locks that no caller has waited for, too.
     ///
     /// It freezes the shard, and its guards forward their calls from now on. The result resolves when the last delta is applied.
-    /// Then [close](Node::close) the shard, and let the next node [lead](Self::lead) it. To call the move off,
+    /// Then [close](Node::close) the shard, and let the next node [lead](Self::lead) it. To cancel the move,
     /// [thaw](Node::thaw) it two epochs higher. With [`RaftEpochs`], first commit an entry that counts two [reshapes](RaftEpochs::reshaped).
     ///
     /// # Errors
@@ -291,7 +291,7 @@ impl Journal {
 
     /// Sets after how long without a commit a wait fails with [`Stalled`](DurableError::Stalled), on the node's clock. Default: 10 s.
     ///
-    /// After that, further waits fail at once until a delta has committed. Grants go on.
+    /// After that, further waits fail at once until a delta has committed. Grants continue.
     pub fn set_timeout(&self, timeout: Duration) {
         self.0.log.set_timeout(timeout);
     }
@@ -310,7 +310,7 @@ impl Node {
     /// Waits until the lock with that token is durable in the [`Journal`] of its shard, as it is now.
     ///
     /// Await the result, or call its `wait`. It gives the time until which the lock is safe, whichever node fails. On a new leader
-    /// it tells whether the lock has survived. Guards have [a method of their own](crate::Lease::durable), and a transaction
+    /// it shows whether the lock has survived. Guards have [a method of their own](crate::Lease::durable), and a transaction
     /// waits in its `prepare`.
     pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
         let (engine, raw) = (self.locks.engine(), self.key(&key));

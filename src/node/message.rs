@@ -2,15 +2,17 @@
 //!
 //! Format 1. `bytes.rs` has the frame, whose magic is `tenureFW`, and the forms.
 //!
-//! | field | form |
-//! |---|---|
-//! | fingerprint of the cluster | `u128` |
-//! | the caller's node, and the number of the call there | two `u64` |
-//! | a call | 0, lock, position as a string, operation, holder, steps |
-//! | (operation) | 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5 close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10 roll back, two `u64`; 11 detach; 12 wait until durable |
-//! | (holder) | 0 a guard, its entry `u64` (all bits set for the whole lease); 1 an owner; 2 a session, id; 3 a transaction, id, TTL, option of age `u64` |
-//! | or an answer | 1 held, remaining `u64`; 2 over; 3 aborted, option of owner `u64`. Then an option of the next position, and an option of a stamp (two `u64`) |
-//! | or no answer yet | 4 |
+//! - fingerprint of the cluster: `u128`
+//! - the caller's node, and the number of the call there: two `u64`
+//! - a call: 0, lock, position as a string, operation, holder, steps
+//!   - operation: 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5
+//!     close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10
+//!     roll back, two `u64`; 11 detach; 12 wait until durable
+//!   - holder: 0 a guard, its entry `u64` (all bits set for the whole lease); 1 an owner; 2 a
+//!     session, id; 3 a transaction, id, TTL, option of age `u64`
+//! - or an answer: 1 held, remaining `u64`; 2 over; 3 aborted, option of owner `u64`. Then an
+//!   option of the next position, and an option of a stamp (two `u64`)
+//! - or no answer yet: 4
 
 use super::ShardError;
 use super::bytes::{Reader, Writer};
@@ -159,7 +161,7 @@ impl Reader<'_> {
             _ => return None,
         };
         let next = self.option(Self::string)?.map(<[u8]>::to_vec);
-        let stamp = self.option(|it| Some((it.number()?, it.number()?)))?;
+        let stamp = self.option(|reader| Some((reader.number()?, reader.number()?)))?;
         Some(Message::Answer(
             origin,
             number,

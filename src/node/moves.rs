@@ -50,7 +50,7 @@ impl Node {
         self.handler().close(spans)
     }
 
-    /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters go on.
+    /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters continue.
     ///
     /// Call it before [`tokens_left`](super::ShardInfo::tokens_left) reaches zero.
     ///
@@ -66,7 +66,7 @@ impl Node {
         self.handler().reshape([span], [span], span, epoch)
     }
 
-    /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters go on, and no call
+    /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters continue, and no call
     /// is refused meanwhile.
     ///
     /// Touches no lease, unless there is a [limit](super::NodeBuilder::max_leases_per_shard) on them.
@@ -119,8 +119,8 @@ impl Node {
 
     /// Freezes an open shard: the first step of a move.
     ///
-    /// Later grants and calls by token fail with `NotServed`. Its waiters keep their places. Guards, transactions and sessions
-    /// go on with their locks, and so does automatic renewal, however long the freeze lasts.
+    /// Later grants and calls by token fail with `NotServed`. Its waiters stay in their queues. Guards, transactions and sessions
+    /// continue with their locks, and so does automatic renewal, however long the freeze lasts.
     ///
     /// Reads the whole table, unless the node has an [index](super::NodeBuilder::index_shards). Takes 16 bytes for each key of
     /// the shard. In async code, use a thread that may block if the node has very many leases.
@@ -157,7 +157,7 @@ impl Node {
         Ok(Export::new(self.fingerprint, shard))
     }
 
-    /// Calls a move off: opens a frozen shard again, at `epoch`, with its leases, their guards and its waiters.
+    /// Cancels a move: opens a frozen shard again, at `epoch`, with its leases, their guards and its waiters.
     ///
     /// If the shard was not exported, it may keep its epoch. Otherwise the epoch has to be above that of each export,
     /// which makes these stale. Thaw only once it is decided that no node imports them.
@@ -171,11 +171,11 @@ impl Node {
 
     /// Opens the shard of an export at `epoch`, with its leases. Takes time in their number.
     ///
-    /// Pass the epoch that was decided for this move, so that the export of a move that was called off is refused.
+    /// Pass the epoch that was decided for this move, so that the export of a move that was cancelled is refused.
     ///
     /// Each lease keeps its token, owner, mode, entries, lock-delay, minimum hold and automatic renewal. Its remaining
     /// time counts from now. Each [transaction](Self::transaction_by_id), and each [session](Self::session_by_id) with an id,
-    /// joins its part on this node. Other holders go on by token, or by the guards that they have on the former node.
+    /// joins its part on this node. Other holders continue by token, or by the guards that they have on the former node.
     ///
     /// # Errors
     ///

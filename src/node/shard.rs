@@ -115,7 +115,7 @@ impl<'n> Shard<'n> {
         self.node
             .handler()
             .routes
-            .at(key, bytes, |it| self.span.has(it))
+            .at(key, bytes, |position| self.span.has(position))
             == Some(true)
     }
 
@@ -156,7 +156,7 @@ impl<'n> Shard<'n> {
         let counts = self.node.handler().counts(std::slice::from_ref(&self.span));
         counts
             .first()
-            .map_or_else(ShardStats::default, |&it| it.into())
+            .map_or_else(ShardStats::default, |&counts| counts.into())
     }
 
     /// Returns the key as the node stores it.
@@ -359,7 +359,7 @@ impl<'n> Shard<'n> {
         self.node.revoke(self.inside(key))
     }
 
-    /// Ends the time for which the key is kept free, like [`LockManager::lift_delay`](crate::LockManager::lift_delay).
+    /// Ends a lock-delay or minimum hold early, like [`LockManager::lift_delay`](crate::LockManager::lift_delay).
     ///
     /// # Errors
     ///

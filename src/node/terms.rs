@@ -1,4 +1,4 @@
-//! The methods of a node for its term, and those of its shards.
+//! The methods of a node for its authority lease, and those of its shards.
 
 use std::time::Duration;
 
@@ -7,9 +7,10 @@ use crate::types::Timestamp;
 
 /// # Terms
 ///
-/// A *term* is the time for which no other node can be given the shards: your own lease on them. While it has lapsed,
-/// nothing is granted or confirmed. Calls fail with `AuthorityLost`, guards are not live, and waiters wait on. So a
-/// successor that waits for the end of your lease meets no live lock, even if this process is paused.
+/// A *term* is an authority lease: your own lease on the shards, during which no other node can be
+/// given them. It is not a Raft term. While it has lapsed, nothing is granted or confirmed. Calls
+/// fail with `AuthorityLost`, guards are not live, and waiters stay in their queues. So a successor
+/// that waits for the end of your lease meets no live lock, even if this process is paused.
 ///
 /// A term does not shorten locks. Each lasts for its TTL, and is live again once the term is renewed.
 /// [`Lease::deadline`](crate::Lease::deadline) says how long it is safe if the term is not.
@@ -61,7 +62,8 @@ impl Node {
     /// node.open(1, 1)?;
     /// node.extend_shard_term(0, node.precise_now().saturating_add(Duration::from_secs(9)))?;
     /// assert!(node.shard(0).try_acquire("alice", 1, ttl).is_ok());
-    /// assert!(matches!(node.shard(1).try_acquire("bob", 1, ttl), Err(AcquireError::AuthorityLost)));
+    /// let refused = node.shard(1).try_acquire("bob", 1, ttl);
+    /// assert!(matches!(refused, Err(AcquireError::AuthorityLost)));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn extend_shard_term(

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
-use super::orders::Writer;
+use super::commands::Writer;
 use super::pending::channel;
 use super::record::{are_in_order, bounds};
 use super::shared::Shared;
@@ -61,7 +61,7 @@ impl ClusterBuilder {
         }
     }
 
-    /// Sets how long a member keeps its shards without reaching the store: 10 ms to a day. Default: 10 s.
+    /// Sets the *term* of a member's authority lease: how long it keeps its shards without reaching the store, from 10 ms to a day. Default: 10 s.
     ///
     /// The shards of a dead member are not served for this long. All members need the same term.
     pub fn term(mut self, term: Duration) -> Self {
@@ -124,7 +124,8 @@ impl ClusterBuilder {
     /// let store = Memory::new();
     /// let join = |address: &str| {
     ///     let node = Node::builder("bank", Routing::Ranges);
-    ///     Cluster::builder(node, store.connect(), address).term(Duration::from_secs(2)).with_journal().join()
+    ///     let builder = Cluster::builder(node, store.connect(), address);
+    ///     builder.term(Duration::from_secs(2)).with_journal().join()
     /// };
     /// let a = join("a").wait()?;
     /// a.served().wait()?;
@@ -286,7 +287,7 @@ impl Shards {
 fn equal_spans(slots: u32, count: u32) -> Vec<Span> {
     let start = |shard: u32| (u64::from(shard) * u64::from(slots) / u64::from(count)) as u32;
     (0..count)
-        .map(|it| Span::slots(start(it)..start(it + 1)))
+        .map(|shard| Span::slots(start(shard)..start(shard + 1)))
         .collect()
 }
 
@@ -298,7 +299,7 @@ fn require(holds: bool, reason: &'static str) -> Result<(), ClusterError> {
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), ClusterError> {
     let body = || {
-        // The thread runs wakers. If one waited for a forwarded call, it would hold up the answer or the keep-alive.
+        // The thread runs wakers. If one waited for a forwarded call, it would delay the answer or the keep-alive.
         never_wait_on_this_thread();
         body();
     };

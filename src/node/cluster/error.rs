@@ -63,7 +63,7 @@ pub enum ClusterError {
         /// The span of the call.
         span: Span,
     },
-    /// The key has no slot, or no place among the ranges of keys.
+    /// The key has no slot, or can't be routed by ranges.
     Unroutable,
     /// The two spans are not neighbors, left and right, or one of them is empty.
     NotAdjacent,
@@ -82,7 +82,7 @@ pub enum ClusterError {
         /// The shard.
         span: Span,
     },
-    /// The move was called off, or another change of the shard overtook it. The target does not have the shard.
+    /// The move was cancelled, or another change of the shard overtook it. The target does not have the shard.
     CalledOff,
     /// The member lost its session before it had left, or could not store its journal. The leases of any shards that it still had
     /// have ended, unless they are durable.

@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use self::requests::Requests;
-use super::lanes::{Lanes, TIMEOUT, check_cluster};
+use super::pool::{Pool, TIMEOUT, check_cluster};
 use super::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
 use crate::reservation::remote::etcd::{Connection, Servers};
@@ -15,7 +15,7 @@ use crate::reservation::remote::etcd::{Connection, Servers};
 /// The store of one cluster in etcd, under the keys `tenure-cluster/<cluster>/`.
 ///
 /// It connects at its first call, and starts no thread. So it can be made and dropped inside an async runtime. (The
-/// look-up of a host name takes a thread while it lasts.)
+/// lookup of a host name takes a thread while it lasts.)
 ///
 /// # Costs
 ///
@@ -39,7 +39,8 @@ use crate::reservation::remote::etcd::{Connection, Servers};
 /// ```
 /// use tenure::node::cluster::Etcd;
 ///
-/// let store = Etcd::new(["http://10.0.0.1:2379", "http://10.0.0.2:2379"], "orders")?.user("app", "secret");
+/// let endpoints = ["http://10.0.0.1:2379", "http://10.0.0.2:2379"];
+/// let store = Etcd::new(endpoints, "orders")?.user("app", "secret");
 /// assert!(!format!("{store:?}").contains("secret"));
 /// # Ok::<(), tenure::reservation::ConnectError>(())
 /// ```
@@ -47,7 +48,7 @@ pub struct Etcd {
     servers: Servers,
     cluster: String,
     timeout: Duration,
-    lanes: Box<Lanes<Requests>>,
+    pool: Box<Pool<Requests>>,
 }
 
 impl Etcd {
@@ -99,9 +100,9 @@ impl Etcd {
     }
 
     fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {
-        let lane = |timeout| Requests::new(servers.clone(), &cluster, timeout);
+        let connection = |timeout| Requests::new(servers.clone(), &cluster, timeout);
         Self {
-            lanes: Box::new(Lanes::new(timeout, lane)),
+            pool: Box::new(Pool::new(timeout, connection)),
             servers,
             cluster,
             timeout,
@@ -111,51 +112,54 @@ impl Etcd {
 
 impl Store for Etcd {
     fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
-        self.lanes.open(
-            async |lane| lane.grant(session, term).await,
-            async |lane| lane.publish(session).await,
+        self.pool.open(
+            async |connection| connection.grant(session, term).await,
+            async |connection| connection.publish(session).await,
         )
     }
 
     fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
-        self.lanes
-            .keep_alive(term, async |lane| lane.keep_alive(session).await)
+        self.pool.keep_alive(term, async |connection| {
+            connection.keep_alive(session).await
+        })
     }
 
     fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
-        self.lanes.call(async |lane| lane.close(session).await)
+        self.pool
+            .call(async |connection| connection.close(session).await)
     }
 
     fn read(&self, after: u64) -> Result<Changes, StoreError> {
-        self.lanes.call(async |lane| lane.read(after).await)
+        self.pool
+            .call(async |connection| connection.read(after).await)
     }
 
     fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
         let appended = self
-            .lanes
-            .call(async |lane| lane.append(index, entry, keep_from).await)?;
+            .pool
+            .call(async |connection| connection.append(index, entry, keep_from).await)?;
         appended.then_some(()).ok_or(StoreError::Conflict)
     }
 
     fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
         let stored = self
-            .lanes
-            .call(async |lane| lane.put_blob(session, number, blob).await)?;
+            .pool
+            .call(async |connection| connection.put_blob(session, number, blob).await)?;
         stored.then_some(()).ok_or(StoreError::SessionEnded)
     }
 
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
-        self.lanes
-            .call(async |lane| lane.blob(session, number).await)
+        self.pool
+            .call(async |connection| connection.blob(session, number).await)
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
-        self.lanes
-            .call(async |lane| lane.remove_blobs(session, below).await)
+        self.pool
+            .call(async |connection| connection.remove_blobs(session, below).await)
     }
 
     fn wait(&self, after: u64, timeout: Duration) -> bool {
-        self.lanes.wait(after, timeout)
+        self.pool.wait(after, timeout)
     }
 
     fn keeps_journals(&self) -> bool {
@@ -169,24 +173,27 @@ impl Store for Etcd {
         record: &[u8],
         keep_from: u64,
     ) -> Result<(), StoreError> {
-        let lives = self.lanes.call_for_journal(async |lane| {
-            lane.append_record(session, number, record, keep_from).await
+        let lives = self.pool.call_for_journal(async |connection| {
+            connection
+                .append_record(session, number, record, keep_from)
+                .await
         })?;
         lives.then_some(()).ok_or(StoreError::SessionEnded)
     }
 
     fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
-        self.lanes
-            .call(async |lane| lane.records(session, after).await)
+        self.pool
+            .call(async |connection| connection.records(session, after).await)
     }
 
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
-        self.lanes.call(async |lane| lane.streams().await)
+        self.pool
+            .call(async |connection| connection.streams().await)
     }
 
     fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
-        self.lanes
-            .call(async |lane| lane.remove_stream(session).await)
+        self.pool
+            .call(async |connection| connection.remove_stream(session).await)
     }
 }
 

@@ -29,8 +29,8 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 /// - `blobs`: the exports of shards that are moving, and the calls of guards whose locks have moved.
 /// - `streams`: a directory for the journal of each member that has one. A record is appended to a file, and synced.
 ///
-/// A process that is paused in the middle of a change holds the lock. The others go on serving their shards, but no
-/// shard changes its owner until that process goes on or ends.
+/// A process that is paused in the middle of a change holds the lock. The others continue serving their shards, but no
+/// shard changes its owner until that process continues or ends.
 ///
 /// ```
 /// use tenure::node::cluster::{Cluster, File};
@@ -137,7 +137,7 @@ impl Store for File {
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         let started = Instant::now();
         loop {
-            if log::read(&self.log, u64::MAX).is_ok_and(|it| it.last > after) {
+            if log::read(&self.log, u64::MAX).is_ok_and(|changes| changes.last > after) {
                 return true;
             }
             match timeout.checked_sub(started.elapsed()) {
@@ -176,7 +176,8 @@ impl Store for File {
 }
 
 fn parse_session(name: &str) -> Option<SessionId> {
-    SessionId::new(u64::from_str_radix(name, 16).ok()?).filter(|it| it.to_string() == name)
+    SessionId::new(u64::from_str_radix(name, 16).ok()?)
+        .filter(|session| session.to_string() == name)
 }
 
 /// The names in a directory. There are none if it is missing.
@@ -184,7 +185,7 @@ fn names(directory: &Path) -> Result<Vec<String>, StoreError> {
     let list = || -> io::Result<Vec<_>> {
         let entries = fs::read_dir(directory)?;
         entries
-            .map(|it| Ok(it?.file_name().to_string_lossy().into_owned()))
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect()
     };
     Ok(if_found("list", directory, list())?.unwrap_or_default())
@@ -209,7 +210,7 @@ fn sync_ancestors(directory: &Path) -> Result<(), StoreError> {
     for (level, ancestor) in directory.ancestors().skip(1).enumerate() {
         match System
             .sync_directory(ancestor)
-            .map_err(|it| (it.kind(), it))
+            .map_err(|error| (error.kind(), error))
         {
             Ok(()) => {}
             // Far up there may be a directory of another user, or a file system that can't be written to.

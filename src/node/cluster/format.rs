@@ -1,15 +1,17 @@
 //! The bytes of a change of the map. `log.rs` puts them into entries.
 //!
-//! What is marked (2) needs format 2. A map that has none of it is written in format 1.
+//! Parts marked (2) need format 2. A map without them is written in format 1.
 //!
 //! A number is unsigned LEB128. Bytes are a number, and so many bytes.
 //!
-//! | part | content |
-//! |---|---|
-//! | settings | numbers: the founder, the fingerprint's low and high half, the term in nanoseconds |
-//! | flags | one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal (2) |
-//! | members | their count; for each its session, the index at which it joined, flags (1 it is leaving, 2 it only routes (2)), and its address |
-//! | shards | records in rising order, to the end. Each replaces all shards that it overlaps |
+//! A change has these parts:
+//!
+//! - settings: numbers for the founder, the fingerprint's low and high half, and the term in
+//!   nanoseconds
+//! - flags, one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal (2)
+//! - members: their count; for each its session, the index at which it joined, flags (1 it is
+//!   leaving, 2 it only routes (2)), and its address
+//! - shards: records in rising order, to the end. Each replaces all shards that it overlaps
 //!
 //! A record begins with a byte of flags, and leaves out what the record before it implies:
 //!
@@ -20,27 +22,30 @@
 //! | (always) | the end; no bytes for keys without an end | |
 //! | 4 | the owner | as before |
 //! | 8 | the epoch | as before |
-//! | 16 | the phase: 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the parcel, 5 offered and the target, 6 recovering and the stream (2), 7 vacant (2) | as before |
+//! | 16 | the phase | as before |
 //! | 32 | the pin (2): an address, or no bytes | as before; none for the first record |
 //!
-//! # The annex
+//! The phases are 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the
+//! blob range, 5 offered and the target, 6 recovering and the stream (2), and 7 vacant (2).
 //!
-//! Members of earlier versions stop at any other format or flag. But if a session is listed twice, they keep its last
-//! listing. So a change with letters lists its first member twice, and the first address is the *annex*: the word `mail`,
-//! and decimal numbers after spaces. An annex that can't be parsed is ignored.
+//! # The extension
 //!
-//! | numbers | content |
-//! |---|---|
-//! | 1 | the version of the routes if the change leaves them as they are, else 0 |
-//! | 4 for each letter that changes | its recipient, its sender, its first blob, and the end of its blobs; 0 and 0 remove it |
+//! Members of earlier versions stop at any other format or flag. But if a session is listed twice,
+//! they keep its last listing. So a change with message batches (`relay.rs`) lists its first member
+//! twice, and the first address is the *extension*. It is ignored if it can't be parsed. It has the
+//! word `mail`, and decimal numbers after spaces:
+//!
+//! - the version of the routes if the change leaves them as they are, else 0
+//! - for each batch that changes: its recipient, its sender, its first blob, and the end of its
+//!   blobs; 0 and 0 remove it
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
 use super::SessionId;
-use super::map::{Envelope, Map, Membership, Settings};
-use super::record::{Bound, Parcel, Phase, Record, are_in_order, bounds};
+use super::map::{Link, Map, Membership, Settings};
+use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
 use crate::node::Span;
 
 const UNEVEN: u8 = 1;
@@ -57,7 +62,7 @@ const EPOCH: u8 = 8;
 const PHASE: u8 = 16;
 const PIN: u8 = 32;
 
-const ANNEX: &str = "mail";
+const EXTENSION: &str = "mail";
 
 /// The version of the routes that a change leaves as they are. `None` if it may change them.
 pub(super) type KeptVersion = Option<u64>;
@@ -80,14 +85,14 @@ pub(super) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
     put_number(&mut out, settings.fingerprint as u64);
     put_number(&mut out, (settings.fingerprint >> 64) as u64);
     put_number(&mut out, settings.term.as_nanos() as u64);
-    let annex = (kept.is_some() || next.letters != base.letters).then(|| Membership {
-        address: write_annex(base, next, kept),
+    let extension = (kept.is_some() || next.batches != base.batches).then(|| Membership {
+        address: write_extension(base, next, kept),
         joined: 0,
         is_leaving: false,
         only_routes: false,
     });
-    let annex = next.members.keys().next().zip(annex.as_ref());
-    let has_members = annex.is_some() || next.members != base.members;
+    let extension = next.members.keys().next().zip(extension.as_ref());
+    let has_members = extension.is_some() || next.members != base.members;
     out.push(
         flag(UNEVEN, next.is_uneven)
             | flag(MEMBERS, has_members)
@@ -96,9 +101,9 @@ pub(super) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
     if has_members {
         put_number(
             &mut out,
-            next.members.len() as u64 + u64::from(annex.is_some()),
+            next.members.len() as u64 + u64::from(extension.is_some()),
         );
-        for (session, member) in annex.into_iter().chain(&next.members) {
+        for (session, member) in extension.into_iter().chain(&next.members) {
             put_number(&mut out, session.get());
             put_number(&mut out, member.joined);
             out.push(flag(LEAVING, member.is_leaving) | flag(ONLY_ROUTES, member.only_routes));
@@ -126,7 +131,7 @@ pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
         term,
         has_journal: flags & JOURNAL != 0,
     };
-    let (members, annex) = if flags & MEMBERS == 0 {
+    let (members, extension) = if flags & MEMBERS == 0 {
         (base.members.clone(), None)
     } else {
         input.members()?
@@ -140,55 +145,54 @@ pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
     }
     let mut shards = base.shards.clone();
     shards.extend(changed);
-    let annex = annex.and_then(|annex| read_annex(base, &annex));
-    let (letters, kept) = annex.unwrap_or_else(|| (base.letters.clone(), None));
+    let extension = extension.and_then(|extension| read_extension(base, &extension));
+    let (batches, kept) = extension.unwrap_or_else(|| (base.batches.clone(), None));
     let map = Map {
         settings,
         is_uneven: flags & UNEVEN != 0,
         members,
         shards,
-        letters,
+        batches,
     };
     Some((map, kept))
 }
 
-fn write_annex(base: &Map, next: &Map, kept: KeptVersion) -> String {
+fn write_extension(base: &Map, next: &Map, kept: KeptVersion) -> String {
     let removed = base
-        .letters
+        .batches
         .keys()
-        .filter(|envelope| !next.letters.contains_key(envelope));
+        .filter(|link| !next.batches.contains_key(link));
     let added = next
-        .letters
+        .batches
         .iter()
-        .filter(|(envelope, parcel)| base.letters.get(envelope) != Some(parcel));
-    let added = added.map(|(envelope, parcel)| (envelope, parcel.first, parcel.end));
-    let mut annex = format!("{ANNEX} {}", kept.unwrap_or(0));
-    for (Envelope { to, from }, first, end) in removed.map(|envelope| (envelope, 0, 0)).chain(added)
-    {
+        .filter(|(link, blob_range)| base.batches.get(link) != Some(blob_range));
+    let added = added.map(|(link, blob_range)| (link, blob_range.first, blob_range.end));
+    let mut extension = format!("{EXTENSION} {}", kept.unwrap_or(0));
+    for (Link { to, from }, first, end) in removed.map(|link| (link, 0, 0)).chain(added) {
         // Writing to a string can't fail.
-        let _ = write!(annex, " {} {} {first} {end}", to.get(), from.get());
+        let _ = write!(extension, " {} {} {first} {end}", to.get(), from.get());
     }
-    annex
+    extension
 }
 
-fn read_annex(base: &Map, annex: &str) -> Option<(BTreeMap<Envelope, Parcel>, KeptVersion)> {
-    let words = annex.strip_prefix(ANNEX)?.split_whitespace();
+fn read_extension(base: &Map, extension: &str) -> Option<(BTreeMap<Link, BlobRange>, KeptVersion)> {
+    let words = extension.strip_prefix(EXTENSION)?.split_whitespace();
     let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
     let (&version, changes) = numbers.split_first()?;
     let (changes, []) = changes.as_chunks() else {
         return None;
     };
-    let mut letters = base.letters.clone();
+    let mut batches = base.batches.clone();
     for &[to, from, first, end] in changes {
         let (to, sender) = (SessionId::new(to)?, SessionId::new(from)?);
-        let envelope = Envelope { to, from: sender };
+        let link = Link { to, from: sender };
         if first < end {
-            letters.insert(envelope, Parcel { sender, first, end });
+            batches.insert(link, BlobRange { sender, first, end });
         } else {
-            letters.remove(&envelope);
+            batches.remove(&link);
         }
     }
-    Some((letters, (version > 0).then_some(version)))
+    Some((batches, (version > 0).then_some(version)))
 }
 
 pub(super) fn flag(bit: u8, is_set: bool) -> u8 {
@@ -242,10 +246,13 @@ fn span_of(start: Bound<'_>, end: Bound<'_>) -> Option<Span> {
 fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
     let (start, end) = bounds(&record.span);
     let flags = flag(KEYS, matches!(start, Bound::Key(_)))
-        | flag(START, before.is_none_or(|it| bounds(&it.span).1 != start))
-        | flag(OWNER, before.is_none_or(|it| it.owner != record.owner))
-        | flag(EPOCH, before.is_none_or(|it| it.epoch != record.epoch))
-        | flag(PHASE, before.is_none_or(|it| it.phase != record.phase))
+        | flag(
+            START,
+            before.is_none_or(|last| bounds(&last.span).1 != start),
+        )
+        | flag(OWNER, before.is_none_or(|last| last.owner != record.owner))
+        | flag(EPOCH, before.is_none_or(|last| last.epoch != record.epoch))
+        | flag(PHASE, before.is_none_or(|last| last.phase != record.phase))
         | flag(
             PIN,
             before.and_then(|last| last.pin.as_ref()) != record.pin.as_ref(),
@@ -267,7 +274,9 @@ fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
             Phase::Opening => &[1],
             Phase::Changing => &[2],
             Phase::Departing(target) => &[3, target.get()],
-            Phase::Arriving(parcel) => &[4, parcel.sender.get(), parcel.first, parcel.end],
+            Phase::Arriving(blob_range) => {
+                &[4, blob_range.sender.get(), blob_range.first, blob_range.end]
+            }
             Phase::Offered(target) => &[5, target.get()],
             Phase::Recovering(source) => &[6, source.get()],
             Phase::Vacant => &[7],
@@ -315,9 +324,9 @@ impl<'a> Reader<'a> {
         SessionId::new(self.number()?)
     }
 
-    /// The members, and the annex if there is one.
+    /// The members, and the extension if there is one.
     fn members(&mut self) -> Option<(BTreeMap<SessionId, Membership>, Option<String>)> {
-        let (mut members, mut annex) = (BTreeMap::new(), None);
+        let (mut members, mut extension) = (BTreeMap::new(), None);
         for _ in 0..self.number()? {
             let session = self.session()?;
             let (joined, flags) = (self.number()?, self.flags(LEAVING | ONLY_ROUTES)?);
@@ -327,11 +336,11 @@ impl<'a> Reader<'a> {
                 only_routes: flags & ONLY_ROUTES != 0,
                 address: self.text()?.to_owned(),
             };
-            annex = annex.or(members
+            extension = extension.or(members
                 .insert(session, member)
                 .map(|earlier| earlier.address));
         }
-        Some((members, annex))
+        Some((members, extension))
     }
 
     fn bound(&mut self, flags: u8) -> Option<Bound<'a>> {
@@ -347,7 +356,7 @@ impl<'a> Reader<'a> {
             1 => Phase::Opening,
             2 => Phase::Changing,
             3 => Phase::Departing(self.session()?),
-            4 => Phase::Arriving(Parcel {
+            4 => Phase::Arriving(BlobRange {
                 sender: self.session()?,
                 first: self.number()?,
                 end: self.number()?,

@@ -1,12 +1,13 @@
-//! The embedder's steps in a move: a member asks for them, and goes on with a shard when they are complete.
+//! The application's steps in a move: a member asks for them, and continues with a shard when they
+//! are complete.
 //!
-//! The member only puts a hook into a queue, and looks at its outcome in each round. So none of the embedder's work runs
+//! The member only puts a hook into a queue, and checks its outcome in each round. So none of the application's work runs
 //! on the member's threads.
 //!
 //! | outcome | before a hand-over | before serving |
 //! |---|---|---|
 //! | completed | the shard is exported | the shard opens |
-//! | failed | the move is called off | asked again after a pause |
+//! | failed | the move is cancelled | asked again after a pause |
 //! | dropped | asked again after a pause | the same |
 
 use std::collections::VecDeque;
@@ -25,8 +26,8 @@ use crate::node::Span;
 /// Any number may be under way at once. Clones share the queue, and do not keep the member alive.
 ///
 /// A hook has no timeout. While it is under way, its shard is not served. The member keeps its term, and serves its other
-/// shards. Calls that wait for the whole spread wait for the hook too: `served`, `rebalance`, `leave`, and any move, split
-/// or merge that is asked for while the shards are being spread.
+/// shards. Calls that wait for all shards wait for the hook too: `served`, `rebalance`, `leave`, and any move, split
+/// or merge that is asked for while the shards are being rebalanced.
 ///
 /// ```
 /// use tenure::node::cluster::{Cluster, HookKind, Hooks, Memory};
@@ -49,7 +50,7 @@ pub struct Hooks(Arc<Mutex<Queue>>);
 #[derive(Default)]
 struct Queue {
     hooks: VecDeque<Hook>,
-    takers: VecDeque<Reply<Hook>>,
+    receivers: VecDeque<Reply<Hook>>,
     has_member: bool,
     ended: Option<ClusterError>,
 }
@@ -64,23 +65,23 @@ pub struct Hook {
     pub(super) kind: HookKind,
     pub(super) span: Span,
     pub(super) epoch: u64,
-    /// Gone if the member waits no longer.
+    /// Dangling if the member no longer waits.
     pub(super) answer: Weak<OnceLock<Answer>>,
-    pub(super) member: Weak<dyn Waiting>,
+    pub(super) member: Weak<dyn WakeMember>,
 }
 
 /// The member that waits for the answer to a hook.
-pub(super) trait Waiting: Send + Sync {
+pub(super) trait WakeMember: Send + Sync {
     fn wake(&self);
 }
 
-/// What comes after a [`Hook`].
+/// The member's next step after a [`Hook`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HookKind {
     /// The member hands the shard over. It is frozen already: no lock is granted, and no token is confirmed.
     ///
-    /// If the move is called off, a `Serve` from the member's own address follows. Keep the data until the routes show the
+    /// If the move is cancelled, a `Serve` from the member's own address follows. Keep the data until the routes show the
     /// shard as settled elsewhere.
     HandOver {
         /// The address of the next owner.
@@ -122,9 +123,9 @@ impl Hooks {
                 return Pending::ready(Ok(hook));
             }
         }
-        queue.takers.retain(|taker| !taker.is_abandoned());
+        queue.receivers.retain(|receiver| !receiver.is_abandoned());
         let (reply, pending) = channel();
-        queue.takers.push_back(reply);
+        queue.receivers.push_back(reply);
         pending
     }
 
@@ -135,10 +136,10 @@ impl Hooks {
 
     pub(super) fn push(&self, hook: Hook) {
         let mut queue = self.0.lock();
-        while let Some(taker) = queue.takers.pop_front() {
-            if !taker.is_abandoned() {
+        while let Some(receiver) = queue.receivers.pop_front() {
+            if !receiver.is_abandoned() {
                 drop(queue);
-                return taker.send(Ok(hook));
+                return receiver.send(Ok(hook));
             }
         }
         if queue.hooks.len() == queue.hooks.capacity() {
@@ -150,11 +151,11 @@ impl Hooks {
     pub(super) fn end(&self, reason: &ClusterError) {
         let mut queue = self.0.lock();
         queue.ended.get_or_insert_with(|| reason.clone());
-        let (hooks, takers) = (mem::take(&mut queue.hooks), mem::take(&mut queue.takers));
+        let (hooks, receivers) = (mem::take(&mut queue.hooks), mem::take(&mut queue.receivers));
         drop(queue);
         drop(hooks);
-        for taker in takers {
-            taker.send(Err(reason.clone()));
+        for receiver in receivers {
+            receiver.send(Err(reason.clone()));
         }
     }
 }
@@ -184,14 +185,14 @@ impl Hook {
         self.epoch
     }
 
-    /// Lets the member go on with the shard.
+    /// Lets the member continue with the shard.
     pub fn complete(self) {
         self.answer(Answer::Completed);
     }
 
     /// Says that the step has failed.
     ///
-    /// A hand-over is called off, and the shard keeps its locks. A rebalancing leaves the shard where it is. A `leave` or a
+    /// A hand-over is cancelled, and the shard keeps its locks. A rebalancing leaves the shard where it is. A `leave` or a
     /// `merge` tries again after a pause.
     ///
     /// A shard that was to be served stays unserved. The member asks again after a pause, which doubles from 50 ms to 6.4 s.

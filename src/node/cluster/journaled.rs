@@ -4,18 +4,20 @@
 //! and then applies it, which acknowledges the locks (`writer.rs`). The map names one stream for each shard
 //! ([`Record::stream`]):
 //!
-//! | phase | the stream of | the owner | next |
-//! |---|---|---|---|
-//! | `Recovering` | an earlier owner | reads that stream, and *adopts* the shard: stores its snapshot in its own | `Opening` |
-//! | `Arriving` | the sender | adopts the snapshot in the parcel; if that is lost, it reads the sender's stream | `Opening` |
-//! | `Opening` | the owner | leads the shard | `Served` |
-//! | `Served`, `Offered`, `Changing` | the owner | grants; splits and merges go into its deltas | |
-//! | `Departing` | the owner | freezes the shard, waits until its last delta is applied, and stores a parcel | `Arriving` |
+//! - `Recovering`, an earlier owner's stream: the owner reads it, and *adopts* the shard by storing
+//!   its snapshot in its own stream. Next: `Opening`.
+//! - `Arriving`, the sender's stream: the owner adopts the snapshot in the sender's blobs. If those
+//!   are lost, it reads the stream. Next: `Opening`.
+//! - `Opening`, the owner's stream: the owner leads the shard. Next: `Served`.
+//! - `Served`, `Offered` and `Changing`, the owner's stream: the owner grants. Splits and merges go
+//!   into its deltas.
+//! - `Departing`, the owner's stream: the owner freezes the shard, waits until its last delta is
+//!   applied, and stores its snapshot in blobs. Next: `Arriving`.
 //!
 //! When the owner's session ends, the shard is `Recovering` from the stream that the map named until then. So a crash in
-//! the middle of a take-over or a move only repeats the step.
+//! the middle of a takeover or a move only repeats the step.
 //!
-//! No heartbeat reaches a shard on its way, and a hook may take any time. So both journals *pause* its time, as in an export.
+//! No heartbeat reaches a shard in transit, and a hook may take any time. So both journals *pause* its time, as in an export.
 //!
 //! # Why a durable lock survives
 //!
@@ -27,25 +29,25 @@
 //! 2. A member leads a shard only after it has read that the map names its own stream. While it lives, only its own entry
 //!    names another, and that follows the last delta. So nothing is acknowledged in a stream that a successor would not read.
 //! 3. The map names a new stream only when that has a copy of the former one's shard. An adoption replaces all that the
-//!    stream has in the span, so no lock of an earlier stay comes back.
-//! 4. A member that reclaims its shards for a new session (`holdings.rs`) first stores its whole journal in the new stream.
+//!    stream has in the span, so no lock from an earlier ownership comes back.
+//! 4. A member that reclaims its shards for a new session (`local_shards.rs`) first stores its whole journal in the new stream.
 //!    Its writer then pauses until each shard is closed, or is named with that stream. So rules 2 and 3 hold here too.
 //! 5. A member forgets a shard only when the map names another stream for it. A stream is removed only when the map can
 //!    never name it again (`sweeper.rs`).
 //! 6. A member enters the map only when its stream has a base. So a stream without one is damaged, and the member reports
 //!    that. It does not open such a shard empty.
 //!
-//! A change that was not acknowledged may be lost. No holder was told a deadline beyond the owner's term for it, and that term
-//! is over before a take-over. A move loses no change. So a take-over waits for no parcel.
+//! A change that was not acknowledged may be lost. No holder was given a deadline beyond the owner's term for it, and that term
+//! is over before a takeover. A move loses no change. So a takeover need not wait for the sender's term.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::blobs::{self, Blobs};
+use super::commands::{Command, Writer};
 use super::map::Map;
-use super::orders::{Order, Writer};
-use super::parcel::{self, Blobs};
-use super::record::{Parcel, Phase, Record};
+use super::record::{BlobRange, Phase, Record};
 use super::shared::Shared;
 use super::{SessionId, Store, StoreError, stream};
 use crate::node::{Journal, Node, ShardError, Span};
@@ -80,8 +82,8 @@ impl Journaled {
         &self.writer
     }
 
-    /// Goes on with a new session. The shards that were on their way are in the streams that the map names.
-    pub(super) fn pass_to(&mut self, session: SessionId) {
+    /// Continues with a new session. The shards that were in transit are in the streams that the map names.
+    pub(super) fn switch_session(&mut self, session: SessionId) {
         self.writer.begin(session);
         let spans = self.adopted.keys().chain(self.departed.keys());
         self.forget(spans);
@@ -92,13 +94,13 @@ impl Journaled {
 
     pub(super) fn forget<'s>(&self, spans: impl IntoIterator<Item = &'s Span>) {
         self.writer
-            .order(spans.into_iter().cloned().map(Order::Forget));
+            .submit(spans.into_iter().cloned().map(Command::Forget));
     }
 
-    /// Takes note that the node has closed a shard that it had at that epoch.
+    /// Records that the node has closed a shard that it had at that epoch.
     pub(super) fn depart(&mut self, span: Span, epoch: u64) {
         self.flushes.remove(&span);
-        self.writer.order([Order::Pause(span.clone())]);
+        self.writer.submit([Command::Pause(span.clone())]);
         self.departed.insert(span, epoch + 1);
     }
 
@@ -121,7 +123,7 @@ impl Journaled {
         self.forget(&gone);
     }
 
-    /// Whether a shard that has left is still on its way to a member.
+    /// Whether a shard that has left is still in transit to a member.
     pub(super) fn is_handing_over(&self, map: &Map) -> bool {
         let mut records = self.departed.keys().filter_map(|span| map.shards.get(span));
         records.any(|record| !map.is_orphan(record))
@@ -135,21 +137,21 @@ impl Journaled {
             .filter(|record| self.adoption(record).is_none())
         {
             sources
-                .entry((record.stream(), record.parcel()))
+                .entry((record.stream(), record.blob_range()))
                 .or_default()
                 .push(record);
         }
-        for ((stream, parcel), records) in sources {
-            let source = match read(store, &shared.node, stream, parcel) {
+        for ((stream, blob_range), records) in sources {
+            let source = match read(store, &shared.node, stream, blob_range) {
                 Ok(source) => source,
                 Err(error) => {
                     shared.report(error);
                     continue;
                 }
             };
-            let order = |&&Record {
-                             ref span, epoch, ..
-                         }: &&Record| {
+            let command = |&&Record {
+                               ref span, epoch, ..
+                           }: &&Record| {
                 let is_stored = Arc::<AtomicBool>::default();
                 // The shard may be coming back from this very stream. Then it must not be forgotten later.
                 self.departed.remove(span);
@@ -158,14 +160,14 @@ impl Journaled {
                     is_stored: Arc::clone(&is_stored),
                 };
                 self.adopted.insert(span.clone(), adoption);
-                Order::Adopt {
+                Command::Adopt {
                     span: span.clone(),
                     // With a span that does not fit the routing, the writer fails on these bytes, and the member stops.
                     snapshot: source.snapshot_of(span).unwrap_or_default(),
                     is_stored,
                 }
             };
-            self.writer.order(records.into_iter().map(order));
+            self.writer.submit(records.into_iter().map(command));
         }
     }
 
@@ -206,13 +208,13 @@ impl Journaled {
             .and_then(|(_, flush)| flush.now()))
     }
 
-    /// Stores the snapshots of these shards as a parcel. An empty item marks its end.
+    /// Stores the snapshots of these shards in a blob range. An empty item marks its end.
     pub(super) fn send(
         &self,
         store: &dyn Store,
         blobs: &mut Blobs,
         records: &[&Record],
-    ) -> Result<Parcel, StoreError> {
+    ) -> Result<BlobRange, StoreError> {
         let snapshots = records
             .iter()
             .map(|record| self.writer.journal.snapshot_of(&record.span));
@@ -223,17 +225,17 @@ impl Journaled {
     }
 }
 
-/// A journal with the shards of the parcel if that is whole, or else with those of the stream.
+/// A journal with the shards of the blob range if that is complete, or else with those of the stream.
 fn read(
     store: &dyn Store,
     node: &Node,
     stream: SessionId,
-    parcel: Option<Parcel>,
+    blob_range: Option<BlobRange>,
 ) -> Result<Journal, StoreError> {
-    if let Some(parcel) = parcel {
-        let (bytes, journal) = (parcel::fetch(store, parcel)?, Journal::new(node));
+    if let Some(blob_range) = blob_range {
+        let (bytes, journal) = (blobs::fetch(store, blob_range)?, Journal::new(node));
         let stop =
-            parcel::items(&bytes).find(|item| item.is_empty() || journal.apply(item).is_err());
+            blobs::items(&bytes).find(|item| item.is_empty() || journal.apply(item).is_err());
         if stop.is_some_and(<[u8]>::is_empty) {
             return Ok(journal);
         }

@@ -43,7 +43,7 @@ const MIN_TAIL: usize = 16 << 10;
 pub(super) struct Log {
     /// Empty until the cluster has been created.
     pub(super) map: Arc<Map>,
-    /// The index of the last entry that may have changed more than letters.
+    /// The index of the last entry that may have changed more than the message batches.
     pub(super) version: u64,
     /// The index of the last entry that was read, and its checksum.
     pub(super) last: u64,

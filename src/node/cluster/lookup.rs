@@ -11,14 +11,19 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    /// Answers the caller if the key is served, or never will be. Returns whether the caller waits on.
-    pub(super) fn goes_on(&self, routes: &Routes, max_epoch: u64, sessions: &[SessionId]) -> bool {
+    /// Answers the caller if the key is served, or never will be. Returns whether the caller keeps waiting.
+    pub(super) fn keeps_waiting(
+        &self,
+        routes: &Routes,
+        max_epoch: u64,
+        sessions: &[SessionId],
+    ) -> bool {
         let map = routes.map();
         let answer = match map.shards.find(&self.span) {
             None => Err(ClusterError::NoSuchShard {
                 span: self.span.clone(),
             }),
-            Some(record) if map.is_spent(record, max_epoch) => Err(ClusterError::OutOfEpochs {
+            Some(record) if map.is_exhausted(record, max_epoch) => Err(ClusterError::OutOfEpochs {
                 span: record.span.clone(),
             }),
             Some(record) if map.is_open(record) && sessions.contains(&record.owner) => {

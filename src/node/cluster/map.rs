@@ -4,17 +4,23 @@
 //!
 //! | from | to | epoch | written by | when |
 //! |---|---|---|---|---|
-//! | any | `Opening` | + 1 | any member | the owner's session has ended; for `Arriving`, also see `worker.rs` |
-//! | any | `Recovering` | + 1 | any member | the same in a cluster with a journal, unless the shard is `Vacant` |
-//! | any that the node has | `Changing` | + 1, + 2 from `Departing` | the former owner | it has a new session, and still has the shard (`holdings.rs`) |
+//! | any | `Opening` | + 1 | any member | the owner's session has ended (1) |
+//! | any but `Vacant` | `Recovering` | + 1 | any member | the same, with a journal |
+//! | any on the node | `Changing` | + 1 (2) | the former owner | it reclaims the shard (3) |
 //! | `Served` | `Changing` | + 1 | any member | a split, a merge, or few tokens are left |
 //! | `Served` | `Offered` | same | any member | a move is asked for |
 //! | `Offered` | `Served` | same | any member | the target has gone, or is leaving |
-//! | `Offered` | `Departing` | same | the target | it has room in its batch |
-//! | `Departing` | `Arriving` | + 1 | the owner | it has frozen the shard and stored the export; the owner changes |
-//! | `Departing` | `Changing` | + 2 | the owner | it calls the move off; an export for + 1 may exist |
-//! | `Arriving`, `Recovering` | `Opening` | same | the owner | with a journal: its own stream has the locks (`journaled.rs`) |
-//! | `Opening`, `Arriving`, `Changing` | `Served` | same | the owner | its node serves the shard at this epoch |
+//! | `Offered` | `Departing` | same | the target | it is below `max_moves` |
+//! | `Departing` | `Arriving` | + 1 | the owner | the export is stored (4) |
+//! | `Departing` | `Changing` | + 2 | the owner | it cancels the move (2) |
+//! | `Arriving`, `Recovering` | `Opening` | same | the owner | its stream has the locks (5) |
+//! | `Opening`, `Arriving`, `Changing` | `Served` | same | the owner | its node serves the epoch |
+//!
+//! 1. For `Arriving`, also see rule 4 of `worker.rs`.
+//! 2. From `Departing` the epoch rises by 2, since an export for + 1 may exist.
+//! 3. It has a new session, and its node still has the shard (`local_shards.rs`).
+//! 4. The owner has frozen the shard before. The target becomes the owner.
+//! 5. Only with a journal (`journaled.rs`).
 //!
 //! While the owner lives, other members change only shards that are `Served` or `Offered`. So its node is at most one
 //! step behind the map, and the map alone says what that step is.
@@ -26,7 +32,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::SessionId;
-use super::record::{Parcel, Phase, Record, bounds};
+use super::record::{BlobRange, Phase, Record, bounds};
 use super::records::Records;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,20 +42,20 @@ pub(super) struct Map {
     pub(super) is_uneven: bool,
     pub(super) members: BTreeMap<SessionId, Membership>,
     pub(super) shards: Records,
-    /// The letters that have yet to be read (`mail.rs`).
-    pub(super) letters: BTreeMap<Envelope, Parcel>,
+    /// The message batches that have yet to be read (`relay.rs`).
+    pub(super) batches: BTreeMap<Link, BlobRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Envelope {
+pub(super) struct Link {
     pub(super) to: SessionId,
     pub(super) from: SessionId,
 }
 
-/// What the first member decides for ever.
+/// Set once, by the first member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
-    /// The first member's session. It tells this cluster from one that was created anew under the same name.
+    /// The first member's session. It distinguishes this cluster from one that was created anew under the same name.
     pub(super) founder: u64,
     pub(super) fingerprint: u128,
     pub(super) term: Duration,
@@ -74,9 +80,9 @@ impl Membership {
 impl Map {
     /// The most shards that a member freezes at once.
     ///
-    /// Each batch costs a scan of the node's table, and a few passes over all offers on every member. So it grows with the
+    /// Each such group costs a scan of the node's table, and a few passes over all offers on every member. So it grows with the
     /// map: with a fixed size, a spread would take quadratic time.
-    pub(super) fn batch(&self) -> usize {
+    pub(super) fn max_moves(&self) -> usize {
         (self.shards.len() / 16).max(512)
     }
 
@@ -120,7 +126,7 @@ impl Map {
         matches!(record.phase, Phase::Served | Phase::Offered(_)) && !self.is_orphan(record)
     }
 
-    /// Whether the maps differ in their letters at most.
+    /// Whether the maps differ in their message batches at most.
     pub(super) fn has_routes_of(&self, other: &Self) -> bool {
         (self.settings, self.is_uneven) == (other.settings, other.is_uneven)
             && self.members == other.members
@@ -128,7 +134,7 @@ impl Map {
     }
 
     /// Whether the shard can never be served again: its owner is gone, and there is no epoch for the next one.
-    pub(super) fn is_spent(&self, record: &Record, max_epoch: u64) -> bool {
+    pub(super) fn is_exhausted(&self, record: &Record, max_epoch: u64) -> bool {
         record.epoch >= max_epoch && self.is_orphan(record)
     }
 
@@ -145,29 +151,33 @@ impl Map {
     /// Whether no shard waits for a member to act.
     pub(super) fn is_quiet(&self, max_epoch: u64) -> bool {
         let mut waiting = self.shards.unsettled().chain(self.orphans());
-        waiting.all(|record| self.is_spent(record, max_epoch))
+        waiting.all(|record| self.is_exhausted(record, max_epoch))
     }
 
     /// The active member with that address. After a restart there are two for a while, and the later one counts.
     pub(super) fn member_at(&self, address: &str) -> Option<SessionId> {
         let members = self.members.iter();
         let (session, member) = members
-            .filter(|(_, it)| it.address == address)
-            .max_by_key(|(_, it)| it.joined)?;
+            .filter(|(_, member)| member.address == address)
+            .max_by_key(|(_, member)| member.joined)?;
         member.takes_shards().then_some(*session)
     }
 
     pub(super) fn highest_epoch(&self) -> u64 {
-        self.shards.iter().map(|it| it.epoch).max().unwrap_or(0)
+        self.shards
+            .iter()
+            .map(|record| record.epoch)
+            .max()
+            .unwrap_or(0)
     }
 
-    /// Whether this can be a later state of `earlier`: it has all its places, each at a higher epoch or unchanged.
+    /// Whether this can be a later state of `earlier`: it covers all its slots or keys, each at a higher epoch or unchanged.
     pub(super) fn follows(&self, earlier: &Self) -> bool {
         let is_kept = |old: &Record| {
-            let (mut place, end) = bounds(&old.span);
-            while place < end {
-                match self.shards.at(place) {
-                    Some(new) if new.follows(old) => place = bounds(&new.span).1,
+            let (mut point, end) = bounds(&old.span);
+            while point < end {
+                match self.shards.at(point) {
+                    Some(new) if new.follows(old) => point = bounds(&new.span).1,
                     _ => return false,
                 }
             }

@@ -99,7 +99,7 @@ impl Memory {
         }
         let mut data = self.server.data.lock();
         data.sessions
-            .retain(|_, it| it.renewed.elapsed() <= it.term);
+            .retain(|_, session| session.renewed.elapsed() <= session.term);
         Ok(data)
     }
 }
@@ -165,7 +165,7 @@ impl Store for Memory {
         Ok(data
             .sessions
             .get(&session)
-            .and_then(|it| it.blobs.get(&number))
+            .and_then(|stored| stored.blobs.get(&number))
             .cloned())
     }
 
@@ -177,12 +177,12 @@ impl Store for Memory {
     }
 
     fn wait(&self, after: u64, timeout: Duration) -> bool {
-        let has_no_news = |data: &mut Data| self.is_cut_off() || data.last() <= after;
+        let has_no_new_entry = |data: &mut Data| self.is_cut_off() || data.last() <= after;
         let mut data = self.server.data.lock();
         self.server
             .appended
-            .wait_while_for(&mut data, has_no_news, timeout);
-        !has_no_news(&mut data)
+            .wait_while_for(&mut data, has_no_new_entry, timeout);
+        !has_no_new_entry(&mut data)
     }
 
     fn keeps_journals(&self) -> bool {

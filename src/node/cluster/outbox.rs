@@ -86,7 +86,7 @@ impl Outbox {
         mem::take(&mut self.queue.lock().fresh)
     }
 
-    /// Lets these requests in again. They were delivered, or are dropped.
+    /// Accepts repeats of these requests again. They were delivered, or are dropped.
     pub(super) fn forget(&self, messages: impl IntoIterator<Item = Message>) {
         for message in messages {
             let Some(digest) = message.digest else {

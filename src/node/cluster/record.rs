@@ -30,20 +30,20 @@ pub(super) enum Phase {
     /// The owner has to hand it to that member.
     Departing(SessionId),
     /// The owner has to import it.
-    Arriving(Parcel),
+    Arriving(BlobRange),
     /// The owner has to copy its locks from the stream of that session.
     Recovering(SessionId),
 }
 
-/// The blobs that hold the exports of some shards, or a letter.
+/// Consecutive blobs of one session. They hold the exports of some shards, or a message batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Parcel {
+pub(super) struct BlobRange {
     pub(super) sender: SessionId,
     pub(super) first: u64,
     pub(super) end: u64,
 }
 
-/// A place among slots or keys.
+/// A point among slots or keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Bound<'a> {
     Slot(u32),
@@ -51,7 +51,7 @@ pub(super) enum Bound<'a> {
     Unbounded,
 }
 
-/// The first place of a span, and the first place after it.
+/// The first point of a span, and the first point after it.
 pub(super) fn bounds(span: &Span) -> (Bound<'_>, Bound<'_>) {
     match (span.as_slots(), span.as_keys()) {
         (Some(slots), _) => (Bound::Slot(slots.start), Bound::Slot(slots.end)),
@@ -72,7 +72,7 @@ pub(super) fn are_in_order<'a>(spans: impl IntoIterator<Item = &'a Span>) -> boo
 }
 
 impl Record {
-    /// A move needs two epochs, in case it is called off.
+    /// A move needs two epochs, in case it is cancelled.
     pub(super) fn can_move(&self, max_epoch: u64) -> bool {
         self.epoch + 2 <= max_epoch
     }
@@ -99,21 +99,21 @@ impl Record {
     /// The session whose stream has the shard's locks, if the cluster has a journal.
     pub(super) fn stream(&self) -> SessionId {
         match self.phase {
-            Phase::Arriving(parcel) => parcel.sender,
+            Phase::Arriving(blob_range) => blob_range.sender,
             Phase::Recovering(source) => source,
             _ => self.owner,
         }
     }
 
-    /// Whether this can be a later record for a place of `earlier`.
+    /// Whether this can be a later record for a slot or key of `earlier`.
     pub(super) fn follows(&self, earlier: &Self) -> bool {
         self.epoch > earlier.epoch
             || (self.epoch, self.owner, &self.span) == (earlier.epoch, earlier.owner, &earlier.span)
     }
 
-    pub(super) fn parcel(&self) -> Option<Parcel> {
+    pub(super) fn blob_range(&self) -> Option<BlobRange> {
         match self.phase {
-            Phase::Arriving(parcel) => Some(parcel),
+            Phase::Arriving(blob_range) => Some(blob_range),
             _ => None,
         }
     }

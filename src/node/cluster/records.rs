@@ -119,19 +119,19 @@ impl Records {
         chunks.flat_map(|chunk| chunk.records.iter().filter(|record| record.pin.is_some()))
     }
 
-    /// The position of the last chunk that starts at or before this place, or of the first chunk.
-    fn chunk_at(&self, place: Bound<'_>) -> usize {
-        let after = self.chunks.partition_point(|chunk| chunk.start() <= place);
+    /// The position of the last chunk that starts at or before this point, or of the first chunk.
+    fn chunk_at(&self, point: Bound<'_>) -> usize {
+        let after = self.chunks.partition_point(|chunk| chunk.start() <= point);
         after.saturating_sub(1)
     }
 
-    /// The shard that has this place.
-    pub(super) fn at(&self, place: Bound<'_>) -> Option<&Record> {
-        let records = &self.chunks.get(self.chunk_at(place))?.records;
-        let position = records.partition_point(|record| bounds(&record.span).1 <= place);
+    /// The shard that has this point.
+    pub(super) fn at(&self, point: Bound<'_>) -> Option<&Record> {
+        let records = &self.chunks.get(self.chunk_at(point))?.records;
+        let position = records.partition_point(|record| bounds(&record.span).1 <= point);
         records
             .get(position)
-            .filter(|record| bounds(&record.span).0 <= place)
+            .filter(|record| bounds(&record.span).0 <= point)
     }
 
     /// The shard that has the first slot or key of the span.

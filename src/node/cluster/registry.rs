@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::StoreError;
-use super::lanes::{bounded, store_error};
+use super::pool::{bounded, store_error};
 use crate::reservation::ReservationError;
 use crate::reservation::remote::retry::{Fault, Reconnect, no_answer};
 
@@ -180,8 +180,12 @@ impl Registry {
     pub async fn swap_all(&self, swaps: &[Swap<'_>]) -> Result<BTreeSet<String>, StoreError> {
         let mut names = BTreeSet::new();
         for swap in swaps {
-            let mut own = swap.other.map(|it| it.0).into_iter().chain([swap.name]);
-            if let Some(name) = own.find(|it| !names.insert(*it)) {
+            let mut own = swap
+                .other
+                .map(|(name, _)| name)
+                .into_iter()
+                .chain([swap.name]);
+            if let Some(name) = own.find(|name| !names.insert(*name)) {
                 return Err(StoreError::refused(format!(
                     "a swap has {name} twice: give another name"
                 )));

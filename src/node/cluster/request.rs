@@ -1,7 +1,7 @@
 //! The calls of a [`Cluster`](super::Cluster) as goals for the map.
 //!
-//! A request never needs to know whether its own entry was appended. In each round it looks at the map: it ends if the
-//! map shows its goal, and else writes its next step into the draft. Changes wait while the shards are being spread,
+//! A request never needs to know whether its own entry was appended. In each round it checks the map: it ends if the
+//! map shows its goal, and else writes its next step into the draft. Changes wait while the shards are being rebalanced,
 //! since that would undo them.
 
 use std::sync::Arc;
@@ -83,13 +83,13 @@ impl Request {
         }
     }
 
-    /// Whether it has a step to write, and so goes on without its caller.
+    /// Whether it has a step to write, and so continues without its caller.
     pub(super) fn is_change(&self) -> bool {
         !matches!(self.goal, Goal::Served)
     }
 
-    /// Answers the caller if the request has ended. Returns whether it goes on.
-    pub(super) fn goes_on(&mut self, map: &Map, max_epoch: u64) -> bool {
+    /// Answers the caller if the request has ended. Returns whether it continues.
+    pub(super) fn keeps_waiting(&mut self, map: &Map, max_epoch: u64) -> bool {
         let answer = match self.is_reached(map, max_epoch) {
             Ok(false) => return true,
             Ok(true) => Ok(()),
@@ -111,9 +111,9 @@ impl Request {
         let pinned = |span: &Span| ClusterError::Pinned { span: span.clone() };
         // A shard that is gone was served first, since only such a shard can be split or merged.
         let has_settled = |span: &Span| {
-            map.shards.get(span).is_none_or(|it| {
+            map.shards.get(span).is_none_or(|record| {
                 matches!(
-                    it.phase,
+                    record.phase,
                     Phase::Served | Phase::Offered(_) | Phase::Departing(_)
                 )
             })
@@ -124,7 +124,7 @@ impl Request {
                 Ok(false)
             }
             Goal::Served | Goal::Rebalanced => match map.orphans().next() {
-                Some(spent) => needs(&spent.span, 1),
+                Some(exhausted) => needs(&exhausted.span, 1),
                 None => Ok(true),
             },
             Goal::Unpinned(span) => match map.shards.get(span) {
@@ -148,17 +148,17 @@ impl Request {
                         _ => {}
                     }
                 }
-                if let Some(record) = record.filter(|it| Some(it.owner) == target) {
+                if let Some(record) = record.filter(|record| Some(record.owner) == target) {
                     self.progress = Progress::Arrived(record.owner);
                 }
                 if let Progress::Arrived(owner) = self.progress {
-                    // One read can bring both the end of the target and the take-over.
-                    if record.is_some_and(|it| it.owner != owner || map.is_orphan(it)) {
+                    // One read can bring both the end of the target and the takeover.
+                    if record.is_some_and(|record| record.owner != owner || map.is_orphan(record)) {
                         return Err(ClusterError::CalledOff);
                     }
                     return Ok(has_settled(span));
                 }
-                match (record.map(|it| it.phase), target) {
+                match (record.map(|record| record.phase), target) {
                     (Some(Phase::Offered(to) | Phase::Departing(to)), Some(target))
                         if to == target =>
                     {
@@ -183,7 +183,7 @@ impl Request {
                 if is_asked || map.shards.get(whole).is_some() {
                     return Ok(has_settled(whole));
                 }
-                let owner = |span| map.shards.get(span).map(|it| it.owner);
+                let owner = |span| map.shards.get(span).map(|record| record.owner);
                 needs(left, 1)?;
                 needs(right, if owner(left) == owner(right) { 1 } else { 2 })?;
                 match (pin_of(map, left), pin_of(map, right)) {
@@ -194,7 +194,7 @@ impl Request {
         }
     }
 
-    /// Takes note of whether the draft is known to be in the log.
+    /// Records whether the draft is known to be in the log.
     pub(super) fn conclude(&mut self, is_appended: bool) {
         if self.progress == Progress::Drafted {
             self.progress = if is_appended {

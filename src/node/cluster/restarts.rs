@@ -1,7 +1,7 @@
 //! The addresses at which a member has just restarted.
 //!
 //! The store lists a dead session for up to a term. So a member that crashes again and again has several, and most of the time
-//! all are dead. A shard that is given to one of them is not served for a term. So the members of an address are *in doubt* while
+//! all are dead. A shard that is given to one of them is not served for a term. So the members of an address are *suspect* while
 //! an earlier session of it may be dead. After a term that session has ended, or else it belongs to a second living member.
 //!
 //! Each member counts that term on its own clock. Only the placement depends on it, and safety does not.
@@ -17,18 +17,17 @@ use crate::Timestamp;
 #[derive(Default)]
 pub(super) struct Restarts(BTreeMap<SessionId, Timestamp>);
 
-/// How likely a member is to serve a shard that it gets. The best comes first.
+/// Why a member is suspect. The one that is more likely to be alive comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Doubt {
+pub(super) enum Suspicion {
     Restarted,
     Replaced,
 }
 
-/// The members that are in doubt.
-pub(super) type Doubts = BTreeMap<SessionId, Doubt>;
+pub(super) type Suspects = BTreeMap<SessionId, Suspicion>;
 
 impl Restarts {
-    pub(super) fn doubts(&mut self, map: &Map, now: Timestamp, term: Duration) -> Doubts {
+    pub(super) fn suspects(&mut self, map: &Map, now: Timestamp, term: Duration) -> Suspects {
         let mut latest = BTreeMap::new();
         for member in map.members.values() {
             let joined = latest.entry(&member.address).or_insert(0);
@@ -45,11 +44,11 @@ impl Restarts {
         let addresses: BTreeSet<_> = (self.0.keys().filter(|session| is_replaced(session)))
             .filter_map(|&session| map.address_of(session))
             .collect();
-        let doubt = |session: &SessionId| {
+        let suspicion = |session: &SessionId| {
             if is_replaced(session) {
-                Doubt::Replaced
+                Suspicion::Replaced
             } else {
-                Doubt::Restarted
+                Suspicion::Restarted
             }
         };
         map.members
@@ -57,7 +56,7 @@ impl Restarts {
             .filter(|&(&session, member)| {
                 map.is_active(session) && addresses.contains(&*member.address)
             })
-            .map(|(session, _)| (*session, doubt(session)))
+            .map(|(session, _)| (*session, suspicion(session)))
             .collect()
     }
 }

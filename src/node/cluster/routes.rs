@@ -1,4 +1,4 @@
-//! A member's view of who serves what.
+//! A member's view of the members and their shards.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::node::Span;
 
 /// The members and shards of a cluster, as one member last read them. Cheap to clone; it never changes.
 ///
-/// It may be out of date. The node that is asked has the last word, and answers `NotServed` if the route is wrong.
+/// It may be out of date. The node that is asked decides: it answers `NotServed` if the route is wrong.
 #[derive(Clone, Debug, Default)]
 pub struct Routes {
     map: Arc<Map>,
@@ -83,11 +83,11 @@ impl Routes {
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         let mut members: Vec<_> = self.map.members.values().collect();
-        members.sort_by_key(|it| it.joined);
-        let members = members.into_iter().map(|it| Member {
-            address: it.address.clone(),
-            is_leaving: it.is_leaving,
-            only_routes: it.only_routes,
+        members.sort_by_key(|member| member.joined);
+        let members = members.into_iter().map(|member| Member {
+            address: member.address.clone(),
+            is_leaving: member.is_leaving,
+            only_routes: member.only_routes,
         });
         members.collect()
     }

@@ -1,4 +1,4 @@
-//! What a member's handles and its threads share.
+//! The state that a member's handles and its threads share.
 //!
 //! No call of the store, no call of the node that changes it, and no waker runs under the lock of `state`.
 
@@ -8,9 +8,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
-use super::hooks::{Hooks, Waiting};
+use super::commands::Writer;
+use super::hooks::{Hooks, WakeMember};
 use super::lookup::Lookup;
-use super::orders::Writer;
 use super::outbox::Outbox;
 use super::pending::Reply;
 use super::request::Request;
@@ -55,16 +55,16 @@ pub(super) struct State {
     /// Calls that the worker has yet to take.
     pub(super) requests: Vec<Request>,
     pub(super) lookups: Vec<Lookup>,
-    pub(super) leavers: Vec<Reply<()>>,
+    pub(super) leave_replies: Vec<Reply<()>>,
     /// Callers that wait for routes above a version.
     pub(super) watchers: Vec<(u64, Reply<()>)>,
-    /// When this member's term last went on after an outage of the store, or what looked like one.
+    /// When this member's term last continued after an outage of the store, or what looked like one.
     pub(super) outage_ended: Option<Timestamp>,
     /// The worker has a reason to begin a round now.
     pub(super) is_woken: bool,
     /// The index of the last entry that the worker has read.
     pub(super) last_read: u64,
-    /// Why the member takes no more calls. It is never taken back.
+    /// Why the member takes no more calls. It is never reset.
     pub(super) stopped: Option<ClusterError>,
     /// The threads have to end. After `leave` they stay, to carry the requests of guards.
     pub(super) is_ended: bool,
@@ -73,7 +73,7 @@ pub(super) struct State {
     pub(super) last_error: Option<Arc<StoreError>>,
 }
 
-impl Waiting for Shared {
+impl WakeMember for Shared {
     fn wake(&self) {
         self.update(|_| ());
     }
@@ -101,7 +101,7 @@ impl Shared {
         change(&mut state)
     }
 
-    /// Makes the node put the calls of its guards into the outbox. They wait long enough for a take-over.
+    /// Makes the node put the calls of its guards into the outbox. They wait long enough for a takeover.
     pub(super) fn start_forwarding(self: &Arc<Self>) {
         // The node must not own itself.
         let shared = Arc::downgrade(self);
@@ -134,7 +134,7 @@ impl Shared {
         }
     }
 
-    /// Takes note of a failed call of the store.
+    /// Records a failed call of the store.
     pub(super) fn report(&self, error: StoreError) {
         #[cfg(feature = "tracing")]
         tracing::warn!(target: "tenure", %error, "cluster");

@@ -1,4 +1,4 @@
-//! Which member gets which shard. Pure functions on a draft of the map.
+//! The placement of shards on members. Pure functions on a draft of the map.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::SessionId;
 use super::map::Map;
 use super::record::{Phase, Record};
-use super::restarts::Doubts;
+use super::restarts::Suspects;
 
 /// The number of shards that each active member has once all moves have ended.
 fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
@@ -28,12 +28,12 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
 }
 
 /// Gives away each shard whose owner is gone, unless `must_wait` holds it back. It goes to the member to which it is
-/// pinned, or else to the one with the fewest shards. Members in doubt come last.
+/// pinned, or else to the one with the fewest shards. Suspect members come last.
 ///
 /// A member that is listed may be dead. So if a shard's last owner never served it, it goes to `writer`, which is alive.
 pub(super) fn take_over(
     map: &mut Map,
-    (writer, doubts): (SessionId, &Doubts),
+    (writer, suspects): (SessionId, &Suspects),
     max_epoch: u64,
     must_wait: impl Fn(&Record) -> bool,
 ) {
@@ -43,7 +43,12 @@ pub(super) fn take_over(
         let was_unserved = matches!(record.phase, Phase::Opening | Phase::Recovering(_));
         let rank = |member: SessionId, load: usize| {
             let is_unproven = was_unserved && member != writer;
-            (doubts.get(&member), is_unproven, Some(member) != home, load)
+            (
+                suspects.get(&member),
+                is_unproven,
+                Some(member) != home,
+                load,
+            )
         };
         let (member, load) = loads
             .iter_mut()
@@ -72,9 +77,9 @@ pub(super) fn withdraw_offers(map: &mut Map) {
     map.shards.extend(withdrawn);
 }
 
-/// Accepts the offers to this member, up to a batch from each owner. If the member dies, no more are handed to it.
+/// Accepts the offers to this member, up to `max_moves` from each owner. If the member dies, no more are handed to it.
 pub(super) fn accept_offers(map: &mut Map, session: SessionId) {
-    let batch = map.batch();
+    let max_moves = map.max_moves();
     let mut accepted = BTreeMap::<_, usize>::new();
     for record in map.shards.unsettled() {
         if record.phase == Phase::Departing(session) {
@@ -87,7 +92,7 @@ pub(super) fn accept_offers(map: &mut Map, session: SessionId) {
         }
         let count = accepted.entry(record.owner).or_default();
         *count += 1;
-        (*count <= batch).then(|| record.in_phase(Phase::Departing(session)))
+        (*count <= max_moves).then(|| record.in_phase(Phase::Departing(session)))
     });
 }
 
@@ -95,11 +100,11 @@ fn is_movable(map: &Map, record: &Record, max_epoch: u64) -> bool {
     map.is_served(record) && record.can_move(max_epoch)
 }
 
-/// Offers each pinned shard to its member, unless that is in doubt. Returns how many are pinned to each.
-fn send_home(map: &mut Map, doubts: &Doubts, max_epoch: u64) -> BTreeMap<SessionId, usize> {
+/// Offers each pinned shard to its member, unless that is suspect. Returns how many are pinned to each.
+fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> BTreeMap<SessionId, usize> {
     let (mut counts, mut offers) = (BTreeMap::new(), Vec::new());
     for record in map.shards.pinned() {
-        if let Some(home) = map.home(record).filter(|home| !doubts.contains_key(home)) {
+        if let Some(home) = map.home(record).filter(|home| !suspects.contains_key(home)) {
             *counts.entry(home).or_default() += 1;
             if home != record.owner && is_movable(map, record, max_epoch) {
                 offers.push(record.in_phase(Phase::Offered(home)));
@@ -113,22 +118,22 @@ fn send_home(map: &mut Map, doubts: &Doubts, max_epoch: u64) -> BTreeMap<Session
 /// Asks for the fewest moves after which leaving members have no shard, and the others differ by one at most. A member
 /// has more only if they are all pinned to it.
 ///
-/// Members in doubt keep what they have, and get nothing. Only a served shard can move. So it may take several calls, and the
+/// Suspect members keep their shards, and get no more. Only a served shard can move. So it may take several calls, and the
 /// last one clears `is_uneven`.
-pub(super) fn rebalance(map: &mut Map, doubts: &Doubts, max_epoch: u64) {
-    let pinned = send_home(map, doubts, max_epoch);
+pub(super) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
+    let pinned = offer_pinned(map, suspects, max_epoch);
     let pins_of = |member: &SessionId| pinned.get(member).copied().unwrap_or(0);
-    let (in_doubt, mut loads): (Vec<_>, Vec<_>) = loads(map)
+    let (suspect_loads, mut loads): (Vec<_>, Vec<_>) = loads(map)
         .into_iter()
-        .partition(|(member, _)| doubts.contains_key(member));
+        .partition(|(member, _)| suspects.contains_key(member));
     if loads.is_empty() {
         return;
     }
-    let spent = map
+    let exhausted = map
         .orphans()
-        .filter(|record| map.is_spent(record, max_epoch));
-    let kept: usize = in_doubt.iter().map(|(_, load)| load).sum();
-    let mut total = map.shards.len() - spent.count() - kept;
+        .filter(|record| map.is_exhausted(record, max_epoch));
+    let kept: usize = suspect_loads.iter().map(|(_, load)| load).sum();
+    let mut total = map.shards.len() - exhausted.count() - kept;
     // A member with more pinned shards than its share gets no quota, and the others divide the rest.
     loads.sort_by_key(|(member, _)| pins_of(member));
     while let [_, .., (last, _)] = &loads[..]
@@ -140,7 +145,7 @@ pub(super) fn rebalance(map: &mut Map, doubts: &Doubts, max_epoch: u64) {
     // The members with the most shards keep the remainder of the division.
     loads.sort_by_key(|(_, load)| Reverse(*load));
     let (share, remainder) = (total / loads.len(), total % loads.len());
-    let mut surplus: BTreeMap<_, _> = doubts.keys().map(|member| (*member, 0)).collect();
+    let mut surplus: BTreeMap<_, _> = suspects.keys().map(|member| (*member, 0)).collect();
     let mut vacancies = Vec::new();
     for (rank, (member, load)) in loads.into_iter().enumerate() {
         let quota = share + usize::from(rank < remainder);
@@ -152,7 +157,7 @@ pub(super) fn rebalance(map: &mut Map, doubts: &Doubts, max_epoch: u64) {
         let Some(&target) = vacancies.last() else {
             break;
         };
-        let home = map.home(record).filter(|home| !doubts.contains_key(home));
+        let home = map.home(record).filter(|home| !suspects.contains_key(home));
         let is_free = is_movable(map, record, max_epoch) && home.is_none();
         // A member without a quota gives up all that it can.
         let surplus = surplus.get_mut(&record.owner);
@@ -166,7 +171,7 @@ pub(super) fn rebalance(map: &mut Map, doubts: &Doubts, max_epoch: u64) {
         }
     }
     map.shards.extend(offers);
-    map.is_uneven = !doubts.is_empty() || !map.is_quiet(max_epoch);
+    map.is_uneven = !suspects.is_empty() || !map.is_quiet(max_epoch);
 }
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

@@ -1,4 +1,4 @@
-//! What a cluster needs from a store: sessions that expire, one short log, blobs, and streams.
+//! The store of a cluster: sessions that expire, one short log, blobs, and streams.
 
 use std::error::Error;
 use std::fmt;
@@ -10,7 +10,7 @@ pub const MAX_VALUE: usize = 1 << 20;
 
 /// The shared, durable state of one [`Cluster`](super::Cluster).
 ///
-/// A store keeps four things, and never looks into their bytes:
+/// A store keeps four things, and never interprets their bytes:
 ///
 /// - **Sessions.** Each member has one. It ends when it is not kept alive for a term.
 /// - **A log** of entries with the indexes 1, 2, 3, and so on. It has the members, the shards, their owners and their

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 1 | the format, which is 1 |
 //! | 1 | flags: 1 the change begins here, 2 it ends here, 4 it is a base |
-//! | 8 | a reading of the writer's clock from after the change was made, in nanoseconds, little-endian |
+//! | 8 | the writer's clock after the change was made, in nanoseconds, little-endian |
 //! | any | a change, or a piece of it |
 //! | 8 | the checksum of the record's number and of all before, as in `log.rs` |
 //!
@@ -12,7 +12,7 @@
 //! begins with a snapshot of the whole journal. Its last piece removes all records before its first piece. A stream begins
 //! with a base.
 //!
-//! The readings tell a replay how long before the last record each change was made. Without them, a lock in an idle shard would
+//! From these times a replay knows how long before the last record each change was made. Without them, a lock in an idle shard would
 //! get all of its TTL again at each crash.
 //!
 //! A change is a list of steps. Each is a byte for its kind, and bytes as in `format.rs`:
@@ -174,13 +174,13 @@ pub(super) fn replay(
         .ok_or_else(|| damaged(&"records are missing"))?;
     let journal = Journal::new(node);
     for (time, change) in changes {
-        carry_out(&journal, &change, end.saturating_sub(time)).map_err(|error| damaged(&error))?;
+        execute(&journal, &change, end.saturating_sub(time)).map_err(|error| damaged(&error))?;
     }
     Ok(journal)
 }
 
-/// Does the steps of a change that was made `age` nanoseconds before the end of its stream.
-fn carry_out(journal: &Journal, change: &[u8], age: u64) -> Result<(), ShardError> {
+/// Applies the steps of a change that was made `age` nanoseconds before the end of its stream.
+fn execute(journal: &Journal, change: &[u8], age: u64) -> Result<(), ShardError> {
     let (mut rest, span) = (Reader(change), |bytes| {
         decode_span(bytes).ok_or(ShardError::Damaged)
     });

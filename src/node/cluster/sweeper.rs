@@ -4,11 +4,10 @@
 //! nor names its stream. No later map can name it: an entry names a new stream only on top of a map that lists its
 //! session. (The founder's entry is the exception, and nothing is removed before it.) So an entry that the store takes late does no harm.
 //!
-//! | round | step |
-//! |---|---|
-//! | 1 | the sessions have changed: list the streams |
-//! | 2 | those without a session have ended. One that was listed can't be about to begin |
-//! | 3 and later | remove each of these as soon as the map allows it |
+//! 1. In the first round after the sessions have changed, list the streams.
+//! 2. In the next round, the listed streams without a session have ended: a stream is created only
+//!    after its session.
+//! 3. In later rounds, remove each of these as soon as the map allows it.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -25,7 +24,7 @@ pub(super) struct Sweeper {
 }
 
 impl Sweeper {
-    /// Call it once after each read, with what that has found.
+    /// Call it once after each read, with its result.
     pub(super) fn sweep(
         &mut self,
         store: &dyn Store,

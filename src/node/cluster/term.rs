@@ -1,22 +1,23 @@
-//! A member's term, and the thread that keeps it alive.
+//! A member's authority lease, its *term*, and the thread that keeps it alive.
 //!
-//! | state | the node | next |
-//! |---|---|---|
-//! | running | grants | lapsed, a margin before the store may end the session |
-//! | lapsed | grants and confirms nothing, and keeps its shards, locks and waiters | running, if the store confirms a keep-alive |
-//! | lost | the same, if it had lapsed; otherwise it closes all shards | withheld, with a new session |
-//! | withheld | still has no term, although the session is kept alive | running, once the map has each of its shards under the new session |
+//! - *Running*: the node grants. The term lapses a margin before the store may end the session.
+//! - *Lapsed*: the node grants and confirms nothing, and keeps its shards, locks and waiters. The
+//!   term runs again if the store confirms a keep-alive.
+//! - *Lost*: the same, if it had lapsed; otherwise the node closes all shards. A new session makes
+//!   the term withheld.
+//! - *Withheld*: the node still has no term, although the session is kept alive. The term runs once
+//!   the map has each of the node's shards under the new session.
 //!
 //! A term is lost when the store says that the session has ended, or when keep-alives have failed for three terms.
 //!
 //! 1. The clock is read *before* each call that opens the session or keeps it alive. The store keeps the session for a
-//!    term from that call, and the node's term ends a margin earlier. A lock may have a longer TTL, but no holder is told a
-//!    deadline beyond the term. So the node has stopped granting, and no holder counts on its locks, before another member
+//!    term from that call, and the node's term ends a margin earlier. A lock may have a longer TTL, but no holder is given a
+//!    deadline beyond the term. So the node has stopped granting, and no holder relies on its locks, before another member
 //!    can miss the session. A pause at any point only shortens the node's term.
 //! 2. A keep-alive succeeds only if no read has missed the session. So no shard was taken over during a lapse that ends
 //!    this way, and the locks are still the only ones on their keys.
 //! 3. A lost term never runs again. The next term would make its locks live, so it is withheld until each shard is closed
-//!    or reclaimed (`holdings.rs`). A late answer for the old session is right, by rule 2. It can't extend the node's term
+//!    or reclaimed (`local_shards.rs`). A late answer for the old session is right, by rule 2. It can't extend the node's term
 //!    beyond the new one, since its clock reading is older.
 //! 4. The thread does no work on shards, so a long export can't starve the keep-alive.
 
@@ -92,7 +93,7 @@ impl Shared {
         }));
     }
 
-    /// Takes note that the store has ended the session.
+    /// Records that the store has ended the session.
     pub(super) fn lose_term(&self, session: SessionId) {
         self.update(|state| {
             if let Some(term) = state.term.as_mut().filter(|term| term.session == session) {
@@ -106,7 +107,7 @@ impl Shared {
         let started = self.node.precise_now();
         let answer = store.keep_alive(session, self.term);
         let mut state = self.state.lock();
-        let Some(term) = state.term.as_mut().filter(|it| it.session == session) else {
+        let Some(term) = state.term.as_mut().filter(|term| term.session == session) else {
             return false;
         };
         term.is_lost |= match answer {
@@ -137,19 +138,19 @@ impl Shared {
     }
 }
 
-/// The body of the thread. Between keep-alives it waits for news from the store, and wakes the worker.
+/// The body of the thread. Between keep-alives it waits for new entries in the store, and wakes the worker.
 pub(super) fn keep(shared: &Shared, store: &dyn Store) {
     // If the store panics, the worker has to stop too.
     scopeguard::defer! { shared.stop(ClusterError::Stopped); }
     let mut next_try = Timestamp::ZERO;
-    // The worker was woken for the entries after this one. The store would report the same news until the worker has read them.
+    // The worker was woken for the entries after this one. The store would report the same entries until the worker has read them.
     let mut announced = None;
     loop {
         let mut state = shared.state.lock();
         if state.is_ended {
             return;
         }
-        let Some(term) = state.term.filter(|it| !it.is_lost) else {
+        let Some(term) = state.term.filter(|term| !term.is_lost) else {
             shared.changed.wait(&mut state);
             continue;
         };

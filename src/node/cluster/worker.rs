@@ -4,21 +4,23 @@
 //! the difference at the next index. Of members that try at once, one wins, and the others begin a new round. A member
 //! treats an unknown outcome like a lost race: it acts only on what it reads, which is durable (rule 5 of [`Store`]).
 //!
-//! | role | the member | next |
-//! |---|---|---|
-//! | `Member` | serves shards. After a call of `leave`, it hands them over | `Flushing`, when it has none; it stops if no member can take them |
-//! | `Flushing` | delivers the requests that its node has forwarded so far, for a term at most | `Guest` |
-//! | `Guest` | has left. It opens a session only to carry the requests of its guards, and changes only letters | it stops when it is dropped |
+//! A member has three roles in turn:
+//!
+//! 1. `Member`: it serves shards. After a call of `leave` it hands them over, until it has none. It
+//!    stops if no member can take them.
+//! 2. `Flushing`: it delivers the requests that its node has forwarded so far, for a term at most.
+//! 3. `Left`: it opens a session only to carry the requests of its guards, and changes only message
+//!    batches. It stops when it is dropped.
 //!
 //! # Why a key never has two servers
 //!
 //! 1. A node serves a shard only while the log names its session as the owner, and only within its term (`term.rs`).
-//! 2. A living owner changes only by its own entry, and has frozen the shard before it (`holdings.rs`).
-//! 3. Any other change of the owner needs a read that misses the owner's session. Its term is over for good by then, and
-//!    no holder was told a deadline beyond that term.
-//! 4. The holders of the leases in a parcel know deadlines within the term that the sender had at the export. That term
+//! 2. A living owner changes only by its own entry, and has frozen the shard before it (`local_shards.rs`).
+//! 3. Any other change of the owner needs a read that misses the owner's session. Its term is over permanently by then, and
+//!    no holder was given a deadline beyond that term.
+//! 4. The holders of the leases in an export know deadlines within the term that the sender had at the export. That term
 //!    may outlast the target's. So the target renews its session before it imports, and rule 3 then covers these deadlines.
-//!    A shard that is `Arriving` opens without its leases only a whole term after this member first saw the parcel.
+//!    A shard that is `Arriving` opens without its leases only a whole term after this member first saw its blob range.
 //! 5. A member closes its session early only if it has handed over all shards, or after its term.
 //! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2 covers it.
 //!
@@ -26,22 +28,22 @@
 //!
 //! The sessions of all members may have ended, although no member has failed. The first one that is back must not take
 //! the shards that the others are about to reclaim. So a member whose own term was lost or nearly over takes nothing over
-//! for a term. That only delays a take-over, so safety does not depend on it.
+//! for a term. That only delays a takeover, so safety does not depend on it.
 
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::holdings::{self, Holdings};
+use super::local_shards::{self, LocalShards};
 use super::log::Log;
 use super::lookup::Lookup;
-use super::mail::View;
 use super::map::{Map, Membership, Settings};
 use super::pending::Reply;
-use super::record::{Parcel, Phase, Record};
+use super::record::{BlobRange, Phase, Record};
+use super::relay::View;
 use super::request::{self, Request};
-use super::restarts::{Doubts, Restarts};
+use super::restarts::{Restarts, Suspects};
 use super::session::Session;
 use super::shared::{Shared, Term};
 use super::sweeper::Sweeper;
@@ -77,20 +79,20 @@ pub(super) struct Worker {
     role: Role,
     session: Option<Session>,
     /// The shards of a lost term, until the next session reclaims them.
-    retained: Option<Holdings>,
+    retained: Option<LocalShards>,
     /// The lost terms whose sessions the store may still have.
     former: Vec<Term>,
     /// When each owner that has gone may be taken over.
-    graces: BTreeMap<SessionId, Timestamp>,
+    grace_periods: BTreeMap<SessionId, Timestamp>,
     restarts: Restarts,
     requests: Vec<Request>,
     lookups: Vec<Lookup>,
-    leavers: Vec<Reply<()>>,
-    /// When this member first saw each parcel that is in the map.
-    parcels: BTreeMap<Parcel, Timestamp>,
+    leave_replies: Vec<Reply<()>>,
+    /// When this member first saw each blob range that is in the map.
+    blob_ranges: BTreeMap<BlobRange, Timestamp>,
     /// The count of failures at the last read.
     failures: u64,
-    last_news: Instant,
+    last_entry_seen: Instant,
     tokens: TokenWatch,
     sweeper: Sweeper,
 }
@@ -103,7 +105,7 @@ enum Role {
         below: u64,
         since: Instant,
     },
-    Guest {
+    Left {
         last_busy: Instant,
     },
 }
@@ -128,14 +130,14 @@ impl Worker {
             session: None,
             retained: None,
             former: Vec::new(),
-            graces: BTreeMap::new(),
+            grace_periods: BTreeMap::new(),
             restarts: Restarts::default(),
             requests: Vec::new(),
             lookups: Vec::new(),
-            leavers: Vec::new(),
-            parcels: BTreeMap::new(),
+            leave_replies: Vec::new(),
+            blob_ranges: BTreeMap::new(),
             failures: 0,
-            last_news: Instant::now(),
+            last_entry_seen: Instant::now(),
             tokens: TokenWatch::default(),
             sweeper: Sweeper::default(),
         }
@@ -166,21 +168,21 @@ impl Worker {
             let mut state = self.shared.state.lock();
             self.shared
                 .changed
-                .wait_while_for(&mut state, |it| !it.is_woken, pause);
+                .wait_while_for(&mut state, |state| !state.is_woken, pause);
         }
     }
 
     fn round(&mut self) -> Result<Next, ClusterError> {
-        let is_suspect = self.take_calls()?;
+        let store_has_failed = self.take_calls()?;
         self.check_term()?;
-        if matches!(self.role, Role::Guest { .. })
+        if matches!(self.role, Role::Left { .. })
             && self.session.is_none()
             && !self.shared.outbox.has_fresh()
         {
             return Ok(Next::Never);
         }
         // A store that has failed may come back with another log, so the last entry is read again and compared.
-        let after = self.log.last.saturating_sub(is_suspect.into());
+        let after = self.log.last.saturating_sub(store_has_failed.into());
         let changes = match self.store.read(after) {
             Ok(changes) => changes,
             Err(error) => return self.failed(error),
@@ -188,7 +190,7 @@ impl Worker {
         let before = self.log.last;
         self.log.follow(&changes)?;
         if self.log.last != before {
-            self.take_news()?;
+            self.publish_routes()?;
         }
         let Some(session) = self.session.as_ref().map(|session| session.id) else {
             return self.begin_session();
@@ -203,28 +205,28 @@ impl Worker {
 
     fn begin_session(&mut self) -> Result<Next, ClusterError> {
         if self.retained.is_none() {
-            holdings::close_all(&self.shared.node)?;
+            local_shards::close_all(&self.shared.node)?;
         }
         let id = match self.shared.begin_term(&*self.store) {
             Ok(id) => id,
             Err(error) => return self.failed(error),
         };
-        let is_guest = matches!(self.role, Role::Guest { .. });
-        let holdings = if let Some(mut holdings) = self.retained.take() {
+        let has_left = matches!(self.role, Role::Left { .. });
+        let local_shards = if let Some(mut local_shards) = self.retained.take() {
             // After a longer outage the other members have closed their shards too.
             let now = self.shared.node.precise_now();
-            self.shared.state.lock().outage_ended = (!holdings.is_overdue()).then_some(now);
-            self.graces.clear();
-            holdings.pass_to(id);
-            holdings
+            self.shared.state.lock().outage_ended = (!local_shards.is_overdue()).then_some(now);
+            self.grace_periods.clear();
+            local_shards.switch_session(id);
+            local_shards
         } else {
-            let writer = self.shared.writer.clone().filter(|_| !is_guest);
-            Holdings::new(Arc::clone(&self.shared), id, writer)
+            let writer = self.shared.writer.clone().filter(|_| !has_left);
+            LocalShards::new(Arc::clone(&self.shared), id, writer)
         };
-        if is_guest {
+        if has_left {
             self.shared.run_term();
         }
-        self.session = Some(Session::new(&self.shared, id, holdings));
+        self.session = Some(Session::new(&self.shared, id, local_shards));
         Ok(Next::Now)
     }
 
@@ -237,13 +239,13 @@ impl Worker {
         }
         self.requests.append(&mut state.requests);
         self.lookups.append(&mut state.lookups);
-        self.leavers.append(&mut state.leavers);
+        self.leave_replies.append(&mut state.leave_replies);
         self.lookups.retain(|lookup| !lookup.reply.is_abandoned());
         self.requests
-            .retain(|it| it.is_change() || !it.reply.is_abandoned());
+            .retain(|request| request.is_change() || !request.reply.is_abandoned());
         if let Some(joining) = &self.joining
             && (joining.reply.is_abandoned()
-                || joining.deadline.is_some_and(|it| Instant::now() >= it)
+                || joining.deadline.is_some_and(|deadline| Instant::now() >= deadline)
                 // The writer's errors come this way.
                 || matches!(state.last_error.as_deref(), Some(StoreError::Refused(_))))
         {
@@ -260,12 +262,12 @@ impl Worker {
             return Err(error.into());
         }
         self.shared.report(error);
-        if let Some(holdings) = self
+        if let Some(local_shards) = self
             .retained
             .as_mut()
-            .filter(|holdings| holdings.is_overdue())
+            .filter(|local_shards| local_shards.is_overdue())
         {
-            holdings.release()?;
+            local_shards.release()?;
         }
         Ok(Next::Now)
     }
@@ -281,15 +283,18 @@ impl Worker {
     fn give_up_term(&mut self) -> Result<(), ClusterError> {
         let term = self.shared.state.lock().term.take();
         self.former.extend(term);
-        if let Some(Session { mut holdings, .. }) = self.session.take() {
+        if let Some(Session {
+            mut local_shards, ..
+        }) = self.session.take()
+        {
             // The store has ended the session early. Only closing the shards stops the node now.
             if self.shared.node.term_left() != Some(Duration::ZERO) {
-                holdings.release()?;
+                local_shards.release()?;
             }
-            holdings.note_loss(term);
-            self.retained = Some(holdings);
+            local_shards.record_loss(term);
+            self.retained = Some(local_shards);
         }
-        if self.leavers.is_empty() {
+        if self.leave_replies.is_empty() {
             Ok(())
         } else {
             Err(ClusterError::TermLost)
@@ -311,7 +316,7 @@ impl Worker {
         }
     }
 
-    fn take_news(&mut self) -> Result<(), ClusterError> {
+    fn publish_routes(&mut self) -> Result<(), ClusterError> {
         let (map, shared) = (&self.log.map, &self.shared);
         if self.log.is_created() {
             if map.settings.fingerprint != shared.node.fingerprint() {
@@ -328,11 +333,11 @@ impl Worker {
             }
         }
         let now = shared.node.precise_now();
-        let parcels = map.shards.unsettled().filter_map(Record::parcel);
-        self.parcels = parcels
-            .map(|it| (it, *self.parcels.get(&it).unwrap_or(&now)))
+        let blob_ranges = map.shards.unsettled().filter_map(Record::blob_range);
+        self.blob_ranges = blob_ranges
+            .map(|range| (range, *self.blob_ranges.get(&range).unwrap_or(&now)))
             .collect();
-        self.last_news = Instant::now();
+        self.last_entry_seen = Instant::now();
         shared
             .routes
             .store(Arc::new(Routes::new(Arc::clone(map), self.log.version)));
@@ -356,15 +361,15 @@ impl Worker {
             return Ok(Next::Now);
         };
         let (map, store) = (Arc::clone(&self.log.map), Arc::clone(&self.store));
-        let mut draft = if matches!(self.role, Role::Guest { .. }) {
+        let mut draft = if matches!(self.role, Role::Left { .. }) {
             Map::clone(&map)
-        } else if !session.holdings.has_stream() {
+        } else if !session.local_shards.has_stream() {
             self.session = Some(session);
             return Ok(Next::Later);
         } else {
-            let is_over = |parcel| self.is_over(parcel);
+            let is_over = |blob_range| self.is_over(blob_range);
             session
-                .holdings
+                .local_shards
                 .follow(&*store, &mut session.blobs, &map, is_over)?;
             self.answer_calls(session.id, sessions);
             self.draft(&session, sessions)
@@ -377,7 +382,7 @@ impl Worker {
                 .for_each(|request| request.conclude(true));
         }
         let version = self.log.version;
-        session.exchange_mail(
+        session.exchange_messages(
             &*store,
             View {
                 map: &map,
@@ -385,15 +390,15 @@ impl Worker {
                 sessions,
             },
         );
-        session.mail.draft(&mut draft, sessions);
+        session.relay.draft(&mut draft, sessions);
 
-        let has_change = !is_settled || draft.letters != map.letters;
+        let has_change = !is_settled || draft.batches != map.batches;
         let is_quiet = || {
             !map.has_active_member() || !map.is_uneven && map.is_quiet(self.shared.node.max_epoch())
         };
         let next = if has_change {
             self.propose(&mut session, &draft)?
-        } else if is_quiet() && !session.mail.is_busy() && self.leavers.is_empty() {
+        } else if is_quiet() && !session.relay.is_busy() && self.leave_replies.is_empty() {
             Next::Later
         } else {
             Next::Soon
@@ -412,10 +417,10 @@ impl Worker {
         Ok(next)
     }
 
-    /// Whether no holder counts on the leases in a parcel any more (rule 4).
-    fn is_over(&self, parcel: Parcel) -> bool {
+    /// Whether no holder relies on the leases in a blob range any more (rule 4).
+    fn is_over(&self, blob_range: BlobRange) -> bool {
         let longest = self.shared.term + self.shared.margin;
-        let seen = self.parcels.get(&parcel);
+        let seen = self.blob_ranges.get(&blob_range);
         seen.is_some_and(|seen| self.shared.node.precise_now() >= seen.saturating_add(longest))
     }
 
@@ -427,11 +432,11 @@ impl Worker {
                 reply.send(Ok(cluster));
             }
             self.requests
-                .retain_mut(|request| request.goes_on(map, max_epoch));
+                .retain_mut(|request| request.keeps_waiting(map, max_epoch));
         }
         let routes = self.shared.own_routes();
         self.lookups
-            .retain(|lookup| lookup.goes_on(&routes, max_epoch, sessions));
+            .retain(|lookup| lookup.keeps_waiting(&routes, max_epoch, sessions));
     }
 
     /// The map with the next steps of this member, and of its callers.
@@ -451,20 +456,20 @@ impl Worker {
                 is_leaving: false,
                 only_routes: self.shared.only_routes,
             });
-        member.is_leaving = !self.leavers.is_empty();
-        session.holdings.draft(&mut draft, &self.log.map);
+        member.is_leaving = !self.leave_replies.is_empty();
+        session.local_shards.draft(&mut draft, &self.log.map);
         draft.is_uneven |= !draft.servers().eq(self.log.map.servers());
         spread::withdraw_offers(&mut draft);
         tokens::raise_epochs(&mut draft, &self.tokens.low_shards(&self.shared));
         // The shards that this member is about to reclaim look like orphans, and its load is not known yet.
-        if session.holdings.is_reclaiming() {
+        if session.local_shards.is_reclaiming() {
             return draft;
         }
         let now = self.shared.node.precise_now();
-        let doubts = self.restarts.doubts(&draft, now, self.shared.term);
-        self.take_over(&mut draft, session.id, &doubts);
+        let suspects = self.restarts.suspects(&draft, now, self.shared.term);
+        self.take_over(&mut draft, session.id, &suspects);
         if draft.is_uneven {
-            spread::rebalance(&mut draft, &doubts, max_epoch);
+            spread::rebalance(&mut draft, &suspects, max_epoch);
         }
         request::draft(&mut self.requests, &mut draft, max_epoch);
         // Without a term the session may be about to end, and the leases would end with it.
@@ -474,42 +479,43 @@ impl Worker {
         draft
     }
 
-    fn take_over(&mut self, draft: &mut Map, session: SessionId, doubts: &Doubts) {
+    fn take_over(&mut self, draft: &mut Map, session: SessionId, suspects: &Suspects) {
         let (shared, now) = (&self.shared, self.shared.node.precise_now());
         let outage_ended = shared.state.lock().outage_ended;
         let grace = outage_ended.map_or(Timestamp::ZERO, |end| end.saturating_add(shared.term));
         let owners = draft.shards.owners().map(|(owner, _)| owner);
         let gone = owners.filter(|owner| !draft.members.contains_key(owner));
-        // The first grace counts, so that one outage after another can't put a take-over off for ever.
-        self.graces = gone
-            .map(|owner| (owner, *self.graces.get(&owner).unwrap_or(&grace)))
+        // The first grace period applies, so that one outage after another can't delay a takeover
+        // forever.
+        self.grace_periods = gone
+            .map(|owner| (owner, *self.grace_periods.get(&owner).unwrap_or(&grace)))
             .collect();
-        let has_grace = |owner| self.graces.get(&owner).is_some_and(|end| now < *end);
-        // With a journal, the leases in a parcel are also in a stream.
-        let is_in_transit = |parcel| !shared.has_journal && !self.is_over(parcel);
-        // A vacant shard names its owner's stream at once. The sweeper counts on a member being listed before that.
+        let has_grace = |owner| self.grace_periods.get(&owner).is_some_and(|end| now < *end);
+        // With a journal, the leases in a blob range are also in a stream.
+        let is_in_transit = |blob_range| !shared.has_journal && !self.is_over(blob_range);
+        // A vacant shard names its owner's stream at once. The sweeper relies on a member being listed before that.
         let is_listed = self.log.map.members.contains_key(&session);
         spread::take_over(
             draft,
-            (session, doubts),
+            (session, suspects),
             shared.node.max_epoch(),
             |record| {
                 has_grace(record.owner)
                     || record.phase == Phase::Vacant && !is_listed
-                    || record.parcel().is_some_and(is_in_transit)
+                    || record.blob_range().is_some_and(is_in_transit)
             },
         );
     }
 
     fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {
-        let yields = self.log.is_unfinished() && self.last_news.elapsed() < PIECE_TIMEOUT;
+        let yields = self.log.is_unfinished() && self.last_entry_seen.elapsed() < PIECE_TIMEOUT;
         let outcome = (!yields).then(|| self.log.propose(&*self.store, draft));
         let is_appended = matches!(outcome, Some(Ok(())));
         self.requests
             .iter_mut()
             .for_each(|request| request.conclude(is_appended));
         if is_appended {
-            session.mail.conclude();
+            session.relay.conclude();
         }
         match outcome {
             None => Ok(Next::Soon),
@@ -524,11 +530,11 @@ impl Worker {
             return Ok(());
         };
         let (map, term) = (&self.log.map, self.shared.term);
-        let has_heirs = map.has_active_member();
+        let has_successors = map.has_active_member();
         match self.role {
-            Role::Member | Role::Flushing { .. } if self.leavers.is_empty() => {}
-            Role::Member | Role::Flushing { .. } if !has_heirs => {
-                if session.holdings.is_flushed()? {
+            Role::Member | Role::Flushing { .. } if self.leave_replies.is_empty() => {}
+            Role::Member | Role::Flushing { .. } if !has_successors => {
+                if session.local_shards.is_flushed()? {
                     self.leave();
                     return Err(ClusterError::Stopped);
                 }
@@ -544,16 +550,16 @@ impl Worker {
                 self.shared.update(|_| ());
             }
             Role::Flushing { below, since } => {
-                if !session.mail.has_requests_below(below) || since.elapsed() > term {
+                if !session.relay.has_requests_below(below) || since.elapsed() > term {
                     self.leave();
                 }
             }
-            Role::Guest { .. } if session.mail.is_busy() => {
-                self.role = Role::Guest {
+            Role::Left { .. } if session.relay.is_busy() => {
+                self.role = Role::Left {
                     last_busy: Instant::now(),
                 }
             }
-            Role::Guest { last_busy } => {
+            Role::Left { last_busy } => {
                 if last_busy.elapsed() > term {
                     self.end_session();
                 }
@@ -563,7 +569,7 @@ impl Worker {
     }
 
     fn leave(&mut self) {
-        self.role = Role::Guest {
+        self.role = Role::Left {
             last_busy: Instant::now(),
         };
         self.shared.update(|state| {
@@ -571,8 +577,8 @@ impl Worker {
         });
         self.shared.end_hooks(&ClusterError::Stopped);
         self.end_session();
-        for leaver in self.leavers.drain(..) {
-            leaver.send(Ok(()));
+        for reply in self.leave_replies.drain(..) {
+            reply.send(Ok(()));
         }
         self.refuse_calls(&ClusterError::Stopped);
     }
@@ -580,7 +586,7 @@ impl Worker {
     fn end_session(&mut self) {
         self.session = None;
         let term = self.shared.update(|state| state.term.take());
-        // With a shard left, the session has to run out: holders count on their leases until the term ends.
+        // With a shard left, the session has to run out: holders rely on their leases until the term ends.
         if let Some(Term { session, .. }) = term
             && self
                 .log
@@ -599,12 +605,12 @@ impl Worker {
         let mut state = self.shared.state.lock();
         self.requests.append(&mut state.requests);
         self.lookups.append(&mut state.lookups);
-        self.leavers.append(&mut state.leavers);
-        self.leavers
+        self.leave_replies.append(&mut state.leave_replies);
+        self.leave_replies
             .extend(state.watchers.drain(..).map(|(_, reply)| reply));
         drop(state);
         let requests = self.requests.drain(..).map(|request| request.reply);
-        for reply in requests.chain(self.leavers.drain(..)) {
+        for reply in requests.chain(self.leave_replies.drain(..)) {
             reply.send(Err(reason.clone()));
         }
         for lookup in self.lookups.drain(..) {
@@ -613,13 +619,13 @@ impl Worker {
     }
 }
 
-/// Whether a shard of this session can still go to another member, or is on its way there.
+/// Whether a shard of this session can still go to another member, or is in transit there.
 fn is_handing_over(session: &Session, map: &Map, max_epoch: u64) -> bool {
     let is_under_way =
         |record: &Record| record.owner == session.id || record.stream() == session.id;
     let can_go = |record: &Record| record.owner == session.id && record.can_move(max_epoch);
     map.shards.unsettled().any(is_under_way)
-        || session.holdings.is_handing_over(map)
+        || session.local_shards.is_handing_over(map)
         || map.shards.iter().any(can_go)
 }
 

@@ -3,12 +3,13 @@
 //! Only this thread applies anything to the member's journal, or makes it forget. It stores the same steps in the same
 //! order, so a replay of the stream gives that journal. All changes that come during one append make up the next delta.
 //!
-//! | the writer is | it | until |
-//! |---|---|---|
-//! | idle | waits | the worker names a session |
-//! | beginning | stores a base in that session's stream | the store confirms it |
-//! | paused | waits, and keeps the delta that was in flight | the worker resumes it |
-//! | running | stores that delta, the worker's orders, and new deltas | the session ends, or the worker names another |
+//! The writer has four states:
+//!
+//! 1. *Idle*, until the worker names a session.
+//! 2. *Beginning*: it stores a base in that session's stream, until the store confirms it.
+//! 3. *Paused*: it keeps the delta that was in flight, until the worker resumes it.
+//! 4. *Running*: it stores that delta, the worker's commands, and new deltas, until the session
+//!    ends or the worker names another.
 //!
 //! It repeats an append until the store confirms it, or the stream is given up. So a number never has two contents.
 
@@ -20,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use super::orders::{Order, Writer};
+use super::commands::{Command, Writer};
 use super::shared::Shared;
 use super::stream::{Change, Stream};
 use super::{ClusterError, SessionId, Store, StoreError};
@@ -32,13 +33,13 @@ const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
 /// A longer delta has woken many callers. The writer lingers for a quarter of its append, so that their next locks share
 /// the next one. Otherwise they form two groups, and each waits for the append of the other.
-const CROWDED: usize = 1 << 10;
+const LARGE_DELTA: usize = 1 << 10;
 const LONGEST_LINGER: Duration = Duration::from_micros(300);
 
 enum Task {
     End,
     Begin(SessionId),
-    Orders(Vec<Order>),
+    Commands(Vec<Command>),
     Delta(Vec<u8>),
 }
 
@@ -69,20 +70,20 @@ impl Writer {
                 Task::Begin(next) => {
                     (session, stream) = (Some(next), Some(Stream::new(next)));
                     if self.store(shared, store, &mut stream, &Change::base(&self.journal)?) {
-                        self.desk.lock().begun = session;
+                        self.control.lock().begun = session;
                         shared.update(|_| ());
                     }
                 }
-                Task::Orders(orders) => {
-                    let has_steps = orders
+                Task::Commands(commands) => {
+                    let has_steps = commands
                         .iter()
-                        .any(|order| !matches!(order, Order::Forget(_)));
+                        .any(|command| !matches!(command, Command::Forget(_)));
                     let mut change = if has_steps {
                         begin_change()?
                     } else {
                         Change::default()
                     };
-                    let flags = self.carry_out(orders, &mut change)?;
+                    let flags = self.execute(commands, &mut change)?;
                     if has_steps && self.store(shared, store, &mut stream, &change) {
                         for is_stored in flags {
                             is_stored.store(true, Ordering::SeqCst);
@@ -97,7 +98,7 @@ impl Writer {
                     if self.store(shared, store, &mut stream, &change) {
                         let took = begin.elapsed();
                         self.journal.apply(&delta)?;
-                        if delta.len() > CROWDED {
+                        if delta.len() > LARGE_DELTA {
                             std::thread::sleep((took / 4).min(LONGEST_LINGER));
                         }
                     } else {
@@ -108,7 +109,7 @@ impl Writer {
         }
     }
 
-    /// Waits for a task. The delta in flight comes before the orders, since these may forget its shards.
+    /// Waits for a task. The delta in flight comes before the commands, since these may forget its shards.
     fn next_task(
         &self,
         session: Option<SessionId>,
@@ -117,16 +118,18 @@ impl Writer {
     ) -> Task {
         let mut next_delta = pin!(self.journal.next());
         let task = poll_fn(|context| {
-            let mut desk = self.desk.lock();
-            desk.waker = Some(context.waker().clone());
-            Poll::Ready(match desk.session {
-                _ if desk.is_ended => Task::End,
-                Some(next) if desk.session != session => Task::Begin(next),
-                _ if !desk.is_running || !has_stream => return Poll::Pending,
+            let mut control = self.control.lock();
+            control.waker = Some(context.waker().clone());
+            Poll::Ready(match control.session {
+                _ if control.is_ended => Task::End,
+                Some(next) if control.session != session => Task::Begin(next),
+                _ if !control.is_running || !has_stream => return Poll::Pending,
                 _ if in_flight.is_some() => Task::Delta(in_flight.take().unwrap_or_default()),
-                _ if !desk.orders.is_empty() => Task::Orders(mem::take(&mut desk.orders)),
+                _ if !control.commands.is_empty() => {
+                    Task::Commands(mem::take(&mut control.commands))
+                }
                 _ => {
-                    drop(desk);
+                    drop(control);
                     return next_delta.as_mut().poll(context).map(Task::Delta);
                 }
             })
@@ -135,20 +138,20 @@ impl Writer {
     }
 
     /// Returns the flags of the adoptions.
-    fn carry_out(
+    fn execute(
         &self,
-        orders: Vec<Order>,
+        commands: Vec<Command>,
         change: &mut Change,
     ) -> Result<Vec<Arc<AtomicBool>>, ShardError> {
         let mut flags = Vec::new();
-        for order in orders {
-            match order {
-                Order::Forget(span) => self.journal.forget(span)?,
-                Order::Pause(span) => {
+        for command in commands {
+            match command {
+                Command::Forget(span) => self.journal.forget(span)?,
+                Command::Pause(span) => {
                     change.pause(&span);
                     self.journal.pause(&span, 0);
                 }
-                Order::Adopt {
+                Command::Adopt {
                     span,
                     snapshot,
                     is_stored,
@@ -204,9 +207,9 @@ impl Writer {
                 Err(error) => shared.report(error),
             }
             let given_up = poll_fn(|context| {
-                let mut desk = self.desk.lock();
-                desk.waker = Some(context.waker().clone());
-                if desk.is_ended || desk.session != Some(session) {
+                let mut control = self.control.lock();
+                control.waker = Some(context.waker().clone());
+                if control.is_ended || control.session != Some(session) {
                     Poll::Ready(GivenUp)
                 } else {
                     Poll::Pending

@@ -16,7 +16,7 @@ use crate::engine::block_on::block_on;
 #[must_use = "it does nothing until it is awaited or waited for"]
 pub struct NextDelta {
     journal: Journal,
-    /// Its place among the journal's wakers.
+    /// Its id among the journal's wakers.
     number: Option<u64>,
 }
 

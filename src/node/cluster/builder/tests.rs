@@ -22,5 +22,5 @@ fn a_shard_that_is_low_on_tokens_gets_a_new_epoch_and_keeps_its_leases() {
     let token = lease.token();
     lease.release().unwrap();
     assert!(node.try_acquire("key", 1, minute).unwrap().token() > token);
-    assert!(member.routes().shards().all(|it| it.epoch > epoch));
+    assert!(member.routes().shards().all(|route| route.epoch > epoch));
 }

@@ -23,7 +23,7 @@ use etcd_client::{
     PutOptions, Txn, TxnOp, TxnOpResponse, WatchOptions,
 };
 
-use crate::node::cluster::lanes::{Lane, foreign};
+use crate::node::cluster::pool::{PooledConnection, foreign};
 use crate::node::cluster::store::{Changes, SessionId};
 use crate::reservation::remote::etcd::{Connection, Servers, is_not_found, missing_header};
 use crate::reservation::remote::retry::{Fault, Reconnect, Retry};
@@ -32,9 +32,9 @@ pub(super) struct Requests {
     connection: Connection,
     /// The beginning of all keys.
     root: String,
-    /// The last index that the connection's watch has told of.
+    /// The last index that the connection's watch has reported.
     watched: u64,
-    streams: streams::Memo,
+    streams: streams::Cache,
 }
 
 impl Retry for Requests {
@@ -43,7 +43,7 @@ impl Retry for Requests {
     }
 }
 
-impl Lane for Requests {
+impl PooledConnection for Requests {
     fn set_timeout(&mut self, timeout: Duration) {
         self.connection.timeout = timeout;
     }
@@ -63,7 +63,7 @@ impl Requests {
             connection: Connection::new(servers, timeout),
             root: format!("tenure-cluster/{cluster}/"),
             watched: 0,
-            streams: streams::Memo::default(),
+            streams: streams::Cache::default(),
         }
     }
 
@@ -128,9 +128,10 @@ impl Requests {
                 "etcd did not answer all requests of a transaction".to_owned(),
             ));
         };
-        let entry = |it: &KeyValue| Ok((number_after(&log, it)?, it.value().to_vec()));
-        let session =
-            |it| SessionId::new(number_after(&sessions, it)?).ok_or_else(|| foreign_key(it));
+        let entry = |stored: &KeyValue| Ok((number_after(&log, stored)?, stored.value().to_vec()));
+        let session = |stored| {
+            SessionId::new(number_after(&sessions, stored)?).ok_or_else(|| foreign_key(stored))
+        };
         Ok(Changes {
             last: last.kvs().first().map_or(Ok(0), index_in)?,
             entries: entries
@@ -211,15 +212,17 @@ impl Requests {
         }
         while self.watched <= after {
             let ended = || Fault::Passing("etcd ended the watch".to_owned());
-            let news = self
+            let response = self
                 .connection
                 .watch
                 .as_mut()
                 .ok_or_else(ended)?
                 .message()
                 .await?;
-            let news = news.filter(|news| !news.canceled()).ok_or_else(ended)?;
-            if let Some(last) = news.events().last().and_then(|event| event.kv()) {
+            let response = response
+                .filter(|response| !response.canceled())
+                .ok_or_else(ended)?;
+            if let Some(last) = response.events().last().and_then(|event| event.kv()) {
                 self.watched = index_in(last)?;
             }
         }

@@ -5,9 +5,9 @@
 //! | 8 | `tenureCF` |
 //! | 1 | the format, which is 1 |
 //! | 8 | the last index, little-endian |
-//! | any | the entries up to that index, each after its length in LEB128. They have their own checksums |
+//! | any | the entries up to that index, each after its length in LEB128 |
 //!
-//! Writers take a lock, and replace the whole file. Readers need no lock, and at rest read only the head.
+//! The entries have their own checksums. Writers take a lock, and replace the whole file. Readers need no lock, and at rest read only the head.
 
 use std::io::Read;
 use std::path::Path;
@@ -41,7 +41,9 @@ pub(super) fn read(path: &Path, after: u64) -> Result<Changes, StoreError> {
         .take(HEAD)
         .read_to_end(&mut bytes)
         .map_err(unreadable)?;
-    let last = bytes.strip_prefix(MAGIC).and_then(|it| it.try_into().ok());
+    let last = bytes
+        .strip_prefix(MAGIC)
+        .and_then(|rest| rest.try_into().ok());
     let last = u64::from_le_bytes(last.ok_or_else(foreign)?);
     let mut changes = Changes {
         last,
@@ -90,7 +92,12 @@ pub(super) fn append(
         sync_ancestors(directory)?;
     }
     let mut bytes = [&MAGIC[..], &index.to_le_bytes()].concat();
-    for entry in kept.entries.iter().map(|(_, it)| &it[..]).chain([entry]) {
+    for entry in kept
+        .entries
+        .iter()
+        .map(|(_, bytes)| &bytes[..])
+        .chain([entry])
+    {
         put_bytes(&mut bytes, entry);
     }
     let new = beside(path, ".tmp");

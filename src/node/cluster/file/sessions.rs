@@ -8,7 +8,7 @@
 //! - The session has ended when its directory is gone. A reader that finds no file tries to remove the directory. That
 //!   fails if the listing has only missed the file in a rename.
 //!
-//! So a process that is paused at any point holds up no other one.
+//! So a process that is paused at any point blocks no other one.
 
 use std::collections::HashMap;
 use std::fs;
@@ -100,19 +100,22 @@ impl Sessions {
         let mut sessions = Vec::new();
         for session in names(&self.directory)?
             .iter()
-            .filter_map(|it| parse_session(it))
+            .filter_map(|name| parse_session(name))
         {
             let directory = self.path(session);
             if let Some((name, term, _)) = self.heartbeat(session)? {
-                let since = seen.get(&session).filter(|it| it.0 == name).map(|it| it.1);
-                if since.is_none_or(|it| it.elapsed() <= Duration::from_nanos(term)) {
+                let since = seen
+                    .get(&session)
+                    .filter(|(known, _)| *known == name)
+                    .map(|(_, since)| *since);
+                if since.is_none_or(|since| since.elapsed() <= Duration::from_nanos(term)) {
                     seen.insert(session, (name, since.unwrap_or_else(Instant::now)));
                     sessions.push(session);
                     continue;
                 }
                 let path = directory.join(name);
                 if if_found("remove", &path, fs::remove_file(&path))?.is_some() {
-                    // A file of another program would keep the session listed for ever.
+                    // A file of another program would keep the session listed forever.
                     if_found("remove", &directory, fs::remove_dir_all(&directory))?;
                     continue;
                 }
@@ -124,7 +127,7 @@ impl Sessions {
                 removed => drop(if_found("remove", &directory, removed)?),
             }
         }
-        seen.retain(|it, _| sessions.contains(it));
+        seen.retain(|session, _| sessions.contains(session));
         Ok(sessions)
     }
 }

@@ -1,4 +1,4 @@
-//! Streams in a directory, without a lock. So a process that is paused at any point holds up no other one.
+//! Streams in a directory, without a lock. So a process that is paused at any point blocks no other one.
 //!
 //! A stream is a directory with the name of its session:
 //!
@@ -57,7 +57,7 @@ pub(super) struct Streams {
 // An append takes its writer out, and puts it back only if it succeeds.
 impl std::panic::UnwindSafe for Streams {}
 
-/// What a writer remembers, so that an append reads nothing.
+/// The state of a writer, so that an append reads nothing.
 #[derive(Debug)]
 struct Writer {
     /// The oldest first.
@@ -80,7 +80,7 @@ struct Listing {
     seal: Option<u64>,
 }
 
-/// What the segments of a stream hold.
+/// The content of a stream's segments.
 struct Content {
     records: Records,
     last: u64,
@@ -251,7 +251,7 @@ impl Stream {
         };
         frame.write(self.session, &mut bytes);
         let path = self.segment_path(segment);
-        // Opened each time: an open file would go on taking frames after its removal.
+        // Opened each time: an open file would continue taking frames after its removal.
         let mut options = fs::File::options();
         let file = options.append(true).create_new(size.is_none()).open(&path);
         let append = |mut file: fs::File| {
@@ -314,7 +314,7 @@ impl Stream {
                     records.push((frame.number, frame.record.to_vec()));
                 }
             }
-            // The name of the next segment vouches for all frames up to its `after`.
+            // The name of the next segment proves the sync of all frames up to its `after`.
             if (segments.get(index + 1)).is_none_or(|next| next.after < last) {
                 sync_file(&path)?;
             }
@@ -325,7 +325,7 @@ impl Stream {
         Ok((has_start && has_end).then_some(Content { records, last }))
     }
 
-    /// Step 3. Whether the stream ends at `last` for good. If not, another reader may have sealed it.
+    /// Step 3. Whether the stream ends at `last` permanently. If not, another reader may have sealed it.
     fn seal(&self, listing: &Listing, last: u64) -> Result<bool, StoreError> {
         let (open, seal) = (
             self.path.join(OPEN),

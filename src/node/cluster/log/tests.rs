@@ -1,11 +1,11 @@
-//! The stored form of the map, and what a member makes of a log that is not as it left it.
+//! The stored form of the map, and how a member treats a log that was damaged or rolled back.
 
 use std::time::Duration;
 
 use super::*;
 use crate::node::Span;
-use crate::node::cluster::map::{Envelope, Membership, Settings};
-use crate::node::cluster::record::{Parcel, Phase, Record};
+use crate::node::cluster::map::{Link, Membership, Settings};
+use crate::node::cluster::record::{BlobRange, Phase, Record};
 use crate::node::cluster::{Memory, SessionId};
 
 fn session(number: u64) -> SessionId {
@@ -14,7 +14,7 @@ fn session(number: u64) -> SessionId {
 
 /// A map with all phases in turn.
 fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
-    let parcel = Parcel {
+    let blob_range = BlobRange {
         sender: session(9),
         first: 3,
         end: 5,
@@ -24,7 +24,7 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
         Phase::Opening,
         Phase::Changing,
         Phase::Departing(session(9)),
-        Phase::Arriving(parcel),
+        Phase::Arriving(blob_range),
     ];
     let record = |(span, phase)| Record {
         span,
@@ -53,7 +53,7 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
             .zip(phases.into_iter().cycle())
             .map(record)
             .collect(),
-        letters: [].into(),
+        batches: [].into(),
     }
 }
 
@@ -71,14 +71,14 @@ fn raise_epoch(map: &mut Map, position: usize) {
     change_shard(map, position, |record| record.epoch += 1);
 }
 
-fn post(map: &mut Map, first: u64) {
+fn publish(map: &mut Map, first: u64) {
     let (to, from) = (session(7), session(9));
-    let parcel = Parcel {
+    let blob_range = BlobRange {
         sender: from,
         first,
         end: first + 1,
     };
-    map.letters.insert(Envelope { to, from }, parcel);
+    map.batches.insert(Link { to, from }, blob_range);
 }
 
 fn follow(log: &mut Log, store: &Memory) -> Result<(), ClusterError> {
@@ -95,7 +95,7 @@ fn commit(log: &mut Log, store: &Memory, change: impl FnOnce(&mut Map)) {
 
 fn created(map: Map) -> (Log, Memory) {
     let (mut log, store) = (Log::default(), Memory::new());
-    commit(&mut log, &store, |it| *it = map);
+    commit(&mut log, &store, |next| *next = map);
     (log, store)
 }
 
@@ -105,7 +105,7 @@ fn format_1_stays() {
     let hex: Vec<_> = store.read(0).unwrap().entries[0]
         .1
         .iter()
-        .map(|it| format!("{it:02x}"))
+        .map(|byte| format!("{byte:02x}"))
         .collect();
     // Stores of all versions of this crate have to be read.
     let parts = [
@@ -131,9 +131,9 @@ fn an_offer_is_stored_as_phase_5_with_its_target() {
 
 /// Members of earlier versions keep the last listing of a session, and so see a change that changes nothing.
 #[test]
-fn a_letter_is_stored_as_an_earlier_listing_of_the_first_member() {
+fn a_batch_is_stored_as_an_earlier_listing_of_the_first_member() {
     let mut next = slots();
-    post(&mut next, 5);
+    publish(&mut next, 5);
     let parts: [&[u8]; 4] = [
         &[7, 2, 1, 100, 3], // settings and flags
         &[2, 7, 0, 0, 14],  // two listings; the first up to its address
@@ -145,15 +145,15 @@ fn a_letter_is_stored_as_an_earlier_listing_of_the_first_member() {
 }
 
 #[test]
-fn letters_outlast_snapshots_and_leave_the_version_as_it_is() {
+fn batches_outlast_snapshots_and_leave_the_version_as_it_is() {
     let (mut log, store) = created(slots());
     for first in 0..2 * MAX_ENTRIES as u64 {
-        commit(&mut log, &store, |map| post(map, first));
+        commit(&mut log, &store, |map| publish(map, first));
     }
     let mut late = Log::default();
     follow(&mut late, &store).unwrap();
     assert_eq!((&late.map, late.version, log.version), (&log.map, 1, 1));
-    commit(&mut log, &store, |map| map.letters.clear());
+    commit(&mut log, &store, |map| map.batches.clear());
     assert_eq!(log.version, 1);
     commit(&mut log, &store, |map| raise_epoch(map, 0));
     assert_eq!(log.version, log.last);
@@ -167,18 +167,18 @@ fn an_entry_that_differs_in_a_bit_or_in_length_is_refused() {
         change(&mut changes.entries[0].1);
         Log::default().follow(&changes).unwrap_err()
     };
-    for place in 0..good.entries[0].1.len() {
-        refusal(&|it| it.truncate(place));
+    for offset in 0..good.entries[0].1.len() {
+        refusal(&|entry| entry.truncate(offset));
         for bit in 0..8 {
-            refusal(&|it| it[place] ^= 1 << bit);
+            refusal(&|entry| entry[offset] ^= 1 << bit);
         }
     }
     assert!(matches!(
-        refusal(&|it| it[8] = 3),
+        refusal(&|entry| entry[8] = 3),
         ClusterError::Format { found: 3 }
     ));
     assert!(matches!(
-        refusal(&|it| it[9] = 0),
+        refusal(&|entry| entry[9] = 0),
         ClusterError::Damaged { index: 1 }
     ));
 }
@@ -189,18 +189,18 @@ fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
         map_of([("", "b"), ("b", "c"), ("x", "")].map(|(start, end)| Span::keys(start, end)));
     let mut random = fastrand::Rng::with_seed(1);
     let mut accepted = 0;
-    let mut with_letter = slots();
-    post(&mut with_letter, 1);
-    for base in [slots(), keys, with_letter] {
+    let mut with_batch = slots();
+    publish(&mut with_batch, 1);
+    for base in [slots(), keys, with_batch] {
         let good = encode(&Map::default(), &base, None);
         for _ in 0..5_000 {
             let mut bytes = good.clone();
             for _ in 0..random.usize(1..4) {
-                let place = random.usize(..bytes.len());
+                let offset = random.usize(..bytes.len());
                 match random.u8(..3) {
-                    0 => bytes[place] = random.u8(..),
-                    1 => bytes.insert(place, 0xff),
-                    _ => drop(bytes.remove(place)),
+                    0 => bytes[offset] = random.u8(..),
+                    1 => bytes.insert(offset, 0xff),
+                    _ => drop(bytes.remove(offset)),
                 }
             }
             if let Some((map, _)) = decode(&base, &bytes) {
@@ -231,7 +231,9 @@ fn the_log_stays_short_and_a_member_that_is_far_behind_catches_up() {
 #[test]
 fn a_long_change_takes_several_entries_and_is_void_without_its_end() {
     let key = |number: u8| vec![number; MAX_VALUE / 4];
-    let (log, store) = created(map_of((0..8).map(|it| Span::keys(key(it), key(it + 1)))));
+    let (log, store) = created(map_of(
+        (0..8).map(|number| Span::keys(key(number), key(number + 1))),
+    ));
     assert_eq!(log.last, 3);
 
     let (torn, mut reader) = (Memory::new(), Log::default());
@@ -239,7 +241,7 @@ fn a_long_change_takes_several_entries_and_is_void_without_its_end() {
         .unwrap();
     follow(&mut reader, &torn).unwrap();
     assert!(reader.is_unfinished() && !reader.is_created());
-    commit(&mut reader, &torn, |it| *it = slots());
+    commit(&mut reader, &torn, |next| *next = slots());
     assert!(!reader.is_unfinished());
 }
 

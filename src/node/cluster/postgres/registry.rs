@@ -89,11 +89,11 @@ impl Handle for Arc<Client> {
                 Request::Get(names) => self.query_typed(GET, &[(&names, Type::TEXT_ARRAY)]).await,
                 Request::List(prefix) => self.query_typed(LIST, &[text(&prefix)]).await,
                 Request::Swap(swaps) => {
-                    let names: Vec<_> = swaps.iter().map(|it| it.name).collect();
+                    let names: Vec<_> = swaps.iter().map(|swap| swap.name).collect();
                     let (old, new): (Vec<_>, Vec<_>) =
-                        swaps.iter().map(|it| (it.old, it.new)).unzip();
+                        swaps.iter().map(|swap| (swap.old, swap.new)).unzip();
                     let (other_names, other_values): (Vec<_>, Vec<_>) =
-                        swaps.iter().map(|it| it.other.unzip()).unzip();
+                        swaps.iter().map(|swap| swap.other.unzip()).unzip();
                     let parameters: [(&(dyn ToSql + Sync), _); 5] = [
                         (&names, Type::TEXT_ARRAY),
                         (&old, Type::BYTEA_ARRAY),

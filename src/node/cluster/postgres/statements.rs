@@ -17,7 +17,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSqlOwned, ToSql, Type};
 use tokio_postgres::{Error, Row};
 
-use crate::node::cluster::lanes::{Lane, foreign};
+use crate::node::cluster::pool::{PooledConnection, foreign};
 use crate::node::cluster::store::{Changes, SessionId};
 use crate::reservation::remote::postgres::commit::DURABLE;
 use crate::reservation::remote::postgres::{CHANNEL, Connection, Purpose, Servers, text};
@@ -98,7 +98,7 @@ impl Retry for Statements {
     }
 }
 
-impl Lane for Statements {
+impl PooledConnection for Statements {
     fn set_timeout(&mut self, timeout: Duration) {
         self.connection.timeout = timeout;
     }

@@ -1,4 +1,4 @@
-//! What a replay makes of time, and of records that no member would write.
+//! How a replay treats time, and records that no member would write.
 
 use std::time::Duration;
 
@@ -63,14 +63,17 @@ fn replay_of(records: &[Vec<u8>], node: &Node) -> Result<Journal, StoreError> {
     replay(&store, node, session)
 }
 
-/// The minutes that the two locks have left after a take-over.
+/// The minutes that the two locks have left after a takeover.
 fn minutes_left(records: &[Vec<u8>]) -> [u64; 2] {
-    let heir = node(&ManualClock::new());
-    let (replayed, journal) = (replay_of(records, &heir).unwrap(), Journal::new(&heir));
+    let successor = node(&ManualClock::new());
+    let (replayed, journal) = (
+        replay_of(records, &successor).unwrap(),
+        Journal::new(&successor),
+    );
     [0, 1].map(|slot| {
         journal.apply(&replayed.snapshot_of(slot).unwrap()).unwrap();
         journal.lead(slot, 2).unwrap();
-        let holder = heir.shard(slot).holder("a").unwrap().unwrap();
+        let holder = successor.shard(slot).holder("a").unwrap().unwrap();
         (holder.remaining + MINUTE / 2).as_secs() / 60
     })
 }
@@ -93,14 +96,14 @@ proptest! {
         at in 0..48_usize,
         bits in 1..=u8::MAX,
     ) {
-        let (mut records, heir) = (records(false), node(&ManualClock::new()));
+        let (mut records, successor) = (records(false), node(&ManualClock::new()));
         let index = record.index(records.len());
         records[index][at] ^= bits;
-        prop_assert!(replay_of(&records, &heir).is_err());
+        prop_assert!(replay_of(&records, &successor).is_err());
 
         let (summed, sum) = records[index].split_last_chunk_mut().unwrap();
         *sum = checksum(index as u64 + 1, summed).to_le_bytes();
-        match replay_of(&records, &heir) {
+        match replay_of(&records, &successor) {
             Ok(journal) => prop_assert_eq!(journal.lead(0..2, 2), Ok(())),
             Err(error) => prop_assert!(matches!(error, StoreError::Refused(_))),
         }

@@ -19,9 +19,9 @@ const PAGE_BYTES: usize = 4 << 20;
 const FEWEST_RECORDS: usize = 4;
 const MOST_RECORDS: usize = 128;
 
-/// What a lane remembers of its earlier requests. It only saves work.
+/// Results of a connection's earlier requests. They only save work.
 #[derive(Default)]
-pub(super) struct Memo {
+pub(super) struct Cache {
     /// The session of the last append, and the number below which its records are removed.
     removed: Option<(SessionId, u64)>,
     /// How many records the next read asks for, going by the sizes in the last one. `None` after a failure.

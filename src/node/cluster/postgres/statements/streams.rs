@@ -1,6 +1,6 @@
 //! The statements for streams.
 //!
-//! **An append locks its session's row** `FOR KEY SHARE` until it has committed. That holds up no keep-alive. If the append has
+//! **An append locks its session's row** `FOR KEY SHARE` until it has committed. That blocks no keep-alive. If the append has
 //! the lock first, a read skips the row and lists the session, and a close waits. If the row is deleted first, the append finds
 //! none. So a read misses a session only after its last record has committed.
 //!
@@ -114,7 +114,7 @@ impl Statements {
         self.query_records(REMOVE, &[int(&session)]).await.map(drop)
     }
 
-    /// Only an append creates the table, so that a role without `CREATE` can go on without a journal.
+    /// Only an append creates the table, so that a role without `CREATE` can continue without a journal.
     async fn query_records(
         &mut self,
         statement: &str,

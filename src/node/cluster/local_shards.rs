@@ -4,8 +4,8 @@
 //! the step. A frozen shard thaws only when the log has it at a later epoch with the same owner. An earlier entry that
 //! hands it over, and whose outcome was unknown, can then no longer be appended: its index is taken.
 //!
-//! While the term has lapsed, shards are still closed and exported: the log decides whether a hand-over counts. No shard
-//! opens, changes or is imported then. A node that has no term takes a jump of the epoch for a sign of another owner, and
+//! While the term has lapsed, shards are still closed and exported: the log decides whether a hand-over takes effect. No shard
+//! opens, changes or is imported then. A node that has no term treats a jump of the epoch as a sign of another owner, and
 //! would end the locks of a merged or thawed shard.
 //!
 //! # Reclaiming
@@ -21,28 +21,28 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::blobs::{self, Blobs};
+use super::commands::Writer;
 use super::hooks::Answer;
 use super::journaled::Journaled;
 use super::map::Map;
-use super::orders::Writer;
-use super::parcel::{self, Blobs};
-use super::questions::Questions;
-use super::record::{Parcel, Phase, Record, bounds};
+use super::pending_hooks::PendingHooks;
+use super::record::{BlobRange, Phase, Record, bounds};
 use super::shared::{Shared, Term};
 use super::term::TERMS_TO_TRY;
 use super::{ClusterError, SessionId, Store};
 use crate::node::{Export, Node, ShardError, Span};
 use crate::{DurableError, Flush, Timestamp};
 
-/// After so many failures in a row to store exports, their moves are called off.
+/// After so many failures in a row to store exports, their moves are cancelled.
 const UPLOAD_TRIES: u32 = 3;
 
 /// Then no shard is frozen for a while, which doubles with each further failure. Each try uses up two epochs.
-/// A shard whose hook or last delta has failed rests likewise.
-const FIRST_REST: Duration = Duration::from_millis(250);
+/// The same backoff applies to a single shard whose hook or last delta has failed.
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const DOUBLINGS: u32 = 8;
 
-pub(super) struct Holdings {
+pub(super) struct LocalShards {
     shared: Arc<Shared>,
     session: SessionId,
     /// The earlier sessions, until their shards are reclaimed or closed.
@@ -54,10 +54,11 @@ pub(super) struct Holdings {
     /// The epoch of each shard that is open or frozen on the node.
     held: BTreeMap<Span, u64>,
     frozen: BTreeMap<Span, Stage>,
-    /// The parcels that were read, with the exports that have yet to be imported. A shard without one has lost its leases.
-    received: BTreeMap<Parcel, HashMap<Span, Export>>,
-    questions: Questions,
-    /// How often the hand-over of a shard has failed in a row, and until when it rests.
+    /// The blob ranges that were read, with the exports that have yet to be imported. A shard
+    /// without an export has lost its leases.
+    received: BTreeMap<BlobRange, HashMap<Span, Export>>,
+    pending_hooks: PendingHooks,
+    /// How often the hand-over of a shard has failed in a row, and when its backoff ends.
     refusals: BTreeMap<Span, (u32, Timestamp)>,
     journaled: Option<Journaled>,
     /// The shards whose locks are in this session's stream, and whose hook is complete.
@@ -65,7 +66,7 @@ pub(super) struct Holdings {
     /// The changes that the last member waits for before it leaves.
     last_flushes: Option<Vec<Flush>>,
     failed_uploads: u32,
-    resting_until: Timestamp,
+    backoff_until: Timestamp,
 }
 
 /// How far the move of a frozen shard has come.
@@ -73,14 +74,14 @@ pub(super) struct Holdings {
 enum Stage {
     Frozen,
     /// Its export is in the store.
-    Sent(Parcel),
+    Sent(BlobRange),
     /// Its export or its last delta could not be stored.
     Stuck,
     /// Its hook has failed.
     Refused,
 }
 
-impl Holdings {
+impl LocalShards {
     pub(super) fn new(
         shared: Arc<Shared>,
         session: SessionId,
@@ -88,7 +89,7 @@ impl Holdings {
     ) -> Self {
         let mut journaled = writer.map(Journaled::new);
         if let Some(journaled) = &mut journaled {
-            journaled.pass_to(session);
+            journaled.switch_session(session);
         }
         Self {
             shared,
@@ -99,23 +100,22 @@ impl Holdings {
             held: BTreeMap::new(),
             frozen: BTreeMap::new(),
             received: BTreeMap::new(),
-            questions: Questions::default(),
+            pending_hooks: PendingHooks::default(),
             refusals: BTreeMap::new(),
             journaled,
             ready: BTreeSet::new(),
             last_flushes: None,
             failed_uploads: 0,
-            resting_until: Timestamp::ZERO,
+            backoff_until: Timestamp::ZERO,
         }
     }
 
-    /// Takes note that the session is over.
-    pub(super) fn note_loss(&mut self, term: Option<Term>) {
+    /// Records that the session is over.
+    pub(super) fn record_loss(&mut self, term: Option<Term>) {
         self.lost = self.lost.or(term.map(|term| term.renewed));
     }
 
-    /// Whether the member has been cut off for so long that it should send its waiters elsewhere. With a journal it rather
-    /// keeps its locks.
+    /// Whether the member has been cut off for so long that it should send its waiters elsewhere. With a journal it keeps its locks instead.
     pub(super) fn is_overdue(&self) -> bool {
         let shared = &self.shared;
         let due = self
@@ -135,14 +135,14 @@ impl Holdings {
         Ok(())
     }
 
-    /// Goes on with the member's next session.
-    pub(super) fn pass_to(&mut self, session: SessionId) {
+    /// Continues with the member's next session.
+    pub(super) fn switch_session(&mut self, session: SessionId) {
         self.former.push(mem::replace(&mut self.session, session));
         self.is_withheld = true;
         self.received.clear();
         self.ready.clear();
         if let Some(journaled) = &mut self.journaled {
-            journaled.pass_to(session);
+            journaled.switch_session(session);
         }
     }
 
@@ -182,16 +182,17 @@ impl Holdings {
         Ok(flushes.is_empty())
     }
 
-    /// Makes the node follow the map. `is_over` tells whether no holder counts on the leases in a parcel any more.
+    /// Makes the node follow the map. `is_over` returns whether no holder relies on the leases in a
+    /// blob range any more.
     pub(super) fn follow(
         &mut self,
         store: &dyn Store,
         blobs: &mut Blobs,
         map: &Map,
-        is_over: impl Fn(Parcel) -> bool,
+        is_over: impl Fn(BlobRange) -> bool,
     ) -> Result<(), ClusterError> {
         let result = self.close_departed(map).and_then(|()| {
-            self.questions.follow(map, self.session);
+            self.pending_hooks.follow(map, self.session);
             if !self.run_term(map) {
                 return Ok(());
             }
@@ -201,7 +202,7 @@ impl Holdings {
             self.export(store, blobs, map)
         });
         match result {
-            // The term has just lapsed. A later round goes on, or closes all shards.
+            // The term has just lapsed. A later round continues, or closes all shards.
             Ok(()) | Err(ShardError::NoAuthority) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -283,7 +284,7 @@ impl Holdings {
         !self.is_withheld
     }
 
-    /// Opens a shard that the map has as `Opening`, or whose parcel is lost.
+    /// Opens a shard that the map has as `Opening`, or whose export is lost.
     fn open(&mut self, span: &Span, epoch: u64) -> Result<(), ShardError> {
         match &mut self.journaled {
             Some(journaled) => journaled.lead(span, epoch),
@@ -302,7 +303,7 @@ impl Holdings {
                 Phase::Changing => self.frozen.contains_key(span),
                 _ => continue,
             };
-            if needs_hook && !self.questions.may_serve(&shared, map, record) {
+            if needs_hook && !self.pending_hooks.may_serve(&shared, map, record) {
                 continue;
             }
             match record.phase {
@@ -336,7 +337,7 @@ impl Holdings {
         let near = before.into_iter().chain(self.held.range(span..).take(2));
         let halves: Vec<_> = near
             .map(|(half, _)| half.clone())
-            .filter(|it| span.contains(it))
+            .filter(|half| span.contains(half))
             .collect();
         // Only a foreign entry can ask for another change. The node refuses it, and the member stops.
         let [left, right] = &halves[..] else {
@@ -348,20 +349,20 @@ impl Holdings {
         Ok(())
     }
 
-    /// With a journal: copies the locks of the shards that are coming into this session's stream.
+    /// With a journal: copies the locks of the shards that are arriving or recovering into this session's stream.
     fn adopt(&mut self, store: &dyn Store, map: &Map) {
-        let is_coming =
+        let is_incoming =
             |record: &&Record| matches!(record.phase, Phase::Arriving(_) | Phase::Recovering(_));
-        let coming = self.unsettled(map).filter(is_coming);
+        let incoming = self.unsettled(map).filter(is_incoming);
         let Some(journaled) = &mut self.journaled else {
             return;
         };
-        let coming: Vec<_> = coming.collect();
-        journaled.adopt(&self.shared, store, &coming);
+        let incoming: Vec<_> = incoming.collect();
+        journaled.adopt(&self.shared, store, &incoming);
         let is_ready = |record: &&Record| {
-            self.questions.may_serve(&self.shared, map, record) && journaled.has_stored(record)
+            self.pending_hooks.may_serve(&self.shared, map, record) && journaled.has_stored(record)
         };
-        self.ready = coming
+        self.ready = incoming
             .into_iter()
             .filter(is_ready)
             .map(|record| record.span.clone())
@@ -373,47 +374,47 @@ impl Holdings {
         &mut self,
         store: &dyn Store,
         map: &Map,
-        is_over: impl Fn(Parcel) -> bool,
+        is_over: impl Fn(BlobRange) -> bool,
     ) -> Result<(), ShardError> {
         if self.journaled.is_some() {
             return Ok(());
         }
-        let mut parcels = BTreeMap::<_, Vec<_>>::new();
+        let mut blob_ranges = BTreeMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
-            if let Some(parcel) = record.parcel().filter(|_| !self.has(record)) {
-                parcels.entry(parcel).or_default().push(record);
+            if let Some(blob_range) = record.blob_range().filter(|_| !self.has(record)) {
+                blob_ranges.entry(blob_range).or_default().push(record);
             }
         }
         self.received
-            .retain(|parcel, _| parcels.contains_key(parcel));
+            .retain(|blob_range, _| blob_ranges.contains_key(blob_range));
         // The term is renewed after the exports were made, so it outlasts every deadline that their holders know.
-        if parcels.len() > self.received.len() && !self.shared.renew(store, self.session) {
+        if blob_ranges.len() > self.received.len() && !self.shared.renew(store, self.session) {
             return Ok(());
         }
-        for (parcel, records) in parcels {
-            if let Entry::Vacant(unread) = self.received.entry(parcel) {
-                match parcel::fetch_exports(store, parcel) {
+        for (blob_range, records) in blob_ranges {
+            if let Entry::Vacant(unread) = self.received.entry(blob_range) {
+                match blobs::fetch_exports(store, blob_range) {
                     Ok(exports) => _ = unread.insert(exports),
                     Err(error) => self.shared.report(error),
                 }
             }
             for record in records {
-                if !self.questions.may_serve(&self.shared, map, record) {
+                if !self.pending_hooks.may_serve(&self.shared, map, record) {
                     continue;
                 }
                 let (node, span, epoch) = (&self.shared.node, &record.span, record.epoch);
                 let export = self
                     .received
-                    .get_mut(&parcel)
+                    .get_mut(&blob_range)
                     .and_then(|exports| exports.remove(span));
                 match export.as_ref().map(|export| node.import(export, epoch)) {
                     Some(Ok(())) => {}
                     Some(Err(ShardError::NoAuthority)) => {
-                        let exports = self.received.entry(parcel).or_default();
+                        let exports = self.received.entry(blob_range).or_default();
                         exports.extend(export.map(|export| (span.clone(), export)));
                         return Ok(());
                     }
-                    _ if is_over(parcel) && self.shared.has_term_for(Duration::ZERO) => {
+                    _ if is_over(blob_range) && self.shared.has_term_for(Duration::ZERO) => {
                         node.open(span, epoch)?;
                     }
                     _ => continue,
@@ -424,7 +425,7 @@ impl Holdings {
         Ok(())
     }
 
-    /// Freezes a batch of departing shards, and stores their exports: one parcel for each target.
+    /// Freezes a batch of departing shards, and stores their exports: one blob range for each target.
     fn export(
         &mut self,
         store: &dyn Store,
@@ -433,18 +434,18 @@ impl Holdings {
     ) -> Result<(), ShardError> {
         let now = self.shared.node.precise_now();
         let mut departing = Vec::new();
-        let room = map.batch().saturating_sub(self.frozen.len());
+        let capacity = map.max_moves().saturating_sub(self.frozen.len());
         let mut freezing = Vec::new();
         for record in self.unsettled(map) {
             let Phase::Departing(target) = record.phase else {
                 continue;
             };
-            let rest = self.refusals.get(&record.span).map(|(_, until)| *until);
-            let may_freeze = now >= self.resting_until.max(rest.unwrap_or(Timestamp::ZERO));
+            let backoff = self.refusals.get(&record.span).map(|(_, until)| *until);
+            let may_freeze = now >= self.backoff_until.max(backoff.unwrap_or(Timestamp::ZERO));
             match self.frozen.get(&record.span) {
                 _ if !map.is_active(target) || !self.has(record) => continue,
                 Some(Stage::Frozen) => {}
-                None if freezing.len() < room && may_freeze => {
+                None if freezing.len() < capacity && may_freeze => {
                     freezing.push(record.span.clone());
                 }
                 _ => continue,
@@ -471,28 +472,28 @@ impl Holdings {
                 blobs.send_exports(store, &exports)
             };
             let stage = match sent {
-                Ok(parcel) => {
+                Ok(blob_range) => {
                     self.failed_uploads = 0;
-                    Stage::Sent(parcel)
+                    Stage::Sent(blob_range)
                 }
                 Err(error) => {
                     self.shared.report(error);
                     self.failed_uploads = self.failed_uploads.saturating_add(1);
-                    let Some(rests) = self.failed_uploads.checked_sub(UPLOAD_TRIES) else {
+                    let Some(backoffs) = self.failed_uploads.checked_sub(UPLOAD_TRIES) else {
                         continue;
                     };
-                    self.resting_until = self.end_of_rest(rests);
+                    self.backoff_until = self.end_of_backoff(backoffs);
                     Stage::Stuck
                 }
             };
-            self.set_stage(records.iter().map(|it| &it.span), stage);
+            self.set_stage(records.iter().map(|record| &record.span), stage);
         }
         Ok(())
     }
 
-    /// Whether the hook of a frozen shard is complete, and the stream has its last delta. A failure calls the move off.
+    /// Whether the hook of a frozen shard is complete, and the stream has its last delta. A failure cancels the move.
     fn may_export(&mut self, map: &Map, record: &Record) -> Result<bool, ShardError> {
-        let answer = self.questions.ask(&self.shared, map, record);
+        let answer = self.pending_hooks.ask(&self.shared, map, record);
         let failure = match (answer, &mut self.journaled) {
             (None, _) => return Ok(false),
             (Some(Answer::Completed), None) => return Ok(true),
@@ -508,14 +509,14 @@ impl Holdings {
             .get(span)
             .map_or(0, |(count, _)| count.saturating_add(1));
         self.refusals
-            .insert(span.clone(), (count, self.end_of_rest(count)));
+            .insert(span.clone(), (count, self.end_of_backoff(count)));
         self.set_stage([span], failure);
         Ok(false)
     }
 
-    fn end_of_rest(&self, earlier_rests: u32) -> Timestamp {
-        let rest = FIRST_REST * (1 << earlier_rests.min(DOUBLINGS));
-        self.shared.node.precise_now().saturating_add(rest)
+    fn end_of_backoff(&self, earlier_backoffs: u32) -> Timestamp {
+        let backoff = FIRST_BACKOFF * (1 << earlier_backoffs.min(DOUBLINGS));
+        self.shared.node.precise_now().saturating_add(backoff)
     }
 
     fn set_stage<'s>(&mut self, spans: impl IntoIterator<Item = &'s Span>, stage: Stage) {
@@ -526,7 +527,7 @@ impl Holdings {
     /// Confirms the shards that the node serves now, and hands over or keeps those that are departing.
     pub(super) fn draft(&self, map: &mut Map, base: &Map) {
         if self.is_withheld {
-            // The sweeper counts on this order.
+            // The sweeper relies on this order.
             if base.members.contains_key(&self.session) {
                 self.reclaim(map);
             }
@@ -535,7 +536,7 @@ impl Holdings {
         let is_refused = |record: &Record| {
             self.has(record) && self.frozen.get(&record.span) == Some(&Stage::Refused)
         };
-        // A spread that went on would ask for the same move again.
+        // A rebalancing that continued would ask for the same move again.
         if self.unsettled(map).any(is_refused)
             && !map.members.values().any(|member| member.is_leaving)
         {
@@ -552,8 +553,8 @@ impl Holdings {
             {
                 Some(record.advanced(self.session, 2, Phase::Changing))
             }
-            (Phase::Departing(target), Some(Stage::Sent(parcel))) => {
-                Some(record.advanced(target, 1, Phase::Arriving(*parcel)))
+            (Phase::Departing(target), Some(Stage::Sent(blob_range))) => {
+                Some(record.advanced(target, 1, Phase::Arriving(*blob_range)))
             }
             (Phase::Offered(_) | Phase::Departing(_), _) => None,
             _ => Some(record.in_phase(Phase::Served)),
@@ -586,10 +587,10 @@ impl Holdings {
         near.any(|(held, _)| held.overlaps(span))
     }
 
-    /// The parcels that were stored for shards that are still frozen here.
-    pub(super) fn parcels(&self) -> impl Iterator<Item = Parcel> {
+    /// The blob ranges that were stored for shards that are still frozen here.
+    pub(super) fn blob_ranges(&self) -> impl Iterator<Item = BlobRange> {
         self.frozen.values().filter_map(|stage| match stage {
-            Stage::Sent(parcel) => Some(*parcel),
+            Stage::Sent(blob_range) => Some(*blob_range),
             _ => None,
         })
     }
@@ -607,7 +608,7 @@ pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
     node.close_all(&spans)
 }
 
-impl Drop for Holdings {
+impl Drop for LocalShards {
     fn drop(&mut self) {
         // It fails if the user changes shards at this moment, or without memory. It is repeated before the next term.
         let _ = close_all(&self.shared.node);

@@ -12,7 +12,7 @@ const A: usize = 0;
 const B: usize = 1;
 
 struct Side {
-    mail: Mail,
+    relay: Relay,
     blobs: Blobs,
     received: Vec<Vec<u8>>,
 }
@@ -43,7 +43,7 @@ impl World {
             };
             map.members.insert(id(side), member);
             Side {
-                mail: Mail::new(id(side), HOUR, Arc::default()),
+                relay: Relay::new(id(side), HOUR, Arc::default()),
                 blobs: Blobs::new(id(side)),
                 received: Vec::new(),
             }
@@ -55,11 +55,11 @@ impl World {
             sessions: vec![id(A), id(B)],
             sides,
         };
-        world.place(B, Phase::Served);
+        world.set_shard(B, Phase::Served);
         world
     }
 
-    fn place(&mut self, owner: usize, phase: Phase) {
+    fn set_shard(&mut self, owner: usize, phase: Phase) {
         self.version += 1;
         self.map.shards.put(Record {
             span: Span::slots(0..8),
@@ -70,9 +70,9 @@ impl World {
         });
     }
 
-    fn ask(&self, request: &str) {
+    fn request(&self, request: &str) {
         self.sides[A]
-            .mail
+            .relay
             .outbox
             .push(3.into(), format!("?{request}").into());
     }
@@ -80,7 +80,7 @@ impl World {
     /// Returns the draft, which is not in the log yet.
     fn exchange(&mut self, side: usize) -> Map {
         let Side {
-            mail,
+            relay,
             blobs,
             received,
         } = &mut self.sides[side];
@@ -94,16 +94,16 @@ impl World {
             version: self.version,
             sessions: &self.sessions,
         };
-        mail.exchange(&self.store, blobs, view, &receive).unwrap();
+        relay.exchange(&self.store, blobs, view, &receive).unwrap();
         let mut draft = self.map.clone();
-        mail.draft(&mut draft, &self.sessions);
+        relay.draft(&mut draft, &self.sessions);
         draft
     }
 
     fn rounds(&mut self, sides: &[usize]) {
         for &side in sides {
             self.map = self.exchange(side);
-            self.sides[side].mail.conclude();
+            self.sides[side].relay.conclude();
         }
     }
 
@@ -115,25 +115,26 @@ impl World {
     }
 
     fn is_at_rest(&self) -> bool {
-        let is_idle = |side: &Side| !side.mail.is_busy() && side.mail.parcels().next().is_none();
-        self.map.letters.is_empty() && self.sides.iter().all(is_idle)
+        let is_idle =
+            |side: &Side| !side.relay.is_busy() && side.relay.blob_ranges().next().is_none();
+        self.map.batches.is_empty() && self.sides.iter().all(is_idle)
     }
 }
 
 #[test]
-fn requests_go_in_one_letter_without_their_repeats_and_the_answers_come_back() {
+fn requests_go_in_one_batch_without_their_repeats_and_the_answers_come_back() {
     let mut world = World::new();
     for request in ["x", "y", "x"] {
-        world.ask(request);
+        world.request(request);
     }
     world.rounds(&[A]);
-    world.ask("y");
-    assert!(world.sides[A].mail.has_requests_below(1));
+    world.request("y");
+    assert!(world.sides[A].relay.has_requests_below(1));
     world.rounds(&[B, A, B]);
     assert_eq!([world.take(B), world.take(A)], [["?x", "?y"], ["!x", "!y"]]);
     assert!(world.is_at_rest());
 
-    world.ask("x");
+    world.request("x");
     world.rounds(&[A, B]);
     assert_eq!(world.take(B), ["?x"]);
 }
@@ -144,7 +145,7 @@ fn many_requests_and_one_longer_than_a_blob_arrive_in_their_order() {
     let mut requests: Vec<_> = (0..3_000).map(|number| format!("{number:1000}")).collect();
     requests.insert(7, "x".repeat(MAX_VALUE + 1));
     for request in &requests {
-        world.ask(request);
+        world.request(request);
     }
     world.rounds(&[A, B].repeat(6));
     assert!(
@@ -158,9 +159,9 @@ fn many_requests_and_one_longer_than_a_blob_arrive_in_their_order() {
 }
 
 #[test]
-fn a_letter_is_read_once_even_if_its_sender_posts_it_again() {
+fn a_batch_is_read_once_even_if_its_sender_publishes_it_again() {
     let mut world = World::new();
-    world.ask("x");
+    world.request("x");
     // The answer to this append is lost.
     world.map = world.exchange(A);
     world.rounds(&[B, A, B, A]);
@@ -171,14 +172,14 @@ fn a_letter_is_read_once_even_if_its_sender_posts_it_again() {
 #[test]
 fn a_request_waits_while_its_shard_moves_and_is_then_delivered_without_a_repeat() {
     let mut world = World::new();
-    world.place(B, Phase::Departing(id(A)));
-    world.ask("x");
+    world.set_shard(B, Phase::Departing(id(A)));
+    world.request("x");
     world.rounds(&[A, B, A, B]);
     // The frozen shard has seen it, in case it is a heartbeat.
     assert_eq!([world.take(B), world.take(A)], [["?x"], ["!x"]]);
-    world.place(
+    world.set_shard(
         A,
-        Phase::Arriving(Parcel {
+        Phase::Arriving(BlobRange {
             sender: id(B),
             first: 0,
             end: 1,
@@ -186,28 +187,28 @@ fn a_request_waits_while_its_shard_moves_and_is_then_delivered_without_a_repeat(
     );
     world.rounds(&[A, B]);
     assert!(world.take(A).is_empty());
-    world.place(A, Phase::Served);
+    world.set_shard(A, Phase::Served);
     world.rounds(&[A]);
     assert_eq!(world.take(A), ["?x", "!x"]);
     assert!(world.is_at_rest());
 }
 
 #[test]
-fn a_session_that_reads_no_letters_gets_one_request_at_a_time_until_it_does() {
+fn a_session_that_reads_no_batches_gets_one_request_at_a_time_until_it_does() {
     let mut world = World::new();
     let ask_all = |world: &mut World| {
-        world.ask("x");
-        world.ask("y");
+        world.request("x");
+        world.request("y");
         world.rounds(&[A]);
     };
     ask_all(&mut world);
-    world.sides[A].mail.term = Duration::ZERO;
+    world.sides[A].relay.term = Duration::ZERO;
     while !world.is_at_rest() {
         world.rounds(&[A]);
     }
-    world.sides[A].mail.term = HOUR;
+    world.sides[A].relay.term = HOUR;
     ask_all(&mut world);
-    assert!(!world.sides[A].mail.has_requests_below(u64::MAX));
+    assert!(!world.sides[A].relay.has_requests_below(u64::MAX));
     world.rounds(&[B, A]);
     assert_eq!(world.take(B), ["?x"]);
     ask_all(&mut world);
@@ -216,21 +217,21 @@ fn a_session_that_reads_no_letters_gets_one_request_at_a_time_until_it_does() {
 }
 
 #[test]
-fn a_repeat_is_delivered_after_a_letter_was_lost() {
+fn a_repeat_is_delivered_after_a_batch_was_lost() {
     for recipient_ends in [false, true] {
         let mut world = World::new();
-        world.ask("x");
+        world.request("x");
         world.rounds(&[A]);
         if recipient_ends {
             world.sessions.pop();
         } else {
             // A member of an earlier version writes a snapshot.
-            world.map.letters.clear();
+            world.map.batches.clear();
         }
         world.rounds(&[A]);
         assert!(world.is_at_rest());
-        world.place(A, Phase::Served);
-        world.ask("x");
+        world.set_shard(A, Phase::Served);
+        world.request("x");
         world.rounds(&[A]);
         assert_eq!(world.take(A), ["?x", "!x"]);
     }

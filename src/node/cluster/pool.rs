@@ -1,13 +1,12 @@
-//! The connections of a store behind a network.
+//! The connection pool of a store behind a network.
 //!
-//! A member calls its store from two threads, and a keep-alive must not wait behind a slow call. So there are two lanes,
-//! each with a connection and with a runtime that the calling thread drives. The store starts no thread.
+//! A member calls its store from two threads, and a keep-alive must not wait behind a slow call. So there are two connections, each with a runtime that the calling thread drives. The store starts no thread.
 //!
-//! A call holds one lane until it returns. It takes the lane that it prefers if that is free, else the other one: two
-//! threads never wait for each other. Keep-alives prefer the first lane, and all other calls the second. Only the first
-//! lane watches the log.
+//! A call holds one connection until it returns. It takes its preferred one if that is free, else
+//! the other one: two threads never wait for each other. Keep-alives prefer the first connection,
+//! and all other calls the second. Only the first watches the log.
 //!
-//! A third lane is only for the appends of a journal, which has its own thread. Without a journal it never connects.
+//! A third connection is only for the appends of a journal, which has its own thread. Without a journal it never connects.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +22,7 @@ use crate::reservation::{ConnectError, ReservationError};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection to the store. Its methods make one attempt each.
-pub(super) trait Lane: Retry + Send {
+pub(super) trait PooledConnection: Retry + Send {
     /// Sets how long the next calls may take.
     fn set_timeout(&mut self, timeout: Duration);
 
@@ -31,25 +30,25 @@ pub(super) trait Lane: Retry + Send {
     async fn watch(&mut self, after: u64) -> Result<(), Fault>;
 }
 
-pub(super) struct Lanes<L> {
+pub(super) struct Pool<L> {
     pair: [Mutex<(L, Local)>; 2],
     journal: Mutex<(L, Local)>,
     timeout: Duration,
 }
 
-impl<L: Lane> Lanes<L> {
+impl<L: PooledConnection> Pool<L> {
     /// Connects to nothing yet.
-    pub(super) fn new(timeout: Duration, lane: impl Fn(Duration) -> L) -> Self {
+    pub(super) fn new(timeout: Duration, connection: impl Fn(Duration) -> L) -> Self {
         let timeout = bounded(timeout);
-        let lane = || Mutex::new((lane(timeout), Local::default()));
+        let connection = || Mutex::new((connection(timeout), Local::default()));
         Self {
-            pair: [lane(), lane()],
-            journal: lane(),
+            pair: [connection(), connection()],
+            journal: connection(),
             timeout,
         }
     }
 
-    /// Makes attempts until one succeeds or fails for good, within the timeout.
+    /// Makes attempts until one succeeds or fails permanently, within the timeout.
     pub(super) fn call<T: Send>(
         &self,
         attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
@@ -57,7 +56,7 @@ impl<L: Lane> Lanes<L> {
         self.run(1, self.timeout, attempt)
     }
 
-    /// Like [`call`](Self::call), on the lane of the journal.
+    /// Like [`call`](Self::call), on the connection of the journal.
     pub(super) fn call_for_journal<T: Send>(
         &self,
         attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
@@ -76,14 +75,14 @@ impl<L: Lane> Lanes<L> {
         prepare: impl AsyncFnMut(&mut L) -> Result<(), Fault> + Send,
         mut publish: impl AsyncFnMut(&mut L) -> Result<(), Fault> + Send,
     ) -> Result<(), StoreError> {
-        // On the lane of the keep-alives, whose shorter timeout then need not cover a login.
+        // On the connection of the keep-alives, whose shorter timeout then need not cover a login.
         self.run(0, self.timeout, prepare)?;
         let mut is_first = true;
-        let published = self.run(0, self.timeout, async |lane| {
+        let published = self.run(0, self.timeout, async |connection| {
             if !std::mem::take(&mut is_first) {
                 return Ok(false);
             }
-            publish(lane).await.map(|()| true)
+            publish(connection).await.map(|()| true)
         });
         let lost = || StoreError::unavailable("the connection failed while the session was opened");
         published?.then_some(()).ok_or_else(lost)
@@ -102,10 +101,11 @@ impl<L: Lane> Lanes<L> {
     pub(super) fn wait(&self, after: u64, timeout: Duration) -> bool {
         let until = deadline_after(timeout);
         if let Some(mut guard) = self.pair[0].try_lock_until(until.into_std()) {
-            let (lane, runtime) = &mut *guard;
-            lane.set_timeout(self.timeout);
-            let watched = runtime
-                .block_on(|| async { Ok(tokio::time::timeout_at(until, lane.watch(after)).await) });
+            let (connection, runtime) = &mut *guard;
+            connection.set_timeout(self.timeout);
+            let watched = runtime.block_on(|| async {
+                Ok(tokio::time::timeout_at(until, connection.watch(after)).await)
+            });
             if let Ok(Ok(Ok(()))) = watched {
                 return true;
             }
@@ -127,12 +127,12 @@ impl<L: Lane> Lanes<L> {
     }
 
     fn run_on<T: Send>(
-        (lane, runtime): &mut (L, Local),
+        (connection, runtime): &mut (L, Local),
         timeout: Duration,
         attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
     ) -> Result<T, StoreError> {
-        lane.set_timeout(timeout);
-        let answer = runtime.block_on(|| async { Ok(lane.attempts(attempt).await) });
+        connection.set_timeout(timeout);
+        let answer = runtime.block_on(|| async { Ok(connection.attempts(attempt).await) });
         answer
             .map_err(|error| StoreError::unavailable(reason(error)))?
             .map_err(store_error)
@@ -140,7 +140,7 @@ impl<L: Lane> Lanes<L> {
 
     fn take(&self, preferred: usize, timeout: Duration) -> Option<MutexGuard<'_, (L, Local)>> {
         let (first, second) = (&self.pair[preferred], &self.pair[1 - preferred]);
-        // Only a third thread waits, and not for the lane that may be in a long `wait`.
+        // Only a third thread waits, and not for the connection that may be in a long `wait`.
         let free = first.try_lock().or_else(|| second.try_lock());
         free.or_else(|| self.pair[1].try_lock_for(timeout))
     }
@@ -162,7 +162,7 @@ pub(super) fn store_error(fault: Fault) -> StoreError {
     }
 }
 
-/// Without the words about reservations.
+/// The cause of an error, without its text about reservations.
 fn reason(error: ReservationError) -> String {
     match error {
         ReservationError::Unavailable { reason }

@@ -1,4 +1,4 @@
-//! The hooks that the worker has asked for, and waits on.
+//! The hooks that the worker has asked for, and keeps waiting.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -16,35 +16,35 @@ pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) const DOUBLINGS: u32 = 7;
 
-/// The hooks that the worker has asked for, one for each shard at most.
+/// One for each shard at most.
 #[derive(Default)]
-pub(super) struct Questions {
-    pub(super) by_span: BTreeMap<Span, Question>,
-    /// The addresses of the sessions that have handed a shard over, while it is on its way. An outage of the store ends a session,
+pub(super) struct PendingHooks {
+    pub(super) by_span: BTreeMap<Span, PendingHook>,
+    /// The addresses of the sessions that have handed a shard over, while it is in transit. An outage of the store ends a session,
     /// but its member still has the data.
     pub(super) senders: BTreeMap<SessionId, String>,
 }
 
-impl Questions {
+impl PendingHooks {
     /// Forgets the hooks of shards that wait for this session no longer.
     pub(super) fn follow(&mut self, map: &Map, session: SessionId) {
         let sender = |record: &Record| {
             let listed = record
-                .parcel()
-                .and_then(|parcel| map.address_of(parcel.sender));
+                .blob_range()
+                .and_then(|blob_range| map.address_of(blob_range.sender));
             let address = listed.or_else(|| Some(self.senders.get(&record.stream())?));
             Some((record.stream(), address?.to_owned()))
         };
         self.senders = map.shards.unsettled().filter_map(sender).collect();
-        self.by_span.retain(|span, question| {
+        self.by_span.retain(|span, pending| {
             map.shards.get(span).is_some_and(|record| {
-                (record.owner, record.epoch) == (session, question.epoch)
+                (record.owner, record.epoch) == (session, pending.epoch)
                     && record.phase != Phase::Served
             })
         });
     }
 
-    /// Whether the embedder is ready for the shard to be served. It asks if need be.
+    /// Whether the application is ready for the shard to be served. Queues a hook if needed.
     pub(super) fn may_serve(&mut self, shared: &Arc<Shared>, map: &Map, record: &Record) -> bool {
         self.ask(shared, map, record) == Some(Answer::Completed)
     }
@@ -61,33 +61,33 @@ impl Questions {
         };
         let (epoch, now) = (record.epoch, Instant::now());
         let is_hand_over = matches!(record.phase, Phase::Departing(_));
-        let new = || Question {
+        let new = || PendingHook {
             epoch,
             is_hand_over,
             answer: Arc::default(),
             tries: 0,
             due: Some(now),
         };
-        let question = self.by_span.entry(record.span.clone()).or_insert_with(new);
-        if (question.epoch, question.is_hand_over) != (epoch, is_hand_over) {
-            *question = new();
+        let pending = self.by_span.entry(record.span.clone()).or_insert_with(new);
+        if (pending.epoch, pending.is_hand_over) != (epoch, is_hand_over) {
+            *pending = new();
         }
-        match question.answer.get() {
+        match pending.answer.get() {
             Some(Answer::Completed) => return Some(Answer::Completed),
             Some(Answer::Failed) if is_hand_over => return Some(Answer::Failed),
             Some(_) => {
-                question.due = Some(now + FIRST_PAUSE * (1 << question.tries));
-                question.tries = DOUBLINGS.min(question.tries + 1);
-                question.answer = Arc::default();
+                pending.due = Some(now + FIRST_PAUSE * (1 << pending.tries));
+                pending.tries = DOUBLINGS.min(pending.tries + 1);
+                pending.answer = Arc::default();
             }
             None => {}
         }
-        if question.due.take_if(|due| *due <= now).is_some() {
+        if pending.due.take_if(|due| *due <= now).is_some() {
             hooks.push(Hook {
                 kind: kind_of(map, &self.senders, record),
                 span: record.span.clone(),
                 epoch,
-                answer: Arc::downgrade(&question.answer),
+                answer: Arc::downgrade(&pending.answer),
                 member: Arc::<Shared>::downgrade(shared),
             });
         }
@@ -95,12 +95,12 @@ impl Questions {
     }
 }
 
-pub(super) struct Question {
+pub(super) struct PendingHook {
     pub(super) epoch: u64,
     pub(super) is_hand_over: bool,
     pub(super) answer: Arc<OnceLock<Answer>>,
     pub(super) tries: u32,
-    /// When to ask. `None` while the hook is out.
+    /// When to ask. `None` while the hook is with the application.
     pub(super) due: Option<Instant>,
 }
 

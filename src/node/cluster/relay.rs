@@ -1,41 +1,41 @@
 //! Carries the requests that a node forwards to the member that serves their keys, and the answers back.
 //!
-//! A *letter* is a batch of requests and answers in a parcel. The map lists the letters that have yet to be read, so an
-//! append wakes the recipient, and a snapshot loses none. There is one letter at most from one session to another. The
-//! messages that come meanwhile make up the next one.
+//! Requests and answers travel in *batches*, each stored in a blob range. The map lists the batches
+//! that have yet to be read, so an append wakes the recipient, and a snapshot loses none. At most
+//! one batch is in flight from one session to another. Later messages make up the next one.
 //!
-//! | a letter is | until |
-//! |---|---|
-//! | stored | its sender's entry has put it into the map |
-//! | posted | the recipient has passed its messages to the node, and has removed it from the map. The same entry posts the answers |
-//! | gone | its sender has removed its blobs |
+//! 1. The sender *stores* the batch.
+//! 2. The sender's entry *publishes* it in the map.
+//! 3. The recipient passes its messages to the node, and removes it from the map. The same entry
+//!    publishes the answers.
+//! 4. The sender removes its blobs.
 //!
 //! A request waits with its sender while its shard is changing. No step has to succeed, since the node repeats a request
 //! until it is answered:
 //!
-//! - A letter is lost if either session ends, or if a member of an earlier version writes a snapshot.
-//! - A letter that is not read within a term is taken back. Members of earlier versions read none. So the next letters to
-//!   that session have one request each, until it reads one.
+//! - A batch is lost if either session ends, or if a member of an earlier version writes a snapshot.
+//! - A batch that is not read within a term is withdrawn. Members of earlier versions read none. So
+//!   the next batches to that session have one request each, until it reads one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::map::{Envelope, Map};
+use super::blobs::{self, Blobs};
+use super::map::{Link, Map};
 use super::outbox::{Message, Outbox};
-use super::parcel::{self, Blobs};
-use super::record::{Parcel, Phase};
+use super::record::{BlobRange, Phase};
 use super::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::Span;
 
-/// More answers to one session are dropped. One letter has fewer requests.
+/// More answers to one session are dropped. One batch has fewer requests.
 const MOST_ANSWERS: usize = 1 << 17;
-/// The most bytes that a message's length takes in a parcel.
+/// The most bytes that a message's length takes in a batch.
 const LENGTH_BYTES: usize = 4;
 
-/// The mail of one session.
-pub(super) struct Mail {
+/// The forwarded messages of one session.
+pub(super) struct Relay {
     session: SessionId,
     term: Duration,
     outbox: Arc<Outbox>,
@@ -49,18 +49,18 @@ pub(super) struct Mail {
 struct Peer {
     requests: VecDeque<Message>,
     answers: VecDeque<Vec<u8>>,
-    sent: Option<Letter>,
-    /// The last letter from it that was read.
-    read: Option<Parcel>,
-    /// It has not read the last letter.
-    is_silent: bool,
+    sent: Option<Batch>,
+    /// The last batch from this peer that was read.
+    read: Option<BlobRange>,
+    /// It has not read the last batch.
+    is_unresponsive: bool,
 }
 
-struct Letter {
-    parcel: Parcel,
+struct Batch {
+    blob_range: BlobRange,
     requests: Vec<Message>,
     stored: Instant,
-    is_posted: bool,
+    is_published: bool,
 }
 
 struct Held {
@@ -76,7 +76,7 @@ pub(super) struct View<'v> {
     pub(super) sessions: &'v [SessionId],
 }
 
-impl Mail {
+impl Relay {
     pub(super) fn new(session: SessionId, term: Duration, outbox: Arc<Outbox>) -> Self {
         Self {
             session,
@@ -88,7 +88,7 @@ impl Mail {
         }
     }
 
-    /// Reads the letters to this session, and stores its next ones. `receive` takes a message, and may return an answer.
+    /// Reads the batches to this session, and stores its next ones. `receive` takes a message, and may return an answer.
     pub(super) fn exchange(
         &mut self,
         store: &dyn Store,
@@ -97,55 +97,55 @@ impl Mail {
         receive: &impl Fn(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<(), StoreError> {
         // The answers come first, so that the node does not repeat the requests that the outbox forgets next.
-        let read = self.read_letters(store, view.map, receive);
-        self.end_letters(view);
-        self.sort(view, receive);
+        let read = self.read_batches(store, view.map, receive);
+        self.end_batches(view);
+        self.route_requests(view, receive);
         let mut peers = self.peers.values_mut();
-        read.and(peers.try_for_each(|peer| peer.store_letter(store, blobs)))
+        read.and(peers.try_for_each(|peer| peer.store_batch(store, blobs)))
     }
 
-    fn read_letters(
+    fn read_batches(
         &mut self,
         store: &dyn Store,
         map: &Map,
         receive: &impl Fn(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<(), StoreError> {
-        for (envelope, parcel) in map
-            .letters
+        for (link, blob_range) in map
+            .batches
             .iter()
-            .filter(|(envelope, _)| envelope.to == self.session)
+            .filter(|(link, _)| link.to == self.session)
         {
-            let peer = self.peers.entry(envelope.from).or_default();
-            if peer.read != Some(*parcel) {
-                let bytes = parcel::fetch(store, *parcel)?;
+            let peer = self.peers.entry(link.from).or_default();
+            if peer.read != Some(*blob_range) {
+                let bytes = blobs::fetch(store, *blob_range)?;
                 peer.answers
-                    .extend(parcel::items(&bytes).filter_map(receive));
+                    .extend(blobs::items(&bytes).filter_map(receive));
                 peer.answers.truncate(MOST_ANSWERS);
-                (peer.read, peer.is_silent) = (Some(*parcel), false);
+                (peer.read, peer.is_unresponsive) = (Some(*blob_range), false);
             }
         }
         Ok(())
     }
 
-    /// Ends the letters that were read or have waited for too long, and all mail to sessions that have ended.
-    fn end_letters(&mut self, view: View<'_>) {
+    /// Ends the batches that were read or have waited for too long, and drops all messages to sessions that have ended.
+    fn end_batches(&mut self, view: View<'_>) {
         self.peers.retain(|&to, peer| {
             let lives = view.sessions.contains(&to);
-            if let Some(letter) = &mut peer.sent {
-                let envelope = Envelope {
+            if let Some(batch) = &mut peer.sent {
+                let link = Link {
                     to,
                     from: self.session,
                 };
-                let is_listed = view.map.letters.get(&envelope) == Some(&letter.parcel);
-                let is_read = letter.is_posted && !is_listed;
-                letter.is_posted |= is_listed;
-                if is_read || !lives || letter.stored.elapsed() > self.term {
-                    peer.is_silent = !is_read;
-                    self.outbox.forget(mem::take(&mut letter.requests));
+                let is_listed = view.map.batches.get(&link) == Some(&batch.blob_range);
+                let is_read = batch.is_published && !is_listed;
+                batch.is_published |= is_listed;
+                if is_read || !lives || batch.stored.elapsed() > self.term {
+                    peer.is_unresponsive = !is_read;
+                    self.outbox.forget(mem::take(&mut batch.requests));
                     peer.sent = None;
                 }
             }
-            if !lives || peer.is_silent {
+            if !lives || peer.is_unresponsive {
                 self.outbox.forget(mem::take(&mut peer.requests));
                 peer.answers = VecDeque::new();
             }
@@ -154,7 +154,7 @@ impl Mail {
     }
 
     /// Queues each new request for the owner of its shard, or holds it. Does the same with the held ones after a change.
-    fn sort(&mut self, view: View<'_>, receive: &impl Fn(&[u8]) -> Option<Vec<u8>>) {
+    fn route_requests(&mut self, view: View<'_>, receive: &impl Fn(&[u8]) -> Option<Vec<u8>>) {
         let has_changed = mem::replace(&mut self.version, view.version) != view.version;
         let mut released = Vec::new();
         self.held.retain(|span, held| {
@@ -203,52 +203,52 @@ impl Mail {
 
     fn queue(&mut self, to: SessionId, request: Message) {
         let peer = self.peers.entry(to).or_default();
-        if peer.is_silent && !peer.requests.is_empty() {
+        if peer.is_unresponsive && !peer.requests.is_empty() {
             self.outbox.forget([request]);
         } else {
             peer.requests.push_back(request);
         }
     }
 
-    /// Posts the letters of this session, and removes those that it has read or taken back.
+    /// Publishes the batches of this session, and removes those that it has read or withdrawn.
     pub(super) fn draft(&self, map: &mut Map, sessions: &[SessionId]) {
         let read = |from| self.peers.get(&from).and_then(|peer| peer.read);
-        map.letters.retain(|&Envelope { to, from }, parcel| {
-            let is_read = to == self.session && read(from) == Some(*parcel);
+        map.batches.retain(|&Link { to, from }, blob_range| {
+            let is_read = to == self.session && read(from) == Some(*blob_range);
             !is_read && from != self.session && sessions.contains(&to) && sessions.contains(&from)
         });
         for (&to, peer) in self.peers.iter().filter(|(to, _)| sessions.contains(to)) {
-            if let Some(letter) = &peer.sent {
-                map.letters.insert(
-                    Envelope {
+            if let Some(batch) = &peer.sent {
+                map.batches.insert(
+                    Link {
                         to,
                         from: self.session,
                     },
-                    letter.parcel,
+                    batch.blob_range,
                 );
             }
         }
     }
 
-    /// Takes note that the draft is in the log. The next read may show a letter as read already.
+    /// Records that the draft is in the log. The next read may show a batch as read already.
     pub(super) fn conclude(&mut self) {
-        for letter in self
+        for batch in self
             .peers
             .values_mut()
             .filter_map(|peer| peer.sent.as_mut())
         {
-            letter.is_posted = true;
+            batch.is_published = true;
         }
     }
 
-    /// The parcels that a member may still read.
-    pub(super) fn parcels(&self) -> impl Iterator<Item = Parcel> {
+    /// The blob ranges that a member may still read.
+    pub(super) fn blob_ranges(&self) -> impl Iterator<Item = BlobRange> {
         self.peers
             .values()
-            .filter_map(|peer| Some(peer.sent.as_ref()?.parcel))
+            .filter_map(|peer| Some(peer.sent.as_ref()?.blob_range))
     }
 
-    /// Whether a message is waiting, or on its way to a session that reads its letters.
+    /// Whether a message is waiting, or in flight to a session that reads its batches.
     pub(super) fn is_busy(&self) -> bool {
         let is_busy = |peer: &Peer| {
             peer.sent.is_some() || !peer.requests.is_empty() || !peer.answers.is_empty()
@@ -257,16 +257,16 @@ impl Mail {
             || self
                 .peers
                 .values()
-                .any(|peer| !peer.is_silent && is_busy(peer))
+                .any(|peer| !peer.is_unresponsive && is_busy(peer))
     }
 
     /// Whether a request with a lower number has yet to be delivered, and can be.
     pub(super) fn has_requests_below(&self, number: u64) -> bool {
-        let peers = self.peers.values().filter(|peer| !peer.is_silent);
+        let peers = self.peers.values().filter(|peer| !peer.is_unresponsive);
         let queued = peers.flat_map(|peer| {
             peer.sent
                 .iter()
-                .flat_map(|letter| &letter.requests)
+                .flat_map(|batch| &batch.requests)
                 .chain(&peer.requests)
         });
         let held = self.held.values().flat_map(|held| &held.requests);
@@ -275,8 +275,8 @@ impl Mail {
 }
 
 impl Peer {
-    /// Stores as many messages as fit into one blob, unless a letter is on its way.
-    fn store_letter(&mut self, store: &dyn Store, blobs: &mut Blobs) -> Result<(), StoreError> {
+    /// Stores as many messages as fit into one blob, unless a batch is in flight.
+    fn store_batch(&mut self, store: &dyn Store, blobs: &mut Blobs) -> Result<(), StoreError> {
         if self.sent.is_some() {
             return Ok(());
         }
@@ -296,22 +296,22 @@ impl Peer {
             (self.requests, self.answers) = Default::default();
             return Ok(());
         }
-        let parcel = blobs.send(store, messages.take(count))?;
+        let blob_range = blobs.send(store, messages.take(count))?;
         let answers = self.answers.drain(..count.min(self.answers.len())).len();
-        self.sent = Some(Letter {
-            parcel,
+        self.sent = Some(Batch {
+            blob_range,
             requests: self.requests.drain(..count - answers).collect(),
             stored: Instant::now(),
-            is_posted: false,
+            is_published: false,
         });
         Ok(())
     }
 }
 
-impl Drop for Mail {
+impl Drop for Relay {
     fn drop(&mut self) {
         for peer in mem::take(&mut self.peers).into_values() {
-            let sent = peer.sent.into_iter().flat_map(|letter| letter.requests);
+            let sent = peer.sent.into_iter().flat_map(|batch| batch.requests);
             self.outbox.forget(sent.chain(peer.requests));
         }
         self.outbox.forget(

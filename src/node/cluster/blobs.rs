@@ -1,9 +1,10 @@
-//! Carries exports and letters through the store. A parcel is some items, each after its length, cut into blobs.
+//! Carries exports and message batches through the store. A list of items, each after its length,
+//! is cut into the blobs of a [`BlobRange`].
 
 use std::collections::HashMap;
 
 use super::format::{Reader, put_bytes};
-use super::record::Parcel;
+use super::record::BlobRange;
 use super::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::{Export, Span};
 
@@ -23,12 +24,12 @@ impl Blobs {
         }
     }
 
-    /// Stores the items as a parcel. It uses up the numbers even if it fails.
+    /// Stores the items in a blob range. It uses up the numbers even if it fails.
     pub(super) fn send(
         &mut self,
         store: &dyn Store,
         items: impl IntoIterator<Item = impl AsRef<[u8]>>,
-    ) -> Result<Parcel, StoreError> {
+    ) -> Result<BlobRange, StoreError> {
         let mut bytes = Vec::new();
         for item in items {
             put_bytes(&mut bytes, item.as_ref());
@@ -38,7 +39,7 @@ impl Blobs {
             self.next += 1;
             store.put_blob(self.session, self.next - 1, blob)?;
         }
-        Ok(Parcel {
+        Ok(BlobRange {
             sender: self.session,
             first,
             end: self.next,
@@ -50,7 +51,7 @@ impl Blobs {
         &mut self,
         store: &dyn Store,
         exports: &[Export],
-    ) -> Result<Parcel, StoreError> {
+    ) -> Result<BlobRange, StoreError> {
         let forms = |export: &Export| {
             let plain = Some(export.without_holders()).filter(|plain| plain != export);
             plain
@@ -65,12 +66,15 @@ impl Blobs {
     pub(super) fn remove(
         &mut self,
         store: &dyn Store,
-        needed: impl Iterator<Item = Parcel>,
+        needed: impl Iterator<Item = BlobRange>,
         at_least: u64,
     ) -> Result<(), StoreError> {
         if self.next >= self.removed_below + at_least {
-            let own = needed.filter(|parcel| parcel.sender == self.session);
-            let below = own.map(|parcel| parcel.first).min().unwrap_or(self.next);
+            let own = needed.filter(|blob_range| blob_range.sender == self.session);
+            let below = own
+                .map(|blob_range| blob_range.first)
+                .min()
+                .unwrap_or(self.next);
             if below >= self.removed_below + at_least {
                 store.remove_blobs(self.session, below)?;
                 self.removed_below = below;
@@ -80,11 +84,11 @@ impl Blobs {
     }
 }
 
-/// The bytes of a parcel, up to the first blob that is lost.
-pub(super) fn fetch(store: &dyn Store, parcel: Parcel) -> Result<Vec<u8>, StoreError> {
+/// The bytes of a blob range, up to the first blob that is lost.
+pub(super) fn fetch(store: &dyn Store, blob_range: BlobRange) -> Result<Vec<u8>, StoreError> {
     let mut bytes = Vec::new();
-    for number in parcel.first..parcel.end {
-        match store.blob(parcel.sender, number)? {
+    for number in blob_range.first..blob_range.end {
+        match store.blob(blob_range.sender, number)? {
             Some(blob) => bytes.extend(blob),
             None => break,
         }
@@ -92,18 +96,18 @@ pub(super) fn fetch(store: &dyn Store, parcel: Parcel) -> Result<Vec<u8>, StoreE
     Ok(bytes)
 }
 
-/// The whole items in the bytes of a parcel.
+/// The whole items in the bytes of a blob range.
 pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut reader = Reader(bytes);
     std::iter::from_fn(move || reader.bytes())
 }
 
-/// The exports of a parcel. Those that are lost or damaged are missing. Of two for one shard, the later one counts.
+/// The exports in a blob range. Those that are lost or damaged are missing. Of two for one shard, the later one counts.
 pub(super) fn fetch_exports(
     store: &dyn Store,
-    parcel: Parcel,
+    blob_range: BlobRange,
 ) -> Result<HashMap<Span, Export>, StoreError> {
-    let bytes = fetch(store, parcel)?;
+    let bytes = fetch(store, blob_range)?;
     let exports = items(&bytes).filter_map(|item| Export::from_bytes(item).ok());
     Ok(exports
         .map(|export| (export.span().clone(), export))

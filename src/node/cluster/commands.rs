@@ -1,4 +1,4 @@
-//! What other threads ask of the thread that writes the stream (`writer.rs`).
+//! Commands for the thread that writes the stream (`writer.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -9,25 +9,25 @@ use parking_lot::Mutex;
 use super::SessionId;
 use crate::node::{Journal, Span};
 
-/// A member's journal, and what the worker and the writer tell each other.
+/// A member's journal, and the state that the worker and the writer share.
 pub(super) struct Writer {
     pub(super) journal: Journal,
     /// No other lock is taken under this one.
-    pub(super) desk: Mutex<Desk>,
+    pub(super) control: Mutex<Control>,
 }
 
 #[derive(Default)]
-pub(super) struct Desk {
+pub(super) struct Control {
     pub(super) session: Option<SessionId>,
     /// The last session whose stream has got its first base.
     pub(super) begun: Option<SessionId>,
     pub(super) is_running: bool,
-    pub(super) orders: Vec<Order>,
+    pub(super) commands: Vec<Command>,
     pub(super) is_ended: bool,
     pub(super) waker: Option<Waker>,
 }
 
-pub(super) enum Order {
+pub(super) enum Command {
     /// No member will read that span from this stream. The next base leaves it out.
     Forget(Span),
     /// The shard has left. If its next owner dies, another one reads it from this stream.
@@ -44,15 +44,15 @@ impl Writer {
     pub(super) fn new(journal: Journal) -> Self {
         Self {
             journal,
-            desk: Mutex::default(),
+            control: Mutex::default(),
         }
     }
 
-    fn tell(&self, change: impl FnOnce(&mut Desk)) {
-        let mut desk = self.desk.lock();
-        change(&mut desk);
-        let waker = desk.waker.take();
-        drop(desk);
+    fn update(&self, change: impl FnOnce(&mut Control)) {
+        let mut control = self.control.lock();
+        change(&mut control);
+        let waker = control.waker.take();
+        drop(control);
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -60,25 +60,25 @@ impl Writer {
 
     /// Gives up the present stream, begins that session's, and pauses.
     pub(super) fn begin(&self, session: SessionId) {
-        self.tell(|desk| (desk.session, desk.is_running) = (Some(session), false));
+        self.update(|control| (control.session, control.is_running) = (Some(session), false));
     }
 
     pub(super) fn has_begun(&self, session: SessionId) -> bool {
-        self.desk.lock().begun == Some(session)
+        self.control.lock().begun == Some(session)
     }
 
     pub(super) fn resume(&self) {
-        self.tell(|desk| desk.is_running = true);
+        self.update(|control| control.is_running = true);
     }
 
-    pub(super) fn order(&self, orders: impl IntoIterator<Item = Order>) {
-        let orders: Vec<_> = orders.into_iter().collect();
-        if !orders.is_empty() {
-            self.tell(|desk| desk.orders.extend(orders));
+    pub(super) fn submit(&self, commands: impl IntoIterator<Item = Command>) {
+        let commands: Vec<_> = commands.into_iter().collect();
+        if !commands.is_empty() {
+            self.update(|control| control.commands.extend(commands));
         }
     }
 
     pub(super) fn end(&self) {
-        self.tell(|desk| desk.is_ended = true);
+        self.update(|control| control.is_ended = true);
     }
 }
