@@ -2,33 +2,30 @@
 //!
 //! The methods of a type are in the file of their topic:
 //!
-//! | file | public methods and types |
-//! |---|---|
-//! | this file | [`LockManager`]: `new`, `builder`, `try_acquire`, `try_acquire_at_least`, and by token `renew`, `release`, `validate`; `revoke`, `lift_delay`; `advance`, `next_wakeup`, `now`, `tick`; `len`, `is_empty`, `key` |
-//! | `acquire.rs`, `upgrade.rs` | `LockManager::acquire`; [`Acquire`], [`Upgrade`] |
-//! | `acquire_all.rs` | `LockManager::acquire_all`; [`AcquireAll`], [`MultiLease`] |
-//! | `away.rs` | how guards wait for other nodes |
-//! | `batch.rs` | `LockManager::try_acquire_many`, `try_acquire_many_into`, `try_acquire_all` |
-//! | `builder.rs` | [`Builder`] |
-//! | `checkpoint.rs` | `LockManager::checkpoint`; `Builder::restore`, `restore_with_grace` |
-//! | `events.rs` | [`Events`] |
-//! | `lease.rs`, `lease/batch.rs` | [`Lease`]; its `release_many`, `release_many_into` |
-//! | `lost.rs` | [`Lost`] |
-//! | `query.rs` | `LockManager::holder`, `holders`, `iter`, `snapshot`, `events`, `lost`, `histograms`, `deadlocks`, `waits_for`, `fail_waiter`, `waiting` |
-//! | `reassign.rs` | `LockManager::set_ttl`, `renew_at_least`, `transfer`, `replace` |
-//! | `reservation.rs` | `LockManager::standing`, `wait_for_authority`, `resign`, `tend_reservation` |
-//! | `retry.rs` | [`Retry`] |
-//! | `session.rs` | `LockManager::session`; [`Session`] |
-//! | `spaces.rs` | the calls by key and token, for the locks of a [`Space`] |
-//! | `stats.rs` | `LockManager::stats`, `trim`; [`Stats`] |
-//! | `transaction/` | `LockManager::transaction`, `space`; [`Transaction`], [`TransactionLock`], [`TransactionHandle`], [`Savepoint`], [`Space`], [`SpaceLock`], [`TransactionPart`] |
+//! - this file: [`LockManager`], with `try_acquire`, the calls by token, `revoke` and `advance`
+//! - `acquire.rs`, `upgrade.rs`: `acquire`; [`Acquire`], [`Upgrade`]
+//! - `acquire_all.rs`: `acquire_all`; [`AcquireAll`], [`MultiLease`]
+//! - `batch.rs`: `try_acquire_many`, `try_acquire_all`
+//! - `builder.rs`: [`Builder`]
+//! - `checkpoint.rs`: `checkpoint`, `Builder::restore`
+//! - `durable.rs`: the futures that wait for a journal
+//! - `engine_ref.rs`: the reference by which guards reach the engine
+//! - `events.rs`, `lost.rs`, `retry.rs`: [`Events`], [`Lost`], [`Retry`]
+//! - `lease.rs`: [`Lease`]
+//! - `query.rs`: `holder`, `iter`, `snapshot`, `events`, `take_expired`, `waits_for` and the like
+//! - `reassign.rs`: `set_ttl`, `renew_at_least`, `transfer`, `replace`
+//! - `remote.rs`: how guards wait for other nodes
+//! - `reservation.rs`: `standing`, `wait_for_authority`, `resign`, `tend_reservation`
+//! - `session.rs`: `session`; [`Session`]
+//! - `spaces.rs`: the calls by key and token, for the locks of a [`Space`]
+//! - `stats.rs`: `stats`, `trim`; [`Stats`]
+//! - `transaction.rs`: `transaction`, `space`; [`Transaction`], [`TransactionPart`] and their types
 //!
 //! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
 //! answers.
 
 mod acquire;
 mod acquire_all;
-pub(crate) mod away;
 mod batch;
 pub(crate) mod builder;
 mod checkpoint;
@@ -39,6 +36,7 @@ mod lease;
 mod lost;
 mod query;
 mod reassign;
+pub(crate) mod remote;
 mod reservation;
 
 #[cfg(feature = "retry")]
@@ -86,7 +84,7 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 /// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
 ///
 /// A manager is cheap to clone (two reference counts). All clones are the same manager. When the
-/// last one is dropped, the driver thread ends, and operations on leases that are still out return
+/// last one is dropped, the driver thread ends, and operations on leases that are still held return
 /// `Closed`.
 ///
 /// # Cost
@@ -110,13 +108,13 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 /// hold or automatic renewal. It may be shared, but only 16 plain leases of a key need no queue. A
 /// permit is one of 63 at most.
 ///
-/// Memory follows the number of leases that are out at once. Each takes a cell of 64 bytes and 12
+/// Memory follows the number of leases that are held at once. Each takes a cell of 64 bytes and 12
 /// to 48 bytes of buckets; a queue with a lease in it takes some 900 bytes. A free key takes no
 /// memory. Cells are reused, and not given back to the operating system.
 ///
 /// # After a `fork`
 ///
-/// The parent's manager goes on. The child should not use its copy:
+/// The parent's manager continues. The child should not use its copy:
 ///
 /// - The manager's threads do not exist in the child, and the default clock may stand still.
 /// - A lock that another thread held at the moment of the `fork` stays locked.
@@ -167,7 +165,7 @@ impl Drop for Life {
         if !self.process.is_this() {
             // The threads run in the parent. One of them may have held a lock at the moment of the
             // fork, which stays locked here. The reservation's backend belongs to the parent too,
-            // and must not be told of a drop.
+            // and must not be dropped.
             std::mem::forget(Arc::clone(&self.engine));
             return;
         }
@@ -192,7 +190,7 @@ impl Holder {
         }
     }
 
-    /// The same, as far as the term of the lease reaches.
+    /// The same, with the deadline capped at the end of the authority lease.
     pub(crate) fn within_term(engine: &Engine, seen: &Seen, now: u64) -> Self {
         let mut seen = *seen;
         let lease = &mut seen.contents;
@@ -247,17 +245,19 @@ impl LockManager {
     ///
     /// Never waits. The deadline counts from now and is rounded up to a tick.
     ///
-    /// Under the term of a [reservation](crate::reservation) or a node, the lease lasts for its TTL as long as the term is
-    /// renewed. [`Lease::deadline`] says how long it is safe if the term is not.
+    /// Under the authority lease (the *term*) of a [reservation](crate::reservation) or a node, the
+    /// lease lasts for its TTL as long as the term is renewed. [`Lease::deadline`] says how long it
+    /// is safe if the term is not.
     ///
     /// # Errors
     ///
     /// - [`AcquireError::Held`] if the key is held. It has the owner, the token and the remaining
     ///   time of that lease. If the owner is the caller itself, an earlier request was granted, and
     ///   its answer was lost.
-    /// - [`AcquireError::Delayed`] if the key is kept free after its last lease.
+    /// - [`AcquireError::Delayed`] if the key is in a lock-delay or minimum hold after its last
+    ///   lease.
     /// - [`AcquireError::TtlTooShort`] and [`AcquireError::TtlTooLong`] if the TTL is out of range.
-    /// - [`AcquireError::CapacityExceeded`] if the manager has no room for another lease.
+    /// - [`AcquireError::CapacityExceeded`] if the manager has no capacity for another lease.
     /// - [`AcquireError::TokensExhausted`] if the next token is out of range.
     /// - [`AcquireError::AuthorityLost`] and [`AcquireError::TokensNotReserved`] if the reservation
     ///   does not allow a grant at the moment.
@@ -482,7 +482,7 @@ impl LockManager {
                 && shards.is_node()
                 && let Ok(deadline) = engine.time.deadline_of(now, ttl)
             {
-                // The term may come back. Until then the renewals keep the lease, as those of a guard do.
+                // The term may be renewed. Until then the renewals keep the lease, as those of a guard do.
                 let _ = self.renew_slow(&name, deadline, now);
             }
             self.failure(named, ttl, bad)
@@ -497,7 +497,8 @@ impl LockManager {
                             engine.note_renewal(name.key);
                             Ok(deadline)
                         }
-                        None => lease::renew_by_key(engine, &name, deadline, now).map(|it| it.0),
+                        None => lease::renew_by_key(engine, &name, deadline, now)
+                            .map(|(deadline, _)| deadline),
                     }
                 })
                 .map_err(|error| self.unless_deposed(named, &name, error))?,
@@ -508,7 +509,7 @@ impl LockManager {
             .start_of(until.ok_or(RenewError::AuthorityLost)?))
     }
 
-    /// A caller that should ask another node is told that, whatever the term of this one is.
+    /// `NotServed` takes precedence, whatever the term of this node is.
     fn failure(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
         let (shards, key) = (self.engine.shards(), self.key(named));
         let _pin = shards.pin(key, named);
@@ -653,7 +654,7 @@ impl LockManager {
     /// as well; the lease ends once, and is counted once.
     ///
     /// A [lock-delay](crate::Acquire::lock_delay) or [minimum hold](crate::Acquire::min_hold) of
-    /// the lease still keeps the key free afterwards. To end that too, call
+    /// the lease still blocks the key afterwards. To end that too, call
     /// [`lift_delay`](Self::lift_delay). To end one of several leases of a key,
     /// [release](Self::release) it by its token.
     ///
@@ -677,20 +678,20 @@ impl LockManager {
         })
     }
 
-    /// Ends the time for which `key` is kept free after a lease, and returns the rest of that time.
+    /// Ends the lock-delay or minimum hold of `key` early, and returns the time that was left.
     ///
     /// For operators that know that the former holder has stopped.
     ///
     /// That time is a [lock-delay](crate::Acquire::lock_delay) after an unclean end, or the rest of
     /// a [minimum hold](crate::Acquire::min_hold) after a release. The first waiter is granted the
-    /// key at once. The key's place under [`max_keys`](crate::Builder::max_keys) is free again.
+    /// key at once. The key no longer counts for [`max_keys`](crate::Builder::max_keys).
     ///
     /// A live lease keeps its options, so its own lock-delay still follows if it ends uncleanly. To
     /// end the lease too, call [`revoke`](Self::revoke) first, and then this method.
     ///
     /// # Errors
     ///
-    /// [`LiftError::NotDelayed`] if the key is not kept free.
+    /// [`LiftError::NotDelayed`] if the key has neither.
     ///
     /// # Examples
     ///
@@ -723,7 +724,7 @@ impl LockManager {
         })
     }
 
-    /// Returns the number of leases that are out.
+    /// Returns the number of leases that are held.
     ///
     /// This includes expired leases that have not been reclaimed yet. The number is exact while no
     /// other thread uses the manager. Takes time in the number of threads.
@@ -732,7 +733,7 @@ impl LockManager {
         usize::try_from(self.engine.threads.totals().leases).unwrap_or(0)
     }
 
-    /// Returns `true` if no lease is out; see [`len`](Self::len).
+    /// Returns `true` if no lease is held; see [`len`](Self::len).
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -753,7 +754,7 @@ impl LockManager {
 
     /// Returns when [`advance`](Self::advance) next has work, or `None` if it has none.
     ///
-    /// The time is never late, but sometimes early: the manager also has to look at leases that end
+    /// The time is never late, but sometimes early: the manager also has to visit leases that end
     /// much later, and at the old deadlines of released leases. While another thread advances the
     /// manager, the time is now. A grant or renewal that is made after this call, or still under
     /// way, may need an earlier one.
@@ -796,8 +797,8 @@ impl LockManager {
 
     /// Describes a lease that has just been found, if it is live at a new reading of the clock.
     ///
-    /// The thread may have slept since the reading before. Meanwhile that lease may have taken the
-    /// place of another one, granted by a thread that has slept as well: over from the start.
+    /// The thread may have slept since the earlier reading. Meanwhile another thread that has also
+    /// slept may have granted this lease, with a deadline that had already passed.
     #[inline(always)]
     fn still_live(&self, seen: &Seen) -> Option<Holder> {
         let now = self.engine.time.now();
@@ -805,7 +806,8 @@ impl LockManager {
         live.then(|| Holder::of(&self.engine, seen, now))
     }
 
-    /// What others may be told of a live lease: as much as its term covers, and nothing if all of it is exported.
+    /// A live lease as it may be reported: capped at the end of its term, and `None` if all of it
+    /// is exported.
     #[inline]
     fn confirmed(&self, holder: Holder) -> Option<Holder> {
         let (engine, time) = (&*self.engine, &self.engine.time);

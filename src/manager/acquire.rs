@@ -17,7 +17,7 @@
 //! | `Waiting` | a lease in force, or an error | `Done` |
 //! | `Waiting` | a lease that is over | `New`, within the same poll |
 //!
-//! The last step can't repeat for ever within one poll. For each repetition, a held key has to be
+//! The last step can't repeat forever within one poll. For each repetition, a held key has to be
 //! granted, and the new lease has to end, which takes as long as a lease lasts.
 
 use std::fmt;
@@ -52,17 +52,17 @@ impl LockManager {
     /// next waiter gets the key within a tick of the deadline, provided that the driver thread is
     /// scheduled, or [`advance`](Self::advance) is called.
     ///
-    /// If [`max_keys`](crate::Builder::max_keys) leases are out, the acquisition waits for a place
-    /// too. Places are given in the order of arrival, whatever the keys, and `try_acquire` gets
-    /// none before that. An owner that has all places and waits for one more waits until one of its
-    /// own leases ends, so bound such a wait.
+    /// If [`max_keys`](crate::Builder::max_keys) leases are held, the acquisition waits for
+    /// capacity too. Slots are given in the order of arrival, whatever the keys, and `try_acquire`
+    /// gets none before that. An owner that has all slots and waits for one more waits until one of
+    /// its own leases ends, so bound such a wait.
     ///
     /// If the manager has a [reservation](crate::reservation) and loses its authority, or its next
     /// block of tokens is late, waiters keep their turn until the manager can grant again.
     ///
     /// # Cancel safety
     ///
-    /// The future may be dropped at any time. The acquisition then gives up its place in the queue,
+    /// The future may be dropped at any time. The acquisition then leaves the queue,
     /// and a lease that was granted meanwhile passes on to the next waiter.
     ///
     /// # Errors
@@ -129,7 +129,7 @@ impl LockManager {
         };
         Acquire::of_key(
             &self.engine,
-            |it| EngineRef::Borrowed(it, None),
+            |engine| EngineRef::Borrowed(engine, None),
             plain,
             &named,
         )
@@ -153,7 +153,7 @@ fn named(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<Extras>> {
     })
 }
 
-/// What few acquisitions need.
+/// The options that few acquisitions have.
 enum Extras {
     /// The name of the key, until a short grant has failed.
     Name(Short),
@@ -176,7 +176,7 @@ impl Extras {
     }
 }
 
-/// A name that takes no more room than a [`Request`].
+/// A name that takes no more memory than a [`Request`].
 struct Short {
     length: u8,
     bytes: [u8; Self::LONGEST],
@@ -205,7 +205,7 @@ impl Short {
 /// acquisition, or call [`wait`](Self::wait), [`wait_timeout`](Self::wait_timeout),
 /// [`wait_until`](Self::wait_until), [`wait_for`](Self::wait_for) or [`try_now`](Self::try_now).
 ///
-/// The future works on every async runtime. It takes its place in the queue at the first poll, or
+/// The future works on every async runtime. It joins the queue at the first poll, or
 /// when one of the blocking methods is called.
 ///
 /// The TTL counts from the grant. If the lease is over before the future is polled again, it is
@@ -214,7 +214,7 @@ impl Short {
 ///
 /// # Cancel safety
 ///
-/// May be dropped at any time. The acquisition then gives up its place in the queue, and a lease
+/// May be dropped at any time. The acquisition then leaves the queue, and a lease
 /// that was granted meanwhile passes on to the next waiter.
 ///
 /// # Examples
@@ -390,7 +390,8 @@ impl<'m> Acquire<'m> {
         if let Some(extras) = self.extras.as_deref_mut()
             && let Extras::Name(name) = extras
         {
-            // A reentrant sharer may have to enter a lease that it would stand beside.
+            // A reentrant shared request may have to enter the owner's lease, instead of getting a
+            // second one.
             let is_plain = self.session.is_none()
                 && self.options.is_none()
                 && table_can_hold(mode)
@@ -496,7 +497,7 @@ impl<'m> Acquire<'m> {
     /// If they differ, each request is granted a permit while fewer than its own `of` permits are
     /// out.
     ///
-    /// All waiters of a key are in one queue. So a request with a smaller `of` may hold up later
+    /// All waiters of a key are in one queue. So a request with a smaller `of` may delay later
     /// ones, even if their own `of` would admit them.
     ///
     /// # Examples
@@ -567,8 +568,8 @@ impl<'m> Acquire<'m> {
         self
     }
 
-    /// Keeps the key free for `delay` if the lease ends uncleanly: if it expires, is revoked, or
-    /// its session expires.
+    /// Blocks the key for `delay` if the lease ends uncleanly: if it expires, is revoked, or its
+    /// session expires.
     ///
     /// This gives the former holder's last operations time to finish, for resources that check no
     /// fencing token. A clean release has no such effect. A guard that a panic drops counts as an
@@ -582,8 +583,7 @@ impl<'m> Acquire<'m> {
         self
     }
 
-    /// Keeps the key from all other acquisitions for `length` from the grant, even if the lease is
-    /// released earlier.
+    /// Keeps the key locked for `length` from the grant, even if the lease is released earlier.
     ///
     /// For jobs that must not run twice on machines with different clocks. The owner itself is
     /// refused too. [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the minimum
@@ -616,8 +616,7 @@ impl<'m> Acquire<'m> {
     /// # Errors
     ///
     /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire).
-    /// [`AcquireError::TimedOut`] if the acquisition was polled before: it then gives up its place
-    /// in the queue.
+    /// [`AcquireError::TimedOut`] if the acquisition was polled before: it then leaves the queue.
     #[inline(always)]
     pub fn try_now(self) -> Result<Lease<'m>, AcquireError> {
         if let EngineRef::Borrowed(engine, _) = self.engine
@@ -646,7 +645,7 @@ impl<'m> Acquire<'m> {
             return Err(AcquireError::Closed);
         }
         if !matches!(*self.state, State::New) {
-            // It was polled before. Dropping it gives up its place in the queue.
+            // It was polled before. Dropping it leaves the queue.
             return Err(AcquireError::TimedOut);
         }
         *self.state = State::Done;
@@ -679,8 +678,8 @@ impl<'m> Acquire<'m> {
 
     /// Blocks the thread until the lease is granted, for `timeout` of real time at most.
     ///
-    /// At the timeout the acquisition gives up its place in the queue; [`wait_for`](Self::wait_for)
-    /// keeps it. With a `timeout` of zero it tries once, and never waits.
+    /// At the timeout the acquisition leaves the queue; [`wait_for`](Self::wait_for)
+    /// stays in it. With a `timeout` of zero it tries once, and never waits.
     ///
     /// # Errors
     ///
@@ -703,7 +702,7 @@ impl<'m> Acquire<'m> {
         self.grant_or(|this| this.block(Some(deadline)))
     }
 
-    /// Blocks the thread for `timeout` of real time at most, and keeps the place in the queue at
+    /// Blocks the thread for `timeout` of real time at most, and stays in the queue at
     /// the timeout.
     ///
     /// Between two calls, [`holder`](Self::holder) returns the lease that is in the way. If the key
@@ -755,7 +754,7 @@ impl<'m> Acquire<'m> {
     /// Returns the lease that this acquisition waits for: of several, the one that lasts longest.
     ///
     /// Returns `None` if no lease is in the way. Then the key has been granted to this acquisition,
-    /// which has not been polled since, or it is kept free for a while after its last lease.
+    /// which has not been polled since, or it is in a lock-delay or minimum hold after its last lease.
     ///
     /// Costs as much as [`LockManager::holder`](crate::LockManager::holder).
     #[must_use]
@@ -854,7 +853,7 @@ impl<'m> Acquire<'m> {
             if let Some(acquired) = waiter.untaken()
                 && !self.engine.still_grants(self.plain.key, &acquired)
             {
-                // The lease may go on by its owner's other entries. This entry leaves no trace.
+                // The lease may last through its owner's other entries. This entry leaves no trace.
                 if !self.engine.is_closed() {
                     self.engine.get().queues().leave(waiter);
                 }

@@ -11,22 +11,21 @@
 //! # While some keys are missing
 //!
 //! The keys held so far must not be lost while their future waits for the next one, however long
-//! that takes. They must not be held for ever either, by a future that is never polled again. A
+//! that takes. They must not be held forever either, by a future that is never polled again. A
 //! waiting future is polled only when it is woken, so time without a poll means nothing by itself.
 //! Therefore the manager wakes the future three times in a TTL, and each poll keeps the session
 //! alive for another TTL. So does each grant.
 //!
-//! | the session | event | result |
-//! |---|---|---|
-//! | is live, and a third of the TTL has passed | the manager advances | the future is woken |
-//! | is live | the future is polled | the session lives for a TTL from then |
-//! | is live | the next key is granted | the session lives for a TTL from then, and the future is woken |
-//! | is past its deadline | any operation reads one of its keys, or the manager advances | all its keys are free |
-//! | is over | the future is polled | the future starts over, with the first key |
+//! - Each time a third of the TTL has passed, the manager wakes the future when it advances.
+//! - A poll makes a live session last for a TTL from then. So does the grant of the next key, which
+//!   also wakes the future.
+//! - Past the session's deadline, all its keys are free once any operation reads one of them, or
+//!   the manager advances.
+//! - A poll that finds the session over starts again, with the first key.
 //!
-//! A future that is polled in time keeps its keys and its place in the queue, so it waits no longer
+//! A future that is polled in time keeps its keys and its position in the queue, so it waits no longer
 //! than others do. The alternative, to release the keys after a time and to ask for them again,
-//! would lose the place each time. Behind a long queue such a future would never finish.
+//! would lose that position each time. Behind a long queue such a future would never finish.
 //!
 //! A poll races with an operation that finds the deadline passed. Both change the one word of the
 //! session (`queue/session_state.rs`). If the poll comes first, the operation finds a later
@@ -47,10 +46,10 @@ use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, RenewError, SessionError};
 use crate::manager::Lost;
 use crate::manager::Session;
-use crate::manager::away::{Wait, blocking};
 use crate::manager::durable::{Durable, Losses};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lease::bad_ttl;
+use crate::manager::remote::{Wait, blocking};
 use crate::manager::{Acquire, LockManager};
 use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::snapshot::Holder;
@@ -74,13 +73,13 @@ impl LockManager {
     /// of its keys is revoked meanwhile, it gives all of them back and starts over. To others, its
     /// keys seem to be held for a full TTL from the moment at which they ask.
     ///
-    /// Does not wait for places within [`max_keys`](crate::Builder::max_keys): two callers that
-    /// have half of their places each would wait for each other.
+    /// Does not wait for capacity under [`max_keys`](crate::Builder::max_keys): two callers that
+    /// have half of their slots each would wait for each other.
     ///
     /// # Errors
     ///
     /// Those of [`acquire`](Self::acquire), and
-    /// [`CapacityExceeded`](AcquireError::CapacityExceeded) if there is no place for one of the
+    /// [`CapacityExceeded`](AcquireError::CapacityExceeded) if there is no capacity for one of the
     /// keys. [`Deadlock`](AcquireError::Deadlock) if `owner` holds one of the keys already, unless by
     /// an `acquire_all` of another thread or task, which is waited for. After an error, the acquisition
     /// holds none of the keys.
@@ -139,7 +138,7 @@ impl LockManager {
 #[must_use = "an acquisition does nothing until it is awaited or waited for"]
 pub struct AcquireAll<'m> {
     engine: EngineRef<'m>,
-    /// Sorted, without duplicates, and with room for their tokens.
+    /// Sorted, without duplicates, and with space for their tokens.
     keys: Vec<(Key, FencingToken)>,
     /// Sorted. Empty unless the manager keeps names.
     names: Vec<(Key, table::Pin)>,
@@ -220,7 +219,7 @@ impl<'m> AcquireAll<'m> {
         // Counts down, so that no waker has such an address. A thread's own addresses pass to later threads.
         static NEXT: AtomicUsize = AtomicUsize::new(usize::MAX);
         thread_local!(static THREAD: usize = NEXT.fetch_sub(1, Ordering::Relaxed));
-        let caller = *self.thread.insert(THREAD.with(|it| *it));
+        let caller = *self.thread.insert(THREAD.with(|number| *number));
         if let Some(all) = self.grant_fast(caller) {
             return Ok(all);
         }
@@ -250,7 +249,7 @@ impl<'m> AcquireAll<'m> {
             unwinding: std::thread::panicking(),
         };
         Some(MultiLease {
-            keeper: Keeper::Deferred(set),
+            backing: Backing::Deferred(set),
             owner: self.owner,
             held: std::mem::take(&mut self.keys),
         })
@@ -345,11 +344,11 @@ impl<'m> AcquireAll<'m> {
         {
             return Ok(None);
         }
-        // A cut leaves them out too.
+        // A journal's delta has left them out until now.
         for (key, _) in &held {
             engine.note_renewal(*key);
         }
-        // An export leaves out the keys of an unfinished set. It notes them before it looks at the session.
+        // An export leaves out the keys of an unfinished set. It records them before it reads the session.
         let noted = session.core().moved();
         if noted
             .iter()
@@ -360,7 +359,7 @@ impl<'m> AcquireAll<'m> {
         // Until now, the timer was set near the end of the manager's time.
         engine.sessions().set_timer(session.core());
         Ok(Some(MultiLease {
-            keeper: Keeper::Session(session),
+            backing: Backing::Session(session),
             owner: self.owner,
             held,
         }))
@@ -459,13 +458,13 @@ impl fmt::Debug for AcquireAll<'_> {
 /// deadline passes.
 #[must_use = "dropping it releases the leases"]
 pub struct MultiLease<'m> {
-    keeper: Keeper<'m>,
+    backing: Backing<'m>,
     owner: OwnerId,
     held: Vec<(Key, FencingToken)>,
 }
 
-/// What holds the leases of a [`MultiLease`]. Dropping it releases them.
-enum Keeper<'m> {
+/// The holder of a [`MultiLease`]'s leases. Dropping it releases them.
+enum Backing<'m> {
     Session(Session<'m>),
     Deferred(DeferredSet<'m>),
 }
@@ -516,9 +515,9 @@ impl Drop for DeferredSet<'_> {
 impl MultiLease<'_> {
     /// The session of the leases, which is made now if there is none.
     fn session(&self) -> Session<'_> {
-        let (engine, core) = match &self.keeper {
-            Keeper::Session(session) => (session.engine_ref(), Arc::clone(session.core())),
-            Keeper::Deferred(DeferredSet { engine, record, .. }) => {
+        let (engine, core) = match &self.backing {
+            Backing::Session(session) => (session.engine_ref(), Arc::clone(session.core())),
+            Backing::Deferred(DeferredSet { engine, record, .. }) => {
                 let set = record.expect("a guard has its record until it is consumed");
                 (engine, engine.get().sessions().session_of_set(set))
             }
@@ -528,7 +527,7 @@ impl MultiLease<'_> {
 
     /// Returns the deadline, if the leases are in force and have no session.
     fn deadline_fast(&self) -> Option<Timestamp> {
-        let Keeper::Deferred(set) = &self.keeper else {
+        let Backing::Deferred(set) = &self.backing else {
             return None;
         };
         let (engine, now) = (set.engine.get(), set.engine.get().time.now());
@@ -628,7 +627,7 @@ impl MultiLease<'_> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any time. A call that was polled goes on.
+    /// May be dropped at any time. A call that was polled continues.
     pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
         self.renew_with(ttl, Wait::Yield).await
     }
@@ -693,15 +692,15 @@ impl MultiLease<'_> {
 
     #[inline]
     fn release_fast(&mut self) -> bool {
-        match &mut self.keeper {
-            Keeper::Deferred(set) => set.release_fast(),
-            Keeper::Session(_) => false,
+        match &mut self.backing {
+            Backing::Deferred(set) => set.release_fast(),
+            Backing::Session(_) => false,
         }
     }
 
     async fn release_slow(&self, wait: Wait) -> Result<(), SessionError> {
         let session = self.session();
-        // After the end, a lease that is over could not be told from one that has ended with the session.
+        // After the end, a lease that is over could not be distinguished from one that has ended with the session.
         let checked = session.ask_moved(Op::Check, wait).await;
         session.end(wait).await?;
         checked?;

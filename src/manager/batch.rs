@@ -30,7 +30,7 @@ impl LockManager {
     ///
     /// The gain is in memory latency: the loads of 32 keys are under way together, where single
     /// calls wait for each in turn. So it pays in a table that does not fit the processor's caches.
-    /// With a million leases out, batches of 16 take 0.5 to 0.9 of the time of single calls.
+    /// With a million leases held, batches of 16 take 0.5 to 0.9 of the time of single calls.
     ///
     /// The returned vector costs one allocation, which
     /// [`try_acquire_many_into`](Self::try_acquire_many_into) avoids.
@@ -53,7 +53,8 @@ impl LockManager {
     /// let taken = locks.try_acquire("b", 1, Duration::from_secs(10))?;
     /// let answers = locks.try_acquire_many(["a", "b", "c"], 2, Duration::from_secs(10));
     /// assert!(answers[0].is_ok() && answers[2].is_ok());
-    /// assert!(matches!(answers[1], Err(AcquireError::Held { owner, .. }) if owner == taken.owner()));
+    /// let Err(AcquireError::Held { owner, .. }) = answers[1] else { panic!("it is held") };
+    /// assert_eq!(owner, taken.owner());
     ///
     /// let ended = Lease::release_many(answers.into_iter().flatten());
     /// assert_eq!(ended, [Ok(()), Ok(())]);
@@ -77,7 +78,7 @@ impl LockManager {
     /// The leases are plain ones, each with a guard of its own, in the order of the keys. The keys are
     /// tried one after the other, and given back if one is refused. So another caller may meet a key
     /// that is given back a moment later. Of several callers that want some of the same keys at the
-    /// same time, one gets on, since all try them in the same order. To wait for the keys, use
+    /// same time, one succeeds, since all try them in the same order. To wait for the keys, use
     /// [`acquire_all`](Self::acquire_all).
     ///
     /// # Errors
@@ -164,8 +165,8 @@ impl LockManager {
         loop {
             // Convert all keys first: `to_key` is the user's code, and may use the manager.
             let mut count = 0;
-            for (place, key) in chunk.iter_mut().zip(&mut keys) {
-                *place = key.to_key(&self.engine.seed);
+            for (slot, key) in chunk.iter_mut().zip(&mut keys) {
+                *slot = key.to_key(&self.engine.seed);
                 count += 1;
             }
             self.acquire_chunk(&chunk[..count], owner, ttl, answers);

@@ -124,19 +124,18 @@ impl Builder {
         self
     }
 
-    /// Sets the number of leases that may be out at once. Default: 16,777,216, which is all that
+    /// Sets the number of leases that may be held at once. Default: 16,777,216, which is all that
     /// the table can index.
     ///
-    /// Shared leases and permits count one each. A key that is kept free after its lease, by a
-    /// lock-delay or a minimum hold, counts as a lease for that time. So does each waiting observer
+    /// Shared leases and permits count one each. A key in a lock-delay or minimum hold counts as a lease for that time. So does each waiting observer
     /// of a [`recipes::Election`](crate::recipes::Election).
     ///
-    /// At the limit, an acquisition first reclaims expired leases. If that makes no room,
+    /// At the limit, an acquisition first reclaims expired leases. If that frees no capacity,
     /// [`try_acquire`](LockManager::try_acquire) returns
     /// [`CapacityExceeded`](crate::AcquireError::CapacityExceeded), and
-    /// [`acquire`](LockManager::acquire) waits for a place. No lease is ever evicted.
+    /// [`acquire`](LockManager::acquire) waits for a slot. No lease is ever evicted.
     ///
-    /// Threads borrow places in batches, so a grant and a release each take one more
+    /// Threads borrow slots in batches, so a grant and a release each take one more
     /// compare-and-swap. The limit is exact.
     pub fn max_keys(mut self, keys: usize) -> Self {
         self.max_keys = Some(keys);
@@ -163,7 +162,7 @@ impl Builder {
     /// owners that wait for each other. Default: 0, which turns the detection off.
     ///
     /// The acquisition that would close a cycle leaves its queue and fails with
-    /// [`Deadlock`](crate::AcquireError::Deadlock), and the others go on waiting.
+    /// [`Deadlock`](crate::AcquireError::Deadlock), and the others continue waiting.
     /// [`deadlock_victim`](Self::deadlock_victim) can choose another one to fail. Without detection,
     /// a deadlock lasts until one of its leases expires.
     /// [Transactions](crate::Transaction) always look for deadlocks among themselves.
@@ -171,7 +170,7 @@ impl Builder {
     /// An owner then counts as one thread of control: a lease that no waiting transaction has is taken to
     /// stay until all waits of its owner are over.
     ///
-    /// Costs each waiting acquisition a lock that all of them share, and a look at each key of the
+    /// Costs each waiting acquisition a lock that all of them share, and a visit to each key of the
     /// chain. An acquisition that does not wait pays nothing.
     pub fn deadlock_detection(mut self, max_depth: usize) -> Self {
         self.deadlocks.max_depth = max_depth;
@@ -376,10 +375,13 @@ impl Builder {
         let driver = self.driver;
         let name = self.thread_name.clone();
         let reservation = self.reservation.take().map(Mutex::into_inner);
-        if reservation.as_ref().is_some_and(|it| it.has_term()) {
+        if reservation
+            .as_ref()
+            .is_some_and(|backend| backend.has_term())
+        {
             self.count_suspend();
         }
-        let keeper = reservation.map(|it| Keeper::new(it, self.tokens, self.margin));
+        let keeper = reservation.map(|backend| Keeper::new(backend, self.tokens, self.margin));
         let (engine, real_time) = self.engine()?;
         let driver = match driver {
             Some(true) if !real_time => return Err(BuildError::DriverNeedsRealTime.into()),

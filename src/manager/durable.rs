@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use super::away::{Wait, may_wait};
+use super::remote::{Wait, may_wait};
 use crate::engine::block_on::block_on;
 use crate::engine::journal::{Commit, CommitFailure};
 use crate::engine::{Answers, Engine, Failure, Member, Op, Outcome};
@@ -29,22 +29,22 @@ use crate::types::{FencingToken, Key, Timestamp};
 pub struct Durable {
     engine: Arc<Engine>,
     commit: Result<Arc<Commit>, DurableError>,
-    away: Option<Away>,
+    remote: Option<RemoteCalls>,
 }
 
 /// The calls for the leases that have left this node.
-struct Away {
+struct RemoteCalls {
     answers: Arc<Answers>,
     /// No call was made after this tick.
     asked: u64,
     losses: Losses,
 }
 
-/// What a wait makes of a lease that has ended on another node.
+/// How a wait treats a lease that has ended on another node.
 #[derive(Clone, Copy)]
 pub(super) enum Losses {
     Fail,
-    /// A session goes on without it.
+    /// A session continues without it.
     AreSkipped,
 }
 
@@ -129,16 +129,16 @@ impl Durable {
     ) -> Self {
         let forward = engine.forward();
         let has_left = |lease: &&LockName| forward.is_on() && engine.shards().is_exported(lease.0);
-        let (away, here): (Vec<_>, Vec<_>) = leases.iter().partition(has_left);
+        let (remote, here): (Vec<_>, Vec<_>) = leases.iter().partition(has_left);
         let mut durable = Self::new(engine, &here, deadline);
-        if let Some(&first) = away.first() {
-            let answers = forward.ask(away, Op::Durable, member);
+        if let Some(&first) = remote.first() {
+            let answers = forward.ask(remote, Op::Durable, member);
             match forward.patience() {
                 Duration::ZERO => answers.give_up(first),
                 patience => forward.give_up_after(patience, &answers, first),
             }
             let asked = engine.time.tick_of(engine.time.now());
-            durable.away = Some(Away {
+            durable.remote = Some(RemoteCalls {
                 answers,
                 asked,
                 losses,
@@ -151,7 +151,7 @@ impl Durable {
         Self {
             engine: engine.share(),
             commit,
-            away: None,
+            remote: None,
         }
     }
 
@@ -173,8 +173,8 @@ impl Durable {
         elsewhere: impl FnOnce(&Answers) -> Poll<Outcome>,
     ) -> Poll<Result<Timestamp, DurableError>> {
         let mut until = ready!(here(self.commit.as_ref().map_err(|error| *error)?))?;
-        if let Some(away) = &self.away {
-            until = until.min(away.judge(&self.engine, ready!(elsewhere(&away.answers)))?);
+        if let Some(remote) = &self.remote {
+            until = until.min(remote.judge(&self.engine, ready!(elsewhere(&remote.answers)))?);
         }
         Poll::Ready(Ok(Timestamp::from_nanos(until)))
     }
@@ -208,7 +208,7 @@ impl Durable {
     }
 }
 
-impl Away {
+impl RemoteCalls {
     /// The reading until which its leases are safe.
     fn judge(&self, engine: &Engine, mut outcome: Outcome) -> Result<u64, DurableError> {
         if let Losses::AreSkipped = self.losses {

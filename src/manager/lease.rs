@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use self::confined::{release_slow, unreleased};
 use super::Lost;
-use super::away::{Wait, blocking};
 use super::engine_ref::EngineRef;
+use super::remote::{Wait, blocking};
 use crate::engine::ticks::{BadTtl, Renewal};
 use crate::engine::{Engine, Located};
 use crate::error::{ReleaseError, RenewError};
@@ -79,7 +79,7 @@ pub struct Lease<'m> {
     owner: OwnerId,
     // The lease as this guard last saw it. These three values may be out of date, and two renewals
     // at the same time may leave values of both. That is harmless: a deadline is at worst too
-    // early, and an old state only costs a second look.
+    // early, and an old state only costs a second lookup.
     place: AtomicU64,
     state: AtomicU64,
     /// In ticks.
@@ -124,7 +124,7 @@ impl<'m> Lease<'m> {
         }
     }
 
-    /// Gives up the guard, and returns what a new one needs.
+    /// Gives up the guard, and returns the parts for a new one.
     pub(crate) fn into_acquired(self) -> Acquired {
         let acquired = Acquired {
             handle: self.handle(),
@@ -159,8 +159,9 @@ impl<'m> Lease<'m> {
     /// Returns the deadline of the lease on the manager's clock: when it ends unless it is renewed,
     /// or when it ended.
     ///
-    /// Under a term it is no later than the end of that: so long the lease is safe, even if this process stands still. It
-    /// then moves on with each renewal of the term.
+    /// Under an authority lease (a *term*) it is never beyond the end of the term: the lease is
+    /// safe until then, even if this process is paused. It then advances with each renewal of the
+    /// term.
     ///
     /// Costs a few loads for a plain lease, unless a resize has moved it. Takes a lock for other
     /// leases.
@@ -271,7 +272,7 @@ impl<'m> Lease<'m> {
     #[inline]
     fn note(&self, (deadline, handle): (u64, Handle)) -> u64 {
         // Release pairs with the acquire in `handle`: the memory of the cell may be new to the
-        // thread that looks there next.
+        // thread that reads it next.
         self.place.store(handle.place, Ordering::Release);
         self.state.store(handle.state, Ordering::Relaxed);
         self.deadline.store(deadline, Ordering::Relaxed);
@@ -290,7 +291,7 @@ impl<'m> Lease<'m> {
     /// Never shortens the lease. If the deadline is later already, it stays. If the lease has
     /// several entries, this renews the guard's own.
     ///
-    /// Under a term, the lease lasts for `ttl` all the same, but the returned deadline is no later than the end of the term.
+    /// Under an authority lease (a *term*), the lease lasts for `ttl` all the same, but the returned deadline is no later than the end of the term.
     ///
     /// Once this has returned `Ok`, no other owner is granted the key before that deadline (I5),
     /// unless the lease is released or revoked. Costs one compare-and-swap at most, and none if the
@@ -334,7 +335,7 @@ impl<'m> Lease<'m> {
         }
         let renewed = engine.renew_unchanged(self.handle(), self.key(), self.token, wanted);
         if let Some((deadline, handle)) = renewed {
-            // The lease is still in the same place.
+            // The lease is still in the same cell.
             self.state.store(handle.state, Ordering::Relaxed);
             self.deadline.store(deadline, Ordering::Relaxed);
             return Ok(engine.time.start_of(deadline));
@@ -440,10 +441,10 @@ impl<'m> Lease<'m> {
     ///
     /// If the lease was over before this call, the result is [`Expired`](crate::Loss::Expired) if
     /// the deadline that this guard last saw has passed, and [`Revoked`](crate::Loss::Revoked)
-    /// otherwise. If the table is so full that there is no room to watch the lease, the result is
+    /// otherwise. If the table is so full that there is no capacity to watch the lease, the result is
     /// [`Unwatched`](crate::Loss::Unwatched) at once.
     ///
-    /// It also resolves when this manager can no longer vouch for the lease, which may then go on: to `Expired` when its term
+    /// It also resolves when this manager can no longer confirm the lease, which may then continue: to `Expired` when its term
     /// lapses, and to [`Moved`](crate::Loss::Moved) when its shard is exported.
     ///
     /// The manager does not wait for the task that awaits the future, even if that task is slow or
@@ -634,7 +635,7 @@ pub(crate) fn release_error(ended: Ended, token: FencingToken) -> ReleaseError {
 
 impl EngineRef<'_> {
     /// Returns `true` if the lease that was granted to a waiter is still in force. The waiter may
-    /// take it late. A lease that is not in force is over for good, and there is nothing to
+    /// take it late. A lease that is not in force stays over, and there is nothing to
     /// release.
     #[inline]
     pub(crate) fn still_grants(&self, key: Key, acquired: &Acquired) -> bool {

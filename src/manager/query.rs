@@ -25,7 +25,7 @@ impl LockManager {
                 None => self
                     .all_live(any.key)
                     .into_iter()
-                    .max_by_key(|it| it.contents.deadline)?,
+                    .max_by_key(|seen| seen.contents.deadline)?,
             };
             if let Some(holder) = self.still_live(&seen) {
                 return self.confirmed(holder);
@@ -44,7 +44,7 @@ impl LockManager {
             if let Some(live) = live.collect::<Option<Vec<_>>>() {
                 return live
                     .into_iter()
-                    .filter_map(|it| self.confirmed(it))
+                    .filter_map(|holder| self.confirmed(holder))
                     .collect();
             }
         }
@@ -113,7 +113,8 @@ impl LockManager {
         let mut ready = VecDeque::new();
         std::iter::from_fn(move || {
             while ready.is_empty() && class <= 1 << bits {
-                // Before the look: a lease may be renewed after it, so a later reading can't tell that it is over.
+                // Before the scan: a lease may be renewed after it, so a later reading can't show
+                // that it is over.
                 let now = self.engine.time.now();
                 let found = match class >> bits {
                     0 => self.engine.scan().collect(class, bits),
@@ -151,7 +152,7 @@ impl LockManager {
         self.engine.scan().snapshot()
     }
 
-    /// Subscribes to the events of all leases, with a buffer for `room` events.
+    /// Subscribes to the events of all leases, with a buffer for `capacity` events.
     ///
     /// A subscriber that is too slow loses the oldest events, and receives their number as
     /// [`Missed`](crate::Missed). It slows down no other thread.
@@ -178,8 +179,8 @@ impl LockManager {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     #[must_use]
-    pub fn events(&self, room: usize) -> Events {
-        Events::new(self.engine.subscribe(room), self.engine.weak_share())
+    pub fn events(&self, capacity: usize) -> Events {
+        Events::new(self.engine.subscribe(capacity), self.engine.weak_share())
     }
 
     /// Returns how long leases were held and acquisitions waited so far. Needs the feature
@@ -218,7 +219,8 @@ impl LockManager {
     /// let _held = locks.try_acquire("row", 1, ttl)?;
     /// std::thread::scope(|scope| {
     ///     let waiter = scope.spawn(|| locks.transaction(2, ttl).lock("row", Mode::Shared).wait());
-    ///     let edge = std::iter::repeat_with(|| locks.waits_for().pop()).flatten().next().expect("it waits");
+    ///     let mut edges = std::iter::repeat_with(|| locks.waits_for().pop()).flatten();
+    ///     let edge = edges.next().expect("it waits");
     ///     assert_eq!((edge.waiter, edge.waits_for), (OwnerId(2), OwnerId(1)));
     ///     // Say that another node has an edge from 1 to 2.
     ///     assert!(locks.fail_waiter(edge.key, edge.number));

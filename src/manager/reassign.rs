@@ -15,7 +15,7 @@ impl LockManager {
     /// returns its deadline.
     ///
     /// [`renew`](Self::renew) never shortens a lease, since two renewals may overtake each other.
-    /// This method does what its caller says, and the last call counts. Of a lease that was entered
+    /// With this method, the last call sets the deadline. Of a lease that was entered
     /// more than once, all entries get that deadline. An [`auto_renew`](crate::Acquire::auto_renew)
     /// lease is not renewed by itself any more.
     ///
@@ -164,10 +164,9 @@ impl LockManager {
 
     /// Ends all leases of `key` and acquires a new one for `owner`, in one step.
     ///
-    /// No other caller is granted the key in between, also if some have waited for it: they go on
+    /// No other caller is granted the key in between, also if some have waited for it: they continue
     /// waiting. The new lease has a higher token, so a resource rejects what the former holders
-    /// still write. Like [`revoke`](Self::revoke), for them; if the key is kept free after its last
-    /// lease, that ends too. Deadlocks are detected as after a [`transfer`](Self::transfer).
+    /// still write. For them it is like [`revoke`](Self::revoke). A lock-delay or minimum hold of the key ends too. Deadlocks are detected as after a [`transfer`](Self::transfer).
     ///
     /// # Errors
     ///

@@ -39,16 +39,16 @@ impl LockManager {
             || self.engine.authority().wait_until_open(timeout)
     }
 
-    /// Stops granting and renewing leases, and gives up the authority once no lease is out.
+    /// Stops granting and renewing leases, and gives up the authority once no lease is held.
     ///
-    /// A successor then need not wait for the end of the authority. Leases that are out last to
+    /// A successor then need not wait for the end of the authority. Existing leases last to
     /// their deadlines, and can be released. From now on, [`standing`](Self::standing) reports
     /// [`Authority::Resigned`](crate::reservation::Authority::Resigned). Without a driver thread,
     /// [`tend_reservation`](Self::tend_reservation) gives up the authority.
     ///
     /// The lock of a [`File`](crate::reservation::File) is released only when the manager is dropped.
     ///
-    /// Dropping the manager resigns too, if no lease is out. If one is, its holder may not know of
+    /// Dropping the manager resigns too, if no lease is held. If one is, its holder may not know of
     /// the drop, so the authority is left to run out.
     ///
     /// Takes time in the number of buckets. Does nothing without a reservation.
@@ -78,7 +78,7 @@ impl LockManager {
         next
     }
 
-    /// Takes on the reservation. The manager is built even if another one has the authority; every
+    /// Installs the reservation. The manager is built even if another one has the authority; every
     /// other error is returned.
     pub(crate) fn keep(&self, keeper: Keeper) -> Result<(), BuildError> {
         if !self.engine.authority().close_at_birth() {

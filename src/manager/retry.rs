@@ -15,8 +15,7 @@ use crate::types::{OwnerId, Timestamp, ToKey};
 /// `retry`.
 ///
 /// Prefer [`LockManager::acquire`] where you can. It waits in a queue, is woken when its turn
-/// comes, and is fair. `Retry` is for callers that must not queue, for example because their place
-/// would hold up others. It tries, sleeps, and tries again. Any other acquisition may overtake it,
+/// comes, and is fair. `Retry` is for callers that must not queue, for example because they would delay the waiters behind them. It tries, sleeps, and tries again. Any other acquisition may overtake it,
 /// queued ones included.
 ///
 /// The sleep before retry `n`, counted from 0, is random between zero and the lesser of `cap` and
@@ -67,7 +66,7 @@ pub struct Retry {
 }
 
 impl LockManager {
-    /// The key, and what lets a node route it meanwhile.
+    /// The key, and the pin of its name, by which a node routes it meanwhile.
     fn pinned(&self, named: impl ToKey) -> (crate::Key, Option<crate::table::Pin>) {
         let key = self.key(&named);
         (key, self.engine.shards().pin(key, &named))
@@ -111,7 +110,7 @@ impl Retry {
         self
     }
 
-    /// Sets how long to go on, counted from the first attempt on the manager's clock. Default: no
+    /// Sets how long to continue, counted from the first attempt on the manager's clock. Default: no
     /// limit.
     ///
     /// A sleep that would go beyond the limit is cut short, and the attempt after it is the last
@@ -178,7 +177,7 @@ impl Retry {
         let owner = owner.into();
         let attempt = || locks.try_acquire(key, owner, ttl);
         let retrying = BlockingRetryable::retry(attempt, self.delays(locks));
-        retrying.sleep(sleep).when(is_passing).call()
+        retrying.sleep(sleep).when(is_transient).call()
     }
 
     /// Acquires a lease like [`acquire`](Self::acquire), without blocking the thread.
@@ -187,8 +186,7 @@ impl Retry {
     ///
     /// # Cancel safety
     ///
-    /// The future may be dropped at any time. Between attempts it holds neither a lease nor a place
-    /// in a queue.
+    /// The future may be dropped at any time. Between attempts it holds no lease, and is in no queue.
     ///
     /// # Errors
     ///
@@ -227,7 +225,7 @@ impl Retry {
         let owner = owner.into();
         let attempt = || ready(locks.try_acquire(key, owner, ttl));
         let retrying = Retryable::retry(attempt, self.delays(locks));
-        retrying.sleep(sleep).when(is_passing).await
+        retrying.sleep(sleep).when(is_transient).await
     }
 
     /// Returns the sleeps of one acquisition that begins now.
@@ -251,8 +249,8 @@ impl Default for Retry {
     }
 }
 
-/// Returns `true` if the cause of the error may pass by itself.
-fn is_passing(error: &AcquireError) -> bool {
+/// Returns `true` if the error is transient.
+fn is_transient(error: &AcquireError) -> bool {
     matches!(
         error,
         AcquireError::Held { .. }

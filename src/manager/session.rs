@@ -7,10 +7,10 @@ use crate::engine::ticks::{BadTtl, ENDLESS};
 use crate::engine::{Answers, Failure, Member, Op};
 use crate::error::{AcquireError, DurableError, SessionError};
 use crate::manager::Lease;
-use crate::manager::away::{Sent, Wait, blocking};
 use crate::manager::durable::{Durable, Losses};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
+use crate::manager::remote::{Sent, Wait, blocking};
 use crate::manager::{Acquire, LockManager};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::ShardState;
@@ -57,7 +57,7 @@ impl LockManager {
 /// over.
 ///
 /// The leases are independent otherwise: if one is revoked, its own guard reports that, and the
-/// session goes on. For keys that are needed together, use
+/// session continues. For keys that are needed together, use
 /// [`acquire_all`](crate::LockManager::acquire_all) or a [`Transaction`](crate::Transaction).
 ///
 /// If a panic drops the session, that counts as an unclean end, as if the session had expired: the
@@ -131,8 +131,7 @@ impl<'m> Session<'m> {
 
     /// Sets a lock-delay for the leases that the session acquires from now on.
     ///
-    /// If the session ends other than by [`close`](Self::close) or an ordinary drop, their keys are
-    /// kept free for `delay`; see [`Acquire::lock_delay`]. Consul's default is 15 s.
+    /// If the session ends other than by [`close`](Self::close) or an ordinary drop, their keys are blocked for `delay`; see [`Acquire::lock_delay`]. Consul's default is 15 s.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
         self
@@ -158,7 +157,7 @@ impl<'m> Session<'m> {
     }
 
     /// Returns the deadline of the session on the manager's clock: when it ends unless it is kept
-    /// alive, or when it was to end. Under a term it is no later than the end of that. For leases that have left a node, go by the
+    /// alive, or when it was to end. Under an authority lease (a *term*) it is never beyond the end of the term. For leases that have left a node, use the
     /// result of [`keep_alive`](Self::keep_alive), which has the terms of their next nodes.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
@@ -194,7 +193,7 @@ impl<'m> Session<'m> {
         drop(book);
         // Those that have come here with a deadline of their own.
         let is_here = |&(key, token): &(Key, u64)| engine.sessions().is_imported(key, token);
-        leases + moved.iter().filter(|it| is_here(it)).count()
+        leases + moved.iter().filter(|lock| is_here(lock)).count()
     }
 
     /// Returns `true` if the session holds no lease.
@@ -241,7 +240,7 @@ impl<'m> Session<'m> {
     /// Never shortens the session. Costs one compare-and-swap at most, whatever the number of
     /// leases; lock-free. Call it about three times in a TTL.
     ///
-    /// Under a term, the session lasts for its TTL all the same, but the returned deadline is no later than the end of the term.
+    /// Under an authority lease (a *term*), the session lasts for its TTL all the same, but the returned deadline is no later than the end of the term.
     ///
     /// # Errors
     ///
@@ -281,7 +280,7 @@ impl<'m> Session<'m> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any time. A call that was polled goes on.
+    /// May be dropped at any time. A call that was polled continues.
     pub async fn keep_alive_async(&self) -> Result<Timestamp, SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
@@ -368,7 +367,7 @@ impl<'m> Session<'m> {
         moved.retain(|&(key, _)| {
             shards
                 .refusal(key)
-                .is_some_and(|it| it.state == ShardState::Closed)
+                .is_some_and(|refusal| refusal.state == ShardState::Closed)
         });
         let mut book = self.core.book.lock();
         moved.retain(|lease| book.moved.remove(lease));
@@ -481,7 +480,7 @@ impl<'m> Session<'m> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping it before its first poll is like dropping the session. A call that was polled goes on.
+    /// Dropping it before its first poll is like dropping the session. A call that was polled continues.
     pub async fn close_async(self) -> Result<(), SessionError> {
         self.kept_open().end(Wait::Yield).await
     }

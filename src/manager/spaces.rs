@@ -47,7 +47,7 @@ impl InSpace<'_> {
             .engine
             .spaces()
             .renew(&self.space, self.name(), deadline);
-        renewed.map_err(|it| self.failure(it))
+        renewed.map_err(|gone| self.failure(gone))
     }
 
     pub(super) fn set_deadline(self, deadline: u64) -> Result<u64, RenewError> {
@@ -55,7 +55,7 @@ impl InSpace<'_> {
             .engine
             .spaces()
             .set_deadline(&self.space, self.name(), deadline);
-        set.map_err(|it| self.failure(it))
+        set.map_err(|gone| self.failure(gone))
     }
 
     pub(super) fn transfer(self, owner: OwnerId) -> Result<(), RenewError> {
@@ -63,7 +63,7 @@ impl InSpace<'_> {
             .engine
             .spaces()
             .transfer(&self.space, self.name(), owner.0);
-        let is_position = transferred.map_err(|it| self.failure(it))?;
+        let is_position = transferred.map_err(|gone| self.failure(gone))?;
         is_position
             .then_some(())
             .ok_or(RenewError::OfRange { token: self.token })

@@ -9,11 +9,10 @@ use super::LockManager;
 /// # Memory
 ///
 /// - *Buckets* take 8 bytes each, and there are 1.5 to 16 for each cell in use. Their number follows
-///   the leases that are out. A resize allocates new buckets, and frees the old ones once no thread
+///   the leases that are held. A resize allocates new buckets, and frees the old ones once no thread
 ///   refers to them. A thread refers to the buckets that it used last until it uses the manager
 ///   again, [trims](LockManager::trim) or ends.
-/// - *Cells* take 64 bytes each. Their number follows the *largest* number of leases that were ever
-///   out at once: one cell for each plain lease and each session, and one or two for each key that
+/// - *Cells* take 64 bytes each. Their number follows the *largest* number of leases that were ever held at once: one cell for each plain lease and each session, and one or two for each key that
 ///   has a queue. Cells are reused, but not freed before the manager is dropped: after ten million
 ///   leases at once, 610 MiB stay.
 /// - *Queues* belong to keys that are waited for, or held by a lease that is not plain. They are
@@ -26,7 +25,7 @@ use super::LockManager;
 ///
 /// To bound the memory, set [`max_keys`](crate::Builder::max_keys). To get it back, take a
 /// [`checkpoint`](LockManager::checkpoint) while no operation is under way, drop the manager, and
-/// [restore](crate::Builder::restore) it. Tokens go on rising, and holders can continue by token.
+/// [restore](crate::Builder::restore) it. Tokens continue rising, and holders can continue by token.
 ///
 /// The memory that the system reports for the program also depends on the allocator. glibc keeps
 /// freed blocks of up to 32 MiB: 46 to 60 MiB after those ten million leases, and next to nothing with
@@ -34,7 +33,7 @@ use super::LockManager;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Leases that are out, including expired ones that have not been reclaimed yet.
+    /// Leases that are held, including expired ones that have not been reclaimed yet.
     pub leases: usize,
     /// Leases that were granted since the start.
     pub granted: u64,

@@ -1,15 +1,14 @@
 //! Transactions: locks that are taken one by one, and released together.
 //!
-//! | file | job |
-//! |---|---|
-//! | this file | [`Transaction`]: begin, options, keep-alive, restart, prepare and commit |
-//! | `keys.rs`, `space.rs` | its locks on keys, and on positions and ranges |
-//! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads; restores |
-//! | `part.rs`, `part_lock.rs`, `moved.rs`, `checks.rs` | on a node: calls by id; locks that have left |
-//! | `asking.rs` | the state machine of one request |
-//! | `state.rs`, `list.rs`, `spare.rs` | how a lock is added, checked and released; the list of locks; their memory |
+//! - this file: [`Transaction`], with its options, keep-alive, restart, prepare and commit
+//! - `keys.rs`, `space.rs`: its locks on keys, and on positions and ranges
+//! - `savepoint.rs`, `handle.rs`, `resume.rs`: savepoints; other threads; restores
+//! - `part.rs`, `part_lock.rs`: on a node, calls by id
+//! - `moved.rs`, `checks.rs`: on a node, locks that have left
+//! - `request.rs`: the state machine of one request
+//! - `state.rs`: how a lock is added, checked and released
+//! - `list.rs`, `spare.rs`: the list of locks, and the reuse of its memory
 
-mod asking;
 mod checks;
 mod handle;
 mod keys;
@@ -17,6 +16,7 @@ mod list;
 mod moved;
 mod part;
 mod part_lock;
+mod request;
 mod resume;
 mod savepoint;
 mod space;
@@ -34,8 +34,8 @@ pub use self::part_lock::PartLock;
 pub use self::savepoint::Savepoint;
 pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
-use super::away::{self, Wait, blocking};
 use super::engine_ref::EngineRef;
+use super::remote::{self, Wait, blocking};
 use super::{LockManager, durable};
 use crate::engine::journal::CommitFailure;
 use crate::engine::{Engine, Op};
@@ -45,7 +45,7 @@ use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
 /// A savepoint, and the lengths of the transaction's lists at it.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct SavepointState {
     savepoint: Savepoint,
     locks: usize,
     strengthened: usize,
@@ -59,12 +59,12 @@ impl LockManager {
     ///
     /// A transaction has an identity of its own: two of one owner exclude each other and wait for each
     /// other like any two. Still, give each its own owner id if you can. Errors, snapshots and
-    /// [`waits_for`](Self::waits_for) name only the owner, and a search for a cycle looks at all
+    /// [`waits_for`](Self::waits_for) name only the owner, and a search for a cycle visits all
     /// transactions of a holder's owner.
     ///
     /// A lock that closes a cycle of transactions fails with
     /// [`Deadlock`](crate::AcquireError::Deadlock), however long the cycle is.
-    /// [`deadlock_victim`](crate::Builder::deadlock_victim) sets which of them gives way. A cycle through
+    /// [`deadlock_victim`](crate::Builder::deadlock_victim) sets which of them fails. A cycle through
     /// a wait for a permit is found within a third of the TTL.
     /// [`deadlock_detection`](crate::Builder::deadlock_detection) also finds cycles with acquisitions
     /// outside of transactions, but needs an owner id for each transaction.
@@ -183,7 +183,7 @@ impl Transaction<'_> {
     /// Call it before the first lock. Give the same age and owner to all parts of a transaction that spans
     /// several managers, and to each retry. Of equal ages, the lower owner id is the older.
     ///
-    /// In a cycle on this manager, the transaction then gives way to older ones only. With
+    /// In a cycle on this manager, the transaction then yields to older ones only. With
     /// [`deadlock_prevention`](crate::Builder::deadlock_prevention), no cycle of such transactions can form
     /// at all, across any number of managers. Each lock then takes the mutex of its key for a moment.
     pub fn with_age(mut self, age: u64) -> Self {
@@ -232,9 +232,9 @@ impl Transaction<'_> {
     /// A lock that gets a stronger mode gets a new token, too.
     #[must_use]
     pub fn token(&self, key: impl ToKey) -> Option<FencingToken> {
-        let place = self.state.locks.place_of(self.key_of(&key))?;
+        let index = self.state.locks.index_of(self.key_of(&key))?;
         Some(FencingToken::granted(
-            self.state.locks.places()[place].token,
+            self.state.locks.with_holes()[index].token,
         ))
     }
 
@@ -246,7 +246,7 @@ impl Transaction<'_> {
             .state
             .rare
             .iter()
-            .flat_map(|it| it.moved.iter().copied());
+            .flat_map(|rare| rare.moved.iter().copied());
         let all = self.state.locks.from(0).map(Lock::name).chain(moved);
         all.map(|(key, token)| (key, FencingToken::granted(token)))
     }
@@ -256,7 +256,7 @@ impl Transaction<'_> {
     ///
     /// Call it about three times in a TTL. Costs one compare-and-swap for each lock on a key.
     ///
-    /// Under a term, the locks last for the TTL all the same, but the returned time is no later than the end of the term.
+    /// Under an authority lease (a *term*), the locks last for the TTL all the same, but the returned time is no later than the end of the term.
     ///
     /// # Errors
     ///
@@ -277,7 +277,7 @@ impl Transaction<'_> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any time. A call that was polled goes on.
+    /// May be dropped at any time. A call that was polled continues.
     pub async fn keep_alive_async(&self) -> Result<Option<Timestamp>, TransactionError> {
         self.keep_alive_with(Wait::Yield).await
     }
@@ -286,18 +286,18 @@ impl Transaction<'_> {
         let (engine, state) = (self.engine.get(), &self.state);
         state.check_running(engine)?;
         let locks = state.locks.from(0).map(Lock::name);
-        let (first, away) = engine
+        let (first, remote) = engine
             .transactions()
             .renew_all(locks, state.ttl, |_, _| true);
-        let elsewhere = if away.is_empty() {
+        let elsewhere = if remote.is_empty() {
             None
         } else {
-            let sent = away::send(engine, &away, Op::Renew(state.ttl), state.member());
+            let sent = remote::send(engine, &remote, Op::Renew(state.ttl), state.member());
             Some(sent.outcome(engine, wait).await)
         };
         let first = first.and_then(|first| {
             let elsewhere = elsewhere
-                .map(|it| engine.forward().judge(&it))
+                .map(|outcome| engine.forward().judge(&outcome))
                 .transpose()?;
             Ok(first.into_iter().chain(elsewhere).min())
         });
@@ -308,7 +308,7 @@ impl Transaction<'_> {
     /// Returns the time at which the first lock ends, unless the transaction is
     /// [kept alive](Self::keep_alive). `None` if it has none.
     ///
-    /// Under a term it is no later than the end of that. If a lock is no longer there, that time is not in the future.
+    /// Under an authority lease (a *term*) it is never beyond the end of the term. If a lock is no longer there, that time is not in the future.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         let engine = self.engine.get();
@@ -317,17 +317,17 @@ impl Transaction<'_> {
             engine.time.tick_of(engine.time.now()),
         );
         let locks = self.state.locks.from(0).map(Lock::name);
-        let (away, here): (Vec<_>, Vec<_>) =
+        let (remote, here): (Vec<_>, Vec<_>) =
             locks.partition(|&lock| transactions.is_exported(lock));
         let of = |&(key, token): &(Key, u64)| {
             let deadline = transactions.deadline(key, token).unwrap_or(now);
             deadline.min(engine.authority().term_end(key, token))
         };
         let ask = || {
-            let sent = away::send(engine, &away, Op::Check, self.state.member());
+            let sent = remote::send(engine, &remote, Op::Check, self.state.member());
             blocking(sent.outcome(engine, Wait::Block)).result()
         };
-        let elsewhere = (!away.is_empty()).then(|| ask().unwrap_or(now));
+        let elsewhere = (!remote.is_empty()).then(|| ask().unwrap_or(now));
         let first = here.iter().map(of).chain(elsewhere).min();
         first.map(|tick| engine.time.start_of(tick))
     }
@@ -335,7 +335,7 @@ impl Transaction<'_> {
     /// Releases all locks, and begins the transaction again with the age that it had.
     ///
     /// Call it after an error that [`needs_restart`](crate::AcquireError::needs_restart). From then on the
-    /// transaction gives way only to older ones in a deadlock, so a large one gets through among small ones.
+    /// transaction yields only to older ones in a deadlock, so small transactions can't starve a large one.
     /// Its handles and options stay, and its savepoints end.
     ///
     /// # Examples
@@ -404,8 +404,8 @@ impl Transaction<'_> {
         state.check(engine)?;
         if engine.shards().has_exported() {
             // First a check that changes nothing: no call takes the prepared state back from another node.
-            away::confirm(engine, state.unlocking(), wait).await?;
-            state.confirm_away(engine, Op::Check, wait).await?;
+            remote::confirm(engine, state.unlocking(), wait).await?;
+            state.confirm_remote(engine, Op::Check, wait).await?;
         }
         if let Some(core) = &state.core {
             let mut published = core.state.lock();
@@ -428,7 +428,7 @@ impl Transaction<'_> {
         // An export reads the phase after it has marked its shard. So it has the new one, or this check finds the mark.
         if engine.shards().has_exported() {
             state.check(engine)?;
-            state.confirm_away(engine, Op::Prepare, wait).await?;
+            state.confirm_remote(engine, Op::Prepare, wait).await?;
         }
         let Some(commit) = commit else {
             return Ok(());
@@ -450,8 +450,8 @@ impl Transaction<'_> {
     ///
     /// # Errors
     ///
-    /// [`TransactionError::Lost`] if a lock was over before, and [`TransactionError::Aborted`]. What was read
-    /// or written under it may be out of date: undo it, and begin again. A fenced resource has rejected such
+    /// [`TransactionError::Lost`] if a lock was over before, and [`TransactionError::Aborted`]. Reads and writes
+    /// under it may be out of date: undo them, and begin again. A fenced resource has rejected such
     /// writes if another owner was faster. [`TransactionError::AuthorityLost`] if a term had lapsed, so that another
     /// manager may have granted a key. On a node, [`TransactionError::Moved`] if no lock is known to be lost, but the next
     /// node of one has not answered, or [`TransactionError::Moving`] during that move.
@@ -478,7 +478,7 @@ impl Transaction<'_> {
             sent = calls;
             Ok(())
         });
-        released.and(away::confirm(engine, &sent, Wait::Yield).await)
+        released.and(remote::confirm(engine, &sent, Wait::Yield).await)
     }
 }
 

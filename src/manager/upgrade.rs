@@ -1,4 +1,4 @@
-//! Upgrades that wait for their turn: the state machine of `acquire.rs`, for a lease that there is already.
+//! Upgrades that wait for their turn: the state machine of `acquire.rs`, for an existing lease.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::Lease;
 use super::acquire::State;
-use super::away::Wait;
+use super::remote::Wait;
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, Remedy};
 use crate::queue::{Acquired, Entered, PlainRequest, Request};
@@ -211,7 +211,9 @@ impl Upgrading {
         match waiter.poll(context) {
             Poll::Ready(answer) => {
                 self.state = State::Done;
-                Poll::Ready(learn(lease, answer, self.wait).map_err(|error| explain(lease, error)))
+                Poll::Ready(
+                    take_answer(lease, answer, self.wait).map_err(|error| explain(lease, error)),
+                )
             }
             Poll::Pending => Poll::Pending,
         }
@@ -273,7 +275,7 @@ fn explain(lease: &Lease<'_>, error: AcquireError) -> AcquireError {
 
 /// Takes the waiter's answer. If the stronger lease is over by now, the old one is over as well, and
 /// another owner may have had the key since. So nothing is left to upgrade or to wait for.
-fn learn(
+fn take_answer(
     lease: &mut Lease<'_>,
     answer: Result<Acquired, AcquireError>,
     wait: Wait,

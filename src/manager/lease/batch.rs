@@ -6,7 +6,7 @@ use super::confined::Release;
 use super::{Lease, unreleased};
 use crate::engine::CHUNK;
 use crate::error::ReleaseError;
-use crate::manager::away::{Wait, blocking};
+use crate::manager::remote::{Wait, blocking};
 
 impl<'m> Lease<'m> {
     /// Releases many leases. The answers are those of single calls of [`release`](Self::release),
@@ -21,7 +21,7 @@ impl<'m> Lease<'m> {
     /// once for 32 leases. In a small table with the default clock this makes single calls.
     ///
     /// The gain is in memory latency, as with
-    /// [`try_acquire_many`](crate::LockManager::try_acquire_many): for leases that have been out so
+    /// [`try_acquire_many`](crate::LockManager::try_acquire_many): for leases that have been held so
     /// long that they have left the processor's caches. It needs leases of one manager at a time;
     /// if the leases of several managers are mixed, they are released one by one. The returned
     /// vector costs one allocation, which [`release_many_into`](Self::release_many_into) avoids.
@@ -113,10 +113,10 @@ impl<'m> Lease<'m> {
             }
         }
         let mut wait = Wait::Block;
-        for (place, release, lease) in forwarded {
-            answers[place] = blocking(release.result(lease.engine.get(), wait));
+        for (index, release, lease) in forwarded {
+            answers[index] = blocking(release.result(lease.engine.get(), wait));
             // The other calls have had as much time.
-            if matches!(answers[place], Err(ReleaseError::NotServed { .. })) {
+            if matches!(answers[index], Err(ReleaseError::NotServed { .. })) {
                 wait = Wait::Skip;
             }
         }
@@ -131,8 +131,8 @@ impl<'m> Lease<'m> {
         let mut chunk = [const { None }; CHUNK];
         loop {
             let mut count = 0;
-            for (place, lease) in chunk.iter_mut().zip(&mut leases) {
-                *place = Some(lease);
+            for (slot, lease) in chunk.iter_mut().zip(&mut leases) {
+                *slot = Some(lease);
                 count += 1;
             }
             Self::release_chunk(&mut chunk[..count], answers);
@@ -159,14 +159,14 @@ impl<'m> Lease<'m> {
         }
         let (engine, mut now) = (ptr::from_ref(engine), engine.time.now());
         // In place, since moving a guard costs about as much as releasing its lease.
-        for place in leases {
-            let Some(lease) = place else { continue };
+        for slot in leases {
+            let Some(lease) = slot else { continue };
             answers.push(if ptr::eq(lease.engine.get(), engine) {
                 lease.release_in_chunk(&mut now)
             } else {
                 lease.release_in_chunk(&mut lease.engine.get().time.now())
             });
-            *place = None;
+            *slot = None;
         }
     }
 

@@ -1,4 +1,4 @@
-//! The calls of a guard on a node or under a term, where the table does not have the last word
+//! The calls of a guard on a node or under a term, where the table alone does not decide
 //! (`engine/lease/holder.rs`).
 
 use std::time::Duration;
@@ -7,8 +7,8 @@ use super::{Lease, bad_ttl, release_error, renew_error};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Failure, Member, Op, ReleaseFailure};
 use crate::error::{DurableError, ReleaseError, RenewError};
-use crate::manager::away::{self, Sent, Wait, blocking};
 use crate::manager::durable::{Durable, Losses};
+use crate::manager::remote::{self, Sent, Wait, blocking};
 use crate::queue::LockName;
 use crate::table::{FIRST_ENTRY, Handle, Wide};
 use crate::types::{FencingToken, Key, Mode, Timestamp};
@@ -26,7 +26,7 @@ impl Lease<'_> {
     /// Asks the node that has the lease now. Returns the tick until which it is safe there.
     async fn ask(&self, op: Op, member: Member, wait: Wait) -> Result<u64, RenewError> {
         let engine = self.engine.get();
-        let sent = away::send(engine, &[self.lock_name()], op, member);
+        let sent = remote::send(engine, &[self.lock_name()], op, member);
         let outcome = sent.outcome(engine, wait).await;
         match outcome.result() {
             Ok(until) => Ok(until),
@@ -82,7 +82,7 @@ impl Lease<'_> {
                 .renewal(now, ttl)
                 .map_err(|bad| bad_ttl(ttl, bad))?;
             let deadline = match engine.terms().deadline(self.key(), now, ttl) {
-                // The term may be back in time, and the lease may be over whatever the term is.
+                // The term may be renewed in time, and the lease may be over whatever the term is.
                 Err(BadTtl::NoAuthority) if engine.shards().is_node() => {
                     engine.time.deadline_of(now, ttl)
                 }
@@ -97,7 +97,8 @@ impl Lease<'_> {
                 }
                 _ => engine.leases().renew_by_key(&name, deadline, now),
             };
-            let deadline = self.note(renewed.map_err(|it| renew_error(it, self.token()))?);
+            let deadline =
+                self.note(renewed.map_err(|failure| renew_error(failure, self.token()))?);
             let until = engine.authority().confirm(self.lock_name(), deadline);
             until.ok_or(RenewError::AuthorityLost)
         })
@@ -138,7 +139,7 @@ impl Lease<'_> {
         let (engine, mode) = (self.engine.get(), Mode::Shared);
         let change = || engine.leases().weaken(&self.name(), mode);
         let Some(weaker) = engine.shards().for_holder(self.key(), change) else {
-            // Before the call: cancelled or unanswered, it goes on. So the guard must not count on its old mode (I1).
+            // Before the call: cancelled or unanswered, it continues. So the guard must not rely on its old mode (I1).
             let old = self.handle().mode::<Wide>();
             let new = if old.covers(mode) { mode } else { old };
             self.note((
@@ -180,7 +181,7 @@ impl Lease<'_> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any time. A call that was polled goes on.
+    /// May be dropped at any time. A call that was polled continues.
     pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
         if self.engine.is_closed() {
             return Err(RenewError::Closed);
@@ -200,7 +201,7 @@ impl Lease<'_> {
     ///
     /// # Cancel safety
     ///
-    /// A call that was polled goes on, so count on the shared mode only.
+    /// A call that was polled continues, so rely on the shared mode only.
     pub async fn downgrade_async(&mut self) -> Result<(), RenewError> {
         self.downgrade_with(Wait::Yield).await
     }
@@ -253,14 +254,14 @@ pub(super) enum Release {
 }
 
 impl Release {
-    /// What follows a release that has not found its lease in force here.
+    /// The next step of a release that has not found its lease in force here.
     fn after(engine: &Engine, lease: LockName, why: ReleaseFailure, member: Member) -> Self {
         Self::Done(Err(match why {
             ReleaseFailure::Ended(ended) => release_error(ended, FencingToken::granted(lease.1)),
             ReleaseFailure::Lapsed => ReleaseError::AuthorityLost,
             ReleaseFailure::Exported => {
                 let op = Op::Release { unclean: false };
-                return Self::Forwarded(away::send(engine, &[lease], op, member));
+                return Self::Forwarded(remote::send(engine, &[lease], op, member));
             }
         }))
     }
@@ -283,7 +284,7 @@ impl Release {
     }
 }
 
-/// The release of a guard whose bucket has changed since its grant, or whose term needs a look.
+/// The release of a guard whose bucket has changed since its grant, or whose term has to be checked.
 #[cold]
 #[inline(never)]
 pub(super) fn release_slow(
@@ -299,7 +300,7 @@ pub(super) fn release_slow(
     }
 }
 
-/// What a holder is told after a release that has not found its lease in force here.
+/// The error of a release that has not found its lease in force here.
 #[cold]
 #[inline(never)]
 pub(super) fn unreleased(

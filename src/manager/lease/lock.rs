@@ -4,7 +4,7 @@ use super::{Lease, unreleased};
 use crate::engine::{Member, Op, ReleaseFailure};
 use crate::error::ReleaseError;
 use crate::manager::Lost;
-use crate::manager::away::Wait;
+use crate::manager::remote::Wait;
 use crate::sync::Ordering;
 use crate::table::Ended;
 

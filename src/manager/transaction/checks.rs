@@ -14,7 +14,7 @@ use crate::queue::LockName;
 
 /// See the head of this file. Some of the locks may have been released since.
 #[derive(Debug, Default)]
-pub(super) struct Away {
+pub(super) struct RemoteLocks {
     ungrouped: BTreeSet<LockName>,
     groups: BTreeMap<Stamp, Group>,
 }
@@ -27,7 +27,7 @@ struct Group {
     locks: BTreeSet<LockName>,
 }
 
-impl Away {
+impl RemoteLocks {
     #[inline(always)]
     pub(super) fn is_empty(&self) -> bool {
         self.ungrouped.is_empty() && self.groups.is_empty()
@@ -47,7 +47,7 @@ impl Away {
             if group.until <= tick {
                 self.ungrouped.append(&mut group.locks);
             }
-            while group.locks.first().is_some_and(|it| !is_held(it)) {
+            while group.locks.first().is_some_and(|lock| !is_held(lock)) {
                 group.locks.pop_first();
             }
             !group.locks.is_empty()
@@ -62,14 +62,17 @@ impl Away {
     pub(super) fn take_stale(&mut self, outcome: &Outcome) -> Vec<LockName> {
         let mut stale = vec![];
         self.groups.retain(|&stamp, group| {
-            let first = group.locks.first().and_then(|it| outcome.checked.get(it));
+            let first = group
+                .locks
+                .first()
+                .and_then(|lock| outcome.checked.get(lock));
             let is_same = first.is_some_and(|&(_, new)| new == Some(stamp));
             if !is_same {
                 stale.extend(
                     group
                         .locks
                         .iter()
-                        .filter(|it| !outcome.checked.contains_key(it)),
+                        .filter(|lock| !outcome.checked.contains_key(lock)),
                 );
                 self.ungrouped.append(&mut group.locks);
             }

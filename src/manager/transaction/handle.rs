@@ -6,7 +6,7 @@ use super::Transaction;
 use crate::engine::ticks::ENDLESS;
 use crate::engine::{Engine, Failure};
 use crate::error::TransactionError;
-use crate::manager::away::{Sent, Wait, blocking};
+use crate::manager::remote::{Sent, Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
 use crate::types::{OwnerId, Timestamp};
@@ -76,7 +76,7 @@ impl TransactionHandle {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any time. A call that was polled goes on.
+    /// May be dropped at any time. A call that was polled continues.
     pub async fn keep_alive_async(&self) -> Result<Option<Timestamp>, TransactionError> {
         self.keep_alive_with(Wait::Yield).await
     }
@@ -85,8 +85,8 @@ impl TransactionHandle {
         let (engine, core) = (&*self.engine, &*self.core);
         let (first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
         let is_exported = |lock: &(_, _)| engine.transactions().is_exported(*lock);
-        let away = || core.locks().into_iter().find(is_exported);
-        let lock = answers.outcome().is_none().then(away).flatten();
+        let remote = || core.locks().into_iter().find(is_exported);
+        let lock = answers.outcome().is_none().then(remote).flatten();
         let mut outcome = Sent { answers, lock }.outcome(engine, wait).await;
         // Meanwhile the transaction may have ended, or have given a lock up.
         if !outcome.failed.is_empty() {

@@ -8,20 +8,20 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::Transaction;
-use super::asking::{Answer, Asking};
+use super::request::{Answer, LockRequest};
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, TransactionError};
-use crate::manager::away::{Wait, blocking};
+use crate::manager::remote::{Wait, blocking};
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
 impl<'m> Transaction<'m> {
     #[inline(always)]
-    fn ask(&mut self, named: &impl ToKey, mode: Mode) -> Asking<'_> {
+    fn ask(&mut self, named: &impl ToKey, mode: Mode) -> LockRequest<'_> {
         let engine = self.engine.get();
         let key = Key::of_name(named, self.state.slot, &engine.seed);
         let wants_name = engine.shards().wants_names();
         let target = wants_name.then(|| self.state.note_name(engine, key, named));
-        Asking::new((engine, &mut self.state), key, mode, target.flatten())
+        LockRequest::new((engine, &mut self.state), key, mode, target.flatten())
     }
 
     /// Locks `key` now, or returns why that is not possible. Never waits for the key.
@@ -56,7 +56,7 @@ impl<'m> Transaction<'m> {
     /// Those of [`LockManager::acquire`](crate::LockManager::acquire) and of
     /// [`try_lock`](Self::try_lock). If the error [`needs_restart`](AcquireError::needs_restart), as
     /// [`Deadlock`](AcquireError::Deadlock) does, call [`restart`](Self::restart) so that the others
-    /// can go on. A transaction that has a lock does not wait for a place within
+    /// can continue. A transaction that has a lock does not wait for capacity under
     /// [`max_keys`](crate::Builder::max_keys): it fails with
     /// [`CapacityExceeded`](AcquireError::CapacityExceeded).
     #[inline(always)]
@@ -67,14 +67,14 @@ impl<'m> Transaction<'m> {
     /// Releases one lock before the end of the transaction, and returns `false` if it has none on `key`.
     ///
     /// Two-phase locking ends here: another transaction may change the key before this one commits. Use
-    /// it for a row that was only looked at, or under read committed. The key of a position or a range is
+    /// it for a row that was only read, or under read committed. The key of a position or a range is
     /// that of [`Space::key`](crate::Space::key).
     ///
     /// # Errors
     ///
     /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moving` or `Moved` on a node that
-    /// [forwards](crate::Node::forward_with), the release goes on and the transaction no longer has the lock. A repeated call,
-    /// `prepare` and `commit` tell whether it was in force.
+    /// [forwards](crate::Node::forward_with), the release continues and the transaction no longer has the lock. A repeated call,
+    /// `prepare` and `commit` report whether it was in force.
     ///
     /// # Examples
     ///
@@ -101,19 +101,19 @@ impl<'m> Transaction<'m> {
     ///
     /// # Cancel safety
     ///
-    /// A call that was polled goes on, and the transaction no longer has that lock.
+    /// A call that was polled continues, and the transaction no longer has that lock.
     pub async fn unlock_async(&mut self, key: impl ToKey) -> Result<bool, TransactionError> {
         self.unlock_with(self.key_of(&key), Wait::Yield).await
     }
 
     async fn unlock_with(&mut self, key: Key, wait: Wait) -> Result<bool, TransactionError> {
-        let Some(place) = self.state.locks.place_of(key) else {
+        let Some(index) = self.state.locks.index_of(key) else {
             return self
                 .state
                 .confirm_unlock(self.engine.get(), key, wait)
                 .await;
         };
-        self.state.unlock(self.engine.get(), place, wait).await?;
+        self.state.unlock(self.engine.get(), index, wait).await?;
         Ok(true)
     }
 }
@@ -124,12 +124,12 @@ impl<'m> Transaction<'m> {
 /// # Cancel safety
 ///
 /// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it has.
-/// If its next wait is for the same key, it gets its old place back. So a wait in slices loses no turn,
+/// If its next wait is for the same key, it gets its old position back. So a wait in slices loses no turn,
 /// except one that comes between two slices.
 ///
 /// A stronger mode that was granted at that moment stays, with its new [token](Transaction::token).
 #[must_use = "a lock does nothing until it is awaited or waited for"]
-pub struct TransactionLock<'t, 'm>(Asking<'t>, PhantomData<&'t mut Transaction<'m>>);
+pub struct TransactionLock<'t, 'm>(LockRequest<'t>, PhantomData<&'t mut Transaction<'m>>);
 
 impl TransactionLock<'_, '_> {
     /// Blocks the thread until the key is locked.
@@ -176,7 +176,7 @@ pub(super) fn as_timeout(refusal: AcquireError) -> AcquireError {
     }
 }
 
-impl Asking<'_> {
+impl LockRequest<'_> {
     #[inline(always)]
     pub(super) fn wait(self, timeout: Option<Duration>) -> Answer {
         self.answer_or(|this| this.block(timeout))

@@ -12,7 +12,7 @@ use crate::types::{Key, Mode};
 pub(super) const FEW: usize = 128;
 /// So many locks that the filter does not know are searched rather than added to it.
 const SCANNED: usize = 16;
-/// Room for so many locks is made at first.
+/// The first capacity of the list.
 const FIRST: usize = 16;
 /// Another transaction has taken the lock.
 const RESUMED: u32 = 1 << 31;
@@ -23,7 +23,7 @@ const _: () = assert!(size_of::<Lock>() == 48);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lock {
     pub(super) key: Key,
-    /// 0 if the lock was released early, and only its place is left.
+    /// 0 if the lock was released early, and left a hole.
     pub(super) token: u64,
     /// Where the lease was granted. If it has changed since, its release takes longer.
     pub(super) handle: Handle,
@@ -79,85 +79,86 @@ impl Lock {
     }
 }
 
-/// A set of keys that errs on one side: it has all that were added, and some others. Most keys of a transaction are
+/// A Bloom filter of keys: it has all that were added, and some others. Most keys of a transaction are
 /// locked once, and need not be searched for among the others.
 #[derive(Debug, Default)]
 struct KeyFilter([u64; 8]);
 
 impl KeyFilter {
     #[inline(always)]
-    fn place(key: Key) -> (usize, u64) {
+    fn bit_of(key: Key) -> (usize, u64) {
         let raw = key.as_raw();
         let mixed = (raw as u64 ^ (raw >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 55;
         ((mixed >> 6) as usize, 1 << (mixed & 63))
     }
 }
 
-/// See the head of this file. A lock keeps its *place*, its index in the list, until the list is compacted.
+/// A lock keeps its index in the list until the list is compacted.
 #[derive(Debug, Default)]
 pub(super) struct LockList {
-    places: Vec<Lock>,
-    /// `seen` and `index` know the locks before this place. A lock on a free key needs neither, and leaves them behind.
+    locks: Vec<Lock>,
+    /// `seen` and `by_key` cover the locks before this index. A lock on a free key needs neither,
+    /// and does not update them.
     known: usize,
     /// The keys of those locks, and maybe others.
     seen: KeyFilter,
-    /// The number of places without a lock.
+    /// The number of holes, which released locks have left.
     holes: usize,
-    /// The places of the keys, if there are more than [`FEW`] places.
+    /// The indexes of the keys, if the list is longer than [`FEW`].
     #[expect(clippy::box_collection, reason = "most transactions have none")]
-    index: Option<Box<HashMap<Key, usize, RandomState>>>,
+    by_key: Option<Box<HashMap<Key, usize, RandomState>>>,
 }
 
 impl LockList {
     pub(super) fn len(&self) -> usize {
-        self.places.len() - self.holes
+        self.locks.len() - self.holes
     }
 
     /// With the holes.
     #[inline(always)]
-    pub(super) fn places(&self) -> &[Lock] {
-        &self.places
+    pub(super) fn with_holes(&self) -> &[Lock] {
+        &self.locks
     }
 
-    /// The locks from that place on.
+    /// The locks from that index on.
     pub(super) fn from(&self, first: usize) -> impl Iterator<Item = &Lock> {
-        self.places[first..].iter().filter(|lock| lock.token != 0)
+        self.locks[first..].iter().filter(|lock| lock.token != 0)
     }
 
     /// For changes of anything but the key.
-    pub(super) fn at(&mut self, place: usize) -> &mut Lock {
-        &mut self.places[place]
+    pub(super) fn at(&mut self, index: usize) -> &mut Lock {
+        &mut self.locks[index]
     }
 
-    pub(super) fn place_of(&self, key: Key) -> Option<usize> {
-        let (word, bit) = KeyFilter::place(key);
-        let first = match &self.index {
+    pub(super) fn index_of(&self, key: Key) -> Option<usize> {
+        let (word, bit) = KeyFilter::bit_of(key);
+        let first = match &self.by_key {
             _ if self.seen.0[word] & bit == 0 => self.known,
-            Some(index) if index.contains_key(&key) => return index.get(&key).copied(),
+            Some(by_key) if by_key.contains_key(&key) => return by_key.get(&key).copied(),
             Some(_) => self.known,
             None => 0,
         };
-        let mut rest = self.places[first..].iter();
-        Some(first + rest.position(|it| it.key == key && it.token != 0)?)
+        let mut rest = self.locks[first..].iter();
+        Some(first + rest.position(|lock| lock.key == key && lock.token != 0)?)
     }
 
     /// Whether it has a lock on the key. A series of such calls takes constant time for each.
     #[inline]
     pub(super) fn has(&mut self, key: Key) -> bool {
-        if self.places.len() > self.known + SCANNED {
+        if self.locks.len() > self.known + SCANNED {
             self.catch_up();
         }
-        self.place_of(key).is_some()
+        self.index_of(key).is_some()
     }
 
     /// Adds a lock. Its key is new, or the earlier lock on it is lost.
     #[inline(always)]
     pub(super) fn push(&mut self, lock: Lock) {
-        if self.places.len() == self.places.capacity() {
+        if self.locks.len() == self.locks.capacity() {
             self.grow();
         }
-        self.places.push(lock);
-        if self.places.len() > FEW {
+        self.locks.push(lock);
+        if self.locks.len() > FEW {
             self.catch_up();
         }
     }
@@ -165,49 +166,51 @@ impl LockList {
     #[cold]
     #[inline(never)]
     fn grow(&mut self) {
-        self.places.reserve(FIRST);
+        self.locks.reserve(FIRST);
     }
 
-    /// Makes `seen` and `index` know all locks.
+    /// Makes `seen` and `by_key` cover all locks.
     #[cold]
     #[inline(never)]
     fn catch_up(&mut self) {
-        if self.places.len() > FEW && self.index.is_none() {
-            (self.index, self.known) = (Some(Box::default()), 0);
+        if self.locks.len() > FEW && self.by_key.is_none() {
+            (self.by_key, self.known) = (Some(Box::default()), 0);
         }
-        let new = self.places.iter().enumerate().skip(self.known);
-        for (place, lock) in new.filter(|(_, lock)| lock.token != 0) {
-            let (word, bit) = KeyFilter::place(lock.key);
+        let new = self.locks.iter().enumerate().skip(self.known);
+        for (index, lock) in new.filter(|(_, lock)| lock.token != 0) {
+            let (word, bit) = KeyFilter::bit_of(lock.key);
             self.seen.0[word] |= bit;
-            if let Some(index) = &mut self.index {
-                index.entry(lock.key).or_insert(place);
+            if let Some(by_key) = &mut self.by_key {
+                by_key.entry(lock.key).or_insert(index);
             }
         }
-        self.known = self.places.len();
+        self.known = self.locks.len();
     }
 
-    /// Takes out the lock at that place, and leaves a hole.
-    pub(super) fn remove(&mut self, place: usize) {
-        let lock = &mut self.places[place];
+    /// Takes out the lock at that index, and leaves a hole.
+    pub(super) fn remove(&mut self, index: usize) {
+        let lock = &mut self.locks[index];
         lock.token = 0;
         self.holes += 1;
-        if let Some(index) = &mut self.index {
-            index.remove(&lock.key);
+        if let Some(by_key) = &mut self.by_key {
+            by_key.remove(&lock.key);
         }
     }
 
-    /// Takes out the locks from that place on.
+    /// Takes out the locks from that index on.
     pub(super) fn truncate(&mut self, first: usize) {
         self.known = self.known.min(first);
-        for lock in self.places.drain(first..) {
-            match &mut self.index {
+        for lock in self.locks.drain(first..) {
+            match &mut self.by_key {
                 _ if lock.token == 0 => self.holes -= 1,
-                Some(index) if index.get(&lock.key) >= Some(&first) => _ = index.remove(&lock.key),
+                Some(by_key) if by_key.get(&lock.key) >= Some(&first) => {
+                    by_key.remove(&lock.key);
+                }
                 _ => {}
             }
         }
         if first <= FEW {
-            self.index = None;
+            self.by_key = None;
         }
         if first == 0 {
             self.seen = KeyFilter::default();
@@ -217,12 +220,12 @@ impl LockList {
     /// Takes out all locks of a transaction that has ended.
     #[inline(always)]
     pub(super) fn clear(&mut self) {
-        self.places.clear();
+        self.locks.clear();
         self.known = 0;
     }
 
     pub(super) fn is_small(&self) -> bool {
-        self.places.capacity() <= FEW
+        self.locks.capacity() <= FEW
     }
 
     /// Makes a small list that was cleared a new one. It has no index.
@@ -231,7 +234,7 @@ impl LockList {
         (self.seen, self.holes) = Default::default();
     }
 
-    /// Closes the holes if they are the greater part, and returns whether it has. `marks` are rising places, which move
+    /// Closes the holes if they are the greater part, and returns whether it has. `marks` are rising indexes, which move
     /// with their locks.
     pub(super) fn compact<'m>(&mut self, marks: impl Iterator<Item = &'m mut usize>) -> bool {
         if self.holes <= self.len() + FIRST {
@@ -239,9 +242,9 @@ impl LockList {
         }
         let (mut old, mut new) = (0, 0);
         for mark in marks {
-            new += self.places[old..*mark]
+            new += self.locks[old..*mark]
                 .iter()
-                .filter(|it| it.token != 0)
+                .filter(|lock| lock.token != 0)
                 .count();
             old = std::mem::replace(mark, new);
         }

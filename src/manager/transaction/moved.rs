@@ -1,6 +1,7 @@
-//! What a transaction's [`State`] does on a node: with locks that have left, and as one request of a part.
+//! The methods of a transaction's [`State`] on a node: for locks that have left, and as one request
+//! of a part.
 //!
-//! A lock that has left stays in the list. If the node forwards, the check after a grant notes it as *away*, and the request
+//! A lock that has left stays in the list. If the node forwards, the check after a grant records it as *remote*, and the request
 //! then asks its next node before it answers. Otherwise the check fails with `Moved`.
 
 use std::iter::successors;
@@ -11,7 +12,7 @@ use super::list::Lock;
 use super::state::State;
 use crate::engine::{Engine, Member, Op, Outcome};
 use crate::error::TransactionError;
-use crate::manager::away::{self, Sent, Wait};
+use crate::manager::remote::{self, Sent, Wait};
 use crate::queue::{Acquired, LockName, Part, Phase, TransactionCore};
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle};
@@ -20,7 +21,7 @@ use crate::types::{HolderId, Key, Mode};
 /// A request in a space gets the names of so many locks of its part. With more, the space searches for them.
 const FEW_LOCKS: usize = 16;
 
-/// The calls for the locks that are away.
+/// The calls for the locks that are remote.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) sent: Sent,
@@ -31,7 +32,7 @@ pub(super) struct Asked {
 }
 
 impl State {
-    /// What another node has to know of it.
+    /// The transaction, as another node has to know it.
     pub(super) fn member(&self) -> Member {
         self.core
             .as_ref()
@@ -40,12 +41,14 @@ impl State {
 
     /// Whether a lock was on another node at the last check.
     #[inline(always)]
-    pub(super) fn has_away(&self) -> bool {
-        self.rare.as_ref().is_some_and(|rare| !rare.away.is_empty())
+    pub(super) fn has_remote(&self) -> bool {
+        self.rare
+            .as_ref()
+            .is_some_and(|rare| !rare.remote.is_empty())
     }
 
     pub(super) fn token_of(&self, key: Key) -> Option<u64> {
-        Some(self.locks.places()[self.locks.place_of(key)?].token)
+        Some(self.locks.with_holes()[self.locks.index_of(key)?].token)
     }
 
     /// Called once a new token is published. If its export came first, its next node knows of no automatic renewal.
@@ -60,17 +63,18 @@ impl State {
         }
     }
 
-    /// Asks the nodes of the locks that are away. `None` if there are none.
+    /// Asks the nodes of the locks that are remote. `None` if there are none.
     #[inline(always)]
-    pub(super) fn ask_away(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
-        self.has_away().then(|| self.ask_away_slow(engine, op))?
+    pub(super) fn ask_remote(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
+        self.has_remote()
+            .then(|| self.ask_remote_slow(engine, op))?
     }
 
     #[cold]
-    fn ask_away_slow(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
+    fn ask_remote_slow(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
         let (time, locks) = (&engine.time, &self.locks);
         let is_held = |&(key, token): &LockName| {
-            (locks.place_of(key)).is_some_and(|at| locks.places()[at].token == token)
+            (locks.index_of(key)).is_some_and(|at| locks.with_holes()[at].token == token)
         };
         // A stamp stands only for a check.
         let tick = if op == Op::Check {
@@ -78,8 +82,8 @@ impl State {
         } else {
             u64::MAX
         };
-        let away = self.rare.as_mut()?.away.choose(tick, is_held);
-        self.ask_for(engine, &away, op)
+        let remote = self.rare.as_mut()?.remote.choose(tick, is_held);
+        self.ask_for(engine, &remote, op)
     }
 
     fn ask_for(&mut self, engine: &Engine, locks: &[LockName], op: Op) -> Option<Asked> {
@@ -88,7 +92,7 @@ impl State {
             // Only a transaction with an id gets stamps.
             self.core(engine);
         }
-        let sent = away::send(engine, locks, op, self.member());
+        let sent = remote::send(engine, locks, op, self.member());
         // The next check finds an abort again.
         let waits = sent.answers.outcome().is_none() && self.publish(engine).is_ok();
         let renewal = waits.then(|| engine.transactions().begin_confirming(self.core(engine)));
@@ -100,13 +104,13 @@ impl State {
     }
 
     /// Asks them, and waits for their verdicts.
-    pub(super) async fn confirm_away(
+    pub(super) async fn confirm_remote(
         &mut self,
         engine: &Engine,
         op: Op,
         wait: Wait,
     ) -> Result<(), TransactionError> {
-        let mut round = self.ask_away(engine, op);
+        let mut round = self.ask_remote(engine, op);
         while let Some(asked) = round {
             let outcome = asked.sent.outcome(engine, wait).await;
             round = self.take_verdicts(engine, &asked, &outcome)?;
@@ -130,7 +134,7 @@ impl State {
         let Some(at) = self.unlocking().iter().position(is_of_key) else {
             return Ok(false);
         };
-        away::confirm(engine, &self.unlocking()[at..=at], wait).await?;
+        remote::confirm(engine, &self.unlocking()[at..=at], wait).await?;
         self.rare().unlocking.swap_remove(at);
         Ok(true)
     }
@@ -144,13 +148,13 @@ impl State {
         outcome: &Outcome,
     ) -> Result<Option<Asked>, TransactionError> {
         engine.forward().judge(outcome)?;
-        let away = &mut self.rare().away;
+        let remote = &mut self.rare().remote;
         let mut stale = if asked.is_last {
             vec![]
         } else {
-            away.take_stale(outcome)
+            remote.take_stale(outcome)
         };
-        away.group(outcome);
+        remote.group(outcome);
         stale.retain(|&(key, token)| self.token_of(key) == Some(token));
         if let Some(next) = self.ask_for(engine, &stale, Op::Check) {
             return Ok(Some(Asked {
@@ -263,11 +267,11 @@ impl State {
             transactions.touch_lock(id, lock.name());
         }
         let has_left = |lock: &LockName| transactions.is_exported(*lock);
-        let away = self.locks.from(0).map(Lock::name).filter(has_left);
-        let away = away.map(|lock| (lock, steps.remove(&lock.0).unwrap_or_default()));
+        let remote = self.locks.from(0).map(Lock::name).filter(has_left);
+        let remote = remote.map(|lock| (lock, steps.remove(&lock.0).unwrap_or_default()));
         let answers = engine
             .forward()
-            .ask_with_steps(away, Op::Detach, core.member());
+            .ask_with_steps(remote, Op::Detach, core.member());
         self.leave_part(engine);
         (
             id,

@@ -13,7 +13,7 @@ use crate::engine::block_on::block_on;
 use crate::engine::journal::{Commit, CommitFailure};
 use crate::engine::{Answers, Confirming, Engine, Expected};
 use crate::error::{AcquireError, TransactionError};
-use crate::manager::away::{Wait, blocking};
+use crate::manager::remote::{Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::routing::ShardState;
 use crate::sync::Arc;
@@ -22,12 +22,12 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// The part of a transaction that is on one node, made by [`Node::transaction_by_id`](crate::Node::transaction_by_id).
 ///
 /// It is only a name: the node keeps the transaction, and dropping this value changes nothing. So make one for each request
-/// of the coordinator. The transaction moves with its locks: their age, prepared state, steps and renewal go along.
+/// of the coordinator. The transaction moves with its locks: their age, prepared state, steps and renewal move too.
 ///
 /// - **Ask the node that has the keys, or the one that had them.** That one [forwards](crate::Node::forward_with) the call.
 ///   A new lock needs the node that has its key.
 /// - **Repeating a call is harmless**, on one node or on two. A late call revives nothing: a node remembers the end of a
-///   transaction for its TTL, and that memory moves with the shards in which it has asked for locks.
+///   transaction for its TTL, and that record moves with the shards in which it has asked for locks.
 /// - **Prepare all parts, then write, then commit them.** Unlike that of a [`Transaction`], a lock does not check the other
 ///   locks. Only [`keep_alive`](Self::keep_alive), [`prepare`](Self::prepare) and [`commit`](Self::commit) do.
 /// - After an error that [`needs_restart`](AcquireError::needs_restart), [`abort`](Self::abort) on each node that was sent a request. Then begin with a
@@ -178,12 +178,12 @@ impl<'n> TransactionPart<'n> {
         self.confirmation(core.and_then(|core| transactions.keep_part_alive(&core)))
     }
 
-    /// Gives back what these steps have locked: a lock is released, or gets the mode that its other steps have asked for.
+    /// Undoes these steps: a lock is released, or gets the mode that its other steps have asked
+    /// for.
     ///
     /// To return to a savepoint, pass the steps from there up to the next one that you will use. Later requests at these
     /// steps fail, and a late rollback leaves later steps alone. Send it to each node that was asked at these steps, or to
-    /// those that have their keys now. These remember it for three TTLs without a call. After so long a silence, a node that was
-    /// not told may report the lock as [`Lost`](TransactionError::Lost).
+    /// those that have their keys now. These remember it for three TTLs without a call. After so long a silence, a node that has missed the rollback may report the lock as [`Lost`](TransactionError::Lost).
     ///
     /// # Errors
     ///
@@ -206,7 +206,7 @@ impl<'n> TransactionPart<'n> {
             let _pin = shards.pin(key, &named);
             let is_closed = shards
                 .refusal(key)
-                .is_some_and(|it| it.state == ShardState::Closed);
+                .is_some_and(|refusal| refusal.state == ShardState::Closed);
             let is_elsewhere = match key.space_of_lock() {
                 Some(_) => {
                     engine.spaces().of(key).is_some()
@@ -226,7 +226,7 @@ impl<'n> TransactionPart<'n> {
     /// Checks that all locks of the part are in force, and ends the time in which it takes locks or can be wounded.
     ///
     /// Pass the `locks` that this node should have, with their tokens: those that it has granted, or those whose keys it
-    /// serves now. Only so can it tell that a crash has lost one. Pass the token from before an upgrade too: after a crash,
+    /// serves now. Only then can it notice that a crash has lost one. Pass the token from before an upgrade too: after a crash,
     /// the upgrade is granted as a new lock. The key of a range is that of [`Space::key`].
     ///
     /// It may take effect although it fails. So from the first call on, ask no node for a further lock.
@@ -253,7 +253,7 @@ impl<'n> TransactionPart<'n> {
         }
     }
 
-    /// Releases all locks of the part, and tells whether each was in force until now. The `locks` are as for
+    /// Releases all locks of the part, and reports whether each was in force until now. The `locks` are as for
     /// [`prepare`](Self::prepare).
     ///
     /// # Errors
@@ -295,11 +295,11 @@ impl fmt::Debug for TransactionPart<'_> {
 /// The result of a call of a [`TransactionPart`]: `.await` it, or block with [`wait`](Self::wait).
 ///
 /// The call has been made already. The result is pending only while other nodes have yet to answer for locks that have
-/// left. After five minutes without a word from them it is [`Moved`](TransactionError::Moved).
+/// left. After five minutes without an answer from them it is [`Moved`](TransactionError::Moved).
 ///
 /// # Cancel safety
 ///
-/// May be dropped at any time. The call goes on.
+/// May be dropped at any time. The call continues.
 #[must_use = "it says whether the locks were in force"]
 pub struct Confirmation {
     engine: Arc<Engine>,
@@ -345,7 +345,7 @@ impl Confirmation {
     fn block(&self, deadline: Option<Instant>) -> Option<Result<(), TransactionError>> {
         let block = || {
             block_on(
-                poll_fn(|it| self.poll_ref(it)),
+                poll_fn(|context| self.poll_ref(context)),
                 deadline,
                 Some(&self.engine),
             )
@@ -382,7 +382,7 @@ impl fmt::Debug for Confirmation {
 }
 
 impl Transaction<'_> {
-    /// Gives up the guard and keeps the locks, and returns the id by which the transaction goes on: see
+    /// Gives up the guard and keeps the locks, and returns the id by which the transaction continues: see
     /// [`Node::transaction_by_id`](crate::Node::transaction_by_id).
     ///
     /// It keeps its age, its renewal and its prepared state. Its locks count as taken at the

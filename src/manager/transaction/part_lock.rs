@@ -1,12 +1,11 @@
 //! A lock that is asked for by the id of its transaction.
 //!
 //! The node keeps only the shared part of such a transaction. So each request makes a [`State`] of its own around that part,
-//! with the locks that matter to it, and goes the way of a guard's request (`asking.rs`).
+//! with the locks that matter to it, and takes the path of a guard's request (`request.rs`).
 //!
-//! | the request | goes on when | then, in one call of the part |
-//! |---|---|---|
-//! | waits for the turn | the request before it has ended | it notes its step, and asks |
-//! | waits for the lock | its waiter has an answer | it takes the answer |
+//! 1. It waits for its turn, until the request before it has ended. Then, in one call of the part,
+//!    it records its step and asks for the lock.
+//! 2. It waits until its waiter has an answer. Then it takes the answer, in one call of the part.
 //!
 //! A call that gets the answer also lists the lock, and gives it up again if its step was rolled back or the part has ended.
 //! No other call and no export comes in between (`engine/transactions/parts.rs`). Wakers are cloned and dropped outside of it.
@@ -18,8 +17,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
-use super::asking::{Answer, Asking, Paused, Target};
 use super::part::TransactionPart;
+use super::request::{Answer, LockRequest, Paused, Target};
 use super::space::{ByteRange, Shape, Space};
 use super::state::State;
 use crate::engine::block_on::block_on;
@@ -41,11 +40,11 @@ impl<'n> TransactionPart<'n> {
         let raw = Key::of_name(&key, self.slot, &self.engine.seed);
         let name = self.engine.shards().name_of(raw, &key);
         let node = self.engine.node();
-        let position = node.and_then(|it| it.routes.at(raw, key.key_bytes(), <[u8]>::to_vec));
+        let position = node.and_then(|node| node.routes.at(raw, key.key_bytes(), <[u8]>::to_vec));
         let target = name.map(Target::Named);
         PartLock::new(
             *self,
-            Wish {
+            LockSpec {
                 key: raw,
                 mode,
                 target,
@@ -62,7 +61,7 @@ impl<'n> TransactionPart<'n> {
                 .position_of(&asked.space, &asked.interval),
         );
         let target = Some(Target::InSpace(asked));
-        PartLock::new(*self, Wish { key, mode, target }, position)
+        PartLock::new(*self, LockSpec { key, mode, target }, position)
     }
 
     /// Like [`lock`](Self::lock), for a range of a space; see [`Transaction::lock_range`]. The position 5 is `5..=5`.
@@ -87,9 +86,9 @@ impl<'n> TransactionPart<'n> {
     }
 }
 
-/// What is asked for.
+/// The arguments of a request.
 #[derive(Debug)]
-pub(super) struct Wish {
+pub(super) struct LockSpec {
     pub(super) key: Key,
     pub(super) mode: Mode,
     pub(super) target: Option<Target>,
@@ -116,28 +115,34 @@ pub struct PartLock<'n> {
     /// Where the lock is among the spans.
     position: Option<Vec<u8>>,
     /// Until it has the turn.
-    wish: Option<Wish>,
+    spec: Option<LockSpec>,
     turn: Option<Box<Turn>>,
 }
 
 /// Fails unless the part may be granted a lock at that step.
 fn check(state: &Published, step: u64) -> Result<(), AcquireError> {
     let part = state.part.as_deref();
-    match (state.phase, part.and_then(|it| it.aborted)) {
+    match (state.phase, part.and_then(|part| part.aborted)) {
         (Phase::Aborted(by), _) | (_, Some(by)) => Err(AcquireError::Aborted { by }),
         (Phase::Ended, _) => Err(AcquireError::Aborted { by: None }),
-        _ if part.is_some_and(|it| it.is_undone(step)) => Err(AcquireError::Aborted { by: None }),
+        _ if part.is_some_and(|part| part.is_undone(step)) => {
+            Err(AcquireError::Aborted { by: None })
+        }
         _ => Ok(()),
     }
 }
 
 impl<'n> PartLock<'n> {
-    pub(super) fn new(part: TransactionPart<'n>, wish: Wish, position: Option<Vec<u8>>) -> Self {
+    pub(super) fn new(
+        part: TransactionPart<'n>,
+        spec: LockSpec,
+        position: Option<Vec<u8>>,
+    ) -> Self {
         Self {
             part,
             position,
-            mode: wish.mode,
-            wish: Some(wish),
+            mode: spec.mode,
+            spec: Some(spec),
             turn: None,
         }
     }
@@ -157,7 +162,7 @@ impl<'n> PartLock<'n> {
     ///
     /// See [`TransactionPart::lock`], and [`AcquireError::TimedOut`].
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<FencingToken, AcquireError> {
-        if timeout.is_zero() && self.wish.is_some() {
+        if timeout.is_zero() && self.spec.is_some() {
             return self.now().map_err(super::keys::as_timeout);
         }
         self.block(Instant::now().checked_add(timeout))
@@ -165,13 +170,17 @@ impl<'n> PartLock<'n> {
 
     fn block(&mut self, deadline: Option<Instant>) -> Answer {
         let engine = self.part.engine;
-        let answer = block_on(poll_fn(|it| self.poll_answer(it)), deadline, Some(engine));
+        let answer = block_on(
+            poll_fn(|context| self.poll_answer(context)),
+            deadline,
+            Some(engine),
+        );
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 
     /// The answer without a wait.
     pub(super) fn now(mut self) -> Answer {
-        match self.advance(&mut None, |asking| asking.answer_now_slow().into()) {
+        match self.advance(&mut None, |request| request.answer_now_slow().into()) {
             Poll::Ready(answer) => answer,
             Poll::Pending => Err(AcquireError::TimedOut),
         }
@@ -186,12 +195,12 @@ impl<'n> PartLock<'n> {
         loop {
             match self.waiter() {
                 Some(waiter) => ready!(waiter.poll_answered(context)),
-                None if self.wish.is_none() => return Poll::Pending,
+                None if self.spec.is_none() => return Poll::Pending,
                 None => {}
             }
-            let mut waker = self.wish.is_some().then(|| context.waker().clone());
-            let polled = self.advance(&mut waker, |asking| asking.poll(&unwoken));
-            if polled.is_ready() || self.wish.is_some() {
+            let mut waker = self.spec.is_some().then(|| context.waker().clone());
+            let polled = self.advance(&mut waker, |request| request.poll(&unwoken));
+            if polled.is_ready() || self.spec.is_some() {
                 return polled;
             }
         }
@@ -201,14 +210,14 @@ impl<'n> PartLock<'n> {
     fn advance(
         &mut self,
         waker: &mut Option<Waker>,
-        ask: impl FnOnce(&mut Asking<'_>) -> Poll<Answer>,
+        ask: impl FnOnce(&mut LockRequest<'_>) -> Poll<Answer>,
     ) -> Poll<Answer> {
         let core = match &self.turn {
             Some(turn) => Arc::clone(&turn.core),
-            None => self.find_part().inspect_err(|_| self.wish = None)?,
+            None => self.find_part().inspect_err(|_| self.spec = None)?,
         };
         self.part.engine.transactions().call(&core, || {
-            let key = self.wish.as_ref().map(|wish| wish.key);
+            let key = self.spec.as_ref().map(|spec| spec.key);
             let guarded = key.filter(|&key| core.state.lock().is_guarded(key));
             if let Some(token) = ready!(self.take_turn(&core, waker)?) {
                 return Poll::Ready(Ok(token));
@@ -229,7 +238,7 @@ impl<'n> PartLock<'n> {
         let (part, time) = (self.part, &self.part.engine.time);
         // Before the part is made, which would keep that TTL.
         let deadline = time.deadline_of(time.now(), part.ttl);
-        deadline.map_err(|bad| super::asking::refused(part.ttl, bad))?;
+        deadline.map_err(|bad| super::request::refused(part.ttl, bad))?;
         Ok(part.core())
     }
 
@@ -239,7 +248,7 @@ impl<'n> PartLock<'n> {
         core: &Arc<TransactionCore>,
         waker: &mut Option<Waker>,
     ) -> Poll<Result<Option<FencingToken>, AcquireError>> {
-        let Some(wish) = self.wish.take() else {
+        let Some(spec) = self.spec.take() else {
             return Poll::Ready(Ok(None));
         };
         let (part, transactions) = (self.part, self.part.engine.transactions());
@@ -253,30 +262,34 @@ impl<'n> PartLock<'n> {
         let own = published.part.get_or_insert_default();
         if own.asking.is_some() {
             own.next.extend(waker.take());
-            self.wish = Some(wish);
+            self.spec = Some(spec);
             return Poll::Pending;
         }
         drop(published);
-        let cleared = transactions.clear_key(core, wish.key);
+        let cleared = transactions.clear_key(core, spec.key);
         cleared.map_err(|error| self.explain(core, error.into()))?;
-        if let Some(token) = self.note_step(core, &wish) {
-            return Poll::Ready(self.repeat(core, wish.key, token).map(Some));
+        if let Some(token) = self.note_step(core, &spec) {
+            return Poll::Ready(self.repeat(core, spec.key, token).map(Some));
         }
         if let Some(max_hold) = starts_renewal {
             transactions.renew_for(core, max_hold);
         }
-        let is_in_space = matches!(wish.target, Some(Target::InSpace(_)));
+        let is_in_space = matches!(spec.target, Some(Target::InSpace(_)));
         self.turn = Some(Box::new(Turn {
-            state: State::of_part(part.engine, core, wish.key, is_in_space),
+            state: State::of_part(part.engine, core, spec.key, is_in_space),
             core: Arc::clone(core),
-            key: wish.key,
-            request: Some(Paused::new(wish.key, wish.mode, wish.target)),
+            key: spec.key,
+            request: Some(Paused::new(spec.key, spec.mode, spec.target)),
         }));
         Poll::Ready(Ok(None))
     }
 
     /// Gives the request the turn, unless its step has that lock already. Returns the token then.
-    fn note_step(&self, core: &TransactionCore, &Wish { key, mode, .. }: &Wish) -> Option<u64> {
+    fn note_step(
+        &self,
+        core: &TransactionCore,
+        &LockSpec { key, mode, .. }: &LockSpec,
+    ) -> Option<u64> {
         let (token, step) = (core.token_of(key), self.part.step);
         let held = token.map(|token| self.part.engine.transactions().mode_of(key, token));
         let mut published = core.state.lock();
@@ -299,7 +312,7 @@ impl<'n> PartLock<'n> {
         Ok(FencingToken::granted(token))
     }
 
-    /// The part's only lock that a request looks at is that of its own key. A wound may have released it just now.
+    /// The part's only lock that a request checks is that of its own key. A wound may have released it just now.
     fn explain(&self, core: &TransactionCore, error: AcquireError) -> AcquireError {
         let (shards, checked) = (
             self.part.engine.shards(),
@@ -312,14 +325,14 @@ impl<'n> PartLock<'n> {
         }
     }
 
-    fn ask<R>(&mut self, ask: impl FnOnce(&mut Asking<'_>) -> R) -> Option<R> {
+    fn ask<R>(&mut self, ask: impl FnOnce(&mut LockRequest<'_>) -> R) -> Option<R> {
         let turn = self.turn.as_mut()?;
-        let mut asking = turn
+        let mut request = turn
             .request
             .take()?
             .resume(self.part.engine, &mut turn.state);
-        let result = ask(&mut asking);
-        turn.request = Some(asking.pause());
+        let result = ask(&mut request);
+        turn.request = Some(request.pause());
         Some(result)
     }
 
@@ -335,7 +348,7 @@ impl<'n> PartLock<'n> {
         drop(
             turn.request
                 .take()
-                .map(|it| it.resume(engine, &mut turn.state)),
+                .map(|paused| paused.resume(engine, &mut turn.state)),
         );
         let token = turn.state.token_of(key);
         turn.state.leave_part(engine);

@@ -18,10 +18,10 @@ impl Transaction<'_> {
     /// returned. The locks keep their modes and tokens. Of a range that a split has divided, the transaction
     /// gets the parts that this node serves: resume it on each node that has one.
     ///
-    /// With an imported lock, the transaction takes over what the former one had: its age unless this one has its own, its
+    /// With an imported lock, the transaction inherits from the former one: its age unless this one has its own, its
     /// automatic renewal, and its prepared state.
     ///
-    /// Do not pass a lock that another transaction of this manager still lists: only that one may go on with it, and its end
+    /// Do not pass a lock that another transaction of this manager still lists: only that one may continue with it, and its end
     /// releases it. `take_moved` takes a lock off the list.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl Transaction<'_> {
         let (mut names, mut pins) = (vec![], vec![]);
         for (named, token) in locks {
             let key = self.key_of(&named);
-            // So that a lock that is over can be told from one on another node.
+            // So that a lock that is over can be distinguished from one on another node.
             pins.extend(self.engine.get().shards().pin(key, &named));
             names.push((key, token));
         }
@@ -70,7 +70,7 @@ impl Transaction<'_> {
             .resuming(|| state.resume(engine, &names))
     }
 
-    /// Returns the keys and tokens of its locks whose shards have left the [`Node`](crate::Node), and goes on
+    /// Returns the keys and tokens of its locks whose shards have left the [`Node`](crate::Node), and continues
     /// without them.
     ///
     /// Pass them to [`resume`](Self::resume) of a transaction on the node that serves them now. Only if that
@@ -89,12 +89,12 @@ impl Transaction<'_> {
             if location != Location::Here {
                 moved.push((key, token));
             }
-            if let Some(place) = state
+            if let Some(index) = state
                 .locks
-                .place_of(key)
+                .index_of(key)
                 .filter(|_| location == Location::Left)
             {
-                state.forget(place);
+                state.forget(index);
             }
         }
         moved
@@ -118,9 +118,10 @@ impl State {
         for &(key, token) in names {
             let seen = transactions.find_own(key, token.get(), self.owner);
             let seen = seen.map_err(|lost| self.explain(engine, lost))?;
-            match self
-                .token_of(key)
-                .or(new.last().filter(|it| it.key == key).map(|it| it.token))
+            match self.token_of(key).or(new
+                .last()
+                .filter(|lock| lock.key == key)
+                .map(|lock| lock.token))
             {
                 Some(own) if own == token.get() => continue,
                 // One transaction can't have had both.
@@ -130,7 +131,7 @@ impl State {
             let mut lock = Self::adopted(key, token.get(), seen.mode);
             match transactions
                 .publisher(self.owner, lock.name())
-                .filter(|it| it.id != core.id)
+                .filter(|other| other.id != core.id)
             {
                 Some(part) if part.state.lock().part.is_some() => parts.push((part, key)),
                 Some(_) => return Err(TransactionError::Lost { key, token }),
@@ -142,10 +143,10 @@ impl State {
             new.push(lock);
         }
         self.check(engine)?;
-        let (first, away) =
+        let (first, remote) =
             transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_, _| true);
         let first = first?.unwrap_or(0);
-        if let Some(&(key, token)) = away.first() {
+        if let Some(&(key, token)) = remote.first() {
             let token = FencingToken::granted(token);
             return Err(TransactionError::Moved { key, token });
         }
@@ -156,7 +157,7 @@ impl State {
         for (part, _) in &parts {
             self.inherit(engine, part);
         }
-        // So that no other transaction resumes them. Before the parts let go, so that a waiter always finds their age.
+        // So that no other transaction resumes them. Before the parts give them up, so that a waiter always finds their age.
         self.publish(engine)?;
         for (part, key) in parts {
             part.state.lock().locks.remove(&key);

@@ -1,4 +1,4 @@
-//! Savepoints: a transaction gives back what it has locked since.
+//! Savepoints: a transaction releases the locks that it has taken since.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use foldhash::fast::RandomState;
 
 use super::list::Lock;
 use super::state::State;
-use super::{Mark, Transaction};
+use super::{SavepointState, Transaction};
 use crate::engine::Op;
 use crate::error::TransactionError;
 use crate::queue::Steps;
@@ -16,7 +16,7 @@ use crate::types::{Key, Mode};
 /// A point in a transaction, made by [`Transaction::savepoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Savepoint {
-    /// Tells it from all others in the process.
+    /// Unique in the process.
     number: u64,
     step: u64,
 }
@@ -35,13 +35,14 @@ impl State {
     pub(super) fn steps(&self) -> HashMap<Key, Steps, RandomState> {
         let rare = self.rare.as_deref();
         let marks = rare.map_or(&[][..], |rare| &rare.savepoints);
-        let step_of = |has_passed: &dyn Fn(&Mark) -> bool| marks.partition_point(has_passed) as u64;
+        let step_of =
+            |has_passed: &dyn Fn(&SavepointState) -> bool| marks.partition_point(has_passed) as u64;
         let locks = self
             .locks
-            .places()
+            .with_holes()
             .iter()
             .enumerate()
-            .filter(|it| it.1.token != 0);
+            .filter(|(_, lock)| lock.token != 0);
         let first = |(at, lock): (usize, &Lock)| {
             let step = if lock.is_resumed() {
                 0
@@ -53,7 +54,7 @@ impl State {
         let mut all: HashMap<_, _, _> = locks.map(first).collect();
         for (at, (key, before)) in rare
             .iter()
-            .flat_map(|it| it.strengthened.iter().enumerate().rev())
+            .flat_map(|rare| rare.strengthened.iter().enumerate().rev())
         {
             if let Some(steps) = all.get_mut(key) {
                 let after = std::mem::replace(&mut steps[0].1, *before);
@@ -72,7 +73,7 @@ impl Transaction<'_> {
     #[must_use]
     pub fn savepoint(&mut self) -> Savepoint {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        let locks = self.state.locks.places().len();
+        let locks = self.state.locks.with_holes().len();
         let rare = self.state.rare();
         let strengthened = rare.strengthened.len();
         if let Some(last) = rare.savepoints.last()
@@ -84,7 +85,7 @@ impl Transaction<'_> {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
             step: rare.savepoints.len() as u64 + 1,
         };
-        rare.savepoints.push(Mark {
+        rare.savepoints.push(SavepointState {
             savepoint,
             locks,
             strengthened,
@@ -123,7 +124,7 @@ impl Transaction<'_> {
         let Some(at) = rare
             .savepoints
             .iter()
-            .rposition(|it| it.savepoint == savepoint)
+            .rposition(|mark| mark.savepoint == savepoint)
         else {
             return;
         };
@@ -133,19 +134,19 @@ impl Transaction<'_> {
         let resumed: Vec<Lock> = state
             .locks
             .from(mark.locks)
-            .filter(|it| it.is_resumed())
+            .filter(|lock| lock.is_resumed())
             .copied()
             .collect();
         // The caller gives up the work under these locks, in force or not.
         let _ = state.release_from_but(engine, mark.locks, &resumed);
         for (key, mode) in strengthened.into_iter().rev() {
-            let place = state.locks.place_of(key);
-            let Some(place) = place.filter(|_| !matches!(mode, Mode::Permit { .. })) else {
+            let index = state.locks.index_of(key);
+            let Some(index) = index.filter(|_| !matches!(mode, Mode::Permit { .. })) else {
                 continue;
             };
-            let name = state.locks.at(place).name();
+            let name = state.locks.at(index).name();
             match engine.transactions().weaken(key, name.1, mode) {
-                Ok(handle) => state.locks.at(place).handle = handle,
+                Ok(handle) => state.locks.at(index).handle = handle,
                 Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
                     // With an id, so that the next node can order it against later requests by that id.
                     let member = state.core(engine).member();
@@ -154,7 +155,7 @@ impl Transaction<'_> {
                 // The next call finds that the lock is lost, or has left.
                 Err(_) => continue,
             }
-            state.locks.at(place).set_mode(mode);
+            state.locks.at(index).set_mode(mode);
         }
     }
 }

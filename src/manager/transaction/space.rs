@@ -15,7 +15,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::Transaction;
-use super::asking::{Asking, InSpace, Target};
+use super::request::{InSpace, LockRequest, Target};
 use crate::engine::SpaceCore;
 use crate::error::AcquireError;
 use crate::manager::LockManager;
@@ -161,7 +161,7 @@ fn bytes(range: &impl ByteRange) -> Interval {
     Interval::of_bytes(start, end)
 }
 
-/// What is asked for.
+/// The position or range of a request.
 pub(super) enum Shape {
     Number(u64),
     Numbers(Interval),
@@ -184,7 +184,7 @@ impl Shape {
 }
 
 impl Space {
-    /// The key of a lock in this space, and what its request has besides.
+    /// The key of a lock in this space, and the rest of its request.
     pub(super) fn target(&self, shape: Shape) -> (Key, Box<InSpace>) {
         let (interval, is_numeric, is_range) = match shape {
             Shape::Number(position) => (Interval::of_position(position), true, false),
@@ -204,13 +204,13 @@ impl Space {
 }
 
 impl Transaction<'_> {
-    fn ask_in(&mut self, space: &Space, shape: Shape, mode: Mode) -> Asking<'_> {
+    fn ask_in(&mut self, space: &Space, shape: Shape, mode: Mode) -> LockRequest<'_> {
         let (engine, (key, asked)) = (self.engine.get(), space.target(shape));
         // A range moves with the record of its transaction, which needs it published.
         if engine.shards().is_node() && !self.state.is_shared() {
             self.state.share(engine);
         }
-        Asking::new(
+        LockRequest::new(
             (engine, &mut self.state),
             key,
             mode,
@@ -270,7 +270,7 @@ impl Transaction<'_> {
     /// # Errors
     ///
     /// Those of [`lock`](Self::lock), [`NotInSpace`](AcquireError::NotInSpace) and
-    /// [`AcrossShards`](AcquireError::AcrossShards). No lock of a space waits for a place within
+    /// [`AcrossShards`](AcquireError::AcrossShards). No lock of a space waits for capacity under
     /// [`max_keys`](crate::Builder::max_keys).
     pub fn lock_range<'t>(
         &'t mut self,
@@ -355,7 +355,7 @@ impl Transaction<'_> {
 ///
 /// That of a [`TransactionLock`](crate::TransactionLock).
 #[must_use = "a lock does nothing until it is awaited or waited for"]
-pub struct SpaceLock<'t>(Asking<'t>);
+pub struct SpaceLock<'t>(LockRequest<'t>);
 
 impl SpaceLock<'_> {
     /// Blocks the thread until the lock is granted.

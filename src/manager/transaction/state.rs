@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use scopeguard::ScopeGuard;
 
-use super::Mark;
-use super::checks::Away;
+use super::SavepointState;
+use super::checks::RemoteLocks;
 use super::list::{FEW, Lock, LockList};
 use crate::engine::{Engine, KeyWatch, Member, Op};
 use crate::error::TransactionError;
-use crate::manager::away::{self, Sent, Wait};
+use crate::manager::remote::{self, Sent, Wait};
 use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
 use crate::sync::{Arc, MODELLED};
 use crate::types::{Key, Mode};
@@ -39,7 +39,7 @@ pub(super) struct State {
     pub(super) name: Vec<u8>,
     /// The slot of its names, on a node whose callers route them.
     pub(super) slot: Option<u32>,
-    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait, and has no lock away.
+    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait, and has no remote lock.
     is_plain: bool,
     /// The version of its owner's interventions before all locks were last found in force.
     validated: u64,
@@ -50,12 +50,12 @@ pub(super) struct State {
     /// No lock was granted before this reading of the clock.
     begun: u64,
     pub(super) core: Option<Arc<TransactionCore>>,
-    /// The locks before this place are published.
+    /// The locks before this index are published.
     published: usize,
     pub(super) rare: Option<Box<Rare>>,
 }
 
-/// What most transactions never need.
+/// The fields that most transactions never need.
 #[derive(Debug, Default)]
 pub(super) struct Rare {
     pub(super) age: Age,
@@ -63,13 +63,13 @@ pub(super) struct Rare {
     pub(super) is_prepared: bool,
     watch: Option<KeyWatch>,
     /// Those to which it can still return, from the first.
-    pub(super) savepoints: Vec<Mark>,
+    pub(super) savepoints: Vec<SavepointState>,
     /// The keys of locks that were given a stronger mode since the first of these, and the modes before.
     pub(super) strengthened: Vec<(Key, Mode)>,
     /// The locks that it could not release, because they had left and the node does not forward.
     pub(super) moved: Vec<LockName>,
     /// The locks that a check has found on other nodes (`moved.rs`).
-    pub(super) away: Away,
+    pub(super) remote: RemoteLocks,
     /// See [`State::unlocking`].
     pub(super) unlocking: Vec<Sent>,
     /// There if the state is that of one request of a part.
@@ -80,7 +80,7 @@ pub(super) struct Rare {
     pub(super) ranges: u32,
 }
 
-/// What the request of a part knows of the part.
+/// The state of a part, as far as one request needs it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OfPart {
     /// The number of its locks that the request does not list.
@@ -172,7 +172,7 @@ impl State {
         core: Arc<TransactionCore>,
         (others, has_own): (usize, bool),
     ) {
-        let token = has_own.then(|| self.locks.places()[0].token);
+        let token = has_own.then(|| self.locks.with_holes()[0].token);
         (self.core, self.published, self.is_plain) = (Some(core), self.locks.len(), false);
         let (listed, rare) = (self.published, self.rare());
         (rare.is_shared, rare.request) = (
@@ -188,7 +188,7 @@ impl State {
     /// The number of the transaction's locks on this manager.
     pub(super) fn count(&self) -> usize {
         let request = self.rare.as_ref().and_then(|rare| rare.request);
-        self.locks.len() + request.map_or(0, |it| it.others)
+        self.locks.len() + request.map_or(0, |request| request.others)
     }
 
     /// Publishes the locks that are new, unless the transaction was aborted.
@@ -205,25 +205,25 @@ impl State {
         drop(state);
         let new = self.locks.from(self.published).map(Lock::name);
         engine.transactions().note(&core, new);
-        self.published = self.locks.places().len();
+        self.published = self.locks.with_holes().len();
         Ok(())
     }
 
     /// Takes a lock from those that other threads see, before it is released.
-    fn unpublish(&self, place: usize) {
-        if let Some(core) = self.core.as_ref().filter(|_| place < self.published) {
+    fn unpublish(&self, index: usize) {
+        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
             core.state
                 .lock()
                 .locks
-                .remove(&self.locks.places()[place].key);
+                .remove(&self.locks.with_holes()[index].key);
         }
     }
 
-    /// Tells other threads that the lock at that place may get another token at any moment, or with `None` that it has its
-    /// last one.
-    pub(super) fn announce_upgrade(&self, place: Option<usize>) {
+    /// Announces to other threads that the lock at that index may get another token at any moment,
+    /// or with `None` that it has its last one.
+    pub(super) fn announce_upgrade(&self, index: Option<usize>) {
         if let Some(core) = self.core.as_ref().filter(|_| self.is_shared()) {
-            core.state.lock().upgrading = place.map(|at| self.locks.places()[at].key);
+            core.state.lock().upgrading = index.map(|at| self.locks.with_holes()[at].key);
         }
     }
 
@@ -275,7 +275,7 @@ impl State {
         if let Some(request) = self.rare.as_ref().and_then(|rare| rare.request) {
             // Only the lock of its own key: the one that it has had, or has just got.
             let own = request.token.map_or(request.listed, |_| 0);
-            let lock = self.locks.places().get(own);
+            let lock = self.locks.with_holes().get(own);
             return match lock.map(|lock| engine.transactions().owned_until(lock.key, lock.token)) {
                 // An export that has begun since the grant waits for this call, and will have the lock with its part.
                 Some(Err(TransactionError::Moved { .. })) if request.token.is_none() => Ok(()),
@@ -303,10 +303,10 @@ impl State {
         };
         // After the counter: a horizon that falls later changes it.
         until = until.min(engine.time.horizon_tick());
-        let mut away = vec![];
+        let mut remote = vec![];
         for lock in self.locks.from(trusted) {
             match engine.transactions().owned_until(lock.key, lock.token) {
-                Err(TransactionError::Moved { .. }) if forwards => away.push(lock.name()),
+                Err(TransactionError::Moved { .. }) if forwards => remote.push(lock.name()),
                 safe => until = until.min(safe?),
             }
         }
@@ -314,14 +314,14 @@ impl State {
         if let Some(watch) = watch {
             watch.validated = of_watch;
             if is_idle {
-                watch.covered = self.locks.places().len();
+                watch.covered = self.locks.with_holes().len();
             }
         }
         if let Some(rare) = self.rare.as_mut().filter(|_| trusted == 0) {
-            rare.away = Away::default();
+            rare.remote = RemoteLocks::default();
         }
-        if !away.is_empty() {
-            self.rare().away.extend(away);
+        if !remote.is_empty() {
+            self.rare().remote.extend(remote);
             self.is_plain = false;
         }
         Ok(())
@@ -341,51 +341,55 @@ impl State {
         self.valid_until = self.valid_until.min(deadline);
     }
 
-    /// Releases the last lock again if the transaction may not go on.
+    /// Releases the last lock again if the transaction may not continue.
     #[inline(never)]
     pub(super) fn add_slow(&mut self, engine: &Engine) -> Result<(), TransactionError> {
-        let place = self.locks.places().len() - 1;
-        let added = self.settle(engine, place);
+        let index = self.locks.with_holes().len() - 1;
+        let added = self.settle(engine, index);
         if added.is_err() {
-            // The caller is told why.
-            let _ = self.release_from(engine, place);
+            // The caller gets the cause as the error.
+            let _ = self.release_from(engine, index);
         }
         added
     }
 
-    /// Takes notice of an upgrade of the lock at that place. The lock stays, whatever the result.
+    /// Records an upgrade of the lock at that index. The lock stays, whatever the result.
     pub(super) fn upgrade(
         &mut self,
         engine: &Engine,
-        (place, mode): (usize, Mode),
+        (index, mode): (usize, Mode),
         acquired: &Acquired,
     ) -> Result<(), TransactionError> {
-        let old = *self.locks.at(place);
-        *self.locks.at(place) = Lock::new(old.key, old.mode().join(mode), acquired);
-        self.locks.at(place).set_resumed(old.is_resumed());
-        if let Some(rare) = self.rare.as_mut().filter(|it| !it.savepoints.is_empty()) {
+        let old = *self.locks.at(index);
+        *self.locks.at(index) = Lock::new(old.key, old.mode().join(mode), acquired);
+        self.locks.at(index).set_resumed(old.is_resumed());
+        if let Some(rare) = self
+            .rare
+            .as_mut()
+            .filter(|rare| !rare.savepoints.is_empty())
+        {
             rare.strengthened.push((old.key, old.mode()));
         }
-        if let Some(core) = self.core.as_ref().filter(|_| place < self.published) {
+        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
             let mut state = core.state.lock();
             state
                 .locks
                 .entry(old.key)
-                .and_modify(|it| *it = acquired.token);
+                .and_modify(|token| *token = acquired.token);
             drop(state);
             engine
                 .transactions()
                 .note(core, [(old.key, acquired.token)]);
         }
         self.announce_upgrade(None);
-        self.settle(engine, place)
+        self.settle(engine, index)
     }
 
-    /// What follows a grant, if the transaction is not plain.
-    fn settle(&mut self, engine: &Engine, place: usize) -> Result<(), TransactionError> {
-        let (key, token) = self.locks.at(place).name();
+    /// Completes a grant, if the transaction is not plain.
+    fn settle(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
+        let (key, token) = self.locks.at(index).name();
         if let Some(rare) = &mut self.rare {
-            rare.given_up.take_if(|it| it.0 == key);
+            rare.given_up.take_if(|(waited_for, _)| *waited_for == key);
         }
         let checked = self.check(engine);
         if engine.shards().has_exported() {
@@ -413,7 +417,7 @@ impl State {
         }
     }
 
-    /// Called before it looks at the locks that it resumes.
+    /// Called before it reads the locks that it resumes.
     pub(super) fn note_resumption(&mut self, engine: &Engine) {
         let before = engine.interventions.count_resumption(self.owner);
         self.resumptions += u64::from(before == self.resumptions);
@@ -451,24 +455,24 @@ impl State {
         released
     }
 
-    /// Releases the lock at that place. One that was not in force stays in the list, so that the transaction fails.
+    /// Releases the lock at that index. One that was not in force stays in the list, so that the transaction fails.
     pub(super) async fn unlock(
         &mut self,
         engine: &Engine,
-        place: usize,
+        index: usize,
         wait: Wait,
     ) -> Result<(), TransactionError> {
-        let lock = *self.locks.at(place);
-        self.unpublish(place);
+        let lock = *self.locks.at(index);
+        self.unpublish(index);
         let released = match self.release(engine, &lock, &mut engine.time.now()) {
             Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
-                let sent = away::send(engine, &[lock.name()], RELEASE, self.member());
-                // Cancelled or unanswered, the release goes on. So no later request may be answered with this lock (I1).
+                let sent = remote::send(engine, &[lock.name()], RELEASE, self.member());
+                // Cancelled or unanswered, the release continues. So no later request may be answered with this lock (I1).
                 let given_up = scopeguard::guard(&mut *self, |state| {
-                    state.forget(place);
+                    state.forget(index);
                     state.rare().unlocking.push(sent.clone());
                 });
-                let released = away::confirm(engine, std::slice::from_ref(&sent), wait).await;
+                let released = remote::confirm(engine, std::slice::from_ref(&sent), wait).await;
                 if let Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) =
                     released
                 {
@@ -482,45 +486,45 @@ impl State {
         if let Err(lost) = released {
             self.valid_until = 0;
             // Its handle has to find it lost, too.
-            if let Some(core) = self.core.as_ref().filter(|_| place < self.published) {
+            if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
                 core.state.lock().locks.insert(lock.key, lock.token);
             }
             return Err(self.explain(engine, lost));
         }
-        self.forget(place);
+        self.forget(index);
         Ok(())
     }
 
-    /// Takes the lock at that place out of the list. The others may move.
-    pub(super) fn forget(&mut self, place: usize) {
-        self.unpublish(place);
-        self.locks.remove(place);
+    /// Takes the lock at that index out of the list. The others may move.
+    pub(super) fn forget(&mut self, index: usize) {
+        self.unpublish(index);
+        self.locks.remove(index);
         let savepoints = self.rare.iter_mut().flat_map(|rare| &mut rare.savepoints);
         let marks = savepoints.map(|mark| &mut mark.locks);
         if self.locks.compact(marks) {
             self.rewind(0);
-            // Their places are no longer known, so they are published anew.
+            // Their indexes are no longer known, so they are published anew.
             if let Some(core) = &self.core {
                 let mut state = core.state.lock();
                 state.locks = self.locks.from(0).map(Lock::name).collect();
                 state.has_permit |= self.locks.from(0).any(Lock::is_permit);
-                self.published = self.locks.places().len();
+                self.published = self.locks.with_holes().len();
             }
         }
     }
 
-    /// Releases the locks from that place on. Fails if one is lost here. It does not wait for other nodes.
+    /// Releases the locks from that index on. Fails if one is lost here. It does not wait for other nodes.
     pub(super) fn release_from(
         &mut self,
         engine: &Engine,
         first: usize,
     ) -> Result<(), TransactionError> {
-        for place in first..self.published {
-            if self.locks.at(place).token != 0 {
-                self.unpublish(place);
+        for index in first..self.published {
+            if self.locks.at(index).token != 0 {
+                self.unpublish(index);
             }
         }
-        let (released, moved) = self.release_places(engine, first);
+        let (released, moved) = self.release_locks(engine, first);
         if !moved.is_empty() && engine.forward().is_on() {
             engine.forward().ask(moved, RELEASE, self.member());
         } else if !moved.is_empty() {
@@ -539,8 +543,8 @@ impl State {
         kept: &[Lock],
     ) -> Result<(), TransactionError> {
         for lock in kept {
-            if let Some(place) = self.locks.place_of(lock.key) {
-                self.locks.remove(place);
+            if let Some(index) = self.locks.index_of(lock.key) {
+                self.locks.remove(index);
             }
         }
         let released = self.release_from(engine, first);
@@ -550,7 +554,7 @@ impl State {
         released
     }
 
-    /// Notes that the locks from that place on are neither published nor watched.
+    /// Notes that the locks from that index on are neither published nor watched.
     fn rewind(&mut self, first: usize) {
         self.published = self.published.min(first);
         if let Some(watch) = self.rare.as_mut().and_then(|rare| rare.watch.as_mut()) {
@@ -560,7 +564,7 @@ impl State {
 
     /// Returns the first error, and the locks that have left.
     #[inline(always)]
-    fn release_places(
+    fn release_locks(
         &self,
         engine: &Engine,
         first: usize,
@@ -570,36 +574,37 @@ impl State {
         }
         let now = engine.time.now();
         let next = self.release_unchanged(engine, first, now);
-        if next == self.locks.places().len() {
+        if next == self.locks.with_holes().len() {
             return (Ok(()), vec![]);
         }
-        self.release_places_slow(engine, next, now)
+        self.release_locks_slow(engine, next, now)
     }
 
-    /// Releases the locks from that place on that need only one step each. Returns the place of the next one.
+    /// Releases the locks from that index on that need only one step each. Returns the index of the next one.
     #[inline(always)]
     fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
-        let locks = self.locks.places()[first..].iter();
+        let locks = self.locks.with_holes()[first..].iter();
         if engine.time.is_before(now, self.valid_until) && !self.may_be_resumed(engine) {
-            return first + engine.release_unchanged(locks, |it| (it.handle, &it.key, it.token));
+            return first
+                + engine.release_unchanged(locks, |lock| (lock.handle, &lock.key, lock.token));
         }
         first
     }
 
     #[inline(never)]
-    fn release_places_slow(
+    fn release_locks_slow(
         &self,
         engine: &Engine,
         first: usize,
         mut now: u64,
     ) -> (Result<(), TransactionError>, Vec<LockName>) {
-        let (mut released, mut moved, mut place) = (Ok(()), vec![], first);
-        while let Some(lock) = self.locks.places().get(place) {
+        let (mut released, mut moved, mut index) = (Ok(()), vec![], first);
+        while let Some(lock) = self.locks.with_holes().get(index) {
             match (lock.token != 0).then(|| self.release(engine, lock, &mut now)) {
                 None | Some(Ok(())) => {}
                 Some(Err(TransactionError::Moved { .. })) => moved.push(lock.name()),
                 Some(Err(lost)) => {
-                    // A loss says more than a lapse.
+                    // `Lost` takes precedence over `AuthorityLost`.
                     if matches!(released, Ok(()) | Err(TransactionError::AuthorityLost)) {
                         released = Err(lost);
                     }
@@ -609,7 +614,7 @@ impl State {
                     }
                 }
             }
-            place = self.release_unchanged(engine, place + 1, now);
+            index = self.release_unchanged(engine, index + 1, now);
         }
         (released, moved)
     }
@@ -617,7 +622,7 @@ impl State {
     /// Whether [`end`](Self::end) has nothing to do.
     #[inline(always)]
     pub(super) fn has_ended(&self) -> bool {
-        self.locks.places().is_empty() && self.core.is_none() && self.rare.is_none()
+        self.locks.with_holes().is_empty() && self.core.is_none() && self.rare.is_none()
     }
 
     /// Ends the transaction, and releases all locks. Fails unless each was in force until now. The caller blocks for other
@@ -628,14 +633,14 @@ impl State {
             return self.end_slow(engine, 0, wait);
         }
         let next = self.release_unchanged(engine, 0, engine.time.now());
-        if next < self.locks.places().len() {
+        if next < self.locks.with_holes().len() {
             return self.end_slow(engine, next, wait);
         }
         self.locks.clear();
         Ok(())
     }
 
-    /// The locks before the place `first` are released.
+    /// The locks before the index `first` are released.
     #[inline(never)]
     fn end_slow(
         &mut self,
@@ -643,7 +648,9 @@ impl State {
         first: usize,
         wait: Wait,
     ) -> Result<(), TransactionError> {
-        self.end_with(engine, first, |sent| away::confirm_now(engine, &sent, wait))
+        self.end_with(engine, first, |sent| {
+            remote::confirm_now(engine, &sent, wait)
+        })
     }
 
     /// The same with a function that takes the calls to other nodes, if there are any.
@@ -657,8 +664,8 @@ impl State {
         let core = self.core.take();
         let phase = core.as_ref().map(|core| engine.transactions().end(core));
         let (mut released, moved) = match first {
-            0 => self.release_places(engine, 0),
-            _ => self.release_places_slow(engine, first, engine.time.now()),
+            0 => self.release_locks(engine, 0),
+            _ => self.release_locks_slow(engine, first, engine.time.now()),
         };
         self.locks.clear();
         if self.rare.is_some() || !moved.is_empty() {
@@ -673,7 +680,7 @@ impl State {
         }
     }
 
-    /// Drops the rare part, and forwards the commit of the locks that have `moved`. Returns all calls that are out.
+    /// Drops the rare part, and forwards the commit of the locks that have `moved`. Returns all calls that are in flight.
     #[inline(never)]
     fn end_rare(
         &mut self,
@@ -691,7 +698,7 @@ impl State {
         }
         if !moved.is_empty() {
             let member = core.map_or(Member::Owner, TransactionCore::member);
-            sent.push(away::send(engine, &moved, Op::Commit, member));
+            sent.push(remote::send(engine, &moved, Op::Commit, member));
         }
         sent
     }

@@ -10,7 +10,7 @@ use super::record::{are_in_order, bounds};
 use super::shared::Shared;
 use super::worker::{Joining, Worker};
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store, term};
-use crate::manager::away::never_wait_on_this_thread;
+use crate::manager::remote::never_wait_on_this_thread;
 use crate::node::{Journal, NodeBuilder, Routing, Span};
 
 const DEFAULT_SHARDS: u32 = 64;

@@ -7,7 +7,7 @@
 //! | `Waiting` | no answer | `Waiting` |
 //! | `Waiting` | a grant or an error | `Done` |
 //! | `New`, `Waiting` | a grant, while other locks are on other nodes | `Confirming` |
-//! | `Confirming` | the verdicts of those nodes | `Done`; once more `Confirming` if a stamp has changed (`checks.rs`) |
+//! | `Confirming` | their verdicts | `Done`; `Confirming` if a stamp has changed (`checks.rs`) |
 //! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
 
 use std::fmt;
@@ -21,7 +21,7 @@ use super::state::{RELEASE, State};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Op, SpaceCore, SpaceRequest};
 use crate::error::{AcquireError, TransactionError};
-use crate::manager::away::{Wait, blocking};
+use crate::manager::remote::{Wait, blocking};
 use crate::queue::{Acquired, Entered, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work};
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
@@ -30,16 +30,16 @@ use crate::types::{FencingToken, Interval, Key, Mode, ToKey};
 
 pub(super) type Answer = Result<FencingToken, AcquireError>;
 
-/// A transaction has room for a name of so many bytes.
-const LONGEST_SPELLED: usize = 1024;
+/// A transaction buffers a name of up to so many bytes.
+const LONGEST_BUFFERED: usize = 1024;
 
-/// What a request has besides its key and mode.
+/// The part of a request besides its key and mode.
 #[derive(Debug)]
 pub(super) enum Target {
     /// The name of the key, for a manager that keeps names.
     Named(Pin),
     /// The same before it is pinned: the bytes are in [`State::name`].
-    Spelled,
+    Buffered,
     InSpace(Box<InSpace>),
 }
 
@@ -64,8 +64,8 @@ enum Step {
 struct Confirming {
     asked: Asked,
     token: FencingToken,
-    /// The number of places in the list before the grant.
-    places: usize,
+    /// The length of the list, with its holes, before the grant.
+    old_len: usize,
 }
 
 /// A request between two polls, apart from its transaction. It has to be resumed, if only to be dropped.
@@ -98,10 +98,10 @@ impl Paused {
         }
     }
 
-    pub(super) fn resume<'t>(self, engine: &'t Engine, state: &'t mut State) -> Asking<'t> {
-        let mut asking = Asking::new((engine, state), self.key, self.mode, self.target);
-        *asking.step = self.step;
-        asking
+    pub(super) fn resume<'t>(self, engine: &'t Engine, state: &'t mut State) -> LockRequest<'t> {
+        let mut request = LockRequest::new((engine, state), self.key, self.mode, self.target);
+        *request.step = self.step;
+        request
     }
 }
 
@@ -117,7 +117,7 @@ pub(super) fn refused(ttl: Duration, bad: BadTtl) -> AcquireError {
 }
 
 /// See the head of this file. Dropping it gives up the wait.
-pub(super) struct Asking<'t> {
+pub(super) struct LockRequest<'t> {
     pub(super) engine: &'t Engine,
     state: &'t mut State,
     key: Key,
@@ -147,17 +147,18 @@ impl State {
         named: &impl ToKey,
     ) -> Option<Target> {
         engine.shards().with_name(key, named, |given| match given {
-            Given::Bytes(name) if name.len() <= LONGEST_SPELLED => {
+            Given::Bytes(name) if name.len() <= LONGEST_BUFFERED => {
                 self.name.clear();
                 self.name.extend_from_slice(name);
-                Some(Target::Spelled)
+                Some(Target::Buffered)
             }
             _ => engine.shards().pin_given(key, given).map(Target::Named),
         })
     }
 
-    /// Locks a key if the word of its bucket rules it out. Then the transaction has no lock on it, or has lost that: the check finds
-    /// out. Only the locks of spaces are in no bucket.
+    /// Locks a key if the word of its bucket shows that it is free. Then the transaction has no
+    /// lock on it, or has lost that lock, which the check detects. Only the locks of spaces are in
+    /// no bucket.
     #[inline(always)]
     fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
         if !self.is_plain() || key.space_of_lock().is_some() || !table_can_hold(mode) {
@@ -182,7 +183,7 @@ impl State {
 
     /// The same for an exclusive lock on the key whose name is in [`State::name`].
     #[inline(never)]
-    fn lock_spelled(&mut self, engine: &Engine, key: Key) -> Option<Answer> {
+    fn lock_buffered(&mut self, engine: &Engine, key: Key) -> Option<Answer> {
         if !self.is_plain() || key.space_of_lock().is_some() {
             return None;
         }
@@ -209,15 +210,15 @@ impl State {
         Some(Ok(FencingToken::granted(lock.token)))
     }
 
-    /// What follows a grant on a short path. If a lock is away, it takes the grant back and returns `None`, for the path that
-    /// can wait for other nodes.
+    /// Completes a grant on a short path. If a lock is on another node, it undoes the grant and
+    /// returns `None`, for the path that can wait for other nodes.
     #[inline(never)]
     fn settle_short(&mut self, engine: &Engine) -> Option<Result<(), TransactionError>> {
-        let place = self.locks.places().len() - 1;
+        let index = self.locks.with_holes().len() - 1;
         let added = self.add_slow(engine);
-        if added.is_ok() && self.has_away() {
+        if added.is_ok() && self.has_remote() {
             // The request is made again.
-            let _ = self.release_from(engine, place);
+            let _ = self.release_from(engine, index);
             return None;
         }
         Some(added)
@@ -235,7 +236,7 @@ impl State {
         let is_special = self
             .rare
             .as_ref()
-            .is_some_and(|rare| rare.is_prepared || !rare.away.is_empty());
+            .is_some_and(|rare| rare.is_prepared || !rare.remote.is_empty());
         // As in `lock_fast`, an exclusive lease is granted only if the transaction has none.
         let is_new = mode == Mode::Exclusive && self.is_plain() && key.space_of_lock().is_none();
         if is_special || !table_can_hold(mode) || !is_new && self.locks.has(key) {
@@ -268,7 +269,7 @@ impl State {
     }
 }
 
-impl<'t> Asking<'t> {
+impl<'t> LockRequest<'t> {
     #[inline(always)]
     pub(super) fn new(
         (engine, state): (&'t Engine, &'t mut State),
@@ -291,8 +292,8 @@ impl<'t> Asking<'t> {
     pub(super) fn answer_fast(&mut self) -> Option<Answer> {
         let answer = match (&*self.step, &*self.target, self.mode) {
             (Step::New, None, mode) => self.state.lock_fast(self.engine, self.key, mode)?,
-            (Step::New, Some(Target::Spelled), Mode::Exclusive) => {
-                self.state.lock_spelled(self.engine, self.key)?
+            (Step::New, Some(Target::Buffered), Mode::Exclusive) => {
+                self.state.lock_buffered(self.engine, self.key)?
             }
             _ => return None,
         };
@@ -302,14 +303,14 @@ impl<'t> Asking<'t> {
 
     /// The same, or else the answer of `slow`.
     #[inline(always)]
-    pub(super) fn answer_or(self, slow: impl FnOnce(&mut Asking<'_>) -> Answer) -> Answer {
+    pub(super) fn answer_or(self, slow: impl FnOnce(&mut LockRequest<'_>) -> Answer) -> Answer {
         // Only a copy is passed on and dropped, so that this one stays in registers.
         let mut this = ManuallyDrop::new(self);
         let (engine, key, mode) = (this.engine, this.key, this.mode);
         if let Some(answer) = this.answer_fast() {
             return answer;
         }
-        slow(&mut Asking {
+        slow(&mut LockRequest {
             target: ManuallyDrop::new(this.target.take()),
             step: std::mem::replace(&mut this.step, ManuallyDrop::new(Step::Done)),
             engine,
@@ -338,47 +339,50 @@ impl<'t> Asking<'t> {
         if let Some(answer) = self.answer_plain() {
             return answer;
         }
-        let (places, answer) = self.try_here()?;
-        if !self.state.has_away() {
+        let (old_len, answer) = self.try_here()?;
+        if !self.state.has_remote() {
             return answer;
         }
-        let confirmed = blocking(self.state.confirm_away(self.engine, Op::Check, Wait::Block));
-        self.confirm(confirmed, places).and(answer)
+        let confirmed = blocking(
+            self.state
+                .confirm_remote(self.engine, Op::Check, Wait::Block),
+        );
+        self.confirm(confirmed, old_len).and(answer)
     }
 
     /// The same in a task. A request that was polled before leaves its queue first.
     pub(super) async fn try_async(&mut self) -> Answer {
         self.give_up();
-        let (places, answer) = self.try_here()?;
+        let (old_len, answer) = self.try_here()?;
         let confirmed = self
             .state
-            .confirm_away(self.engine, Op::Check, Wait::Yield)
+            .confirm_remote(self.engine, Op::Check, Wait::Yield)
             .await;
-        self.confirm(confirmed, places).and(answer)
+        self.confirm(confirmed, old_len).and(answer)
     }
 
-    /// The number of places in the list before, and the answer that holds if other nodes confirm the earlier locks.
+    /// The length of the list before the request, and the answer that holds if other nodes confirm the earlier locks.
     #[inline(always)]
     fn try_here(&mut self) -> Result<(usize, Answer), AcquireError> {
-        let places = self.state.locks.places().len();
+        let old_len = self.state.locks.with_holes().len();
         let answer = self
             .begin(false)
             .and_then(|token| token.ok_or(AcquireError::TimedOut));
         if answer.is_err() {
             self.state.check(self.engine)?;
         }
-        Ok((places, answer))
+        Ok((old_len, answer))
     }
 
     /// Takes a new lock back, unless the locks on other nodes are `confirmed`.
     fn confirm(
         &mut self,
         confirmed: Result<(), TransactionError>,
-        places: usize,
+        old_len: usize,
     ) -> Result<(), AcquireError> {
         if confirmed.is_err() {
-            // The caller is told why.
-            let _ = self.state.release_from(self.engine, places);
+            // The caller gets the cause as the error.
+            let _ = self.state.release_from(self.engine, old_len);
         }
         Ok(confirmed?)
     }
@@ -395,7 +399,7 @@ impl<'t> Asking<'t> {
     /// The answer, if the lock needs no wait and no request.
     #[inline(never)]
     pub(super) fn answer_plain(&mut self) -> Option<Answer> {
-        let (Step::New, None | Some(Target::Spelled)) = (&*self.step, &*self.target) else {
+        let (Step::New, None | Some(Target::Buffered)) = (&*self.step, &*self.target) else {
             return None;
         };
         let is_spelled = self.target.is_some();
@@ -409,15 +413,15 @@ impl<'t> Asking<'t> {
     /// Does not panic: after the answer, it stays pending.
     pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<Answer> {
         if !matches!(*self.step, Step::Confirming(_)) {
-            let places = self.state.locks.places().len();
+            let old_len = self.state.locks.with_holes().len();
             let token = std::task::ready!(self.poll_here(context))?;
-            let Some(asked) = self.state.ask_away(self.engine, Op::Check) else {
+            let Some(asked) = self.state.ask_remote(self.engine, Op::Check) else {
                 return Poll::Ready(Ok(token));
             };
             *self.step = Step::Confirming(Box::new(Confirming {
                 asked,
                 token,
-                places,
+                old_len,
             }));
         }
         while let Step::Confirming(confirming) = &mut *self.step {
@@ -428,9 +432,9 @@ impl<'t> Asking<'t> {
             {
                 Ok(Some(next)) => confirming.asked = next,
                 confirmed => {
-                    let (token, places) = (confirming.token, confirming.places);
+                    let (token, old_len) = (confirming.token, confirming.old_len);
                     *self.step = Step::Done;
-                    return Poll::Ready(self.confirm(confirmed.map(drop), places).map(|()| token));
+                    return Poll::Ready(self.confirm(confirmed.map(drop), old_len).map(|()| token));
                 }
             }
         }
@@ -473,7 +477,7 @@ impl<'t> Asking<'t> {
     /// Asks the engine. `None` if the request waits from now on.
     fn begin(&mut self, may_wait: bool) -> Result<Option<FencingToken>, AcquireError> {
         let engine = self.engine;
-        if let Some(Target::Spelled) = *self.target {
+        if let Some(Target::Buffered) = *self.target {
             let pin = engine
                 .shards()
                 .pin_given(self.key, Given::Bytes(&self.state.name));
@@ -483,7 +487,7 @@ impl<'t> Asking<'t> {
         let own = self.own_lock()?;
         if let Some(lock) = own
             .map(|at| *self.state.locks.at(at))
-            .filter(|it| self.is_met_by(it))
+            .filter(|lock| self.is_met_by(lock))
         {
             return Ok(Some(FencingToken::granted(lock.token)));
         }
@@ -496,7 +500,10 @@ impl<'t> Asking<'t> {
         }
         let entered = self.enter(request, may_wait);
         if may_wait && !matches!(entered, Ok(Entered::Granted(_))) {
-            self.state.rare.iter_mut().for_each(|it| it.given_up = None);
+            self.state
+                .rare
+                .iter_mut()
+                .for_each(|rare| rare.given_up = None);
         }
         match entered {
             Ok(Entered::Granted(acquired)) => self.take(&acquired).map(Some),
@@ -525,26 +532,26 @@ impl<'t> Asking<'t> {
         }
     }
 
-    /// The place of the lock that the transaction has on the same key, position or range.
+    /// The index of the lock that the transaction has on the same key, position or range.
     fn own_lock(&mut self) -> Result<Option<usize>, AcquireError> {
         let (engine, locks) = (self.engine, &self.state.locks);
         let Some(Target::InSpace(asked)) = &*self.target else {
-            return match locks.place_of(self.key) {
+            return match locks.index_of(self.key) {
                 Some(_) if engine.spaces().of(self.key).is_some() => Err(AcquireError::NotInSpace),
-                place => Ok(place),
+                index => Ok(index),
             };
         };
         if asked.space.engine != engine.id || matches!(self.mode, Mode::Permit { .. }) {
             return Err(AcquireError::NotInSpace);
         }
-        while let Some(place) = locks.place_of(self.key) {
+        while let Some(index) = locks.index_of(self.key) {
             // Its key may be that of another range, or of one that has left in part.
-            let name = locks.places()[place].name();
+            let name = locks.with_holes()[index].name();
             if engine
                 .spaces()
                 .has_bounds(&asked.space, name, &asked.interval)
             {
-                return Ok(Some(place));
+                return Ok(Some(index));
             }
             self.key = self.key.next_range();
         }
@@ -586,7 +593,7 @@ impl<'t> Asking<'t> {
             request.name = Some(name.clone());
         }
         let rare = state.rare.as_ref().filter(|_| may_wait);
-        let given_up = rare.and_then(|it| it.given_up);
+        let given_up = rare.and_then(|rare| rare.given_up);
         request.work = Some(Work {
             core: if is_in_space {
                 Some(Arc::clone(state.core(engine)))
@@ -595,7 +602,9 @@ impl<'t> Asking<'t> {
             },
             age: state.rare.as_ref().map(|rare| rare.age).unwrap_or_default(),
             locks,
-            place: given_up.filter(|it| it.0 == key).map(|it| it.1),
+            place: given_up
+                .filter(|&(waited_for, _)| waited_for == key)
+                .map(|(_, number)| number),
             is_in_space,
         });
         Ok(request)
@@ -611,7 +620,7 @@ impl<'t> Asking<'t> {
                 transaction: request.core().map_or(0, |core| core.id),
                 passes: false,
             };
-            let own = self.state.locks.places().iter().map(Lock::name);
+            let own = self.state.locks.with_holes().iter().map(Lock::name);
             let lists_all = self.state.count() == self.state.locks.len();
             return engine.spaces().enter(
                 &asked.space,
@@ -644,13 +653,13 @@ impl<'t> Asking<'t> {
             self.state.rare().ranges = self.ranges().wrapping_add(1);
         }
         let (engine, ranges) = (self.engine, self.ranges());
-        let Some(place) = self.state.locks.place_of(self.key) else {
+        let Some(index) = self.state.locks.index_of(self.key) else {
             let mut lock = Lock::new(self.key, self.mode, acquired);
             lock.set_ranges(ranges);
             return self.state.take_new(engine, lock, acquired.deadline);
         };
-        let upgraded = self.state.upgrade(engine, (place, self.mode), acquired);
-        self.state.locks.at(place).set_ranges(ranges);
+        let upgraded = self.state.upgrade(engine, (index, self.mode), acquired);
+        self.state.locks.at(index).set_ranges(ranges);
         upgraded?;
         Ok(FencingToken::granted(acquired.token))
     }
@@ -679,7 +688,7 @@ impl<'t> Asking<'t> {
             Step::Waiting(waiter) => waiter,
             // No caller has its token.
             Step::Confirming(confirming) => {
-                let _ = self.state.release_from(engine, confirming.places);
+                let _ = self.state.release_from(engine, confirming.old_len);
                 return;
             }
             Step::New | Step::Done => return,
@@ -710,7 +719,7 @@ impl<'t> Asking<'t> {
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for LockRequest<'_> {
     #[inline(always)]
     fn drop(&mut self) {
         if !matches!((&*self.step, &*self.target), (Step::New | Step::Done, None)) {

@@ -1,4 +1,4 @@
-//! How a guard waits for the verdicts of the nodes that have its locks now.
+//! How a guard waits for the *verdicts*, the answers of the nodes that have its locks now.
 //!
 //! Each such call is written once, as an `async fn` that takes a [`Wait`]. Its blocking form runs it with [`blocking`].
 
@@ -28,7 +28,7 @@ pub(super) fn may_wait() -> bool {
     MAY_WAIT.get()
 }
 
-/// What the caller does while a verdict is missing.
+/// How the caller waits for a missing verdict.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Wait {
     /// The thread blocks, so the call is never pending.
@@ -65,7 +65,7 @@ pub(super) fn send(engine: &Engine, locks: &[LockName], op: Op, member: Member) 
     }
 }
 
-/// Whether the locks of all these calls were in force, as a transaction says it.
+/// Whether the locks of all these calls were in force, with the errors of a transaction.
 pub(super) async fn confirm(
     engine: &Engine,
     calls: &[Sent],
@@ -89,7 +89,7 @@ pub(super) fn confirm_now(
 }
 
 impl Sent {
-    /// Waits for the verdicts for as long as the courier allows.
+    /// Waits for the verdicts until the timeout of forwarded calls.
     pub(super) async fn outcome(&self, engine: &Engine, wait: Wait) -> Outcome {
         if let Some(outcome) = self.answers.outcome() {
             return outcome;
