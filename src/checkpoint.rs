@@ -18,8 +18,7 @@ pub(crate) use self::ranges::{Bounds, SavedRange};
 use crate::snapshot::{Holder, SpaceRange};
 use crate::types::{FencingToken, HashSeed, Key, OwnerId, Timestamp};
 
-/// A saved state of a manager: its live leases with their tokens and remaining times, the keys that
-/// are kept free, and a floor for all future tokens.
+/// A saved state of a manager: its live leases with their tokens and remaining times, the keys in a lock-delay or minimum hold, and a floor for all future tokens.
 ///
 /// Made by [`LockManager::checkpoint`](crate::LockManager::checkpoint), or by a
 /// [`Replica`](crate::replica::Replica), which adds its log index.
@@ -108,7 +107,7 @@ impl Checkpoint {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     pub fn leases(&self) -> impl Iterator<Item = Holder> + '_ {
-        let mut ranges = self.ranges().map(|it| it.0).peekable();
+        let mut ranges = self.ranges().map(|(holder, _)| holder).peekable();
         let leases = self.content.by_lease().map(|entries| {
             let saved = &entries[0];
             let remaining = entries.iter().map(|entry| entry.remaining).max();
@@ -124,7 +123,7 @@ impl Checkpoint {
         });
         let mut leases = leases.peekable();
         std::iter::from_fn(move || {
-            let next = leases.peek().map(|it| it.key);
+            let next = leases.peek().map(|holder| holder.key);
             let range = ranges.next_if(|range| next.is_none_or(|next| range.key < next));
             range.or_else(|| leases.next())
         })
@@ -159,7 +158,8 @@ impl Checkpoint {
         })
     }
 
-    /// Returns the keys that are kept free after their last lease, sorted, and for how long.
+    /// Returns the keys that are in a lock-delay or minimum hold, sorted, each with the time that
+    /// is left.
     ///
     /// ```
     /// use std::time::Duration;

@@ -5,12 +5,17 @@
 //! your own. Their values own a handle of the manager: they can be stored, sent to other threads
 //! and held across `.await`, and they keep the manager running.
 //!
-//! | recipe | description | source |
-//! |---|---|---|
-//! | [`Election`] | one key; its holder is the leader, and the first waiter leads next | the elections of Chubby (Burrows, 2006), of the `ZooKeeper` recipes and of etcd's `concurrency` package |
-//! | [`ShardPool`] | one key for each shard; the members share the shards, and take over those of members that die | the group membership of `ZooKeeper`'s recipes, and the sticky assignment of Kafka's consumer groups (KIP-54) |
-//! | [`Quorum`] | one lock on a majority of independent managers or servers, with one fencing token | Redlock (Sanfilippo, 2014), with the tags of multi-writer registers (Attiya, Bar-Noy and Dolev, 1995; Lynch and Shvartsman, 1997) |
-//! | [`Once`] | an operation that runs once for each idempotency key; all callers get its outcome | the `Idempotency-Key` of payment services |
+//! - [`Election`]: the holder of one key is the leader, and the first waiter leads next. It follows
+//!   the elections of Chubby (Burrows, 2006), of the `ZooKeeper` recipes and of etcd's
+//!   `concurrency` package.
+//! - [`ShardPool`]: one key for each shard. The members share the shards, and take over those of
+//!   members that die. It follows the group membership of `ZooKeeper`'s recipes, and the sticky
+//!   assignment of Kafka's consumer groups (KIP-54).
+//! - [`Quorum`]: one lock on a majority of independent managers or servers, with one fencing token.
+//!   It is Redlock (Sanfilippo, 2014), with the tags of multi-writer registers (Attiya, Bar-Noy and
+//!   Dolev, 1995; Lynch and Shvartsman, 1997).
+//! - [`Once`]: an operation that runs once for each idempotency key, like the `Idempotency-Key` of
+//!   payment services. All callers get its outcome.
 //!
 //! A leader, like the owner of a shard, may be paused for longer than its lease without noticing.
 //! So both have a fencing token. Pass it along with every write, to a resource that rejects old

@@ -18,8 +18,7 @@
 //! the command at that time, and reads no clock. A replica's time is monotonic: it applies a
 //! command with an earlier time at the latest time so far.
 //!
-//! A new leader continues from the last committed time. Once it has applied all entries of earlier
-//! terms, it notes [`Replica::now`] and its monotonic clock. For the rest of its term, it proposes
+//! A new leader continues from the last committed time. Once it has applied all entries of earlier Raft terms, it notes [`Replica::now`] and its monotonic clock. For the rest of its term, it proposes
 //! that time plus the time that has elapsed on its clock. So a failover makes leases longer, by the
 //! time from the last committed command to the takeover, and never shorter (I3).
 //!
@@ -43,7 +42,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Never propose the reading of a clock, or a time that was computed in an earlier term. Either may
+//! Never propose the reading of a clock, or a time that was computed in an earlier Raft term. Either may
 //! be ahead of the log. Leases would then end early by the difference, and a jump can't be undone.
 //!
 //! The log's time falls behind real time with each failover, so a holder can't compare a deadline
@@ -149,7 +148,7 @@ use crate::types::{HashSeed, Key, Timestamp, ToKey};
 /// let refused = replica.apply(&acquire(2), at(101), 18)?;
 /// assert!(matches!(refused, Outcome::Refused(Refusal::Held { owner: OwnerId(1), .. })));
 ///
-/// // Another replica joins in, by a snapshot, and goes on with the log.
+/// // Another replica joins, by a snapshot, and continues with the log.
 /// let mut other = Replica::from_checkpoint(&replica.checkpoint())?;
 /// assert_eq!(other.last_applied(), 18);
 /// let release = Command::release(key, token);

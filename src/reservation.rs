@@ -5,8 +5,9 @@
 //! ever handed out for that shard. Grants inside the block cost nothing extra. The next owner's block is above it, so a
 //! resource that has seen one of the next owner's tokens rejects the previous owner's.
 //!
-//! Some backends also have *authority* over the shard. It lasts for a term and has to be kept alive, like an etcd lease.
-//! A lease lasts for its TTL while the authority is kept alive, and ends if the authority is lost. The manager
+//! Some backends also give an *authority lease* on the shard. It lasts for a *term* and has to be
+//! kept alive, like an etcd lease.
+//! A lease on a key lasts for its TTL while the authority is kept alive, and ends if the authority is lost. The manager
 //! stops granting a safety margin before the authority could have lapsed. From then on it answers `AuthorityLost`, and
 //! campaigns anew.
 //!
@@ -14,20 +15,20 @@
 //!
 //! # A machine that sleeps
 //!
-//! A term goes on while the machine of its holder is suspended, but `Instant` pauses then on Linux and macOS. So a
+//! A term continues while the machine of its holder is suspended, but `Instant` pauses then on Linux and macOS. So a
 //! manager with a term counts that time too, with any real-time [`Clock`](crate::Clock): it reads
-//! `CLOCK_BOOTTIME` on Linux and Android, and `CLOCK_MONOTONIC` on macOS, which goes on there. When the machine wakes
+//! `CLOCK_BOOTTIME` on Linux and Android, and `CLOCK_MONOTONIC` on macOS, which continues there. When the machine wakes
 //! after the term, nothing is granted or renewed, and no lease is live. The manager's timestamps are ahead of those of
 //! other clocks from then on: compare deadlines with [`LockManager::now`](crate::LockManager::now).
 //!
 //! - On a [`SystemClock`](crate::SystemClock) the first operation after the suspension notices it. On a
 //!   [`CoarseClock`](crate::CoarseClock), the default, a thread that was granting leases when the machine was suspended
-//!   may go on until the clock's next tick, usually a millisecond later. Leases granted in between end with that tick.
-//! - Holders that wait for the end of a lease are told up to a second after the machine has woken.
+//!   may continue until the clock's next tick, usually a millisecond later. Leases granted in between end with that tick.
+//! - Holders that wait for the end of a lease are notified up to a second after the machine has woken.
 //! - **The clock of a virtual machine need not count the time for which its host has paused it**, or moved it to another
 //!   host. Then two managers may grant at once until the next keep-alive, and only the tokens protect the resource.
 //!
-//! The features `etcd` and `postgres` bring this. A backend of your own needs the feature `boot-time`. Without it, and on
+//! The features `etcd` and `postgres` include this. A backend of your own needs the feature `boot-time`. Without it, and on
 //! systems that have no such clock, a manager that was suspended learns of its loss with its next keep-alive.
 
 #[cfg(feature = "conformance")]
@@ -167,7 +168,7 @@ impl Block {
     }
 }
 
-/// How a manager stands with its reservation; see [`LockManager::standing`](crate::LockManager::standing).
+/// The status of a manager's reservation; see [`LockManager::standing`](crate::LockManager::standing).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Standing {
@@ -216,7 +217,7 @@ pub enum ReservationError {
     /// The stored content is torn, or was not written by this crate. Nothing was changed: tokens must not begin
     /// anew.
     Corrupt {
-        /// The content that was found, its place, and the remedy.
+        /// The content that was found, its location, and the remedy.
         reason: String,
     },
     /// The reservation could not be stored: the disk is full, the directory can't be written to, and so on.

@@ -15,12 +15,13 @@
 //!
 //! # The rules, the same everywhere
 //!
-//! **The token lies with the data** and is compared in the step that writes. If it were read first and
-//! compared by the client, a pause would fit in between; if it lay elsewhere, a crash would.
+//! **The token is stored with the data** and is compared in the step that writes. If the client
+//! read and compared it first, a pause could come in between. If it were stored elsewhere, a crash
+//! could.
 //!
 //! **Equal is accepted, lower is refused, higher is accepted and remembered.** One holder may write many times.
 //!
-//! **A read that a write will follow from presents the token too**, and raises the mark that it leaves. Else
+//! **A read on which a write depends presents the token too**, and raises the *fence*, the highest token that the resource has seen. Otherwise
 //! this loses a write, though each write checks:
 //!
 //! ```text
@@ -33,26 +34,27 @@
 //!                            writes 125, token 34     accepted: A's 10 are lost
 //! ```
 //!
-//! Reading for other ends, such as showing the value, needs no token.
+//! Reading for other purposes, such as showing the value, needs no token.
 //!
-//! **A value that was never written has a mark as well.** If a read finds nothing, it leaves an empty row, field or
+//! **A value that was never written has a fence as well.** If a read finds nothing, it leaves an empty row, field or
 //! file with its token, for the same reason.
 //!
-//! **Deleting forgets the mark**, and then the oldest holder is let in again. Empty the value instead. Delete such remains
+//! **Deleting forgets the fence**, and then the oldest holder is accepted again. Empty the value instead. Delete such remains
 //! when no holder of that time can still be paused: after days, not seconds.
 //!
-//! **The mark is as durable as the resource.** A failover to a replica that lags behind forgets it, like the
+//! **The fence is as durable as the resource.** A failover to a replica that lags behind forgets it, like the
 //! data. Redis forgets it at every restart unless you turn its log on: see [`redis`].
 //!
 //! # Resources that break the rules
 //!
 //! Some servers are set up so that none of this holds. The functions here notice, and name the remedy:
 //!
-//! | fault | error |
-//! |---|---|
-//! | a trigger or a policy of the database drops writes without an error | [`WriteIgnored`](ResourceError::WriteIgnored) |
-//! | an object store overwrites a version that it was told not to replace | [`ConditionIgnored`](ResourceError::ConditionIgnored) |
-//! | Redis forgets tokens; only `redis::require_durable` asks | [`NotDurable`](ResourceError::NotDurable) |
+//! - [`WriteIgnored`](ResourceError::WriteIgnored): a trigger or a policy of the database drops
+//!   writes without an error.
+//! - [`ConditionIgnored`](ResourceError::ConditionIgnored): an object store ignores the condition
+//!   of a put.
+//! - [`NotDurable`](ResourceError::NotDurable): Redis forgets tokens. Only `redis::require_durable`
+//!   checks that.
 
 use std::error::Error;
 use std::fmt;
@@ -107,7 +109,7 @@ pub enum ResourceError<E> {
     /// The object store refused a put that may have been done all the same, and has seen a higher token since.
     ///
     /// Clients repeat a put if its answer is lost. If the first one was done, the store refuses the second.
-    /// The lease is over. Acquire it again, and look at the stored value before you do the work again.
+    /// The lease is over. Acquire it again, and check the stored value before you do the work again.
     OutcomeUnknown(StaleToken),
     /// The Redis server may forget tokens. Only `redis::require_durable` answers so.
     NotDurable(NotDurable),

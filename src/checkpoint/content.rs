@@ -3,13 +3,15 @@
 //! Times are in nanoseconds from the checkpoint's `now`. Everything is sorted, so equal states give
 //! equal bytes.
 //!
-//! | format | what is new |
-//! |---|---|
-//! | 1 | the first format; a lease with several entries has one row, with the number of entries and the sum of their options |
-//! | 2 | a lease with several entries has a row for each entry, in their order; all else is as before |
-//! | 3 | leases in the intention modes |
-//! | 4 | a list of the locks of spaces, with their bounds (`ranges.rs`); earlier formats have no such field |
-//! | 5 | the hash of names, if it is not `SipHash`, after a list of ranges that may be empty |
+//! The formats, each with its addition:
+//!
+//! 1. A lease with several entries has one row, with the number of entries and the sum of their
+//!    options.
+//! 2. A lease with several entries has a row for each entry, in their order.
+//! 3. Leases in the intention modes.
+//! 4. A list of the locks of spaces, with their bounds (`ranges.rs`). Earlier formats have no such
+//!    field.
+//! 5. The hash of names, if it is not `SipHash`, after a list of ranges that may be empty.
 //!
 //! A checkpoint is written in the oldest format that can represent it. So one without such leases has
 //! format 1, which every version reads.
@@ -54,7 +56,7 @@ pub(crate) struct Content {
     pub(crate) log: Option<Log>,
     /// Sorted by key and token. The entries of a lease are in the order of their arrival.
     pub(crate) leases: Vec<Saved>,
-    /// Keys that are kept free for a while; sorted.
+    /// Keys in a lock-delay or minimum hold; sorted.
     pub(crate) kept: Vec<SavedDelay>,
     /// Sorted by key and token.
     #[cfg_attr(feature = "serde", serde(default))]
@@ -90,7 +92,7 @@ pub(crate) struct Saved {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct SavedOptions {
-    /// After an unclean end, the key is kept free for so long.
+    /// After an unclean end, the key is blocked for so long.
     pub(crate) lock_delay: u64,
     /// The key is granted to no other acquisition for so long from `now`.
     pub(crate) min_hold: u64,
@@ -114,7 +116,7 @@ impl Renewal {
     pub(crate) const UNTAKEN: u64 = u64::MAX;
 }
 
-/// A key that is kept free after its last lease.
+/// A key in a lock-delay or minimum hold after its last lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct SavedDelay {
@@ -144,7 +146,7 @@ impl Saved {
 }
 
 impl Content {
-    /// Sorted leases, kept keys and ranges alone, as the export of a shard has them.
+    /// Sorted leases, delayed keys and ranges alone, as the export of a shard has them.
     pub(crate) fn of_leases(
         leases: Vec<Saved>,
         kept: Vec<SavedDelay>,
@@ -259,7 +261,7 @@ impl Content {
         if let Some(pair) = self
             .ranges
             .windows(2)
-            .find(|it| it[0].name() >= it[1].name())
+            .find(|pair| pair[0].name() >= pair[1].name())
         {
             return Err(RestoreError::Order { key: pair[1].key });
         }
@@ -299,7 +301,7 @@ impl Content {
         Ok(())
     }
 
-    /// Checks what only applies to replicas.
+    /// Checks the rules that apply only to replicas.
     fn check_log(&self, log: Log) -> Result<(), RestoreError> {
         let bad = |reason| Err(RestoreError::Replica { reason });
         if log.last_applied != self.floor {

@@ -44,7 +44,7 @@ pub(crate) struct SavedRange {
     /// Its bounds were given as numbers.
     pub(crate) is_numeric: bool,
     pub(crate) was_transferred: bool,
-    /// What was granted.
+    /// The bounds of the grant.
     pub(crate) bounds: Bounds,
     /// The parts that are saved, in order, if the others are in other shards. None if it is saved as a whole.
     pub(crate) parts: Vec<Bounds>,
@@ -56,7 +56,7 @@ impl SavedRange {
         (self.key, self.token)
     }
 
-    /// What is saved of it.
+    /// The intervals that are saved.
     pub(crate) fn intervals(&self) -> Vec<Interval> {
         match self.parts.as_slice() {
             [] => vec![self.bounds.interval()],

@@ -114,7 +114,7 @@ use crate::node::{Node, NodeBuilder, Span};
 /// No call blocks. A call that needs the store returns a [`Pending`] answer, and waits for as long as the store is
 /// unavailable. Any member can change any shard. If the member stops, all such calls fail with the reason.
 ///
-/// A member that can't reach the store before its authority lease (its *term*) ends stops granting. When the store is back, it continues with the locks and
+/// A member stops granting if it can't reach the store within its *term*, the length of its authority lease. When the store is back, it continues with the locks and
 /// waiters of each shard that no other member has taken over. After three terms without the store it closes its shards,
 /// unless it has a [journal](ClusterBuilder::with_journal).
 ///

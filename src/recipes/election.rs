@@ -16,7 +16,7 @@ use crate::{
 
 /// An election: one of all candidates leads at a time, in FIFO order.
 ///
-/// The leader holds a lease on the election's key. Its term ends when it resigns, when its lease
+/// The leader holds a lease on the election's key. Its *term* of office ends when it resigns, when its lease
 /// expires because [`keep_alive`](Leadership::keep_alive) was not called in time, or when it is
 /// [deposed](Self::depose). Then the next candidate in the queue leads, with a higher fencing
 /// token. A [transfer](LockManager::transfer) of the lease ends the term too, and the new owner
@@ -26,7 +26,7 @@ use crate::{
 ///
 /// # Cost
 ///
-/// A campaign costs one acquisition, and one look for observers. Each waiting observer holds one
+/// A campaign costs one acquisition, and one lookup for observers. Each waiting observer holds one
 /// lease. It looks the leader up at each change, whenever the leader's lease would have ended, and
 /// once a second.
 ///
@@ -70,7 +70,7 @@ pub struct Leader {
     pub token: FencingToken,
     /// When the term ends unless the leader keeps it alive, on the manager's clock.
     pub deadline: Timestamp,
-    /// The time from the look-up to that deadline.
+    /// The time from the lookup to that deadline.
     pub remaining: Duration,
 }
 
@@ -147,14 +147,14 @@ impl Election {
         revoked.map(Leader::from)
     }
 
-    /// Makes all observers look again. Must come after the change.
+    /// Makes all observers read the leader again. Must come after the change.
     fn announce(&self) {
         // Without observers, there is no lease to revoke.
         let _ = self.locks.revoke(self.watched);
     }
 }
 
-/// Makes all observers look again when it is dropped. The drop of another field changes the
+/// Makes all observers read the leader again when it is dropped. The drop of another field changes the
 /// leadership, so that field has to come before this one.
 struct Announcer(Election);
 
@@ -167,7 +167,7 @@ impl Drop for Announcer {
 /// A pending campaign, made by [`Election::campaign`]: a future that resolves to the
 /// [`Leadership`].
 ///
-/// The future works on every async runtime. It takes its place in the queue at the first poll, or
+/// The future works on every async runtime. It joins the queue at the first poll, or
 /// when one of the blocking methods is called.
 ///
 /// # Errors
@@ -176,7 +176,7 @@ impl Drop for Announcer {
 ///
 /// # Cancel safety
 ///
-/// May be dropped at any time. The campaign then gives up its place in the queue. If the election
+/// May be dropped at any time. The campaign then leaves the queue. If the election
 /// was won meanwhile, the next candidate leads.
 #[must_use = "a campaign does nothing until it is awaited or waited for"]
 pub struct Campaign {
@@ -217,7 +217,7 @@ impl Campaign {
 
     /// Blocks the thread until the election is won, for up to `timeout` of real time.
     ///
-    /// At the timeout the campaign gives up its place in the queue.
+    /// At the timeout the campaign leaves the queue.
     ///
     /// # Errors
     ///
@@ -274,7 +274,7 @@ impl fmt::Debug for Campaign {
 pub struct Leadership {
     lease: Lease<'static>,
     ttl: Duration,
-    /// After the lease, so that observers are told once that is released.
+    /// After the lease, so that observers are notified once that is released.
     _announcer: Announcer,
 }
 
@@ -326,7 +326,7 @@ impl Leadership {
 
     /// Makes the term last for the campaign's TTL from now, and returns its deadline.
     ///
-    /// Never shortens the term. Call it at least three times in a TTL. Costs a look-up and
+    /// Never shortens the term. Call it at least three times in a TTL. Costs a lookup and
     /// a [`Lease::renew`].
     ///
     /// The deadline is never beyond the manager's [authority](crate::reservation). The manager then

@@ -12,7 +12,7 @@
 //!   sleep until the watch is over
 //! ```
 //!
-//! If (1) comes before (b), the watch is revoked and the observer looks again. If (1) comes after
+//! If (1) comes before (b), the watch is revoked and the observer reads the leader again. If (1) comes after
 //! (b), then (2) comes after (a), and sees the new leader. Either way, the observer sees the newest
 //! leader.
 //!
@@ -39,7 +39,7 @@ impl Election {
     }
 }
 
-/// A watch: its end tells the observer to look again.
+/// A watch: at its end the observer reads the leader again.
 #[derive(Debug)]
 struct Watch {
     over: Lost,
@@ -71,9 +71,9 @@ impl Watch {
 
 /// The current leader, if there is one.
 #[derive(Clone, Copy, Debug)]
-struct Standing(Option<Leader>);
+struct Observed(Option<Leader>);
 
-impl Standing {
+impl Observed {
     /// A transfer changes the owner, and keeps the token.
     fn term(self) -> Option<(FencingToken, OwnerId)> {
         self.0.map(|leader| (leader.token, leader.owner))
@@ -82,14 +82,16 @@ impl Standing {
 
 /// Follows the leader of an election, made by [`Election::observe`].
 ///
-/// An observer returns the newest leader, not each one: a leader between two looks may be skipped.
+/// An observer returns the newest leader, not each one: a leader between two reads may be skipped.
 /// The tokens that it returns never fall. After the last change, it returns the leader since then.
 ///
-/// | change | reported |
-/// |---|---|
-/// | a campaign, a resignation, or [`Election::depose`] | at once |
-/// | the leader's lease expires | within a tick of the deadline, provided that the driver thread is scheduled, or [`advance`](crate::LockManager::advance) is called |
-/// | a lease on the key is granted, transferred, released or revoked without the election | within a second |
+/// A change is reported:
+///
+/// - at once after a campaign, a resignation, or [`Election::depose`];
+/// - within a tick of the deadline if the leader's lease expires, provided that the driver thread
+///   is scheduled, or [`advance`](crate::LockManager::advance) is called;
+/// - within a second if a lease on the key is granted, transferred, released or revoked without the
+///   election.
 ///
 /// # Examples
 ///
@@ -112,7 +114,7 @@ impl Standing {
 pub struct Observer {
     election: Election,
     /// The last leader that it has returned.
-    told: Option<Standing>,
+    last_reported: Option<Observed>,
     watch: Option<Watch>,
 }
 
@@ -120,7 +122,7 @@ impl Observer {
     pub(super) fn new(election: &Election) -> Self {
         Self {
             election: election.clone(),
-            told: None,
+            last_reported: None,
             watch: None,
         }
     }
@@ -130,7 +132,7 @@ impl Observer {
     ///
     /// # Errors
     ///
-    /// [`AcquireError::CapacityExceeded`] if the manager has no room for the lease of an observer.
+    /// [`AcquireError::CapacityExceeded`] if the manager has no capacity for the lease of an observer.
     /// With a [`reservation`](crate::Builder::reservation), [`AcquireError::AuthorityLost`] and
     /// [`AcquireError::TokensNotReserved`] while the manager can't grant leases. Call it again once
     /// [`wait_for_authority`](crate::LockManager::wait_for_authority) returns `true`.
@@ -160,7 +162,7 @@ impl Observer {
         // `None` if the sum overflows: then there is no limit.
         let deadline = Instant::now().checked_add(timeout);
         loop {
-            if let Some(Standing(leader)) = self.news()? {
+            if let Some(Observed(leader)) = self.next_change()? {
                 return Ok(leader);
             }
             let left = deadline.map_or(timeout, |deadline| {
@@ -175,12 +177,12 @@ impl Observer {
     }
 
     /// Returns the change to report, if there is one. Otherwise, a watch is in place that is older
-    /// than this look.
-    fn news(&mut self) -> Result<Option<Standing>, AcquireError> {
+    /// than this read of the leader.
+    fn next_change(&mut self) -> Result<Option<Observed>, AcquireError> {
         loop {
-            let found = Standing(self.election.leader());
-            if self.told.map(Standing::term) != Some(found.term()) {
-                self.told = Some(found);
+            let found = Observed(self.election.leader());
+            if self.last_reported.map(Observed::term) != Some(found.term()) {
+                self.last_reported = Some(found);
                 return Ok(Some(found));
             }
             if let Some(watch) = &self.watch
@@ -204,8 +206,8 @@ impl Future for Changed<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
-            if let Some(news) = self.0.news().transpose() {
-                return Poll::Ready(news.map(|Standing(leader)| leader));
+            if let Some(change) = self.0.next_change().transpose() {
+                return Poll::Ready(change.map(|Observed(leader)| leader));
             }
             if let Some(watch) = &mut self.0.watch
                 && Pin::new(&mut watch.over).poll(context).is_pending()

@@ -25,7 +25,7 @@ const KEPT: Duration = Duration::from_secs(24 * 3600);
 const OWNERS: u64 = 1 << 63;
 
 /// How often a caller waits for a new lease, if its lease expires while another process has the database's lock. After
-/// that it goes on, since the database keeps other callers out, and the TTL may be too short for any attempt.
+/// that it continues, since the database keeps other callers out, and the TTL may be too short for any attempt.
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 const NEW_TURNS: u32 = 3;
 
@@ -37,11 +37,10 @@ type Fingerprint = Arc<[u8]>;
 /// outcome. So does a later caller: a client that retries because the response was lost is not
 /// charged twice.
 ///
-/// | the operation | what happens |
-/// |---|---|
-/// | succeeds | its outcome is kept for a day, or for [`keep_for`](Self::keep_for) |
-/// | fails or panics | nothing is kept, and the next caller runs its own |
-/// | takes longer than the TTL | the next caller runs its own as well, with a higher fencing token |
+/// - If the operation succeeds, its outcome is kept for a day, or for [`keep_for`](Self::keep_for).
+/// - If it fails or panics, nothing is kept, and the next caller runs its own.
+/// - If it takes longer than the TTL, the next caller runs its own as well, with a higher fencing
+///   token.
 ///
 /// In the last case two operations may run concurrently. So pass the token of the lease along with each write, to a
 /// resource that rejects lower ones ([`Fenced`](crate::Fenced)). Or [renew](Lease::renew) the lease while the operation
@@ -52,17 +51,18 @@ type Fingerprint = Arc<[u8]>;
 /// long again as the success took, plus one or two TTLs. Then they fail with
 /// [`StillRunning`](OnceError::StillRunning).
 ///
-/// If the manager's authority has a term that is shorter than the TTL, the manager renews the lease up to the TTL.
+/// If the manager's authority lease is shorter than the TTL, the manager renews the lease up to the TTL.
 ///
 /// An outcome that should not be retried, such as a card that was declined, is a success for this purpose: let `T`
 /// say so.
 ///
 /// # Where outcomes are kept
 ///
-/// | function | outcomes | after a crash |
-/// |---|---|---|
-/// | [`run`](Self::run), [`run_async`](Self::run_async) | in memory, for all clones | nothing is known: all operations may run again |
-/// | [`run_in_postgres`](Self::run_in_postgres), [`run_in_sqlite`](Self::run_in_sqlite) | in a table, stored by the transaction in which the operation makes its changes | the changes and the outcome commit atomically |
+/// - [`run`](Self::run) and [`run_async`](Self::run_async) keep them in memory, for all clones.
+///   After a crash, all operations may run again.
+/// - [`run_in_postgres`](Self::run_in_postgres) and [`run_in_sqlite`](Self::run_in_sqlite) keep
+///   them in a table. The operation's changes and its outcome commit atomically, in one
+///   transaction.
 ///
 /// # Examples
 ///
@@ -234,7 +234,9 @@ impl<T> Once<T> {
     /// use tenure::recipes::{Once, OnceError};
     ///
     /// let payments = Once::new(&LockManager::new(), "payments", Duration::from_secs(30));
-    /// let pay = |request: &str| payments.with_fingerprint(request).run("order 42", |_| Ok::<_, ()>("paid"));
+    /// let pay = |request: &str| {
+    ///     payments.with_fingerprint(request).run("order 42", |_| Ok::<_, ()>("paid"))
+    /// };
     /// assert_eq!(pay("100 EUR"), Ok("paid"));
     /// assert_eq!(pay("900 EUR"), Err(OnceError::KeyReused));
     /// ```
@@ -246,7 +248,7 @@ impl<T> Once<T> {
         }
     }
 
-    /// Refuses what belongs to a request with another fingerprint.
+    /// Refuses the outcome of a request with another fingerprint.
     fn check<E>(&self, stored: Option<&[u8]>) -> Result<(), OnceError<E>> {
         match (self.fingerprint.as_deref(), stored) {
             (Some(own), Some(stored)) if own != stored => Err(OnceError::KeyReused),

@@ -27,9 +27,9 @@
 //! may belong to another lease of the same client. Only answers from which T was chosen count. And a node never forgets
 //! its counter. `tests/model/clusters/quorum.pml` checks all this, and fails without any one of them.
 //!
-//! # What a node may not do
+//! # A node that has lost its counter
 //!
-//! A node that has lost its counter (a new disk, a manager without a reservation that was restarted) must stay out. To
+//! Such a node (a new disk, a manager without a reservation that was restarted) must stay out. To
 //! copy the counters of the others is not enough: an acquisition may be between its two steps.
 
 mod error;
@@ -72,7 +72,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 /// # Requirements
 ///
 /// - **Persistent tokens.** Give each manager a [reservation](crate::reservation) of its own, and don't run
-///   servers with `--in-memory`. A node that has lost its tokens must stay out for ever: with
+///   servers with `--in-memory`. A node that has lost its tokens must stay out forever: with
 ///   [`FileOptions::create(false)`](crate::reservation::FileOptions::create), it does.
 /// - **Delayed restarts.** A restarted manager has lost its leases. Start it when the longest TTL
 ///   has passed. Lock servers keep their locks, and need no delay.
@@ -177,7 +177,7 @@ impl<N: Node> Quorum<N> {
     /// Asks all nodes once for the lock of that name.
     ///
     /// Takes one round trip if the tokens of a majority agree, and two otherwise. It doesn't wait for the other nodes.
-    /// Nodes may grant less than `ttl`, so go by the lock's [`deadline`](QuorumLease::deadline).
+    /// Nodes may grant less than `ttl`, so use the lock's [`deadline`](QuorumLease::deadline).
     ///
     /// # Errors
     ///
@@ -255,7 +255,7 @@ impl<N: Node> Quorum<N> {
             let end = began + claim.safe_ttl();
             let mut answers = self.request(&claim, (began, end), straggler_wait).await;
             let failed_before = failures(&answers).count();
-            // If a node fails between the two steps, one whose answer was not awaited can take its place.
+            // If a node fails between the two steps, one whose answer was not awaited can replace it.
             let has_spare = retries < spare_nodes
                 && granted(&answers).count() >= majority
                 && answers.iter().any(Option::is_none);
@@ -323,7 +323,10 @@ impl<N: Node> Quorum<N> {
         let end = timeout.map_or(end, |timeout| end.min(Instant::now() + timeout));
         let mut tokens: Vec<FencingToken> = granted(answers).map(|grant| grant.token).collect();
         tokens.sort_unstable();
-        if let Some(same) = tokens.windows(majority).find(|it| it.first() == it.last()) {
+        if let Some(same) = tokens
+            .windows(majority)
+            .find(|window| window.first() == window.last())
+        {
             return Some(same[0]);
         }
 
@@ -397,5 +400,5 @@ impl<N: Node> Quorum<N> {
 fn is_contended(answers: &Answers<Grant>) -> bool {
     answers
         .iter()
-        .any(|it| matches!(it, Some(Err(NodeError::Held))))
+        .any(|answer| matches!(answer, Some(Err(NodeError::Held))))
 }

@@ -29,7 +29,7 @@
 //!
 //! Earlier versions order members by the fencing tokens of their slots, so the first member to join
 //! had the remainder of every pool. If members with different orders shared a pool, the shares
-//! would not add up to `n`, and a shard could stay free for ever. So a slot shows which order its
+//! would not add up to `n`, and a shard could stay free forever. So a slot shows which order its
 //! member knows. It is a single permit for the order of rule 2, and an exclusive lease otherwise;
 //! both keep other members out. While a slot of the second kind is held, all members use the order
 //! of joining.
@@ -62,8 +62,8 @@ const BLOCK: u64 = 32;
 /// workers has about 100.
 ///
 /// All users of a pool must give the same number of shards. Under
-/// [`max_keys`](crate::Builder::max_keys), each member takes two places (three or more in a pool of
-/// over 32 members), and each owned shard takes one.
+/// [`max_keys`](crate::Builder::max_keys), each member counts as two leases (three or more in a pool of
+/// over 32 members), and each owned shard as one.
 ///
 /// # Examples
 ///
@@ -113,7 +113,7 @@ impl ShardPool {
         }
     }
 
-    /// Keeps the shards of a member free for `delay` after its session expires.
+    /// Blocks the shards of a member for `delay` after its session expires.
     ///
     /// This gives the member's last operations time to finish, for resources that check no fencing
     /// token. Applies to members that join through this handle.
@@ -143,7 +143,7 @@ impl ShardPool {
 
     /// Returns the workers that are members at the moment, in the order in which they joined.
     ///
-    /// Two members that joined at the same time may be in either order. Costs one look-up for each
+    /// Two members that joined at the same time may be in either order. Costs one lookup for each
     /// member, and 32 at least.
     #[must_use]
     pub fn members(&self) -> Vec<OwnerId> {
@@ -220,7 +220,7 @@ impl ShardPool {
                 break;
             }
         }
-        slots.sort_unstable_by_key(Slot::place);
+        slots.sort_unstable_by_key(Slot::join_order);
         slots
     }
 
@@ -262,8 +262,8 @@ struct Slot {
 }
 
 impl Slot {
-    /// Returns the place in the order of joining.
-    fn place(&self) -> (FencingToken, u64) {
+    /// Returns the position in the order of joining.
+    fn join_order(&self) -> (FencingToken, u64) {
         (self.token, self.number)
     }
 }
@@ -285,7 +285,7 @@ struct Held {
     token: FencingToken,
     /// The position of this gain among all gains of the member.
     number: u64,
-    /// The worker was told to stop using the shard.
+    /// The worker was asked to stop using the shard.
     surplus: bool,
 }
 
@@ -300,7 +300,7 @@ struct Held {
 pub struct Member {
     session: Session<'static>,
     pool: ShardPool,
-    /// The member's place in the order of joining.
+    /// The member's position in the order of joining.
     slot: (FencingToken, u64),
     held: BTreeMap<usize, Held>,
     /// The number of shards that it has gained so far.
@@ -360,7 +360,7 @@ impl Member {
     /// returns the deadline.
     ///
     /// Call it at least three times in a TTL, from the loop that does the work. If another thread
-    /// calls it, a worker that hangs keeps its shards. Costs one look-up and one compare-and-swap,
+    /// calls it, a worker that hangs keeps its shards. Costs one lookup and one compare-and-swap,
     /// whatever the number of shards.
     ///
     /// # Errors
@@ -376,12 +376,12 @@ impl Member {
     /// Moves the member closer to its fair share of the shards, and returns the changes. Never
     /// waits.
     ///
-    /// A member with too few shards takes free ones. A member with too many is told which ones to
+    /// A member with too few shards takes free ones. A member with too many learns from the result which ones to
     /// stop using. The next call [lets them go](Self::let_go) first, so calling `rebalance`
     /// confirms that the worker has stopped using them. This method does not keep the membership
     /// alive.
     ///
-    /// Costs a look-up for each member and for each shard that it holds. While the member has too
+    /// Costs a lookup for each member and for each shard that it holds. While the member has too
     /// few shards, it also costs one for each shard of the pool.
     ///
     /// # Errors
@@ -394,7 +394,7 @@ impl Member {
         if !self.session.is_live() {
             return Err(AcquireError::SessionOver);
         }
-        // An error must come before the first change: the worker would not be told of that.
+        // An error must come before the first change: the worker would not learn of that change.
         let share = self.share()?;
         let mut changes = Changes::default();
         let pool = &self.pool;
@@ -421,7 +421,7 @@ impl Member {
         Ok(changes)
     }
 
-    /// Frees the shards that the last [`rebalance`](Self::rebalance) told the worker to stop using.
+    /// Frees the shards that the last [`rebalance`](Self::rebalance) asked the worker to stop using.
     ///
     /// Other members then need not wait for the worker's next `rebalance`. Calling this confirms
     /// that the worker has stopped using those shards.
@@ -456,10 +456,10 @@ impl Member {
         if slots.iter().all(|slot| slot.by_weight) {
             slots.sort_by_cached_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
         }
-        let place = slots.iter().position(|slot| slot.place() == self.slot);
+        let rank = slots.iter().position(|slot| slot.join_order() == self.slot);
         // The slot is only missing if the session is over, or the slot was revoked.
-        let place = place.ok_or(AcquireError::SessionOver)?;
-        Ok(self.pool.shards.saturating_sub(place).div_ceil(slots.len()))
+        let rank = rank.ok_or(AcquireError::SessionOver)?;
+        Ok(self.pool.shards.saturating_sub(rank).div_ceil(slots.len()))
     }
 
     /// Marks `count` shards as surplus, starting with those that were gained last.

@@ -1,7 +1,7 @@
 //! The effect of each command.
 //!
 //! Every result must be the same on all replicas. So it must not depend on the history of this
-//! replica: on the manager's internal counts, on when it was built, on the place of a lease, or on
+//! replica: on the manager's internal counts, on when it was built, on the cell of a lease, or on
 //! which of two errors is found first.
 
 use std::time::Duration;

@@ -36,7 +36,7 @@ pub enum Command {
         mode: Mode,
         /// Whether to enter the owner's own lease once more, if there is one.
         reentrant: bool,
-        /// How long the key is kept free after an unclean end; zero for no lock-delay.
+        /// How long the key is blocked after an unclean end; zero for no lock-delay.
         lock_delay: Duration,
         /// How long the key is granted to no other acquisition, even if the lease is released
         /// earlier; zero for no minimum hold.
@@ -86,13 +86,13 @@ pub enum Command {
     },
     /// Advances the time, and reclaims the leases that are over by then.
     Advance,
-    /// Ends the lock-delay or minimum hold that keeps the key free after a lease; see
+    /// Ends the lock-delay or minimum hold of a key after a lease; see
     /// [`LockManager::lift_delay`](crate::LockManager::lift_delay).
     ///
     /// Older replicas can't read this command. Propose it only once all replicas know it.
     // New variants go at the end: logs store the commands by their position in this enum.
     LiftDelay {
-        /// The key that is kept free.
+        /// The key whose delay is to end.
         key: Key,
     },
 }
@@ -206,7 +206,7 @@ impl Command {
         self
     }
 
-    /// Keeps the key free for `length` after the lease has expired or was revoked.
+    /// Blocks the key for `length` after the lease has expired or was revoked.
     ///
     /// The limit is 366 days, or less with ticks of less than 0.92 ms.
     ///
@@ -226,8 +226,7 @@ impl Command {
         self
     }
 
-    /// Keeps the key from all other acquisitions for `length`, even if the lease is released
-    /// earlier.
+    /// Keeps the key locked for `length`, even if the lease is released earlier.
     ///
     /// The limit is 366 days, or less with ticks of less than 0.92 ms.
     ///

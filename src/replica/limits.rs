@@ -12,7 +12,7 @@ use crate::manager::builder::{Builder, DEFAULT_TICK};
 use crate::types::Timestamp;
 
 /// The largest limit on leases. A lease takes two cells of the table at most, and the table always
-/// has six times as many. So whether there is room depends on the number of leases only.
+/// has six times as many. So whether a lease fits depends on the number of leases only.
 pub(super) const MOST_LEASES: usize = 1 << 20;
 
 /// The longest TTL, lock-delay and minimum hold: 366 days, if that many ticks can be counted.
@@ -64,7 +64,7 @@ impl ReplicaOptions {
 
     /// Sets how many leases may be held at once, up to 1,048,576. Default: 1,048,576.
     ///
-    /// A key that is kept free after its lease counts as one.
+    /// A key in a lock-delay or minimum hold counts as one.
     ///
     /// ```
     /// let options = tenure::replica::ReplicaOptions::new().max_leases(1000);
@@ -111,7 +111,7 @@ pub(super) fn max_ttl(tick: Duration) -> Duration {
     LONGEST.min(Duration::from_nanos(tick.saturating_mul((1 << 35) - 8)))
 }
 
-/// Checks what only applies to checkpoints of replicas.
+/// Checks the rules that apply only to checkpoints of replicas.
 pub(super) fn check(checkpoint: &Checkpoint, log: Log) -> Result<(), RestoreError> {
     let content = checkpoint.content();
     let bad = |reason| Err(RestoreError::Replica { reason });

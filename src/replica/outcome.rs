@@ -60,12 +60,12 @@ pub enum Outcome {
     NotHeld,
     /// The command was refused, and changed nothing.
     Refused(Refusal),
-    /// The key is no longer kept free.
+    /// The key's lock-delay or minimum hold was ended.
     DelayLifted {
-        /// How long the key would have been kept free from the time of the command.
+        /// How long it would have lasted from the time of the command.
         remaining: Duration,
     },
-    /// The key was not kept free, so there was nothing to lift.
+    /// The key had no lock-delay or minimum hold, so there was nothing to lift.
     NotDelayed,
 }
 
@@ -92,9 +92,9 @@ pub enum Refusal {
         /// released.
         remaining: Duration,
     },
-    /// The key is kept free after its last lease.
+    /// The key is in a lock-delay or minimum hold after its last lease.
     Delayed {
-        /// How long the key is kept free from the time of the command.
+        /// How long that lasts from the time of the command.
         remaining: Duration,
     },
     /// The replicas are at capacity.

@@ -16,20 +16,32 @@
 //! # Ok::<(), Failure>(())
 //! ```
 //!
-//! | check | promise | for |
-//! |---|---|---|
-//! | [`blocks_are_as_asked_for`] | a block has as many tokens as were asked for, 1 or 2^40, and is above the one before | all |
-//! | [`blocks_rise_through_crashes`] | so it is when clients are dropped without resigning, and opened anew | all |
-//! | [`blocks_of_many_clients_never_overlap`] | and when many threads open clients at once | all |
-//! | [`without_authority_it_is_for_ever`] | a backend without authority always wins, and for ever | without authority |
-//! | [`a_second_client_is_refused`] | a shard that is open can't be opened again, until it is closed | one at a time |
-//! | [`a_contender_is_handed_nothing`] | a client without authority gets no blocks, and does not disturb the holder | elected |
-//! | [`patience_is_kept_to`] | a campaign for a shard that has a holder ends in time, with `Held` | elected |
-//! | [`authority_passes_on_after_resigning`] | before its term is over, and the client that resigned is handed nothing | elected |
-//! | [`a_kept_authority_stays`] | no other client wins it while it is kept alive | elected |
-//! | [`authority_passes_on_after_its_term`] | and not a moment before | elected, real time |
-//! | [`after_a_loss_nothing_is_handed_out`] | until the next campaign, even if the shard has no holder then | elected, real time |
-//! | [`the_last_token_is_the_end`] | `Exhausted`, and nothing handed out; fewer tokens can still be had | all; last, since it uses the shard up |
+//! For all backends:
+//!
+//! - [`blocks_are_as_asked_for`]: a block has as many tokens as were asked for, 1 or 2^40, and is
+//!   above the one before.
+//! - [`blocks_rise_through_crashes`]: also when clients are dropped without resigning, and
+//!   reopened.
+//! - [`blocks_of_many_clients_never_overlap`]: also when many threads open clients at once.
+//! - [`the_last_token_is_the_end`]: `Exhausted` hands out nothing, and fewer tokens can still be
+//!   had. It runs last, since it uses the shard up.
+//!
+//! For backends without authority, and those that can be opened once at a time:
+//!
+//! - [`without_authority_it_is_for_ever`]: a campaign always wins, and has no term.
+//! - [`a_second_client_is_refused`] (one at a time): an open shard can't be opened again.
+//!
+//! For elected backends:
+//!
+//! - [`a_contender_is_handed_nothing`]: a client without authority gets no blocks, and does not
+//!   disturb the holder.
+//! - [`patience_is_kept_to`]: a campaign for a shard that has a holder ends in time, with `Held`.
+//! - [`authority_passes_on_after_resigning`]: before its term is over, and the client that resigned
+//!   gets no blocks.
+//! - [`a_kept_authority_stays`]: no other client wins it while it is kept alive.
+//! - [`authority_passes_on_after_its_term`] (in real time): and not a moment before.
+//! - [`after_a_loss_nothing_is_handed_out`] (in real time): until the next campaign, even if the
+//!   shard has no holder then.
 //!
 //! The backend's own tests have to cover a full disk, a killed server and a network partition: these checks can't
 //! cause them.
@@ -114,7 +126,9 @@ pub fn run<R: Reservation>(
 /// use std::time::Duration;
 /// use tenure::reservation::conformance::Options;
 ///
-/// let options = Options::elected(Duration::from_secs(2)).threads(8).slack(Duration::from_secs(10));
+/// let options = Options::elected(Duration::from_secs(2))
+///     .threads(8)
+///     .slack(Duration::from_secs(10));
 /// ```
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -249,7 +263,8 @@ impl Options {
 /// use tenure::reservation::Memory;
 /// use tenure::reservation::conformance::{Options, blocks_rise_through_crashes};
 ///
-/// let failure = blocks_rise_through_crashes(&Options::shared(), || Ok(Memory::new())).unwrap_err();
+/// let result = blocks_rise_through_crashes(&Options::shared(), || Ok(Memory::new()));
+/// let failure = result.unwrap_err();
 /// assert!(failure.to_string().starts_with("blocks_rise_through_crashes: "));
 /// ```
 #[derive(Clone, PartialEq, Eq)]
@@ -265,7 +280,8 @@ impl Failure {
     /// use tenure::reservation::Memory;
     /// use tenure::reservation::conformance::{Options, blocks_rise_through_crashes};
     ///
-    /// let failure = blocks_rise_through_crashes(&Options::shared(), || Ok(Memory::new())).unwrap_err();
+    /// let result = blocks_rise_through_crashes(&Options::shared(), || Ok(Memory::new()));
+    /// let failure = result.unwrap_err();
     /// assert_eq!(failure.check(), "blocks_rise_through_crashes");
     /// ```
     #[must_use]

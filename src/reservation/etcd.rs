@@ -38,7 +38,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// - **Servers of version 3.4.31, 3.5.13 or later.** Before, a former leader of the cluster that was stalled could have
 ///   a lease revoked although it was renewed: then another candidate wins the shard while the last one still grants,
 ///   until its next keep-alive. Older servers are accepted all the same, since some distributions ship them (Debian 12
-///   has 3.4.23). [`EtcdOptions::refuse_old_servers`] refuses them, and [`Etcd::check_servers`] tells. With the feature
+///   has 3.4.23). [`EtcdOptions::refuse_old_servers`] refuses them, and [`Etcd::check_servers`] reports them. With the feature
 ///   `tracing`, there is a warning for each when the shard is opened.
 /// - **etcd answers by majority.** A cluster that is restored from a backup, or started with `--force-new-cluster`, may
 ///   have forgotten the last blocks. A manager that has seen a higher mark answers
@@ -71,7 +71,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Etcd {
-    /// A client of etcd's is some kilobytes.
+    /// Boxed, since an etcd client takes some kilobytes.
     session: Box<Session>,
 }
 
@@ -94,7 +94,7 @@ impl Etcd {
 
     /// Asks every server that was named for its version, concurrently.
     ///
-    /// Blocks for up to the timeout of a call. Servers that don't answer are passed over.
+    /// Blocks for up to the timeout of a call. Servers that don't answer are skipped.
     ///
     /// # Errors
     ///
@@ -150,7 +150,8 @@ impl Etcd {
 /// use std::time::Duration;
 /// use tenure::reservation::{ConnectError, Etcd};
 ///
-/// let options = Etcd::options(["http://127.0.0.1:2379"], "orders").term(Duration::from_millis(2500));
+/// let term = Duration::from_millis(2500);
+/// let options = Etcd::options(["http://127.0.0.1:2379"], "orders").term(term);
 /// assert!(matches!(options.connect(), Err(ConnectError::Term { .. })));
 /// ```
 #[derive(Clone)]
@@ -197,7 +198,7 @@ impl EtcdOptions {
     /// Whether servers are refused that may end a lease early although it was renewed: those before 3.4.31, and from
     /// 3.5.0 to 3.5.12. Unless set, they are accepted.
     ///
-    /// All that were named are asked when the shard is opened. One that doesn't answer then is passed over, and none is
+    /// All that were named are asked when the shard is opened. One that doesn't answer then is skipped, and none is
     /// asked again later: call [`Etcd::check_servers`] for that.
     ///
     /// ```

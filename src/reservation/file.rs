@@ -1,7 +1,7 @@
 //! Tokens from a file.
 //!
 //! ```text
-//! mark.rs    the line in the file, and how any other content is told from one
+//! mark.rs    the line in the file, and its validation
 //! disk.rs    how a file is replaced atomically and durably, one system call a step
 //! store.rs   when the line is replaced, and the consequences of a failure
 //! lock.rs    the lock that keeps other processes from the file
@@ -31,14 +31,14 @@ use crate::types::FencingToken;
 /// for any reason, the next one can open the file at once, and is handed blocks above all before. There is no term, so
 /// the authority is not lost while the process runs.
 ///
-/// A child that is forked, and goes on without `exec`, has a copy. It is handed tokens when its parent has ended or has
-/// dropped the file, and is told [`Held`](ReservationError::Held) before. A copy that the child does not use keeps other
+/// A child that is forked, and continues without `exec`, has a copy. It is handed tokens when its parent has ended or has
+/// dropped the file, and gets [`Held`](ReservationError::Held) before. A copy that the child does not use keeps other
 /// processes from the file after the parent's end: have the child drop it.
 ///
 /// # Files
 ///
 /// - `path`: one line of text with the mark and a checksum. For every block, the new line is written to `path.tmp` and
-///   synced, takes the place of the old one, and the directory is synced. Only then is the block handed out. A `path.tmp`
+///   synced, replaces the old one, and the directory is synced. Only then is the block handed out. A `path.tmp`
 ///   that was left by a crash does no harm.
 /// - `path.lock`: locked while the file is open; it names the process. **Never remove it**, except together with
 ///   `path`, to begin anew.
@@ -46,8 +46,7 @@ use crate::types::FencingToken;
 /// This is format 1, which all later versions open.
 ///
 /// A file that is empty, torn, altered or something else is [`Corrupt`](ReservationError::Corrupt). So is one that is
-/// missing although it was there before: the lock file tells. Neither is taken for a new one. An old copy can't be told
-/// from the current file: after restoring a backup, open it with [`FileOptions::above`].
+/// missing although it was there before: the lock file shows that. Neither is taken for a new one. An old copy can't be distinguished from the current file: after restoring a backup, open it with [`FileOptions::above`].
 ///
 /// When the disk is full or can't be written to, the error is [`Storage`](ReservationError::Storage), and nothing has
 /// been handed out. The next try works when the cause is gone. If the system can't say whether the mark has become
@@ -92,7 +91,7 @@ impl File {
     ///
     /// # Errors
     ///
-    /// [`Held`](ReservationError::Held) if it is open, [`Corrupt`](ReservationError::Corrupt) if it says no mark, or is
+    /// [`Held`](ReservationError::Held) if it is open, [`Corrupt`](ReservationError::Corrupt) if it has no mark, or is
     /// missing although it was there, and [`Storage`](ReservationError::Storage) if the system won't let it be
     /// read, locked or created.
     ///

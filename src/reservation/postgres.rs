@@ -35,7 +35,7 @@ const TABLE: &str = "tenure_reservations";
 ///
 /// One round trip and one commit for each call, one connection for each shard, and one thread for all
 /// connections of the process. While a candidate waits for another holder, it listens on the channel `tenure`, and also
-/// looks at the row every second.
+/// reads the row every second.
 ///
 /// # Requirements
 ///
@@ -48,7 +48,7 @@ const TABLE: &str = "tenure_reservations";
 /// - **The server's clock doesn't jump.** If it is set forward, a holder's time is over early, and for the rest of
 ///   it two managers may grant: still no token twice, and the later holder's are higher, so resources that check
 ///   reject the earlier one. If it is set back, a dead holder keeps its shard for that much longer; one that is
-///   alive puts it right with its next keep-alive. Marks only rise, even if the clock jumps.
+///   alive corrects it with its next keep-alive. Marks only rise, even if the clock jumps.
 /// - **One session stays one session.** Proxies that pool by transaction lose the settings and the notifications:
 ///   connect past them, or let them pool by session.
 ///
@@ -96,7 +96,7 @@ impl Postgres {
     /// Name the primary and its standbys, in any order: the one that can be written to is looked for at every
     /// connection, as with `target_session_attrs=read-write`. After a failover that is the new primary. While there is
     /// none, a standby will do for opening the shard, and campaigns fail until there is one. `any` means the same, since
-    /// the client does not tell it from the default.
+    /// the client does not distinguish it from the default.
     ///
     /// A shard is a name of 1 to 512 bytes without control characters.
     pub fn options(config: Config, shard: impl Into<String>) -> PostgresOptions {
@@ -200,7 +200,7 @@ impl PostgresOptions {
             table,
             advice: "have the table created by its owner, and grant SELECT, INSERT and UPDATE",
             topic: self.candidate.shard.clone(),
-            standby_will_do: true,
+            allows_standby: true,
         };
         Ok(Session {
             connection: Connection::new(self.servers, purpose, self.candidate.timeout()),

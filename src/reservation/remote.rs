@@ -145,7 +145,7 @@ impl From<ReservationError> for ConnectError {
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) shard: String,
-    /// Other candidates are told this name while this one holds the shard.
+    /// Other candidates see this name while this one holds the shard.
     pub(super) name: String,
     /// For how long its authority lasts.
     pub(super) term: Duration,
@@ -255,7 +255,7 @@ macro_rules! backend {
                     self
                 }
 
-                /// The name that others are told while this candidate holds the shard; `process` and its number unless set.
+                /// The name that others see while this candidate holds the shard; `process` and its number unless set.
                 pub fn name(mut self, name: impl Into<String>) -> Self {
                     self.candidate.name = name.into();
                     self
@@ -263,7 +263,7 @@ macro_rules! backend {
 
                 /// How long a call may take: a third of the term unless set, and always below the term.
                 ///
-                /// Within it, an attempt that failed in passing is repeated. A campaign may take that long for each of its
+                /// Within it, an attempt with a transient failure is repeated. A campaign may take that long for each of its
                 /// steps, besides the time that it waits.
                 $(#[$timeout])*
                 pub fn timeout(mut self, timeout: Duration) -> Self {
@@ -288,7 +288,7 @@ macro_rules! backend {
                     })
                 }
 
-                /// If no server is told in time, the authority ends with its term.
+                /// If no server is reached in time, the authority ends with its term.
                 fn resign(&mut self) {
                     let _ = block_on(|| self.session.retry(Remote::resign));
                 }

@@ -89,7 +89,7 @@ pub fn read(
 /// [`Failed`](ResourceError::Failed) for every error of the operating system, and for a file that does not begin with a
 /// token: it is left as it was.
 ///
-/// An example stands at [`read`].
+/// See [`read`] for an example.
 pub fn write(
     path: impl AsRef<Path>,
     token: FencingToken,
@@ -183,7 +183,7 @@ struct Locked {
     lock: File,
 }
 
-// `object_store`'s listings pass over names that end like `#0` and `#1`.
+// `object_store`'s listings skip names that end like `#0` and `#1`.
 impl Locked {
     fn lock(path: &Path) -> io::Result<Self> {
         let path = without_links(path)?;
@@ -226,7 +226,7 @@ impl Drop for Locked {
 
 /// The file that a path leads to, if need be through symbolic links; it need not be there.
 ///
-/// A rename would put the new file in the place of the link. Writers that use the file's other name would go on with
+/// A rename would replace the link by the new file. Writers that use the file's other name would continue with
 /// the old content and its fence, under another lock.
 fn without_links(path: &Path) -> io::Result<PathBuf> {
     /// As many as Linux follows.

@@ -16,7 +16,7 @@
 //! **Some stores that speak S3's protocol ignore `If-Match`** and answer 200, so that a stale writer wins. So the first
 //! call that writes to a store tries two puts that must fail, on the object `.tenure-conditions` beside the data. If
 //! one of them is done, the answer is [`ConditionIgnored`](super::ResourceError::ConditionIgnored), and the data was
-//! not touched. That object stays; its content is `1`. A program that may not write that name goes on without the
+//! not touched. That object stays; its content is `1`. A program that may not write that name continues without the
 //! check: allow it, or try the store with other credentials.
 //!
 //! **A client repeats a put if its answer is lost**, and is refused if the first one was done. So writers leave an id
@@ -136,7 +136,7 @@ mod conditional {
     /// [`Failed`](ResourceError::Failed) for every other error of the store, and for an object that does not begin
     /// with a token: it is left as it was.
     ///
-    /// An example stands at [`read`].
+    /// See [`read`] for an example.
     pub async fn write(
         store: &(impl ObjectStore + ?Sized),
         location: &Path,
@@ -177,7 +177,7 @@ mod conditional {
     /// The object that is there, or its absence.
     struct Found {
         content: Option<Vec<u8>>,
-        /// Puts in its place, and in no other's.
+        /// Replaces only this version.
         mode: PutMode,
         writes: Writes,
         /// All attributes: a put replaces them, and other programs may need them.
@@ -283,7 +283,7 @@ mod conditional {
             Ok(false)
         }
 
-        /// Whether a put was done that the store then refused, as far as the object tells.
+        /// Whether a put was done that the store then refused, as far as the object shows.
         fn were_done(&mut self, found: &Found, content: &[u8]) -> bool {
             let Some(refused) = &self.refused else {
                 return false;
@@ -340,7 +340,7 @@ pub mod local {
 
     /// Reads an object's value under a token, as [`object::read`](super::read) does.
     ///
-    /// Cancelled, it goes on by itself. The directory has to be there.
+    /// Cancelled, it continues by itself. The directory has to be there.
     ///
     /// # Errors
     ///
@@ -373,13 +373,13 @@ pub mod local {
 
     /// Writes an object's value under a token, as [`object::write`](super::write) does.
     ///
-    /// Cancelled, it goes on by itself. The directory has to be there.
+    /// Cancelled, it continues by itself. The directory has to be there.
     ///
     /// # Errors
     ///
     /// Those of [`object::write`](super::write).
     ///
-    /// An example stands at [`read`].
+    /// See [`read`] for an example.
     pub async fn write(
         store: &LocalFileSystem,
         location: &Path,

@@ -1,6 +1,6 @@
 //! PostgreSQL: a conditional statement, or a trigger that holds every writer to it.
 //!
-//! The constants speak of a table `fenced_values`; put your own names in. Their parameters are always in
+//! The constants name a table `fenced_values`; put your own names in. Their parameters are always in
 //! the same order: `$1` the key, `$2` the token, `$3` the new value.
 //!
 //! The table and its triggers are format 1, which all later versions use.
@@ -95,7 +95,7 @@ ON CONFLICT (key) DO UPDATE SET fence = EXCLUDED.fence, value = EXCLUDED.value
 
 /// Updates a value: `$1` the key, `$2` the token, `$3` the value.
 ///
-/// No row is affected if the token is stale, or if there is no such key: [`HIGHEST`] tells which.
+/// No row is affected if the token is stale, or if there is no such key: [`HIGHEST`] shows which.
 pub const UPDATE: &str = "\
 UPDATE fenced_values SET fence = $2, value = $3
 WHERE key = $1 AND fence <= $2";
@@ -120,7 +120,7 @@ SELECT 1 FROM fenced_values WHERE key = $1 AND fence = $2
 
 /// The trigger's function, for all tables with a column `fence`; needs PostgreSQL 11.
 ///
-/// It is called twice for an `UPDATE` that sets the column: there is no other way to tell a writer that sets it
+/// It is called twice for an `UPDATE` that sets the column: there is no other way to distinguish a writer that sets it
 /// to what it is from one that does not know of it. The first call turns the sign, which the second undoes.
 ///
 /// PostgreSQL moves a row to another partition by a `DELETE` and an `INSERT`. The function lets that `DELETE` pass:
@@ -221,13 +221,13 @@ pub async fn read<V: FromSqlOwned>(
     let (statement, same) = (format!("{READ}, {DURABLE}"), confirmed(READ_SAME));
     // Again, here and below, because of a row that is deleted between the two statements.
     for attempt in 0..ATTEMPTS {
-        fall_out_of_step(client, attempt).await?;
+        back_off(client, attempt).await?;
         let row = client.query_opt(&statement, &[&key, &token.as_i64()]).await;
         if let Some(row) = row.map_err(refused)? {
             return row.try_get(0).map_err(ResourceError::Failed);
         }
         // The fence need not be raised, and some triggers drop updates that change nothing.
-        if above(client, key, token).await? == Unchanged::Same {
+        if check_fence(client, key, token).await? == Unchanged::Same {
             let row = client.query_opt(&same, &[&key, &token.as_i64()]).await;
             if let Some(row) = row.map_err(ResourceError::Failed)? {
                 return row.try_get(0).map_err(ResourceError::Failed);
@@ -247,7 +247,7 @@ pub async fn read<V: FromSqlOwned>(
 /// [`WriteIgnored`](ResourceError::WriteIgnored) if row-level security or a trigger drops the write;
 /// [`Failed`](ResourceError::Failed) for every other error of the database.
 ///
-/// An example stands at [`read`].
+/// See [`read`] for an example.
 #[cfg(feature = "postgres")]
 pub async fn write<V: ToSql + Sync>(
     client: &impl GenericClient,
@@ -257,7 +257,7 @@ pub async fn write<V: ToSql + Sync>(
 ) -> Result<(), ResourceError<Error>> {
     let statement = format!("{WRITE} RETURNING {DURABLE}");
     for attempt in 0..ATTEMPTS {
-        fall_out_of_step(client, attempt).await?;
+        back_off(client, attempt).await?;
         let parameters: [&(dyn ToSql + Sync); 3] = [&key, &token.as_i64(), value];
         if client
             .execute(&statement, &parameters)
@@ -267,7 +267,7 @@ pub async fn write<V: ToSql + Sync>(
         {
             return Ok(());
         }
-        if above(client, key, token).await? == Unchanged::Same {
+        if check_fence(client, key, token).await? == Unchanged::Same {
             // Not a second time: a trigger may have written the row in its own way, and would do so again.
             return if is_stored(client, &parameters).await? {
                 Ok(())
@@ -308,7 +308,7 @@ pub async fn update<V: ToSql + Sync>(
 ) -> Result<bool, ResourceError<Error>> {
     let statement = format!("{UPDATE} AND {DURABLE}");
     for attempt in 0..ATTEMPTS {
-        fall_out_of_step(client, attempt).await?;
+        back_off(client, attempt).await?;
         let parameters: [&(dyn ToSql + Sync); 3] = [&key, &token.as_i64(), value];
         if client
             .execute(&statement, &parameters)
@@ -318,7 +318,7 @@ pub async fn update<V: ToSql + Sync>(
         {
             return Ok(true);
         }
-        match above(client, key, token).await? {
+        match check_fence(client, key, token).await? {
             Unchanged::Missing => return Ok(false),
             Unchanged::Same if is_stored(client, &parameters).await? => return Ok(true),
             Unchanged::Same | Unchanged::Lower => {}
@@ -365,10 +365,7 @@ fn refused(error: Error) -> ResourceError<Error> {
 /// Waits a little before the later attempts. A client that inserts and deletes the row without a pause may make each
 /// statement wait for its own, and then always be one statement ahead.
 #[cfg(feature = "postgres")]
-async fn fall_out_of_step(
-    client: &impl GenericClient,
-    attempt: u32,
-) -> Result<(), ResourceError<Error>> {
+async fn back_off(client: &impl GenericClient, attempt: u32) -> Result<(), ResourceError<Error>> {
     if attempt < 3 {
         return Ok(());
     }
@@ -388,7 +385,7 @@ async fn is_stored(
 
 /// Why a statement affected no row: an error if it was for the token.
 #[cfg(feature = "postgres")]
-async fn above(
+async fn check_fence(
     client: &impl GenericClient,
     key: &str,
     token: FencingToken,

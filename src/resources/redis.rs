@@ -1,9 +1,9 @@
 //! Redis: scripts that compare and set.
 //!
-//! A value and its fence are two fields of one hash, `value` and `fence`, so that they have one fate: one
+//! A value and its fence are two fields of one hash, `value` and `fence`, so that they share one
 //! slot of a cluster, one expiry, one eviction. Where the value has to be a key of its own, keep the fence in
-//! a second key with the same hash tag, `{account/7}` and `{account/7}:fence`, pass both as `KEYS`, and put
-//! `GET` and `SET` in the place of `HGET` and `HSET`; never let one of the two expire without the other.
+//! a second key with the same hash tag, `{account/7}` and `{account/7}:fence`, pass both as `KEYS`, and use
+//! `GET` and `SET` instead of `HGET` and `HSET`; never let one of the two expire without the other.
 //!
 //! These fields are format 1, which all later versions use.
 //!
@@ -22,7 +22,7 @@
 //!
 //! # Limits of Redis
 //!
-//! - *Expiry forgets the fence.* A holder that was paused for longer than the key's TTL is let in again. Set no TTL on
+//! - *Expiry forgets the fence.* A holder that was paused for longer than the key's TTL is accepted again. Set no TTL on
 //!   these keys, or one that is longer than any pause: days.
 //! - *Eviction* does the same: `maxmemory-policy noeviction`, or one of the `volatile-` policies and no TTL.
 //! - *Failover forgets writes.* Replication is asynchronous; a replica that takes over may have seen neither
@@ -110,7 +110,7 @@ impl fmt::Display for NotDurable {
 /// Call it once for each server, before the first [`read`] or [`write()`]; of a cluster, for each node. Costs one
 /// round trip. It asks `INFO`, and `CONFIG GET` for settings that `INFO` does not show to this user.
 ///
-/// A program that can live with forgotten tokens does not call it, or goes on after
+/// A program that can live with forgotten tokens does not call it, or continues after
 /// [`NotDurable`](ResourceError::NotDurable). So may a program with a server that is durable in a way of its own, as some
 /// hosted ones are.
 ///
@@ -200,7 +200,7 @@ pub fn read<V: FromRedisValue>(
 /// [`Stale`](ResourceError::Stale) if a higher token was seen: nothing was written;
 /// [`Failed`](ResourceError::Failed) for every other error of Redis.
 ///
-/// An example stands at [`read`].
+/// See [`read`] for an example.
 #[cfg(feature = "redis")]
 pub fn write<V: ToSingleRedisArg>(
     connection: &mut impl ConnectionLike,

@@ -1,6 +1,6 @@
 //! SQLite: a conditional statement, or triggers that hold every writer to it.
 //!
-//! The constants speak of a table `fenced_values`; put your own names in. Their parameters are always in
+//! The constants name a table `fenced_values`; put your own names in. Their parameters are always in
 //! the same order: `?1` the key, `?2` the token, `?3` the new value.
 //!
 //! The table and its triggers are format 1, which all later versions use.
@@ -9,7 +9,7 @@
 //!
 //! A database has one writer at a time, and a statement that writes is one from its first comparison on. So is
 //! a transaction that was begun with `BEGIN IMMEDIATE`. One that was begun with a plain `BEGIN` and reads first
-//! may be told `SQLITE_BUSY` when it comes to write: nothing is lost then, but it has to begin again.
+//! may get `SQLITE_BUSY` when it comes to write: nothing is lost then, but it has to begin again.
 //!
 //! Set a busy timeout, or a statement that finds another one writing fails at once:
 //! `PRAGMA busy_timeout = 5000`. With `PRAGMA journal_mode = WAL` readers don't disturb writers.
@@ -64,7 +64,7 @@ ON CONFLICT (key) DO UPDATE SET fence = excluded.fence, value = excluded.value
 
 /// Updates a value: `?1` the key, `?2` the token, `?3` the value.
 ///
-/// No row is changed if the token is stale, or if there is no such key: [`HIGHEST`] tells which.
+/// No row is changed if the token is stale, or if there is no such key: [`HIGHEST`] shows which.
 pub const UPDATE: &str = "\
 UPDATE fenced_values SET fence = ?2, value = ?3
 WHERE key = ?1 AND fence <= ?2";
@@ -85,10 +85,10 @@ const FIND_SAME: &str = "SELECT 1 FROM fenced_values WHERE key = ?1 AND fence = 
 
 /// The triggers; several statements, for `sqlite3_exec` or `Connection::execute_batch`.
 ///
-/// A table notes which rows the running statement presents a token to: there is no other way to tell a writer
+/// A table notes which rows the running statement presents a token to: there is no other way to distinguish a writer
 /// that sets the fence to what it is from one that does not know of it. It is empty between statements, but
 /// for rows that an `UPDATE OR IGNORE` presented a token to and left as they were: don't use that, for one
-/// statement after it that sets no fence is let in, as long as the row's fence is that token.
+/// statement after it that sets no fence is accepted, as long as the row's fence is that token.
 ///
 /// A statement that changes a row's key takes its fence with it: don't.
 ///
@@ -191,7 +191,7 @@ pub fn read<V: FromSql>(
             return Ok(value);
         }
         // The fence need not be raised, and some triggers drop updates that change nothing.
-        if above(connection, key, token)? == Unchanged::Same {
+        if check_fence(connection, key, token)? == Unchanged::Same {
             let same = connection
                 .prepare_cached(READ_SAME)
                 .and_then(|mut statement| {
@@ -217,7 +217,7 @@ pub fn read<V: FromSql>(
 /// [`WriteIgnored`](ResourceError::WriteIgnored) if a trigger drops the write;
 /// [`Failed`](ResourceError::Failed) for every other error of SQLite.
 ///
-/// An example stands at [`read`].
+/// See [`read`] for an example.
 #[cfg(feature = "sqlite")]
 pub fn write<V: ToSql + ?Sized>(
     connection: &Connection,
@@ -229,7 +229,7 @@ pub fn write<V: ToSql + ?Sized>(
         if execute(connection, WRITE, key, token, value)? {
             return Ok(());
         }
-        if above(connection, key, token)? == Unchanged::Same {
+        if check_fence(connection, key, token)? == Unchanged::Same {
             // Not a second time: a trigger may have written the row in its own way, and would do so again.
             return if is_stored(connection, key, token, value)? {
                 Ok(())
@@ -271,7 +271,7 @@ pub fn update<V: ToSql + ?Sized>(
         if execute(connection, UPDATE, key, token, value)? {
             return Ok(true);
         }
-        match above(connection, key, token)? {
+        match check_fence(connection, key, token)? {
             Unchanged::Missing => return Ok(false),
             Unchanged::Same if is_stored(connection, key, token, value)? => return Ok(true),
             Unchanged::Same | Unchanged::Lower => {}
@@ -326,7 +326,7 @@ fn refused(
     error: Error,
 ) -> ResourceError<Error> {
     if is_stale(&error)
-        && let Err(stale) = above(connection, key, token)
+        && let Err(stale) = check_fence(connection, key, token)
     {
         return stale;
     }
@@ -349,7 +349,7 @@ fn is_stored<V: ToSql + ?Sized>(
 
 /// Why a statement changed no row: an error if it was for the token.
 #[cfg(feature = "sqlite")]
-fn above(
+fn check_fence(
     connection: &Connection,
     key: &str,
     token: FencingToken,

@@ -167,7 +167,7 @@ impl fmt::Debug for Hooks {
 }
 
 impl Hook {
-    /// What the member does next.
+    /// The member's next step.
     #[must_use]
     pub fn kind(&self) -> &HookKind {
         &self.kind

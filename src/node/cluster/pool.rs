@@ -154,10 +154,10 @@ pub(super) fn bounded(timeout: Duration) -> Duration {
 pub(super) fn store_error(fault: Fault) -> StoreError {
     match fault {
         // Each server was tried, since another one might have had a good certificate.
-        Fault::Passing(reason) if reason.contains("invalid peer certificate") => {
+        Fault::Transient(reason) if reason.contains("invalid peer certificate") => {
             StoreError::refused(reason)
         }
-        Fault::Passing(reason) => StoreError::unavailable(reason),
+        Fault::Transient(reason) => StoreError::unavailable(reason),
         Fault::Final(error) => StoreError::refused(reason(error)),
     }
 }

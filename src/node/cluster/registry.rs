@@ -89,7 +89,8 @@ pub(super) trait Handle: Send {
 /// A call that is dropped may still take effect. It does not disturb other calls.
 ///
 /// ```no_run
-/// # async fn example(registry: tenure::node::cluster::Registry) -> Result<(), tenure::node::cluster::StoreError> {
+/// # use tenure::node::cluster::{Registry, StoreError};
+/// # async fn example(registry: Registry) -> Result<(), StoreError> {
 /// if !registry.swap("orders/schema", None, b"2", None).await? {
 ///     println!("another member has set {:?}", registry.get("orders/schema").await?);
 /// }
@@ -236,12 +237,14 @@ impl Registry {
     fn fail(&self, number: u64, server: Option<&str>, fault: Fault) -> StoreError {
         if matches!(
             fault,
-            Fault::Passing(_) | Fault::Final(ReservationError::Unavailable { .. })
+            Fault::Transient(_) | Fault::Final(ReservationError::Unavailable { .. })
         ) {
             self.failed.fetch_max(number, Ordering::Relaxed);
         }
         store_error(match (fault, server) {
-            (Fault::Passing(reason), Some(server)) => Fault::Passing(format!("{server}: {reason}")),
+            (Fault::Transient(reason), Some(server)) => {
+                Fault::Transient(format!("{server}: {reason}"))
+            }
             (fault, _) => fault,
         })
     }
@@ -250,7 +253,7 @@ impl Registry {
 async fn within<T>(limit: Duration, attempt: Attempt<'_, T>) -> Result<T, Fault> {
     timeout(limit, attempt)
         .await
-        .unwrap_or_else(|_| Err(Fault::Passing(no_answer(limit))))
+        .unwrap_or_else(|_| Err(Fault::Transient(no_answer(limit))))
 }
 
 impl fmt::Debug for Registry {

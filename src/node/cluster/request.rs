@@ -88,7 +88,7 @@ impl Request {
         !matches!(self.goal, Goal::Served)
     }
 
-    /// Answers the caller if the request has ended. Returns whether it continues.
+    /// Answers the caller if the request has ended. Returns whether it keeps waiting.
     pub(super) fn keeps_waiting(&mut self, map: &Map, max_epoch: u64) -> bool {
         let answer = match self.is_reached(map, max_epoch) {
             Ok(false) => return true,

@@ -16,7 +16,7 @@
 //!
 //! 1. A node serves a shard only while the log names its session as the owner, and only within its term (`term.rs`).
 //! 2. A living owner changes only by its own entry, and has frozen the shard before it (`local_shards.rs`).
-//! 3. Any other change of the owner needs a read that misses the owner's session. Its term is over permanently by then, and
+//! 3. Any other change of the owner needs a read that misses the owner's session. Its term has ended by then, never to run again, and
 //!    no holder was given a deadline beyond that term.
 //! 4. The holders of the leases in an export know deadlines within the term that the sender had at the export. That term
 //!    may outlast the target's. So the target renews its session before it imports, and rule 3 then covers these deadlines.

@@ -3,13 +3,13 @@
 //! A key keeps the success with the highest token. It is *provisional* while a run with a higher token is in flight,
 //! with or without a lease, and *final* after that. Callers see only a final success.
 //!
-//! | success | a caller gets the lease | a run succeeds | a run ends in any way |
-//! |---|---|---|---|
-//! | none | it runs | provisional | the key is forgotten with its last run |
-//! | provisional | it waits, or fails after the timeout | replaced, if the token is higher | final, if no higher token runs |
-//! | final | it gets the outcome | no change | no change |
+//! - Without a success, a caller that gets the lease runs. The key is forgotten with its last run.
+//! - With a provisional one, such a caller waits, or fails after the timeout. A success with a
+//!   higher token replaces it. It becomes final when a run ends in any way, and no higher token
+//!   runs.
+//! - With a final one, such a caller gets the outcome. No run changes it.
 //!
-//! A caller waits by keeping the key's lease and queuing for the next one. So a caller looks at the timeout each time
+//! A caller waits by keeping the key's lease and queuing for the next one. So a caller checks the timeout each time
 //! that lease expires. The run that makes the success final releases the lease, which wakes the queue.
 //!
 //! Calls are numbered as they arrive. A success is for all that arrived before it became final, however short the time
@@ -86,13 +86,13 @@ impl<T> Outcomes<T> {
             self.runs.remove(&key);
         }
         let next_call = self.next_call;
-        let success = self.winner(key).filter(|it| it.until.is_none())?;
+        let success = self.winner(key).filter(|success| success.until.is_none())?;
         (success.until, success.first_later_call) = (Some(until), next_call);
         self.ends.insert((until, key));
         waiter
     }
 
-    /// Forgets what was kept for long enough.
+    /// Forgets the successes that were kept for long enough.
     fn forget(&mut self, now: Timestamp) {
         while let Some(&(until, key)) = self.ends.first()
             && until <= now
@@ -101,8 +101,8 @@ impl<T> Outcomes<T> {
             if let Some(success) = self.successes.remove(&key)
                 && self.has_call_before(key, success.first_later_call)
             {
-                let place = (key, success.first_later_call);
-                self.overdue.entry(place).or_insert(success);
+                let overdue_key = (key, success.first_later_call);
+                self.overdue.entry(overdue_key).or_insert(success);
             }
         }
     }
@@ -130,7 +130,10 @@ impl<T: Clone> Once<T> {
     pub(super) fn must_wait<E>(&self, key: Key, token: FencingToken) -> Result<bool, OnceError<E>> {
         let now = self.locks.now();
         let outcomes = &mut *self.outcomes.lock();
-        let provisional = outcomes.successes.get(&key).filter(|it| it.until.is_none());
+        let provisional = outcomes
+            .successes
+            .get(&key)
+            .filter(|success| success.until.is_none());
         let Some((success, runs)) = provisional.zip(outcomes.runs.get_mut(&key)) else {
             return Ok(false);
         };
@@ -167,7 +170,9 @@ impl<'o, T: Clone> Call<'o, T> {
     /// The answer, if the key has a final success for this call.
     pub(super) fn answer<E>(&self) -> Option<Result<T, OnceError<E>>> {
         let outcomes = self.once.outcomes.lock();
-        let overdue = outcomes.overdue_for(self.key, self.number).map(|it| it.1);
+        let overdue = outcomes
+            .overdue_for(self.key, self.number)
+            .map(|(_, success)| success);
         let success = overdue.or(outcomes.successes.get(&self.key))?;
         success.until.map(|_| self.once.answer(success))
     }
@@ -177,10 +182,10 @@ impl<T> Drop for Call<'_, T> {
     fn drop(&mut self) {
         let mut outcomes = self.once.outcomes.lock();
         outcomes.calls.remove(&(self.key, self.number));
-        while let Some((&place, _)) = outcomes.overdue_for(self.key, self.number)
-            && !outcomes.has_call_before(self.key, place.1)
+        while let Some((&overdue_key, _)) = outcomes.overdue_for(self.key, self.number)
+            && !outcomes.has_call_before(self.key, overdue_key.1)
         {
-            outcomes.overdue.remove(&place);
+            outcomes.overdue.remove(&overdue_key);
         }
     }
 }
@@ -231,7 +236,12 @@ impl<'o, T: Clone> Run<'o, T> {
         // Later runs have begun by now, and are likely to take as long as this one.
         let expected = now.saturating_add(now.saturating_duration_since(self.began));
         let mut outcomes = self.once.outcomes.lock();
-        if outcomes.successes.get(&self.key).map(|it| it.token) < Some(self.token) {
+        if outcomes
+            .successes
+            .get(&self.key)
+            .map(|success| success.token)
+            < Some(self.token)
+        {
             let newest = outcomes.runs.get(&self.key).and_then(|runs| runs.newest);
             let success = Success {
                 outcome,

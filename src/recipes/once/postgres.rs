@@ -73,8 +73,9 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
     /// Runs the operation in a transaction that also keeps its outcome, in the table [`CREATE_TABLE`]. Needs the
     /// feature `postgres`.
     ///
-    /// What the operation changes in that transaction is done once, also if the process crashes or the lease expires.
-    /// For what it does elsewhere, pass the token of the lease along. It must not send `COMMIT` or `ROLLBACK`.
+    /// The operation's changes in that transaction are made once, also if the process crashes or
+    /// the lease expires. For its effects elsewhere, pass the token of the lease along. It must not
+    /// send `COMMIT` or `ROLLBACK`.
     ///
     /// Callers of this manager wait without a transaction. The transaction is at the level `READ COMMITTED`. Costs two
     /// round trips and a commit if the operation is done, and nine more than the operation if not; about half of them
@@ -92,7 +93,8 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
     /// # Examples
     ///
     /// ```no_run
-    /// # async fn pay(client: &mut tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # use std::error::Error;
+    /// # async fn pay(client: &mut tokio_postgres::Client) -> Result<(), Box<dyn Error>> {
     /// use std::time::Duration;
     /// use tenure::LockManager;
     /// use tenure::recipes::{Once, once};

@@ -68,7 +68,7 @@ pub fn add_fingerprint(connection: &Connection) -> Result<(), Error> {
 impl<T: FromSql + ToSql> Once<T> {
     /// Has [`run_in_sqlite`](Self::run_in_sqlite) leave the connection's commit hook alone. Needs the feature `sqlite`.
     ///
-    /// A rollback is still detected, and no outcome is kept. But if the operation goes on after it, SQLite commits its
+    /// A rollback is still detected, and no outcome is kept. But if the operation continues after it, SQLite commits its
     /// further writes, and does so again at each retry. So let the operation return the errors of its statements.
     #[must_use]
     pub fn keep_commit_hook(mut self) -> Self {
@@ -79,12 +79,12 @@ impl<T: FromSql + ToSql> Once<T> {
     /// Runs the operation in a transaction that also keeps its outcome, in the table [`CREATE_TABLE`]. Needs the
     /// feature `sqlite`.
     ///
-    /// What the operation changes in that transaction is done once, also if the process crashes or the lease expires.
-    /// For what it does elsewhere, pass the token of the lease along.
+    /// The operation's changes in that transaction are made once, also if the process crashes or
+    /// the lease expires. For its effects elsewhere, pass the token of the lease along.
     ///
     /// Callers of this manager wait without a transaction. Blocks the thread.
     ///
-    /// Some errors, such as those of `ON CONFLICT ROLLBACK`, end the whole transaction. If the operation goes on after
+    /// Some errors, such as those of `ON CONFLICT ROLLBACK`, end the whole transaction. If the operation continues after
     /// one, a commit hook refuses its further writes, and the call fails. The operation must not send `COMMIT`.
     ///
     /// **The call replaces the connection's commit hook**, and leaves it without one. If you have a hook of your own,
@@ -103,15 +103,18 @@ impl<T: FromSql + ToSql> Once<T> {
     ///
     /// let mut database = rusqlite::Connection::open_in_memory()?;
     /// database.execute_batch(once::sqlite::CREATE_TABLE)?;
-    /// database.execute_batch("CREATE TABLE accounts (owner, balance); INSERT INTO accounts VALUES ('alice', 500)")?;
+    /// database.execute_batch("CREATE TABLE accounts (owner, balance)")?;
+    /// database.execute_batch("INSERT INTO accounts VALUES ('alice', 500)")?;
     /// let payments = Once::new(&LockManager::new(), "payments", Duration::from_secs(30));
     /// for _ in 0..2 {
-    ///     let receipt: String = payments.run_in_sqlite(&mut database, "order 42", |transaction, _lease| {
-    ///         transaction.execute("UPDATE accounts SET balance = balance - 100", [])?;
-    ///         Ok::<_, rusqlite::Error>("receipt 1".to_owned())
-    ///     })?;
+    ///     let receipt: String =
+    ///         payments.run_in_sqlite(&mut database, "order 42", |transaction, _lease| {
+    ///             transaction.execute("UPDATE accounts SET balance = balance - 100", [])?;
+    ///             Ok::<_, rusqlite::Error>("receipt 1".to_owned())
+    ///         })?;
     /// }
-    /// let balance: i64 = database.query_row("SELECT balance FROM accounts", [], |row| row.get(0))?;
+    /// let query = "SELECT balance FROM accounts";
+    /// let balance: i64 = database.query_row(query, [], |row| row.get(0))?;
     /// assert_eq!(balance, 400);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```

@@ -19,7 +19,7 @@ pub enum QuorumError {
     Unavailable {
         /// How many have to.
         majority: usize,
-        /// What one of them has answered.
+        /// The answer of one of them.
         reason: String,
     },
     /// The nodes took so long that the lock had already expired.

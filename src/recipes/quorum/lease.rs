@@ -7,17 +7,20 @@
 //! 2. **A majority are witnesses** that no other client has had the lock. This notices leases that were revoked.
 //!    Another holder would have needed one of the witnesses.
 //!
-//! | [`Part`] | the request | the node is a witness | becomes |
-//! |---|---|---|---|
-//! | `Member` | `renew` | if it renews, or is silent while its lease should last | `Unknown` if the lease is over |
-//! | `Unknown` | `find`, then `renew` | if it renews | `Out` if it has no lease |
-//! | `Out` | `acquire` | if its token is not above the lock's: a later holder would have raised it | |
+//! The request to a node depends on its [`Part`]:
+//!
+//! - `Member`: `renew`. The node is a witness if it renews, or is silent while its lease should
+//!   last. It becomes `Unknown` if the lease is over.
+//! - `Unknown`: `find`, then `renew`. The node is a witness if it renews. It becomes `Out` if it
+//!   has no lease.
+//! - `Out`: `acquire`. The node is a witness if its token is not above the lock's: a later holder
+//!   would have raised it.
 //!
 //! If a member has lost its lease early, silent members may have lost theirs too. They are no witnesses until that node
 //! finds its lease or is a member again. A renewal that needs them fails with `Unavailable`.
 //!
 //! Only a renewal that succeeds makes members of the nodes that have answered it. Renewals raise no counter, since a
-//! majority has the token for ever. `tests/model/clusters/quorum_renewal.pml` checks both conditions.
+//! majority has the token forever. `tests/model/clusters/quorum_renewal.pml` checks both conditions.
 
 use std::time::Instant;
 
@@ -71,8 +74,7 @@ impl<N: Node> QuorumLease<N> {
 
     /// The time until which the lock lasts if it isn't renewed.
     ///
-    /// It is a little earlier than a majority has promised, as the nodes' clocks may be faster. Managers whose
-    /// authority has a term may promise much less than the TTL.
+    /// It is a little earlier than a majority has promised, as the nodes' clocks may be faster. Managers with an authority lease may promise much less than the TTL.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.until
@@ -90,7 +92,7 @@ impl<N: Node> QuorumLease<N> {
     /// Asks all nodes to keep the lock for its TTL from now. Its token stays.
     ///
     /// Call it when a third of the time to the [`deadline`](Self::deadline) has passed. Nodes that had no part in the
-    /// lock take the place of those that have failed. It waits for a majority until the deadline, and for the other
+    /// lock replace those that have failed. It waits for a majority until the deadline, and for the other
     /// nodes [briefly](Quorum#unresponsive-nodes).
     ///
     /// A node that has crashed and restarted has lost its lease. If only a bare majority had granted the lock, the lock
@@ -138,7 +140,11 @@ impl<N: Node> QuorumLease<N> {
             .round(requests.collect(), self.until, timeout)
             .await;
 
-        let grants = || answers.iter().map(|it| it.as_ref()?.as_ref().ok().copied());
+        let grants = || {
+            answers
+                .iter()
+                .map(|answer| answer.as_ref()?.as_ref().ok().copied())
+        };
         let (mut witnesses, mut silent, mut has_doubt) = (0, 0, false);
         for (part, grant) in self.parts.iter().zip(grants()) {
             match (*part, grant) {
@@ -180,7 +186,7 @@ impl<N: Node> QuorumLease<N> {
     }
 }
 
-/// What the client knows of its lease at one node.
+/// The client's knowledge of its lease at one node.
 ///
 /// `lost_early`: the node was a member, and refused to renew a lease that should have lasted.
 #[derive(Clone, Copy, Debug)]
@@ -196,7 +202,7 @@ enum Part {
     },
 }
 
-/// What the requests of one renewal have in common.
+/// The common arguments of the requests of one renewal.
 struct Renewal<'t> {
     timer: &'t Timer,
     token: FencingToken,

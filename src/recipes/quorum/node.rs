@@ -1,4 +1,4 @@
-//! What a quorum asks of its nodes, and how a [`LockManager`] does it.
+//! The trait for the nodes of a quorum, and its implementation for a [`LockManager`].
 
 use std::future::{Future, ready};
 use std::hash::{BuildHasher, RandomState};

@@ -5,14 +5,14 @@ use super::*;
 #[test]
 fn words_are_mixed_as_by_splitmix64() {
     // The first values of the reference generator with the seed 0.
-    let said = [
+    let expected = [
         0xE220_A839_7B1D_CDAF,
         0x6E78_9E6A_A1B9_65F4,
         0x06C4_5D18_8009_454F,
         0xF88B_B8A8_724C_81EC,
     ];
-    for (step, said) in (1..).zip(said) {
-        assert_eq!(mix(GAMMA.wrapping_mul(step)), said, "step {step}");
+    for (step, expected) in (1..).zip(expected) {
+        assert_eq!(mix(GAMMA.wrapping_mul(step)), expected, "step {step}");
     }
 }
 

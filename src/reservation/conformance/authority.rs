@@ -1,4 +1,4 @@
-//! The checks of authority: one client has it, for a term, and the others are told so.
+//! The checks of authority: one client has it, for a term, and the others are refused.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -8,11 +8,11 @@ use super::client::{Client, Witness, pause, tokens};
 use super::{Failure, Options};
 use crate::reservation::{Reservation, ReservationError};
 
-/// Campaigns for a backend without authority: it has always won at once, and for ever.
+/// Campaigns for a backend without authority: it has always won at once, and forever.
 ///
 /// # Errors
 ///
-/// A campaign is lost, or `keep_alive` says a term.
+/// A campaign is lost, or `keep_alive` returns a term.
 ///
 /// ```
 /// use tenure::reservation::Memory;
@@ -211,7 +211,7 @@ fn passes_on<R: Reservation>(
         join(witness, successor)
     })?;
     let in_time = until.is_some_and(|until| Instant::now() < until);
-    // `Client` checks that the first is told of no term, and handed no block, while the second has authority.
+    // `Client` checks that the first gets no term and no block, while the second has authority.
     let _ = first.keep_alive()?;
     let _ = first.reserve(tokens(2))?;
     second.must_reserve(tokens(3))?;
@@ -299,7 +299,7 @@ pub fn authority_passes_on_after_its_term<R: Reservation>(
 ///
 /// # Errors
 ///
-/// It is handed some, or told anything but `Lost`; or it can't win the shard back.
+/// It is handed some, or gets any answer but `Lost`; or it can't win the shard back.
 ///
 /// ```
 /// use tenure::reservation::Memory;

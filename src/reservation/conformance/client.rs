@@ -1,10 +1,10 @@
 //! A client that compares each answer with those that the other clients have had.
 //!
-//! A thread may be stopped between any two instructions, and then looks at an answer late. So these rules hold however
+//! A thread may be stopped between any two instructions, and then sees an answer late. So these rules hold however
 //! late that is:
 //!
 //! - A block has to be above every block that had been handed out before its own reservation began.
-//! - Two authorities overlap if both clients were told of a term that is not over *now*, and neither has begun to resign.
+//! - Two authorities overlap if both clients were given a term that is not over *now*, and neither has begun to resign.
 //!   A client that has only won a campaign has no such promise yet.
 //! - A block was handed out without authority if another client had the authority before the call began, has it after
 //!   the call returned, and has not begun to resign in between.
@@ -36,7 +36,7 @@ struct History {
     resigned: u64,
 }
 
-/// The last client that was told that it has authority.
+/// The last client that was given authority.
 #[derive(Clone, Copy, Debug)]
 struct Owner {
     client: u64,
@@ -104,7 +104,7 @@ impl<'a> Witness<'a> {
         })
     }
 
-    /// Looks at a block that was handed out by a call before which `highest` had been handed out.
+    /// Checks a block that was handed out by a call before which `highest` had been handed out.
     fn hand_out(&self, block: Block, tokens: NonZeroU64, highest: u64) -> Result<(), Failure> {
         let (first, last) = (block.first().get(), block.last().get());
         if last.checked_sub(first) != Some(tokens.get() - 1) {
@@ -188,7 +188,7 @@ impl<R: Reservation> Client<'_, '_, R> {
         match (answer, self.witness.options.term()) {
             (None, None) => Ok(Ok(())),
             (Some(term), Some(longest)) if term <= longest && !term.is_zero() => {
-                self.told_of(began + term)
+                self.record_term(began + term)
             }
             (Some(term), Some(longest)) => Err(self.witness.failure(format!(
                 "keep_alive said {term:?}; a term is more than nothing, and {longest:?} at the most"
@@ -202,7 +202,7 @@ impl<R: Reservation> Client<'_, '_, R> {
         }
     }
 
-    fn told_of(&mut self, until: Instant) -> Answer<()> {
+    fn record_term(&mut self, until: Instant) -> Answer<()> {
         let mut history = self.witness.history.lock();
         self.until = Some(until);
         // This thread may have slept through its whole term. Then another client may have authority.

@@ -95,7 +95,7 @@ fn a_failure_reads_the_same_when_a_test_ends_with_it() {
     assert!(printed.contains(failure.check()), "{printed}");
 }
 
-/// The outcome for a shard of that kind that is held for ever.
+/// The outcome for a shard of that kind that is held forever.
 fn held_for_ever(options: &Options) -> Result<(), Failure> {
     blocks_of_many_clients_never_overlap(options, || {
         let holder = "another client".to_owned();
@@ -155,7 +155,7 @@ fn without_real_time_no_elected_client_crashes() {
     assert_eq!(outcome, Ok(()));
 }
 
-/// Has lost an authority that no term was said of.
+/// Reports the loss of an authority for which it has returned no term.
 struct Loses;
 
 impl Reservation for Loses {
@@ -171,13 +171,13 @@ fn a_loss_without_a_term_is_noticed() {
     assert!(failure.to_string().contains("not to be had"), "{failure}");
 }
 
-/// Stands still for a term before its first block, as a busy machine may.
-struct Stands<R> {
+/// Stalls for a term before its first block, as a busy machine may.
+struct Stalls<R> {
     client: R,
     stood: bool,
 }
 
-impl<R: Reservation> Reservation for Stands<R> {
+impl<R: Reservation> Reservation for Stalls<R> {
     fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
         self.client.campaign(timeout)
     }
@@ -205,7 +205,7 @@ fn a_term_that_ends_while_the_machine_stands_still_is_no_failure() {
     let outcome = blocks_are_as_asked_for(&kind, || {
         let client = shard.open()?;
         let stood = false;
-        Ok(Stands { client, stood })
+        Ok(Stalls { client, stood })
     });
     assert_eq!(outcome, Ok(()));
 }

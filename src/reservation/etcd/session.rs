@@ -1,8 +1,8 @@
 //! One candidate's requests to etcd.
 //!
-//! Two keys make a shard. `leader` belongs to the candidate that created it. The key hangs on that candidate's lease, so
+//! Two keys make a shard. `leader` belongs to the candidate that created it. The key is attached to that candidate's lease, so
 //! etcd deletes it when the lease ends. Its create revision is a number that no other holder ever has. `mark` is the
-//! highest token that was handed out, and hangs on no lease.
+//! highest token that was handed out, and is attached to no lease.
 //!
 //! A block is one transaction: if `leader` still has our create revision, and `mark` the revision at which we read it,
 //! then `mark` becomes the block's last token. So the transaction fails after any change of holder, however late it
@@ -78,15 +78,15 @@ impl Remote for Session {
         // The lease of an earlier campaign. Its leadership may be lost, or may have been won without an answer.
         self.retry(Self::resign).await?;
         loop {
-            let (leader, revision) = self.retry(Self::look).await?;
+            let (leader, revision) = self.retry(Self::read_leader).await?;
             if let Some(leader) = leader {
                 if Instant::now() >= until {
                     return Err(ReservationError::Held {
                         holder: leader.name,
                     });
                 }
-                // The key is looked at again in any case, and once a term at least: a connection that died unnoticed
-                // brings no news.
+                // The key is read again in any case, and once a term at least: a connection that died unnoticed
+                // delivers no event.
                 let turn = until.min(deadline_after(self.candidate.term));
                 if let Ok(Err(_)) = timeout_at(turn, self.wait_for_the_end(revision)).await {
                     // It may be watching alone that fails, and at once.
@@ -107,9 +107,9 @@ impl Remote for Session {
         let extended = self.connection.extend_lease(lease).await;
         // A live lease is not enough: another program may have deleted the key. And a lease that has ended took the key
         // with it.
-        let (leader, _) = self.look().await?;
+        let (leader, _) = self.read_leader().await?;
         self.check_leader(leader.as_ref(), leadership)?;
-        extended?.ok_or_else(|| Fault::Passing("the lease has ended".to_owned()))
+        extended?.ok_or_else(|| Fault::Transient("the lease has ended".to_owned()))
     }
 
     async fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, Fault> {
@@ -161,7 +161,7 @@ impl Remote for Session {
 }
 
 impl Session {
-    async fn look(&mut self) -> Result<(Option<Leader>, i64), Fault> {
+    async fn read_leader(&mut self) -> Result<(Option<Leader>, i64), Fault> {
         let mut client = self.connection.client().await?;
         let got = client.get(self.leader.as_str(), None).await?;
         let revision = got.header().ok_or_else(missing_header)?.revision();
@@ -184,7 +184,7 @@ impl Session {
     fn both_in(&mut self, answer: &TxnResponse) -> Result<(Option<Leader>, Mark), Fault> {
         let [TxnOpResponse::Get(leader), TxnOpResponse::Get(mark)] = &answer.op_responses()[..]
         else {
-            return Err(Fault::Passing(
+            return Err(Fault::Transient(
                 "etcd did not answer both requests of a transaction".to_owned(),
             ));
         };
@@ -244,7 +244,9 @@ impl Session {
         let answer = match client.txn(create).await {
             Err(error) if is_not_found(&error) => {
                 self.state.lease = None;
-                return Err(Fault::Passing("the lease ended before its use".to_owned()));
+                return Err(Fault::Transient(
+                    "the lease ended before its use".to_owned(),
+                ));
             }
             answer => answer?,
         };
@@ -268,16 +270,16 @@ impl Session {
             .with_filters([WatchFilterType::NoPut]);
         let mut client = self.connection.client().await?;
         let mut watch = client.watch(self.leader.as_str(), Some(deletions)).await?;
-        while let Some(news) = watch.message().await? {
+        while let Some(response) = watch.message().await? {
             let gone = |event: &etcd_client::Event| event.event_type() == EventType::Delete;
-            if news.events().iter().any(gone) {
+            if response.events().iter().any(gone) {
                 return Ok(());
             }
-            if news.canceled() {
+            if response.canceled() {
                 break;
             }
         }
-        Err(Fault::Passing("etcd ended the watch".to_owned()))
+        Err(Fault::Transient("etcd ended the watch".to_owned()))
     }
 
     fn check_leader(&mut self, leader: Option<&Leader>, leadership: i64) -> Result<(), Fault> {

@@ -57,7 +57,10 @@ fn keeps_renewed_leases(version: &str) -> bool {
         return false;
     };
     let (major, minor, patch) = (*major, *minor, *patch);
-    match FIRST_FIXED.iter().find(|it| (it.0, it.1) == (major, minor)) {
+    match FIRST_FIXED
+        .iter()
+        .find(|fixed| (fixed.0, fixed.1) == (major, minor))
+    {
         Some(fixed) => patch >= fixed.2,
         None => (major, minor) > (3, 5) && !rest.starts_with("alpha"),
     }

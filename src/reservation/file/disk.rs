@@ -26,7 +26,7 @@ pub(crate) trait Disk {
     /// Makes the content durable.
     fn sync(&self, file: &Self::File) -> io::Result<()>;
 
-    /// Puts one file in another's place.
+    /// Replaces one file by another.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Makes the names in a directory durable.
@@ -34,7 +34,7 @@ pub(crate) trait Disk {
 
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Writes a file that is to replace another. It takes the place of any that a crash left there.
+    /// Writes a file that is to replace another. It overwrites any that a crash left there.
     ///
     /// After an error, the file to be replaced is as it was.
     fn write_new(&self, path: &Path, replaced: &Path, content: &[u8]) -> io::Result<()> {
@@ -44,13 +44,13 @@ pub(crate) trait Disk {
             self.sync(&file)
         });
         written.map_err(|error| {
-            // Makes room on a full disk. The next attempt creates the file anew in any case.
+            // Frees space on a full disk. The next attempt creates the file anew in any case.
             let _ = self.remove(path);
             about("write", path, &error)
         })
     }
 
-    /// Puts such a file in the place of another.
+    /// Replaces a file by such a new one.
     ///
     /// After an error, either of them may be in place, now or after a power failure.
     fn put_in_place(&self, new: &Path, path: &Path) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! The lock that keeps other processes from a file.
 //!
-//! It is a file of its own, since the other one is replaced with every mark. It stays for ever: if it were removed, one
-//! process could hold the lock on the removed file, and the next on a new one. It also tells whether there ever was a
+//! It is a file of its own, since the other one is replaced with every mark. It stays forever: if it were removed, one
+//! process could hold the lock on the removed file, and the next on a new one. It also shows whether there ever was a
 //! mark: it is empty until the first one is durable.
 
 use std::fs::{self, TryLockError};
@@ -60,7 +60,7 @@ impl Lock {
         self.is_used
     }
 
-    /// Writes this process's number into the file, which also tells that there is a mark.
+    /// Writes this process's number into the file, which also shows that there is a mark.
     ///
     /// The text is always as long as the one before, so the file is never empty again.
     pub(crate) fn sign(&mut self) -> Result<(), ReservationError> {
@@ -81,7 +81,7 @@ impl Lock {
         !self.process.is_this()
     }
 
-    /// Locks the file for this process as soon as its parent has ended or let go. The lock counts as this process's once
+    /// Locks the file for this process as soon as its parent has ended or unlocked it. The lock counts as this process's once
     /// it is signed.
     pub(super) fn take_over(&mut self) -> Result<(), ReservationError> {
         let until = Instant::now() + PARENT_EXIT_TIMEOUT;

@@ -30,7 +30,7 @@ pub(super) fn line(mark: u64) -> String {
     format!("{text} {checksum:016x}\n")
 }
 
-/// The mark that a line says, or the fault in it.
+/// The mark in a line, or the fault in it.
 pub(super) fn parse(content: &[u8]) -> Result<u64, String> {
     let mark = str::from_utf8(content)
         .ok()

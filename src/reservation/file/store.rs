@@ -2,7 +2,7 @@
 //!
 //! # Rules
 //!
-//! 1. A mark is written to a file of its own, which is synced before it takes the place of the last one. So there is
+//! 1. A mark is written to a file of its own, which is synced before it replaces the last one. So there is
 //!    one whole mark at any moment, whichever process is killed.
 //! 2. Tokens are handed out after the name has been synced as well: then no mark below them can come back.
 //! 3. If a step fails after which the new mark may be in force, its tokens are given up: the next block is above them.
@@ -52,7 +52,7 @@ impl<D: Disk> Store<D> {
         Ok(store)
     }
 
-    /// Goes on from the mark that another process has stored since. This process has taken its lock over.
+    /// Continues from the mark that another process has stored since. This process has taken its lock over.
     pub(super) fn catch_up(&mut self) -> Result<(), ReservationError> {
         match self.stored()? {
             None => Err(self.corrupt("was removed while it was in use")),

@@ -1,5 +1,5 @@
 //! Every step of storing a mark fails, or is the last before a kill or a power failure: no token is handed out
-//! twice (I2), and the next process gets along.
+//! twice (I2), and the next process can continue.
 
 mod model;
 
@@ -14,7 +14,7 @@ fn path() -> PathBuf {
     PathBuf::from("directory/tokens")
 }
 
-/// A shard on a disk, through all its lives.
+/// A shard on a disk, across all processes that open it.
 #[derive(Clone, Debug)]
 struct Shard {
     disk: Model,
@@ -90,7 +90,7 @@ fn shards() -> [Shard; 2] {
     [Shard::new(), with_a_past]
 }
 
-/// Every step of a life with every way to fail at it.
+/// Every step of a process with every way to fail at it.
 fn faults(shard: &Shard, dies: bool) -> Vec<Fault> {
     let mut rehearsal = shard.on(shard.disk.after_a_kill());
     rehearsal.disk.fail(None);

@@ -21,7 +21,7 @@ use crate::reservation::remote::{Candidate, Remote, deadline_after};
 use crate::reservation::{Block, ReservationError};
 use crate::types::HashSeed;
 
-/// Notifications may not come through (some proxies drop them), so the row is looked at as often as that.
+/// Notifications may not come through (some proxies drop them), so the row is polled at this interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The authority in the row ends at a moment of the server's clock. The row is asked for again that much later.
@@ -73,7 +73,7 @@ impl Remote for Session {
         self.connection
             .create_table(&table, &self.statements.create_table)
             .await?;
-        self.look().await.map(drop)
+        self.read_row().await.map(drop)
     }
 
     async fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
@@ -91,7 +91,7 @@ impl Remote for Session {
                 self.state.unused = false;
                 return Ok(());
             }
-            let Some(seen) = self.retry(Self::look).await? else {
+            let Some(seen) = self.retry(Self::read_row).await? else {
                 self.retry(Self::create_row).await?;
                 continue;
             };
@@ -112,7 +112,7 @@ impl Remote for Session {
                 continue;
             }
             let turn = deadline_after(seen.left.min(POLL_INTERVAL) + EXPIRY_SLACK).min(until);
-            let _ = timeout_at(turn, self.connection.news()).await;
+            let _ = timeout_at(turn, self.connection.notified()).await;
             rounds = 0;
         }
         Err(unavailable(format!(
@@ -147,7 +147,7 @@ impl Remote for Session {
         if !self.state.leads {
             return Err(self.lost());
         }
-        // More than the column holds is never sent: the row is only looked at for the mark.
+        // More than the column holds is never sent: the row is only read for the mark.
         if let Ok(wanted) = i64::try_from(tokens.get()) {
             let client = self.connection.client().await?;
             let raised = client
@@ -170,14 +170,14 @@ impl Remote for Session {
             }
         }
         // Nothing was changed: which of the conditions failed?
-        let seen = self.look().await?;
+        let seen = self.read_row().await?;
         let ours =
             seen.filter(|seen| seen.incarnation == self.state.incarnation && !seen.left.is_zero());
         let Some(seen) = ours else {
             return Err(self.lost());
         };
         Block::after(seen.mark.unsigned_abs(), tokens)?;
-        Err(Fault::Passing(
+        Err(Fault::Transient(
             "the row changed between two reads".to_owned(),
         ))
     }
@@ -250,10 +250,10 @@ impl Session {
     }
 
     /// Reads the row, and checks its mark.
-    async fn look(&mut self) -> Result<Option<Seen>, Fault> {
+    async fn read_row(&mut self) -> Result<Option<Seen>, Fault> {
         let client = self.connection.client().await?;
         let found = client
-            .query_typed_opt(&self.statements.look, &[text(&self.candidate.shard)])
+            .query_typed_opt(&self.statements.read_row, &[text(&self.candidate.shard)])
             .await;
         let Some(row) = found.map_err(|error| self.connection.fault(&error))? else {
             return Ok(None);
@@ -306,7 +306,7 @@ impl Session {
     }
 }
 
-/// 128 random bits, by which a candidate knows its own traces.
+/// 128 random bits, by which a candidate recognizes its own writes.
 fn incarnation() -> String {
     format!("{:032x}", HashSeed::random().get())
 }

@@ -12,15 +12,15 @@ pub(super) struct Statements {
     pub(super) create_table: String,
     /// `$1` shard.
     pub(super) create_row: String,
-    /// `$1` shard. Brings mark, holder, incarnation, and the seconds that are left.
-    pub(super) look: String,
-    /// `$1` shard. Brings the mark, once a failover can't lower it.
+    /// `$1` shard. Returns mark, holder, incarnation, and the seconds that are left.
+    pub(super) read_row: String,
+    /// `$1` shard. Returns the mark, once a failover can't lower it.
     pub(super) confirm: String,
-    /// `$1` shard, `$2` our incarnation, `$3` the one before, `$4` name, `$5` seconds, `$6` least mark. Brings the mark.
+    /// `$1` shard, `$2` our incarnation, `$3` the one before, `$4` name, `$5` seconds, `$6` least mark. Returns the mark.
     pub(super) campaign: String,
     /// `$1` shard, `$2` our incarnation, `$3` seconds.
     pub(super) keep_alive: String,
-    /// `$1` shard, `$2` our incarnation, `$3` tokens, `$4` least mark. Brings the new mark.
+    /// `$1` shard, `$2` our incarnation, `$3` tokens, `$4` least mark. Returns the new mark.
     pub(super) reserve: String,
     /// `$1` shard, `$2` our incarnation, `$3` the channel.
     pub(super) resign: String,
@@ -37,7 +37,7 @@ impl Statements {
             create_row: format!(
                 "INSERT INTO {table} (shard) VALUES ($1) ON CONFLICT (shard) DO NOTHING"
             ),
-            look: format!(
+            read_row: format!(
                 "SELECT mark, holder, incarnation, \
                  CASE WHEN expires <= clock_timestamp() THEN 0 \
                  WHEN isfinite(expires) THEN greatest(0, extract(epoch FROM expires - clock_timestamp())) \

@@ -137,7 +137,7 @@ impl Connection {
         };
         keeper.keep_alive().await?;
         let answer = stream.message().await?;
-        let answer = answer.ok_or_else(|| Fault::Passing("etcd ended the keep-alives".into()))?;
+        let answer = answer.ok_or_else(|| Fault::Transient("etcd ended the keep-alives".into()))?;
         if answer.ttl() <= 0 {
             return Ok(None);
         }
@@ -167,7 +167,10 @@ impl Reconnect for Connection {
     }
 
     fn server(&self) -> Option<String> {
-        self.servers.endpoints.get(self.server).map(|it| redact(it))
+        self.servers
+            .endpoints
+            .get(self.server)
+            .map(|endpoint| redact(endpoint))
     }
 
     fn disconnect(&mut self) {
@@ -179,7 +182,7 @@ impl Reconnect for Connection {
 }
 
 pub(crate) fn missing_header() -> Fault {
-    Fault::Passing("etcd's answer has no header".to_owned())
+    Fault::Transient("etcd's answer has no header".to_owned())
 }
 
 /// Whether the lease that a request names has ended.
@@ -201,15 +204,15 @@ impl From<Error> for Fault {
                 Self::Final(unavailable(format!("etcd: {error}")))
             }
             Error::TransportError(error) => {
-                Self::Passing(with_causes(format!("etcd: {error}"), &error))
+                Self::Transient(with_causes(format!("etcd: {error}"), &error))
             }
-            other => Self::Passing(format!("etcd: {other}")),
+            other => Self::Transient(format!("etcd: {other}")),
         }
     }
 }
 
 /// etcd's database has reached its quota. The same code stands for too many concurrent requests, of this client or of all,
-/// and for the limits of a proxy: those pass.
+/// and for the limits of a proxy: those are transient.
 const FULL: &str = "database space exceeded";
 
 /// A user, role or password was changed since the client logged in; the next connection logs in again. The code is that
@@ -219,7 +222,7 @@ const OLD_TOKEN: &str = "revision of auth store is old";
 /// A user was given, and the server has none.
 const NO_USERS: &str = "authentication is not enabled";
 
-/// Tells an error of the server that may pass from one that will not.
+/// Classifies an error of the server as transient or final.
 fn classify(code: i32, message: &str) -> Fault {
     let reason = format!("etcd: {message}");
     match code {
@@ -228,10 +231,10 @@ fn classify(code: i32, message: &str) -> Fault {
                 "{reason} (compact its history and disarm its alarm, or raise its quota)"
             ),
         }),
-        INVALID_ARGUMENT if message.contains(OLD_TOKEN) => Fault::Passing(reason),
+        INVALID_ARGUMENT if message.contains(OLD_TOKEN) => Fault::Transient(reason),
         _ if message.contains(NO_USERS) => Fault::Final(unavailable(reason)),
         INVALID_ARGUMENT | PERMISSION_DENIED | UNIMPLEMENTED => Fault::Final(unavailable(reason)),
-        _ => Fault::Passing(reason),
+        _ => Fault::Transient(reason),
     }
 }
 

@@ -22,25 +22,25 @@ pub(crate) const CHANNEL: &str = "tenure";
 /// `PostgreSQL` cuts longer names off, so that two of them could be one.
 const LONGEST_IDENTIFIER: usize = 63;
 
-/// What a connection is used for.
+/// The use of a connection.
 pub(crate) struct Purpose {
     /// The name of its table, or a pattern for several. Errors show it.
     pub(crate) table: String,
-    /// What to do if it is missing, or the role lacks a privilege.
+    /// The remedy if it is missing, or the role lacks a privilege.
     pub(crate) advice: &'static str,
     /// The payload of the notifications that concern it.
     pub(crate) topic: String,
     /// Whether a standby will do while there is no primary. Its answers may be out of date.
-    pub(crate) standby_will_do: bool,
+    pub(crate) allows_standby: bool,
 }
 
 impl Purpose {
-    /// Tells an error that may pass from one that will not.
+    /// Classifies an error as transient or final.
     pub(crate) fn fault(&self, error: &Error) -> Fault {
         let Purpose { table, advice, .. } = self;
         match error.as_db_error() {
-            Some(told) => classify(table, advice, told.code(), told.message()),
-            None => Fault::Passing(with_causes(format!("PostgreSQL: {error}"), error)),
+            Some(cause) => classify(table, advice, cause.code(), cause.message()),
+            None => Fault::Transient(with_causes(format!("PostgreSQL: {error}"), error)),
         }
     }
 }
@@ -89,12 +89,12 @@ impl Connection {
         self.disconnect();
         let Purpose {
             topic,
-            standby_will_do,
+            allows_standby,
             ..
         } = &self.purpose;
         let dialed = self
             .servers
-            .dial(topic, *standby_will_do, self.timeout)
+            .dial(topic, *allows_standby, self.timeout)
             .await;
         let link = dialed.map_err(|failures| self.no_server(failures))?;
         let set = link
@@ -111,11 +111,11 @@ impl Connection {
         for (server, error) in failures {
             match error.map(|error| self.fault(&error)) {
                 Some(Fault::Final(error)) => last = Some(error),
-                Some(Fault::Passing(reason)) => reasons.push(format!("{server}: {reason}")),
+                Some(Fault::Transient(reason)) => reasons.push(format!("{server}: {reason}")),
                 None => reasons.push(format!("{server}: no answer")),
             }
         }
-        last.map_or_else(|| Fault::Passing(reasons.join("; ")), Fault::Final)
+        last.map_or_else(|| Fault::Transient(reasons.join("; ")), Fault::Final)
     }
 
     pub(crate) async fn has_table(&mut self, table: &str) -> Result<bool, Fault> {
@@ -142,7 +142,7 @@ impl Connection {
                 &SqlState::UNIQUE_VIOLATION
                 | &SqlState::DUPLICATE_OBJECT
                 | &SqlState::DUPLICATE_TABLE,
-            ) => Fault::Passing(format!("the table is being created: {error}")),
+            ) => Fault::Transient(format!("the table is being created: {error}")),
             _ => self.fault(&error),
         })
     }
@@ -160,9 +160,9 @@ impl Connection {
     }
 
     /// Waits for a notification, or for the end of the connection.
-    pub(crate) async fn news(&self) {
+    pub(crate) async fn notified(&self) {
         if let Some(link) = &self.link {
-            link.news.notified().await;
+            link.notify.notified().await;
         }
     }
 
@@ -179,12 +179,12 @@ fn settings(milliseconds: u128) -> String {
     )
 }
 
-/// Tells an error of the server that may pass from one that will not.
+/// Classifies an error of the server as transient or final.
 fn classify(table: &str, advice: &str, code: &SqlState, message: &str) -> Fault {
     let reason = format!("PostgreSQL: {message} ({})", code.code());
     if *code == SqlState::READ_ONLY_SQL_TRANSACTION {
         // After a failover, another of the configured hosts may be the one that can be written to.
-        return Fault::Passing(format!(
+        return Fault::Transient(format!(
             "{reason}; this server is a standby, or set to be read only: connect to its primary"
         ));
     }
@@ -205,7 +205,7 @@ fn classify(table: &str, advice: &str, code: &SqlState, message: &str) -> Fault 
         }
         // The user, the password or the database is wrong: another attempt fails as well.
         "28" | "3D" => Fault::Final(unavailable(reason)),
-        _ => Fault::Passing(reason),
+        _ => Fault::Transient(reason),
     }
 }
 

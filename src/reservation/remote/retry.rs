@@ -25,9 +25,9 @@ pub(crate) fn no_answer(limit: Duration) -> String {
 /// Why one attempt failed.
 #[derive(Debug)]
 pub(crate) enum Fault {
-    /// Trouble on the way; another attempt, over another connection, may succeed.
-    Passing(String),
-    /// The answer.
+    /// Another attempt, over another connection, may succeed.
+    Transient(String),
+    /// The server's answer, which a retry would not change.
     Final(ReservationError),
 }
 
@@ -80,12 +80,12 @@ pub(crate) trait Retry: Sized {
         attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
     ) -> Result<T, ReservationError> {
         self.attempts(attempt).await.map_err(|fault| match fault {
-            Fault::Passing(reason) => unavailable(reason),
+            Fault::Transient(reason) => unavailable(reason),
             Fault::Final(error) => error,
         })
     }
 
-    /// Makes attempts until one succeeds or fails for good, within the timeout of a call.
+    /// Makes attempts until one succeeds or fails permanently, within the timeout of a call.
     async fn attempts<T>(
         &mut self,
         mut attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
@@ -105,7 +105,7 @@ pub(crate) trait Retry: Sized {
                     }
                     return Err(Fault::Final(error));
                 }
-                Ok(Err(Fault::Passing(reason))) => reason,
+                Ok(Err(Fault::Transient(reason))) => reason,
                 Err(_) => no_answer(limit),
             };
             if let Some(server) = server {
@@ -117,7 +117,7 @@ pub(crate) trait Retry: Sized {
             // A connection that brings no answers may be dead, without an error that says so.
             self.connection().disconnect();
             if until.saturating_duration_since(Instant::now()) <= PAUSE {
-                return Err(Fault::Passing(reasons.join(", and before that: ")));
+                return Err(Fault::Transient(reasons.join(", and before that: ")));
             }
             sleep(PAUSE).await;
         }

@@ -1,6 +1,6 @@
 //! The runtimes on which threads that wait call the asynchronous clients.
 //!
-//! All reservations of a process share one, with one thread, however many shards there are. That thread looks after
+//! All reservations of a process share one, with one thread, however many shards there are. That thread maintains
 //! connections between calls too, so that a backend notices a server that went away before it asks again.
 //!
 //! The store of a cluster has [`Local`] ones, which have no thread.
@@ -48,7 +48,7 @@ impl Local {
             Some(runtime) => runtime,
             None => Builder::new_current_thread()
                 .enable_all()
-                // The thread of a name's look-up ends with it.
+                // The thread of a name's lookup ends with it.
                 .thread_keep_alive(Duration::ZERO)
                 .build()
                 .map_err(|error| no_runtime(&error))?,
@@ -73,7 +73,7 @@ fn no_runtime(error: &io::Error) -> ReservationError {
 /// Runs the future that `make` returns to its end, from any thread.
 ///
 /// Costs a thread if the caller's is inside a runtime, where blocking on a future is not allowed: the caller
-/// waits for that one instead. That holds up one thread of the caller's runtime, and never this one's.
+/// waits for that one instead. That blocks one thread of the caller's runtime, and never this one's.
 fn block_on_runtime<T, F>(
     runtime: &Runtime,
     make: impl FnOnce() -> F + Send,
@@ -95,7 +95,7 @@ where
     })
 }
 
-/// Has the runtime carry the task out, while the caller goes on.
+/// Has the runtime carry the task out, while the caller continues.
 #[cfg(all(feature = "etcd", feature = "tracing"))]
 pub(in crate::reservation) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     // Without a thread for it, other calls fail and say so.

@@ -55,7 +55,7 @@ impl Remote for Session {
         self.attempts += 1;
         match self.attempts % 3 {
             0 => Ok(()),
-            _ => Err(Fault::Passing("not yet".to_owned())),
+            _ => Err(Fault::Transient("not yet".to_owned())),
         }
     }
 

@@ -101,7 +101,9 @@ impl Tls {
         use etcd_client::{Certificate, Identity, TlsOptions};
         let options = TlsOptions::new().ca_certificate(Certificate::from_pem(&self.authorities));
         match &self.identity {
-            Some(it) => options.identity(Identity::from_pem(&it.certificate, &it.key)),
+            Some(identity) => {
+                options.identity(Identity::from_pem(&identity.certificate, &identity.key))
+            }
             None => options,
         }
     }

@@ -58,7 +58,7 @@ impl Answer {
 /// Fails if the store ignores conditions; asks it once.
 ///
 /// Costs two puts that fail, and two more if the object of this module is not there yet. A store that can't be
-/// asked passes: a program that may only write some names goes on as before.
+/// asked passes: a program that may only write some names continues as before.
 pub(super) async fn verify<E>(
     store: &(impl ObjectStore + ?Sized),
     data: &Path,
@@ -109,8 +109,8 @@ fn no_version() -> UpdateVersion {
     }
 }
 
-/// How many bytes of a store's `Debug` text are looked at. Stores in memory would print all that they hold.
-const LOOK: usize = 4096;
+/// How many bytes of a store's `Debug` text are hashed. Stores in memory would print all that they hold.
+const HASHED_BYTES: usize = 4096;
 /// How often a store is probed at most: some have counters in their `Debug` text, and some give no clear answer.
 const MOST_CHECKS: u32 = 64;
 /// How many stores are remembered. Some programs make a new one for each call.
@@ -123,33 +123,33 @@ static VERIFIED: LazyLock<Mutex<HashMap<(usize, String), Verified>>> =
 #[derive(Default)]
 struct Verified {
     /// Of the `Debug` text at that time; `None` if the answer was not clear.
-    look: Option<u64>,
+    digest: Option<u64>,
     checks: u32,
 }
 
-/// Tells one store from the next.
+/// Distinguishes one store from the next.
 ///
 /// A reference has no more than an address, and that is given to another store when this one is dropped. The `Debug`
-/// text tells them apart: that of a cloud's store has its endpoint and bucket.
+/// text distinguishes them: that of a cloud's store has its endpoint and bucket.
 struct Identity {
     key: (usize, String),
-    look: u64,
+    digest: u64,
 }
 
 impl Identity {
     fn of(store: &(impl ObjectStore + ?Sized)) -> Self {
-        let mut look = Look {
+        let mut prefix = PrefixHasher {
             hasher: DefaultHasher::new(),
-            left: LOOK,
+            left: HASHED_BYTES,
         };
         // It ends with an error where the text is longer.
-        let _ = write!(look, "{store:?}");
+        let _ = write!(prefix, "{store:?}");
         Self {
             key: (
                 std::ptr::from_ref(store).cast::<()>().addr(),
                 store.to_string(),
             ),
-            look: look.hasher.finish(),
+            digest: prefix.hasher.finish(),
         }
     }
 
@@ -157,7 +157,7 @@ impl Identity {
         let verified = VERIFIED.lock();
         verified
             .get(&self.key)
-            .is_some_and(|it| it.look == Some(self.look) || it.checks >= MOST_CHECKS)
+            .is_some_and(|known| known.digest == Some(self.digest) || known.checks >= MOST_CHECKS)
     }
 
     /// Remembers that the store was asked, and whether its answer was clear.
@@ -166,19 +166,19 @@ impl Identity {
         if verified.len() >= MOST_STORES {
             verified.clear();
         }
-        let it = verified.entry(self.key).or_default();
-        it.look = is_verified.then_some(self.look);
-        it.checks += 1;
+        let known = verified.entry(self.key).or_default();
+        known.digest = is_verified.then_some(self.digest);
+        known.checks += 1;
     }
 }
 
 /// Hashes the beginning of a text.
-struct Look {
+struct PrefixHasher {
     hasher: DefaultHasher,
     left: usize,
 }
 
-impl Write for Look {
+impl Write for PrefixHasher {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let taken = text.len().min(self.left);
         self.hasher.write(&text.as_bytes()[..taken]);

@@ -80,7 +80,7 @@ impl Writes {
 
 /// Whether a refused put was sent once, so that it can't have been refused because of itself.
 ///
-/// The clients of `object_store` tell it in the text of their errors, and nowhere else. A text that is not theirs
+/// The clients of `object_store` show it in the text of their errors, and nowhere else. A text that is not theirs
 /// proves nothing.
 pub(super) fn was_sent_once(refusal: &Error) -> bool {
     let text = refusal.to_string();

@@ -29,7 +29,7 @@ impl Handle for KvClient {
                 calls.spawn(async move { client.txn(transaction).await });
             }
             while let Some(ended) = calls.join_next().await {
-                let response = ended.map_err(|error| Fault::Passing(error.to_string()))??;
+                let response = ended.map_err(|error| Fault::Transient(error.to_string()))??;
                 for answer in response.op_responses() {
                     if let TxnOpResponse::Get(mut found) = answer {
                         values.extend(found.take_kvs().into_iter().map(|stored| {

@@ -87,7 +87,7 @@ impl Requests {
         let stored = self.put(self.session_key(session), b"", session).await?;
         stored
             .then_some(())
-            .ok_or_else(|| Fault::Passing("the lease ended before its use".to_owned()))
+            .ok_or_else(|| Fault::Transient("the lease ended before its use".to_owned()))
     }
 
     /// Whether the session lives.
@@ -124,7 +124,7 @@ impl Requests {
             TxnOpResponse::Get(live),
         ] = &answers[..]
         else {
-            return Err(Fault::Passing(
+            return Err(Fault::Transient(
                 "etcd did not answer all requests of a transaction".to_owned(),
             ));
         };
@@ -211,7 +211,7 @@ impl Requests {
             self.connection.watch = Some(client.watch(self.key("last"), Some(since)).await?);
         }
         while self.watched <= after {
-            let ended = || Fault::Passing("etcd ended the watch".to_owned());
+            let ended = || Fault::Transient("etcd ended the watch".to_owned());
             let response = self
                 .connection
                 .watch

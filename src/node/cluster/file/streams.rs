@@ -325,7 +325,7 @@ impl Stream {
         Ok((has_start && has_end).then_some(Content { records, last }))
     }
 
-    /// Step 3. Whether the stream ends at `last` permanently. If not, another reader may have sealed it.
+    /// Step 3. Whether `last` is the final end of the stream. If not, another reader may have sealed it.
     fn seal(&self, listing: &Listing, last: u64) -> Result<bool, StoreError> {
         let (open, seal) = (
             self.path.join(OPEN),

@@ -61,7 +61,7 @@ fn purpose() -> Purpose {
         table: TABLE.to_owned(),
         advice: "start once with a role that may create tables, and grant SELECT, INSERT, UPDATE and DELETE on them",
         topic: String::new(),
-        standby_will_do: false,
+        allows_standby: false,
     }
 }
 

@@ -56,7 +56,7 @@ const READ: &str = "
         ARRAY(SELECT session FROM tenure_cluster_sessions WHERE cluster = $1 EXCEPT SELECT session FROM ended),
         (TABLE confirmed)";
 
-/// `$2` the index, `$3` the entry, `$4` the first index to keep, `$5` the channel. Brings a row if it has appended.
+/// `$2` the index, `$3` the entry, `$4` the first index to keep, `$5` the channel. Returns a row if it has appended.
 const APPEND: &str = "
     WITH begun AS (
         INSERT INTO tenure_clusters (cluster, last_index) SELECT $1, 1 WHERE $2 = 1
@@ -113,7 +113,7 @@ impl PooledConnection for Statements {
                 None => self.watched = Some(self.last().await?),
                 Some(last) if last > after => return Ok(()),
                 Some(_) => {
-                    self.connection.news().await;
+                    self.connection.notified().await;
                     self.watched = None;
                 }
             }
@@ -127,7 +127,7 @@ impl Statements {
             table: "tenure_cluster*".to_owned(),
             advice: "have the owner run `Postgres::CREATE_TABLES`, and grant SELECT, INSERT, UPDATE and DELETE",
             topic: cluster.to_owned(),
-            standby_will_do: false,
+            allows_standby: false,
         };
         Self {
             connection: Connection::new(servers, purpose, timeout),

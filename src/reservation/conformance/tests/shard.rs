@@ -11,7 +11,7 @@ use crate::reservation::conformance::{Clients, Options};
 use crate::reservation::{Block, Reservation, ReservationError};
 use crate::types::FencingToken;
 
-/// Long enough for a thread of a busy machine to come to use some of it.
+/// Long enough for a thread of a busy machine to be scheduled within it.
 pub(super) const TERM: Duration = Duration::from_millis(500);
 
 /// How late a backend may be: a machine that has other things to do must not make a good one fail.

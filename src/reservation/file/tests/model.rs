@@ -110,7 +110,7 @@ impl Model {
         self.write(&mut file, content).unwrap();
     }
 
-    /// Takes a step, as far as it gets: `effect` is told whether only half of it is to be done.
+    /// Takes a step, as far as it gets: `effect` learns whether only half of it is to be done.
     fn step<T>(&self, effect: impl FnOnce(&mut World, Done) -> io::Result<T>) -> io::Result<T> {
         let mut world = self.world.lock();
         if world.dead {

@@ -5,7 +5,7 @@ fn what_the_server_says_is_told_apart_by_what_helps() {
     const UNAVAILABLE: i32 = 14;
     for code in [UNAVAILABLE, NOT_FOUND] {
         let meant = classify(code, "said");
-        assert!(matches!(&meant, Fault::Passing(_)), "{code}: {meant:?}");
+        assert!(matches!(&meant, Fault::Transient(_)), "{code}: {meant:?}");
     }
     let reason = || "etcd: said".to_owned();
     for code in [INVALID_ARGUMENT, PERMISSION_DENIED, UNIMPLEMENTED] {
@@ -26,7 +26,7 @@ fn what_the_server_says_is_told_apart_by_what_helps() {
         ),
     ] {
         let meant = classify(code, text);
-        assert!(matches!(&meant, Fault::Passing(_)), "{text}: {meant:?}");
+        assert!(matches!(&meant, Fault::Transient(_)), "{text}: {meant:?}");
     }
     let meant = classify(
         RESOURCE_EXHAUSTED,

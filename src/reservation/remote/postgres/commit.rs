@@ -5,8 +5,7 @@
 //!
 //! 1. It has the condition [`DURABLE`], so that its commit waits.
 //! 2. Its connection is run by [`drive`], so that a commit whose wait was cancelled is not answered.
-//! 3. It writes or locks a row, since a transaction that only reads waits for nothing. `FOR KEY SHARE` is enough, and holds
-//!    up no update. The standby gets commits in order, so it then has all that the statement has read. A second statement
+//! 3. It writes or locks a row, since a transaction that only reads waits for nothing. `FOR KEY SHARE` is enough, and blocks no update. The standby gets commits in order, so it then has all that the statement has read. A second statement
 //!    would not do: a failover may come between the two.
 
 use std::future::poll_fn;
@@ -25,7 +24,8 @@ use tokio_postgres::{AsyncMessage, Connection, Error};
 /// ```
 /// use tenure::resources::postgres::DURABLE;
 ///
-/// let close = format!("UPDATE accounts SET open = false, fence = $1 WHERE fence <= $1 AND {DURABLE}");
+/// let update = "UPDATE accounts SET open = false, fence = $1 WHERE fence <= $1";
+/// let close = format!("{update} AND {DURABLE}");
 /// ```
 pub const DURABLE: &str = "\
 (set_config('synchronous_commit',
@@ -54,7 +54,8 @@ pub(crate) fn confirmed(select: &str) -> String {
 ///
 /// ```no_run
 /// # async fn connect() -> Result<(), tokio_postgres::Error> {
-/// let (client, connection) = tokio_postgres::connect("host=10.0.0.1 user=app", tokio_postgres::NoTls).await?;
+/// let config = "host=10.0.0.1 user=app";
+/// let (client, connection) = tokio_postgres::connect(config, tokio_postgres::NoTls).await?;
 /// tokio::spawn(tenure::resources::postgres::drive(connection, drop));
 /// # Ok(())
 /// # }

@@ -25,7 +25,7 @@ const DEFAULT_PORT: u16 = 5432;
 pub(super) struct Link {
     pub(super) client: Arc<Client>,
     /// Notified with each notification on the topic, and when the connection ends.
-    pub(super) news: Arc<Notify>,
+    pub(super) notify: Arc<Notify>,
     task: JoinHandle<()>,
 }
 
@@ -82,23 +82,23 @@ impl Servers {
 
     /// Connects to a server that can be written to: a standby answers too, and may be the first to do so.
     ///
-    /// If `standby_will_do`, any server will do while there is none, as in the middle of a failover. Writes there fail, and
+    /// If `allows_standby`, any server will do while there is none, as in the middle of a failover. Writes there fail, and
     /// connect again.
     pub(super) async fn dial(
         &self,
         topic: &str,
-        standby_will_do: bool,
+        allows_standby: bool,
         limit: Duration,
     ) -> Result<Link, Vec<Failure>> {
         let wanted = self.config.get_target_session_attrs();
-        if standby_will_do && wanted != TargetSessionAttrs::Any {
+        if allows_standby && wanted != TargetSessionAttrs::Any {
             return self.first_of(wanted, topic, limit).await;
         }
         match self
             .first_of(TargetSessionAttrs::ReadWrite, topic, limit)
             .await
         {
-            Err(failures) if standby_will_do && !failures.iter().any(is_refused_login) => {
+            Err(failures) if allows_standby && !failures.iter().any(is_refused_login) => {
                 self.first_of(TargetSessionAttrs::Any, topic, limit).await
             }
             linked => linked,
@@ -236,18 +236,18 @@ where
         let tls = tls.clone();
         Box::pin(async move {
             let (client, connection) = config.connect(tls).await?;
-            let news = Arc::new(Notify::new());
-            let task = tokio::spawn(read(connection, Arc::clone(&news), topic));
+            let notify = Arc::new(Notify::new());
+            let task = tokio::spawn(read(connection, Arc::clone(&notify), topic));
             Ok(Link {
                 client: Arc::new(client),
-                news,
+                notify,
                 task,
             })
         })
     })
 }
 
-async fn read<S>(connection: Connection<Socket, S>, news: Arc<Notify>, topic: String)
+async fn read<S>(connection: Connection<Socket, S>, notify: Arc<Notify>, topic: String)
 where
     S: TlsStream + Unpin,
 {
@@ -255,12 +255,12 @@ where
         if let AsyncMessage::Notification(notification) = message
             && notification.payload() == topic
         {
-            news.notify_one();
+            notify.notify_one();
         }
     });
     // The calls that are under way fail, and are tried again.
     let _ = driven.await;
-    news.notify_one();
+    notify.notify_one();
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@ use super::*;
 #[test]
 fn what_the_server_says_is_told_apart_by_what_helps() {
     let meant = |code| match classify("tokens", "SELECT", &code, "said") {
-        Fault::Passing(reason) => ("another attempt", reason),
+        Fault::Transient(reason) => ("another attempt", reason),
         Fault::Final(ReservationError::Storage { reason }) => ("room or rights", reason),
         Fault::Final(ReservationError::Corrupt { reason }) => ("another table", reason),
         Fault::Final(ReservationError::Unavailable { reason }) => ("other options", reason),

@@ -26,7 +26,7 @@ fn writes_that_go_back_to_what_was_read_leave_none_out() {
             None,
         );
         assert!(now.go_back_to(&before));
-        // One that leaves no id breaks the row.
+        // A write that leaves no id breaks the chain.
         let now = Writes::of(&Attributes::new(), Some("5"));
         assert!(!now.go_back_to(&before));
     }
