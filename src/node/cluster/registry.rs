@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::StoreError;
-use super::lanes::{bounded, store_error};
+use super::pool::{bounded, store_error};
 use crate::reservation::ReservationError;
 use crate::reservation::remote::retry::{Fault, Reconnect, no_answer};
 
@@ -89,7 +89,8 @@ pub(super) trait Handle: Send {
 /// A call that is dropped may still take effect. It does not disturb other calls.
 ///
 /// ```no_run
-/// # async fn example(registry: tenure::node::cluster::Registry) -> Result<(), tenure::node::cluster::StoreError> {
+/// # use tenure::node::cluster::{Registry, StoreError};
+/// # async fn example(registry: Registry) -> Result<(), StoreError> {
 /// if !registry.swap("orders/schema", None, b"2", None).await? {
 ///     println!("another member has set {:?}", registry.get("orders/schema").await?);
 /// }
@@ -180,8 +181,12 @@ impl Registry {
     pub async fn swap_all(&self, swaps: &[Swap<'_>]) -> Result<BTreeSet<String>, StoreError> {
         let mut names = BTreeSet::new();
         for swap in swaps {
-            let mut own = swap.other.map(|it| it.0).into_iter().chain([swap.name]);
-            if let Some(name) = own.find(|it| !names.insert(*it)) {
+            let mut own = swap
+                .other
+                .map(|(name, _)| name)
+                .into_iter()
+                .chain([swap.name]);
+            if let Some(name) = own.find(|name| !names.insert(*name)) {
                 return Err(StoreError::refused(format!(
                     "a swap has {name} twice: give another name"
                 )));
@@ -232,12 +237,14 @@ impl Registry {
     fn fail(&self, number: u64, server: Option<&str>, fault: Fault) -> StoreError {
         if matches!(
             fault,
-            Fault::Passing(_) | Fault::Final(ReservationError::Unavailable { .. })
+            Fault::Transient(_) | Fault::Final(ReservationError::Unavailable { .. })
         ) {
             self.failed.fetch_max(number, Ordering::Relaxed);
         }
         store_error(match (fault, server) {
-            (Fault::Passing(reason), Some(server)) => Fault::Passing(format!("{server}: {reason}")),
+            (Fault::Transient(reason), Some(server)) => {
+                Fault::Transient(format!("{server}: {reason}"))
+            }
             (fault, _) => fault,
         })
     }
@@ -246,7 +253,7 @@ impl Registry {
 async fn within<T>(limit: Duration, attempt: Attempt<'_, T>) -> Result<T, Fault> {
     timeout(limit, attempt)
         .await
-        .unwrap_or_else(|_| Err(Fault::Passing(no_answer(limit))))
+        .unwrap_or_else(|_| Err(Fault::Transient(no_answer(limit))))
 }
 
 impl fmt::Debug for Registry {
