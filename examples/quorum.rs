@@ -59,7 +59,7 @@ fn main() -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     let machines = [const { Machine(Mutex::new(None)) }; 3];
     let files: Vec<_> = (1..=3)
-        .map(|it| directory.path().join(format!("node-{it}")))
+        .map(|number| directory.path().join(format!("node-{number}")))
         .collect();
     for (machine, file) in machines.iter().zip(&files) {
         machine.start(file)?;

@@ -248,7 +248,7 @@ fn main() -> Result<()> {
 
     cluster.start(0)?;
     let snapshot = cluster.leader()?.snapshot();
-    assert!(cluster.nodes.values().all(|it| it.snapshot() == snapshot));
+    assert!(cluster.nodes.values().all(|node| node.snapshot() == snapshot));
     println!("node 0 restarts; all three replicas are equal, byte for byte");
     Ok(())
 }

@@ -116,7 +116,7 @@ fn a_subscriber_is_told_of_every_change_and_warned_of_what_is_rare() {
     let (warnings, changes): (Vec<_>, Vec<_>) =
         told.iter().partition(|(level, _)| *level == Level::WARN);
     let field = |fields: &Fields, name| fields.0.get(name).cloned().unwrap_or_default();
-    let kinds: Vec<_> = changes.iter().map(|it| field(&it.1, "kind")).collect();
+    let kinds: Vec<_> = changes.iter().map(|change| field(&change.1, "kind")).collect();
     assert_eq!(
         kinds,
         ["granted", "renewed", "given_up", "expired", "reclaimed"]

@@ -184,8 +184,8 @@ impl Content {
             }
         }
         if self.repair.order {
-            self.leases.sort_by_key(|it| (it.key.raw(), it.token));
-            self.leases.dedup_by_key(|it| (it.key.raw(), it.token));
+            self.leases.sort_by_key(|lease| (lease.key.raw(), lease.token));
+            self.leases.dedup_by_key(|lease| (lease.key.raw(), lease.token));
             // Of each key, those that go with its first.
             let mut first: Option<Saved> = None;
             self.leases.retain(|lease| match first {
@@ -197,8 +197,8 @@ impl Content {
                     true
                 }
             });
-            self.kept.sort_by_key(|it| it.key.raw());
-            self.kept.dedup_by_key(|it| it.key.raw());
+            self.kept.sort_by_key(|delay| delay.key.raw());
+            self.kept.dedup_by_key(|delay| delay.key.raw());
         }
         self
     }
@@ -218,7 +218,7 @@ fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
 fuzz_target!(|bytes: &[u8]| {
     if bytes.starts_with(b"tenureCP") {
         let file = with_checksum(bytes[..bytes.len() - 8].to_vec());
-        let _ = Checkpoint::from_bytes(&file).map(|it| restore(&it, AS_IT_WAS));
+        let _ = Checkpoint::from_bytes(&file).map(|checkpoint| restore(&checkpoint, AS_IT_WAS));
     } else if let Ok(input) = Input::arbitrary_take_rest(Unstructured::new(bytes)) {
         read(input);
     }
@@ -228,12 +228,12 @@ fn read(input: Input) {
     match input {
         Input::Raw(bytes) => {
             let plan = AS_IT_WAS;
-            let _ = Checkpoint::from_bytes(&bytes).map(|it| restore(&it, plan));
-            let _ = postcard::from_bytes::<Checkpoint>(&bytes).map(|it| restore(&it, plan));
-            let _ = serde_json::from_slice::<Checkpoint>(&bytes).map(|it| restore(&it, plan));
+            let _ = Checkpoint::from_bytes(&bytes).map(|checkpoint| restore(&checkpoint, plan));
+            let _ = postcard::from_bytes::<Checkpoint>(&bytes).map(|checkpoint| restore(&checkpoint, plan));
+            let _ = serde_json::from_slice::<Checkpoint>(&bytes).map(|checkpoint| restore(&checkpoint, plan));
         }
         Input::Sealed(content, plan) => {
-            let _ = Checkpoint::from_bytes(&sealed(&content)).map(|it| restore(&it, plan));
+            let _ = Checkpoint::from_bytes(&sealed(&content)).map(|checkpoint| restore(&checkpoint, plan));
         }
         Input::Made(content, changes, plan) => {
             let content = content.repaired();
@@ -260,7 +260,7 @@ fn read(input: Input) {
                     assert!(permits_are_few(&content) || read.is_ok(), "{read:?}");
                 }
             }
-            let _ = read.map(|it| restore(&it, plan));
+            let _ = read.map(|checkpoint| restore(&checkpoint, plan));
         }
     }
 }
@@ -343,15 +343,15 @@ fn as_manager(checkpoint: &Checkpoint, plan: Plan) {
         assert!(rounded.contains(&holder.remaining), "{holder:?}, not {least:?}");
     }
     if plan.same_tick && grace.is_zero() {
-        let mut saved: Vec<_> = checkpoint.leases().map(|it| (it.key, it.token)).collect();
-        let mut again: Vec<_> = locks.iter().map(|it| (it.key, it.token)).collect();
+        let mut saved: Vec<_> = checkpoint.leases().map(|lease| (lease.key, lease.token)).collect();
+        let mut again: Vec<_> = locks.iter().map(|lease| (lease.key, lease.token)).collect();
         saved.sort_unstable();
         again.sort_unstable();
         assert_eq!(saved, again);
     }
     // I2, of a key of the checkpoint as of any other.
     let floor = checkpoint.floor().map_or(0, FencingToken::get);
-    let keys = checkpoint.leases().map(|it| it.key).take(8);
+    let keys = checkpoint.leases().map(|lease| lease.key).take(8);
     for key in keys.chain([Key::from_raw(u128::MAX)]) {
         if let Ok(lease) = locks.try_acquire(key, 1, tick.max(Duration::from_millis(1))) {
             assert!(lease.token().get() > floor, "I2");
@@ -387,7 +387,7 @@ fn use_it(locks: &LockManager, checkpoint: &Checkpoint) {
                 assert!(locks.holders(key).len() + 1 >= before);
             }
             2 if saved.mode == Mode::Exclusive => {
-                assert_eq!(locks.revoke(key).map(|it| it.token), Ok(token));
+                assert_eq!(locks.revoke(key).map(|lease| lease.token), Ok(token));
             }
             3 => {
                 let enters = locks.acquire(key, saved.owner, saved.remaining).reentrant();

@@ -99,13 +99,13 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
     for lease in node.iter().collect::<Vec<_>>() {
         node.validate(lease.key, lease.token).expect("it is live");
     }
-    let leases: Vec<_> = node.iter().filter(|it| *it != other).collect();
+    let leases: Vec<_> = node.iter().filter(|lease| *lease != other).collect();
     assert_eq!(leases.len(), export.len());
-    let highest = leases.iter().map(|it| it.token).max();
+    let highest = leases.iter().map(|lease| lease.token).max();
     let (ranges, _transactions) = spaces::resume_each(node);
     for (number, lease) in leases.iter().enumerate() {
         assert_eq!(node.validate(lease.key, lease.token).as_ref(), Ok(lease));
-        let rivals = leases.iter().filter(|it| it.key == lease.key).count();
+        let rivals = leases.iter().filter(|rival| rival.key == lease.key).count();
         let is_range = ranges.contains(&lease.key);
         // Parts of ranges with the same bounds may lie side by side.
         assert!(
@@ -118,7 +118,7 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
         }
     }
     if options & 16 != 0 {
-        let mut keys: Vec<Key> = leases.iter().map(|it| it.key).collect();
+        let mut keys: Vec<Key> = leases.iter().map(|lease| lease.key).collect();
         keys.sort_unstable();
         keys.dedup();
         keys.retain(|key| !ranges.contains(key));

@@ -13,7 +13,7 @@ fn ttl(locks: &LockManager) -> Duration {
 
 fn of_spaces(locks: &LockManager) -> Vec<KeySnapshot> {
     let mut all = locks.snapshot();
-    all.retain(|it| it.range.is_some());
+    all.retain(|snapshot| snapshot.range.is_some());
     all
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn resume_each(locks: &LockManager) -> (Vec<Key>, Vec<Transaction<'_>
     let (all, mut transactions) = (of_spaces(locks), vec![]);
     for (key, holder) in all
         .iter()
-        .flat_map(|it| it.holders.iter().map(|holder| (it.key, holder)))
+        .flat_map(|snapshot| snapshot.holders.iter().map(|holder| (snapshot.key, holder)))
     {
         let mut transaction = locks.transaction(holder.owner, ttl(locks));
         match transaction.resume([(key, holder.token)]) {
@@ -33,7 +33,7 @@ pub(crate) fn resume_each(locks: &LockManager) -> (Vec<Key>, Vec<Transaction<'_>
         }
         transactions.push(transaction);
     }
-    (all.iter().map(|it| it.key).collect(), transactions)
+    (all.iter().map(|snapshot| snapshot.key).collect(), transactions)
 }
 
 /// Releases all locks of spaces. A new lock on the same bounds then has a token above `highest` (I2).
@@ -41,11 +41,11 @@ pub(crate) fn replace_each(locks: &LockManager, highest: Option<FencingToken>) {
     let all = of_spaces(locks);
     for (key, holder) in all
         .iter()
-        .flat_map(|it| it.holders.iter().map(|holder| (it.key, holder)))
+        .flat_map(|snapshot| snapshot.holders.iter().map(|holder| (snapshot.key, holder)))
     {
         assert_eq!(locks.release(key, holder.token), Ok(()));
     }
-    for range in all.into_iter().filter_map(|it| it.range) {
+    for range in all.into_iter().filter_map(|snapshot| snapshot.range) {
         let (space, end) = (
             locks.space(range.space),
             range.end.map_or(Bound::Unbounded, Bound::Excluded),

@@ -43,10 +43,10 @@ fn unsettle(relay: &Relay, seed: u64) {
 fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Relay; 3]) {
     let store = Memory::new();
     let relays = ADDRESSES.map(|_| Relay::new(&store));
-    let members = [0, 1, 2].map(|it| {
-        unsettle(&relays[it], random.u64(..));
+    let members = [0, 1, 2].map(|position| {
+        unsettle(&relays[position], random.u64(..));
         done(
-            member(relays[it].clone(), ADDRESSES[it])
+            member(relays[position].clone(), ADDRESSES[position])
                 .term(term)
                 .shards(6)
                 .join(),
@@ -57,7 +57,7 @@ fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Relay; 3]) {
 
 fn change(members: &[Cluster], random: &mut Rng) -> Pending<()> {
     let member = &members[random.usize(..members.len())];
-    let spans: Vec<_> = member.routes().shards().map(|it| it.span).collect();
+    let spans: Vec<_> = member.routes().shards().map(|route| route.span).collect();
     let position = random.usize(..spans.len());
     let span = &spans[position];
     let halves = span.split_at_slot(random.u32(span.as_slots().unwrap()));
@@ -79,12 +79,12 @@ fn assert_recovery(members: &[Cluster], relays: &[Relay]) {
         for member in members {
             done(member.served());
         }
-        let shards = members.iter().flat_map(|it| it.node().shards());
-        let mut slots: Vec<_> = shards.map(|it| it.span.as_slots().unwrap()).collect();
-        slots.sort_by_key(|it| it.start);
+        let shards = members.iter().flat_map(|member| member.node().shards());
+        let mut slots: Vec<_> = shards.map(|shard| shard.span.as_slots().unwrap()).collect();
+        slots.sort_by_key(|range| range.start);
         let end = slots
             .iter()
-            .try_fold(0, |end, it| (it.start == end).then_some(it.end));
+            .try_fold(0, |end, range| (range.start == end).then_some(range.end));
         (end == Some(SLOTS)).then_some(())
     });
 }
@@ -103,7 +103,7 @@ fn no_lease_is_lost_while_calls_fail_and_all_members_keep_their_terms() {
             relays[random.usize(..3)].deliver();
             changed += calls
                 .into_iter()
-                .filter_map(|it| match it.wait_timeout(PATIENCE) {
+                .filter_map(|call| match call.wait_timeout(PATIENCE) {
                     Err(ClusterError::TimedOut) => panic!("a change never ended"),
                     answer => answer.ok(),
                 })

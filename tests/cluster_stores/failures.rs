@@ -25,7 +25,7 @@ fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Relay) {
 }
 
 fn state(member: &Cluster) -> Option<ShardState> {
-    member.node().shards().first().map(|it| it.state)
+    member.node().shards().first().map(|shard| shard.state)
 }
 
 /// Waits until the heir grants key 0. The former owner must have no term left by then (I1), and a lower token (I2).
@@ -72,7 +72,7 @@ fn a_member_whose_threads_are_paused_never_grants_beside_its_successor() {
     // The next term must not bring the old shard back.
     eventually(|| matches!(a.status(), Status::Joined).then_some(()));
     assert!(a.node().validate(0_u64, token).is_err());
-    assert!(a.node().shards().iter().all(|it| it.epoch > 1));
+    assert!(a.node().shards().iter().all(|shard| shard.epoch > 1));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn the_term_is_kept_alive_while_the_worker_is_stuck_in_the_store() {
 #[test]
 fn a_move_goes_through_when_all_answers_to_appends_are_lost() {
     let store = Memory::new();
-    let [(a, from), (b, to)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let [(a, from), (b, to)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
     from.only(Call::Append, Fate::Unanswered);
     to.only(Call::Append, Fate::Unanswered);
@@ -109,7 +109,7 @@ fn a_move_goes_through_when_all_answers_to_appends_are_lost() {
 #[test]
 fn a_shard_stays_frozen_while_its_handover_may_still_be_appended() {
     let store = Memory::new();
-    let [(a, from), (b, _)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let [(a, from), (b, _)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
     from.only(Call::Append, Fate::Late);
     let before = from.count(Call::Append);
@@ -125,7 +125,7 @@ fn a_shard_stays_frozen_while_its_handover_may_still_be_appended() {
 #[test]
 fn a_move_is_called_off_when_its_target_goes_and_a_late_handover_changes_nothing() {
     let store = Memory::new();
-    let [(a, from), (b, _)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let [(a, from), (b, _)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let (c, _) = join(&store, "c", LONG);
     let tokens = take(&[&a], 20);
     from.only(Call::Append, Fate::Late);
@@ -144,7 +144,7 @@ fn a_move_is_called_off_when_its_target_goes_and_a_late_handover_changes_nothing
 #[test]
 fn a_move_is_called_off_when_the_store_takes_no_export() {
     let store = Memory::new();
-    let [(a, from), (_b, _)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let [(a, from), (_b, _)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
     from.only(Call::PutBlob, Fate::Fails);
     assert!(matches!(
@@ -158,7 +158,7 @@ fn a_move_is_called_off_when_the_store_takes_no_export() {
 #[test]
 fn a_member_that_leaves_hands_no_lease_to_one_that_has_died() {
     let store = Memory::new();
-    let [a, c] = ["a", "c"].map(|it| done(member(store.connect(), it).shards(6).join()));
+    let [a, c] = ["a", "c"].map(|address| done(member(store.connect(), address).shards(6).join()));
     let living = store.read(0).unwrap().sessions;
     let (b, relay) = join(&store, "b", LONG);
     for route in b.routes().shards() {
@@ -172,7 +172,7 @@ fn a_member_that_leaves_hands_no_lease_to_one_that_has_died() {
     eventually(|| (c.node().shards().len() == 3).then_some(()));
     assert_held(&[&a, &c], &tokens);
     let sessions = store.read(0).unwrap().sessions;
-    for session in sessions.into_iter().filter(|it| !living.contains(it)) {
+    for session in sessions.into_iter().filter(|session| !living.contains(session)) {
         store.close_session(session).unwrap();
     }
     done(leaving);
@@ -204,20 +204,20 @@ fn a_member_that_dies_while_it_gets_many_shards_is_handed_one_batch() {
 fn a_move_is_called_off_even_if_the_caller_never_sees_its_shard_without_an_owner() {
     let store = Memory::new();
     let term = Duration::from_secs(2);
-    let [(a, _), (c, caller)] = ["a", "c"].map(|it| join(&store, it, term));
+    let [(a, _), (c, caller)] = ["a", "c"].map(|address| join(&store, address, term));
     let living = store.read(0).unwrap().sessions;
     let (_b, to) = join(&store, "b", term);
     to.only(Call::Blob, Fate::Fails);
     let moved = c.move_shard(0..SLOTS, "b");
-    eventually(|| c.routes().find(0)?.address.filter(|it| it == "b"));
+    eventually(|| c.routes().find(0)?.address.filter(|address| address == "b"));
     caller.only(Call::Read, Fate::Fails);
     eventually(|| c.last_error());
     to.rule(|_| Fate::Fails);
     let sessions = store.read(0).unwrap().sessions;
-    for session in sessions.into_iter().filter(|it| !living.contains(it)) {
+    for session in sessions.into_iter().filter(|session| !living.contains(session)) {
         store.close_session(session).unwrap();
     }
-    eventually(|| a.routes().shards().all(|it| it.epoch > 2).then_some(()));
+    eventually(|| a.routes().shards().all(|route| route.epoch > 2).then_some(()));
     caller.heal();
     assert!(matches!(refusal(moved), ClusterError::CalledOff));
 }
@@ -226,7 +226,7 @@ fn a_move_is_called_off_even_if_the_caller_never_sees_its_shard_without_an_owner
 #[test]
 fn a_shard_is_imported_only_after_a_keep_alive_that_follows_its_export() {
     let store = Memory::new();
-    let [(a, _), (b, to)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let [(a, _), (b, to)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
     to.only(Call::KeepAlive, Fate::Fails);
     let moved = a.move_shard(0..SLOTS, "b");
@@ -255,7 +255,7 @@ fn a_shard_whose_export_is_not_imported_waits_for_the_deadlines_of_its_leases() 
         if target_dies {
             to.rule(|_| Fate::Fails);
             let sessions = store.read(0).unwrap().sessions;
-            for session in sessions.into_iter().filter(|it| !senders.contains(it)) {
+            for session in sessions.into_iter().filter(|session| !senders.contains(session)) {
                 store.close_session(session).unwrap();
             }
         }
@@ -335,8 +335,8 @@ fn leaving_without_the_store_ends_with_the_term() {
 fn a_store_that_panics_stops_the_member() {
     for call in [Call::Read, Call::KeepAlive] {
         let (a, relay) = join(&Memory::new(), "a", SHORT);
-        relay.rule(move |it| {
-            if it == call {
+        relay.rule(move |made| {
+            if made == call {
                 std::panic::resume_unwind(Box::new(()));
             }
             Fate::Works

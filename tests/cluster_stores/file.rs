@@ -39,7 +39,7 @@ fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let token = lines.find_map(|it| it.unwrap().strip_prefix("token ")?.parse::<u64>().ok());
+    let token = lines.find_map(|line| line.unwrap().strip_prefix("token ")?.parse::<u64>().ok());
     child.kill().unwrap();
     child.wait().unwrap();
     let heir = join(directory.path(), "heir");

@@ -21,7 +21,7 @@ pub(crate) fn refusal<T: std::fmt::Debug>(pending: Pending<T>) -> ClusterError {
 #[test]
 fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
     let store = Memory::new();
-    let joins = ["a", "b", "c", "d"].map(|it| member(store.connect(), it).shards(1_201).join());
+    let joins = ["a", "b", "c", "d"].map(|address| member(store.connect(), address).shards(1_201).join());
     let members = joins.map(done);
     let mut loads = loads(&members[3]);
     loads.sort_unstable();
@@ -30,7 +30,7 @@ fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
     let shards = || {
         members
             .iter()
-            .map(|it| it.node().shards().len())
+            .map(|member| member.node().shards().len())
             .sum::<usize>()
     };
     eventually(|| (shards() == 1_201).then_some(()));
@@ -39,7 +39,7 @@ fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
 #[test]
 fn members_that_leave_at_once_hand_all_leases_to_the_last_one() {
     let store = Memory::new();
-    let [a, b, c] = ["a", "b", "c"].map(|it| done(member(store.connect(), it).join()));
+    let [a, b, c] = ["a", "b", "c"].map(|address| done(member(store.connect(), address).join()));
     let tokens = take(&[&a, &b, &c], 100);
     for leaving in [a.leave(), b.leave()] {
         done(leaving);
@@ -56,19 +56,19 @@ fn members_that_leave_at_once_hand_all_leases_to_the_last_one() {
 #[test]
 fn a_moved_shard_stays_until_a_rebalance_and_leaves_no_blob() {
     let store = Memory::new();
-    let [a, b] = ["a", "b"].map(|it| done(member(store.connect(), it).shards(4).join()));
+    let [a, b] = ["a", "b"].map(|address| done(member(store.connect(), address).shards(4).join()));
     done(b.served());
     let moves: Vec<_> = b
         .routes()
         .shards()
-        .map(|it| b.move_shard(it.span, "a"))
+        .map(|route| b.move_shard(route.span, "a"))
         .collect();
     moves.into_iter().for_each(done);
     assert_eq!(loads(&b), [4]);
     done(a.rebalance());
     assert_eq!(loads(&a), [2, 2]);
     let has_blobs =
-        |session: &SessionId| (0..20).any(|it| store.blob(*session, it).unwrap().is_some());
+        |session: &SessionId| (0..20).any(|number| store.blob(*session, number).unwrap().is_some());
     eventually(|| (!store.read(0).unwrap().sessions.iter().any(has_blobs)).then_some(()));
 }
 
@@ -118,24 +118,24 @@ fn many_shards_split_and_merge_at_once_with_their_leases() {
     let all = |calls: Vec<Pending<()>>| calls.into_iter().for_each(done);
 
     // Each call comes twice, and the second one finds its shards taken.
-    let twice = (0..shards).rev().flat_map(|it| [it, it]);
+    let twice = (0..shards).rev().flat_map(|shard| [shard, shard]);
     all(twice
-        .filter(|it| it % 2 == 0)
+        .filter(|shard| shard % 2 == 0)
         .map(halves)
         .map(split)
         .collect());
     all((0..shards)
-        .map(|it| match it % 2 {
-            0 => merge(halves(it)),
-            _ => split(halves(it)),
+        .map(|shard| match shard % 2 {
+            0 => merge(halves(shard)),
+            _ => split(halves(shard)),
         })
         .collect());
 
-    let expected = (0..shards).flat_map(|it| match (it % 2, halves(it)) {
+    let expected = (0..shards).flat_map(|shard| match (shard % 2, halves(shard)) {
         (0, (left, right)) => vec![Span::slots(left.start..right.end)],
         (_, (left, right)) => vec![left.into(), right.into()],
     });
-    let served = a.node().shards().into_iter().map(|it| it.span);
+    let served = a.node().shards().into_iter().map(|shard| shard.span);
     assert!(served.eq(expected));
     assert_held(&[&a], &tokens);
 }
@@ -175,7 +175,7 @@ fn calls_that_name_no_shard_or_member_are_refused() {
     done(a.move_shard(0..4, "a"));
     done(a.split(0..4, 4..8));
     done(a.merge(0..2, 2..4));
-    assert!(a.routes().shards().all(|it| it.epoch == 1));
+    assert!(a.routes().shards().all(|route| route.epoch == 1));
 }
 
 #[test]

@@ -188,7 +188,7 @@ fn living_members_with_one_address_share_the_shards_after_a_term() {
     // The first may not have closed the shards yet that it has handed over.
     let open = |member: &Cluster| {
         let shards = member.node().shards().into_iter();
-        shards.filter(|it| it.state == ShardState::Open).count()
+        shards.filter(|shard| shard.state == ShardState::Open).count()
     };
     assert_eq!(members.each_ref().map(open), [4, 4]);
 }

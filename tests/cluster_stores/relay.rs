@@ -62,7 +62,7 @@ impl Relay {
 
     /// Gives one kind of call that fate, and lets the others work.
     pub(crate) fn only(&self, call: Call, fate: Fate) {
-        self.rule(move |it| if it == call { fate } else { Fate::Works });
+        self.rule(move |made| if made == call { fate } else { Fate::Works });
     }
 
     pub(crate) fn heal(&self) {
@@ -115,37 +115,37 @@ impl Relay {
 
 impl Store for Relay {
     fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
-        self.pass(Call::Open, move |it| it.open_session(session, term))
+        self.pass(Call::Open, move |store| store.open_session(session, term))
     }
 
     fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
-        self.pass(Call::KeepAlive, move |it| it.keep_alive(session, term))
+        self.pass(Call::KeepAlive, move |store| store.keep_alive(session, term))
     }
 
     fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
-        self.pass(Call::Close, move |it| it.close_session(session))
+        self.pass(Call::Close, move |store| store.close_session(session))
     }
 
     fn read(&self, after: u64) -> Result<Changes, StoreError> {
-        self.pass(Call::Read, move |it| it.read(after))
+        self.pass(Call::Read, move |store| store.read(after))
     }
 
     fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
         let entry = entry.to_vec();
-        self.pass(Call::Append, move |it| it.append(index, &entry, keep_from))
+        self.pass(Call::Append, move |store| store.append(index, &entry, keep_from))
     }
 
     fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
         let blob = blob.to_vec();
-        self.pass(Call::PutBlob, move |it| it.put_blob(session, number, &blob))
+        self.pass(Call::PutBlob, move |store| store.put_blob(session, number, &blob))
     }
 
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
-        self.pass(Call::Blob, move |it| it.blob(session, number))
+        self.pass(Call::Blob, move |store| store.blob(session, number))
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
-        self.pass(Call::RemoveBlobs, move |it| it.remove_blobs(session, below))
+        self.pass(Call::RemoveBlobs, move |store| store.remove_blobs(session, below))
     }
 
     fn wait(&self, after: u64, timeout: Duration) -> bool {

@@ -15,7 +15,7 @@ const MANAGERS: [&str; 2] = ["manager-2", "manager-3"];
 type Row = (Key, OwnerId, FencingToken, Mode, Duration);
 
 fn rows(leases: impl IntoIterator<Item = Holder>) -> Vec<Row> {
-    let row = |it: Holder| (it.key, it.owner, it.token, it.mode, it.remaining);
+    let row = |lease: Holder| (lease.key, lease.owner, lease.token, lease.mode, lease.remaining);
     leases.into_iter().map(row).collect()
 }
 

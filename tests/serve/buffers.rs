@@ -107,7 +107,7 @@ fn value() -> String {
 fn encoded(command: &str) -> String {
     let words = command
         .split(' ')
-        .map(|it| format!("${}\r\n{it}\r\n", it.len()));
+        .map(|word| format!("${}\r\n{word}\r\n", word.len()));
     let words: Vec<_> = words.collect();
     format!("*{}\r\n{}", words.len(), words.concat())
 }
@@ -137,8 +137,8 @@ fn the_largest_client_is_dropped_with_an_error_and_a_line_in_the_log() {
     }
     let address = largest.replies.get_ref().local_addr().expect("connected");
     let log = capped.launch.log();
-    let line = log.lines().find(|it| it.contains(&format!("{address})")));
-    let bytes = line.and_then(|it| it.split("took ").nth(1)?.split(' ').next()?.parse().ok());
+    let line = log.lines().find(|line| line.contains(&format!("{address})")));
+    let bytes = line.and_then(|line| line.split("took ").nth(1)?.split(' ').next()?.parse().ok());
     assert!(matches!(bytes, Some(15_000_000..19_000_000)), "{log}");
     assert_eq!(metric(&capped.metrics, DROPS).to_string(), "1");
     wait_until_free(&capped.metrics);
@@ -179,7 +179,7 @@ fn open_transactions_share_the_budget() {
 #[test]
 fn watches_share_the_budget() {
     let capped = Capped::start(&[]);
-    let watches = (0..120).map(|it| encoded(&format!("WATCH {it}{}", value())));
+    let watches = (0..120).map(|number| encoded(&format!("WATCH {number}{}", value())));
     let watches: String = watches.collect();
     capped.withstands(|| capped.crowd(80, &watches));
 }
@@ -262,7 +262,7 @@ fn one_large_message_reaches_two_thousand_subscribers() {
     let publish = format!("PUBLISH news {}", value());
     assert_eq!(capped.server.client().ask(&publish), Number(2000));
     let message = Array(["message", "news", &value()].map(text).into());
-    assert!(subscribers.iter_mut().all(|it| it.read() == message));
+    assert!(subscribers.iter_mut().all(|subscriber| subscriber.read() == message));
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub(super) fn ask(client: &mut Client, command: &str) -> Reply {
         match client.ask(command) {
             Error(why) if began.elapsed() < Duration::from_secs(30) => {
                 let moves = ["CLUSTERDOWN", "MOVED", "TRYAGAIN"];
-                assert!(moves.iter().any(|it| why.starts_with(it)), "{why}");
+                assert!(moves.iter().any(|code| why.starts_with(code)), "{why}");
                 thread::sleep(Duration::from_millis(20));
             }
             reply => return reply,
@@ -81,7 +81,7 @@ fn locks_survive_moves_and_crashes(store: &str) {
     // A batch of more than a megabyte has several parts, and makes a rewrite due.
     let (mut client, value) = (first.client(), "v".repeat(60_000));
     let commands: Vec<_> = (0..30)
-        .map(|it| format!("SET {{large}}{} {it}{value}", it % 2))
+        .map(|number| format!("SET {{large}}{} {number}{value}", number % 2))
         .collect();
     assert!(matches!(
         transact(

@@ -77,7 +77,7 @@ impl Volume {
     fn used(&self) -> u64 {
         let files = fs::read_dir(self.file("log")).expect("a directory");
         files
-            .filter_map(|it| Some(it.ok()?.metadata().ok()?.len()))
+            .filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len()))
             .sum()
     }
 
@@ -131,8 +131,8 @@ fn lock_until_full(client: &mut Client, step: usize) -> usize {
     let mut count = 0;
     loop {
         let replies =
-            client.pipeline((count..count + step).map(|it| format!("SET {} a NX", name(it))));
-        let granted = replies.iter().take_while(|it| **it == text("OK")).count();
+            client.pipeline((count..count + step).map(|number| format!("SET {} a NX", name(number))));
+        let granted = replies.iter().take_while(|reply| **reply == text("OK")).count();
         count += granted;
         if let Some(refusal) = replies.get(granted) {
             assert!(is_error(refusal, "MISCONF"), "{refusal:?}");
@@ -153,7 +153,7 @@ fn the_room_of_flushed_locks_comes_back() {
         for step in [250, 10] {
             assert!(lock_until_full(&mut client, step) > 2500);
             assert_eq!(client.ask("FLUSHALL"), text("OK"));
-            await_room(|it| client.ask(it));
+            await_room(|command| client.ask(command));
             eventually(|| (volume.used() < 16 * MIB).then_some(()));
         }
     });
@@ -164,7 +164,7 @@ fn the_file_shrinks_on_a_disk_with_plenty_of_room_too() {
     with_volume(400, |volume| {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
-        client.pipeline((0..10_000).map(|it| format!("SET {} a", name(it))));
+        client.pipeline((0..10_000).map(|number| format!("SET {} a", name(number))));
         assert!(volume.used() > 40 * MIB);
         assert_eq!(client.ask("FLUSHALL"), text("OK"));
         eventually(|| (volume.used() < 16 * MIB).then_some(()));
@@ -178,9 +178,9 @@ fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
         let mut client = server.client();
         let count = lock_until_full(&mut client, 100);
         let for_each = |client: &mut Client, command: &str, numbers: std::ops::Range<usize>| {
-            let replies = client.pipeline(numbers.map(|it| command.replace('@', &name(it))));
+            let replies = client.pipeline(numbers.map(|number| command.replace('@', &name(number))));
             assert_eq!(
-                replies.iter().find(|it| **it != Number(1)),
+                replies.iter().find(|reply| **reply != Number(1)),
                 None,
                 "{command}"
             );
@@ -193,7 +193,7 @@ fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
         for_each(&mut client, "TENURE.UNLOCK @ a", 0..count / 2);
-        await_room(|it| client.ask(it));
+        await_room(|command| client.ask(command));
         assert_eq!(
             client.ask(&format!("SET {} b NX", name(count - 1))),
             Nil,
@@ -209,10 +209,10 @@ fn a_program_that_takes_all_free_room_at_once_does_not_drain_the_reserve() {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
         let command = |verb: &str, number| format!("TENURE.{verb} {number:040} a PX 600000");
-        client.pipeline((0..200).map(|it| command("LOCK", it)));
+        client.pipeline((0..200).map(|number| command("LOCK", number)));
         for round in 0..3000 {
             volume.fill();
-            let renewed = client.pipeline((0..20).map(|it| command("RENEW", (round + it) % 200)));
+            let renewed = client.pipeline((0..20).map(|number| command("RENEW", (round + number) % 200)));
             assert_eq!(renewed, vec![Number(1); 20], "round {round}");
         }
     });
@@ -229,7 +229,7 @@ fn commands_that_a_disk_without_any_room_refuses_are_counted() {
         );
         volume.fill();
         let (mut large, value) = (server.client(), "v".repeat(60_000));
-        let pairs: Vec<_> = (0..150).map(|it| format!("{it} {value}")).collect();
+        let pairs: Vec<_> = (0..150).map(|number| format!("{number} {value}")).collect();
         large.send(&format!("MSET {}", pairs.join(" ")));
         eventually(|| (metric(&metrics, "tenure_disk_low") > 0.0).then_some(()));
         assert!(is_error(&server.client().ask("DEL job"), "MISCONF"));
@@ -246,9 +246,9 @@ fn the_room_of_expired_locks_comes_back_without_any_command() {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
         let count = lock_until_full(&mut client, 100);
-        client.pipeline((0..count).map(|it| format!("PEXPIRE {} {}", name(it), 1000 + it)));
+        client.pipeline((0..count).map(|number| format!("PEXPIRE {} {}", name(number), 1000 + number)));
         eventually(|| (volume.used() < 16 * MIB).then_some(()));
-        await_room(|it| client.ask(it));
+        await_room(|command| client.ask(command));
         assert!(lock_until_full(&mut client, 100) > count / 10 * 8);
     });
 }
@@ -272,7 +272,7 @@ fn a_volume_that_the_last_release_has_filled_gets_its_room_back() {
                 );
                 assert_eq!(client.ask("FLUSHALL"), text("OK"));
             }
-            await_room(|it| client.ask(it));
+            await_room(|command| client.ask(command));
             eventually(|| (volume.used() < 16 * MIB).then_some(()));
         });
     }
@@ -294,12 +294,12 @@ fn lock_in_group(group: &Group, count: usize) -> usize {
     let value = "v".repeat(60_000);
     let lock = |number: &usize| group.ask(0, &format!("SET lock{number} {value}"));
     (0..count)
-        .take_while(|it| !is_error(&lock(it), "MISCONF"))
+        .take_while(|number| !is_error(&lock(number), "MISCONF"))
         .count()
 }
 
 fn await_room_at_all_nodes(group: &Group) {
-    await_room(|it| group.ask(0, it));
+    await_room(|command| group.ask(0, command));
     for node in 0..3 {
         eventually(|| (metric(&group.metrics[node], "tenure_disk_low") < 1.0).then_some(()));
         group.wait_until_ready(node);
@@ -361,6 +361,6 @@ fn an_exhausted_quota_is_a_full_disk_and_does_not_stop_the_server() {
             Number(1)
         );
         fs::remove_file(volume.file("ballast")).expect("removed");
-        await_room(|it| client.ask(it));
+        await_room(|command| client.ask(command));
     });
 }

@@ -146,7 +146,7 @@ fn a_pipelining_client_gets_the_reply_of_every_grant_at_a_shutdown() {
         scope.spawn(move || {
             let batch = |at| {
                 (0..1000)
-                    .map(|it| format!("SET lock-{at}-{it} me PX 600000\r\n"))
+                    .map(|number| format!("SET lock-{at}-{number} me PX 600000\r\n"))
                     .collect::<Vec<_>>()
                     .concat()
             };
@@ -240,7 +240,7 @@ fn a_group_whose_runtime_ends_first_restarts_at_once() {
         });
         let reply = eventually(|| {
             Some(client(&nodes[0]).ask("SET lock mine NX PX 600000"))
-                .filter(|it| !is_error(it, "CLUSTERDOWN"))
+                .filter(|reply| !is_error(reply, "CLUSTERDOWN"))
         });
         assert_eq!(reply, expected, "I1");
         drop(runtime);

@@ -28,7 +28,7 @@ fn count(client: &mut Client, name: &str, way: usize, last: i64) -> Option<i64> 
         ),
     };
     // Then each has run or not, as its own reply says.
-    if replies.iter().any(|it| is_error(it, "CLUSTERDOWN")) {
+    if replies.iter().any(|reply| is_error(reply, "CLUSTERDOWN")) {
         return (!is_error(&replies[replies.len() / 2], "CLUSTERDOWN")).then_some(next);
     }
     assert_eq!(replies, expected, "{name}");
@@ -139,7 +139,7 @@ fn the_leader_needs_no_room_for_the_clients_of_other_nodes() {
     }
     let [_, one, other] = group.roles();
     let mut clients: Vec<_> = (0..60)
-        .map(|it| group.client([one, other][it % 2]))
+        .map(|number| group.client([one, other][number % 2]))
         .collect();
     for (client, number) in clients.iter_mut().zip(1..) {
         assert_eq!(client.ask("INCR count"), Number(number));

@@ -124,7 +124,7 @@ impl Group {
     /// The reply once there is a leader.
     pub(super) fn ask(&self, node: usize, command: &str) -> Reply {
         eventually(|| {
-            Some(self.client(node).ask(command)).filter(|it| !is_error(it, "CLUSTERDOWN"))
+            Some(self.client(node).ask(command)).filter(|reply| !is_error(reply, "CLUSTERDOWN"))
         })
     }
 
@@ -140,7 +140,7 @@ impl Group {
                 self.status(node, "applied_entry")
                     .parse::<u64>()
                     .ok()
-                    .filter(|it| *it >= last)
+                    .filter(|applied| *applied >= last)
             });
             // Then the node is the only one that the leader can hand over to.
             let third = 3 - leader - node;
@@ -212,7 +212,7 @@ fn a_follower_keeps_the_order_and_the_state_of_a_connection() {
         expected[9..11],
         [Array(vec![text("OK"), text("0")]), text("0")]
     );
-    assert!(replies.chunks(commands.len()).all(|it| it == expected));
+    assert!(replies.chunks(commands.len()).all(|chunk| chunk == expected));
 
     for (is_changed, is_unwatched, expected) in [
         (true, false, Nil),
@@ -289,7 +289,7 @@ fn a_node_that_has_missed_a_compaction_gets_all_locks_and_no_released_one() {
     group.take(behind).kill();
     client.ask("DEL released");
     while metric(&group.metrics[leader], "tenure_compactions_total") < 2.0 {
-        (0..50).for_each(|it| _ = client.token(&format!("TENURE.LOCK lock{it} {value} PX 600000")));
+        (0..50).for_each(|number| _ = client.token(&format!("TENURE.LOCK lock{number} {value} PX 600000")));
     }
     group.start(behind, &[]);
     group.wait_until_ready(behind);
@@ -505,13 +505,13 @@ fn a_new_node_has_all_locks_before_it_votes() {
     let mut group = Group::founded();
     let (leader, value) = (group.leader(), "v".repeat(60_000));
     // Few entries with many bytes.
-    let locks = (0..200).map(|it| format!("SET lock{it} {value}"));
+    let locks = (0..200).map(|number| format!("SET lock{number} {value}"));
     assert!(
         group
             .client(leader)
             .pipeline(locks)
             .iter()
-            .all(|it| *it == text("OK"))
+            .all(|reply| *reply == text("OK"))
     );
     let last = group
         .status(leader, "last_entry")
@@ -542,7 +542,7 @@ fn collections_scripts_and_scans_survive_the_leader() {
         load(&mut client, "return redis.call('incr', KEYS[1])"),
     );
     client.ask("SELECT 2");
-    client.pipeline((0..300).map(|it| format!("SET lock{it} x")));
+    client.pipeline((0..300).map(|number| format!("SET lock{number} x")));
     let (cursor, _) = page(&mut client, "SCAN 0 COUNT 150");
     eventually(|| {
         (group.client(other).field("INFO", "db2") == "keys=300,expires=0,avg_ttl=0").then_some(())
@@ -554,7 +554,7 @@ fn collections_scripts_and_scans_survive_the_leader() {
         eventually(|| match group.ask(node, "CLUSTER NODES") {
             Text(nodes) => nodes
                 .lines()
-                .all(|it| it.contains(",fail ") == it.contains(&group.addresses[leader]))
+                .all(|line| line.contains(",fail ") == line.contains(&group.addresses[leader]))
                 .then_some(()),
             other => panic!("{other:?}"),
         });
@@ -618,7 +618,7 @@ fn a_subscriber_is_disconnected_if_its_node_has_missed_messages() {
     let compact = |client: &mut Client, times: f64| {
         let end = compactions() + times;
         while compactions() < end {
-            client.pipeline((0..20).map(|it| format!("SET large {it}{value}")));
+            client.pipeline((0..20).map(|number| format!("SET large {number}{value}")));
         }
     };
     // The leader keeps the entries until its call to the follower has timed out. After a shorter pause, nothing is missed.

@@ -76,7 +76,7 @@ fn only_the_operator_flushes_or_changes_the_group_also_through_a_follower() {
         group
             .log(leader)
             .lines()
-            .any(|it| it.contains("FLUSHDB") && it.contains(&address.to_string()))
+            .any(|line| line.contains("FLUSHDB") && line.contains(&address.to_string()))
     );
     client.ask("RESET");
     assert!(is_error(&client.ask("FLUSHDB"), "NOPERM"));
@@ -133,9 +133,9 @@ fn all_nodes_move_to_other_addresses_or_to_those_of_each_other() {
         eventually(|| (group.status(0, "leader") == group.addresses[group.leader()]).then_some(()));
         eventually(|| {
             (0..3)
-                .any(|it| {
+                .any(|node| {
                     group
-                        .log(it)
+                        .log(node)
                         .contains(&format!("moved to {}", group.addresses[0]))
                 })
                 .then_some(())
@@ -181,14 +181,14 @@ fn every_node_shows_which_members_are_online_and_a_removed_one_knows_it() {
     let [leader, removed, other] = group.roles();
     let lines = |group: &Group, node| {
         (0..3)
-            .map(|it| group.status(node, &format!("node{it}")))
+            .map(|member| group.status(node, &format!("node{member}")))
             .collect::<Vec<_>>()
     };
     let online = format!("online=1,version={}", env!("CARGO_PKG_VERSION"));
     eventually(|| {
         lines(&group, other)
             .iter()
-            .all(|it| it.ends_with(&online))
+            .all(|line| line.ends_with(&online))
             .then_some(())
     });
     let address = group.addresses[removed].clone();

@@ -12,7 +12,7 @@ const PAGE: &str = include_str!("../../docs/server/kubernetes.md");
 /// The words after each occurrence of that text.
 fn all_after(start: &str) -> impl Iterator<Item = &'static str> {
     let rests = PAGE.split(start).skip(1);
-    rests.filter_map(|it| it.split([',', '}', ' ', '\n']).next())
+    rests.filter_map(|rest| rest.split([',', '}', ' ', '\n']).next())
 }
 
 fn after(start: &str) -> &'static str {
@@ -22,8 +22,8 @@ fn after(start: &str) -> &'static str {
 /// The items of the container's list with that key.
 fn items(key: &str) -> impl Iterator<Item = &'static str> {
     let lines = PAGE.lines().map(str::trim);
-    let list = lines.skip_while(move |it| it.strip_suffix(':') != Some(key));
-    list.skip(1).map_while(|it| it.strip_prefix("- "))
+    let list = lines.skip_while(move |line| line.strip_suffix(':') != Some(key));
+    list.skip(1).map_while(|line| line.strip_prefix("- "))
 }
 
 struct Pod {
@@ -41,7 +41,7 @@ impl Pod {
             (format!("0.0.0.0:{port}"), addresses[number].clone()),
             (format!("0.0.0.0:{}", after(", port: ")), metrics.clone()),
         ];
-        let names = (0..).map(|it| format!("{set}-{it}.{service}.{namespace}.svc:{port}"));
+        let names = (0..).map(|ordinal| format!("{set}-{ordinal}.{service}.{namespace}.svc:{port}"));
         stand_ins.extend(names.zip(addresses.iter().cloned()));
         for mount in all_after("mountPath: ") {
             fs::create_dir(launch.path(&mount[1..])).expect("a directory");
@@ -55,7 +55,7 @@ impl Pod {
         let localize = |given: &str| {
             let replace = |text: String, (from, to): &(String, String)| text.replace(from, to);
             let local = stand_ins.iter().fold(given.to_owned(), replace);
-            let is_foreign = [".svc", "0.0.0.0", "=/"].map(|it| local.contains(it));
+            let is_foreign = [".svc", "0.0.0.0", "=/"].map(|part| local.contains(part));
             assert_eq!(is_foreign, [false; 3], "{local}");
             local
         };
@@ -97,7 +97,7 @@ impl Pod {
 #[test]
 fn the_recipe_founds_a_group_that_keeps_its_locks_through_a_rolling_update() {
     assert!(PAGE.contains("command: [tenure, serve]"));
-    assert!(all_after(", port: ").all(|it| it == after(", port: ")));
+    assert!(all_after(", port: ").all(|port| port == after(", port: ")));
     let replicas = after("replicas: ").parse().expect("a number");
     let addresses: Vec<_> = (0..replicas).map(|_| own_address()).collect();
 
@@ -111,7 +111,7 @@ fn the_recipe_founds_a_group_that_keeps_its_locks_through_a_rolling_update() {
     pods.iter().for_each(Pod::wait_until_ready);
 
     let ask = |pod: &Pod, command| {
-        eventually(|| Some(pod.client().ask(command)).filter(|it| !is_error(it, "CLUSTERDOWN")))
+        eventually(|| Some(pod.client().ask(command)).filter(|reply| !is_error(reply, "CLUSTERDOWN")))
     };
     assert_eq!(ask(&pods[0], "SET job mine NX"), text("OK"));
     let token = ask(&pods[0], "TENURE.TOKEN job mine");

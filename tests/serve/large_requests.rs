@@ -17,14 +17,14 @@ const PATIENT: [&str; 2] = ["--script-time-limit", "60s"];
 
 /// As long as the names by which Redisson tells threads apart.
 fn holders(count: usize) -> Vec<String> {
-    (0..count).map(|it| format!("{it:040}")).collect()
+    (0..count).map(|number| format!("{number:040}")).collect()
 }
 
 /// Gives each reader a key with a TTL of ten minutes, and renews all of them for an hour, in one script.
 fn take_and_renew(client: &mut Client, readers: usize) {
     let readers = holders(readers);
-    let taken = client.pipeline(readers.iter().map(|it| format!("SET {it} 1 EX 600")));
-    assert!(taken.iter().all(|it| *it == text("OK")));
+    let taken = client.pipeline(readers.iter().map(|reader| format!("SET {reader} 1 EX 600")));
+    assert!(taken.iter().all(|reply| *reply == text("OK")));
     let renew = "local n = 0 for _, it in ipairs(KEYS) do n = n + redis.call('expire', it, 3600) end return n";
     let keys = format!("{} {}", readers.len(), readers.join(" "));
     assert_eq!(client.ask(&eval(renew, &keys)), number(readers.len()));
@@ -56,7 +56,7 @@ fn one_script_renews_thousands_of_locks_with_the_default_limits() {
 fn a_follower_forwards_large_renewals_commands_and_transactions() {
     let group = Group::founded();
     let mut client = group.client(group.roles()[1]);
-    let names: Vec<_> = (0..5000).map(|it| format!("{it:0250}")).collect();
+    let names: Vec<_> = (0..5000).map(|number| format!("{number:0250}")).collect();
     let (last, names) = (&names[4999], names.join(" "));
     take_and_renew(&mut client, 5000);
     client.ask(&format!("SET {last} me EX 600"));
@@ -89,8 +89,8 @@ fn a_long_script_causes_no_election_and_fails_no_client() {
         };
         let address = group.addresses[other].parse().expect("an address");
         thread::scope(|scope| {
-            scope.spawn(|| keep_renewing(&mut |it| holder.ask(it)));
-            keep_renewing(&mut |it| Client::connect(address).ask(it));
+            scope.spawn(|| keep_renewing(&mut |command| holder.ask(command)));
+            keep_renewing(&mut |command| Client::connect(address).ask(command));
         });
         let stopped = script.join().expect("the client has got a reply");
         assert!(
@@ -173,7 +173,7 @@ fn unfinished_requests_share_a_budget_and_small_ones_go_on() {
         }
         let mut other = server.client();
         let refusals = |client: &mut Client| client.field("INFO", "tenure_refusals");
-        eventually(|| refusals(&mut other).parse().ok().filter(|it: &u8| *it >= 2));
+        eventually(|| refusals(&mut other).parse().ok().filter(|count: &u8| *count >= 2));
         assert_eq!(
             other.ask(&format!("EXISTS{}", " a".repeat(9000))),
             Number(0)
@@ -198,7 +198,7 @@ fn many_arguments_can_not_multiply_the_memory_of_a_request() {
         let (mut client, long) = (server.client(), "n".repeat(60_000));
         let numbers = |each: &str| {
             (0..150_000)
-                .map(|it| format!(" {it}{each}"))
+                .map(|number| format!(" {number}{each}"))
                 .collect::<Vec<_>>()
                 .concat()
         };
@@ -266,14 +266,14 @@ fn each_refusal_for_a_limit_is_counted_and_the_first_is_logged_without_the_reque
     let (long, mut client) = ("secret".repeat(10_000), server.client());
     let members = |from: usize| {
         (from..from + 60)
-            .map(|it| format!(" {it}"))
+            .map(|number| format!(" {number}"))
             .collect::<Vec<_>>()
             .concat()
     };
     client.ask(&format!("SET secret {long}"));
     client.ask(&format!("SADD {long}{}", members(0)));
     let watches = (0..80)
-        .map(|it| format!(" {it}{long}"))
+        .map(|number| format!(" {number}{long}"))
         .collect::<Vec<_>>()
         .concat();
     for (limit, command) in [

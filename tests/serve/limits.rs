@@ -11,10 +11,10 @@ use super::{
 fn at_the_memory_limit_new_locks_are_refused_and_renewals_and_releases_go_on() {
     with_server(&["--max-memory", "1m"], |server| {
         let (mut client, value) = (server.client(), "v".repeat(1000));
-        let replies = client.pipeline((0..2000).map(|it| format!("SET lock{it} {value} NX")));
-        let granted = replies.iter().take_while(|it| **it == text("OK")).count();
+        let replies = client.pipeline((0..2000).map(|number| format!("SET lock{number} {value} NX")));
+        let granted = replies.iter().take_while(|reply| **reply == text("OK")).count();
         assert!((800..1000).contains(&granted), "{granted}");
-        assert!(replies[granted..].iter().all(|it| is_error(it, "OOM")));
+        assert!(replies[granted..].iter().all(|reply| is_error(reply, "OOM")));
         assert!(is_error(&client.ask(&format!("SADD set {value}")), "OOM"));
         assert_eq!(client.ask("SET lock0 other NX"), Nil);
         assert_eq!(
@@ -55,7 +55,7 @@ fn a_client_may_send_300_000_commands_before_it_reads_a_reply() {
         let (mut client, value) = (server.client(), "v".repeat(100));
         client.ask(&format!("SET lock {value}"));
         let replies = client.pipeline((0..300_000).map(|_| "GET lock".to_owned()));
-        assert!(replies.iter().all(|it| *it == text(&value)));
+        assert!(replies.iter().all(|reply| *reply == text(&value)));
     });
 }
 
@@ -81,11 +81,11 @@ fn forty_thousand_readers_share_one_name() {
     with_server(&[], |server| {
         let (mut client, readers) = (server.client(), 40_000);
         let tokens = client
-            .pipeline((0..readers).map(|it| format!("TENURE.LOCK table {it} PX 600000 SHARED")));
+            .pipeline((0..readers).map(|reader| format!("TENURE.LOCK table {reader} PX 600000 SHARED")));
         assert!(tokens.into_iter().eq((1..=readers).map(Number)));
         assert_eq!(client.ask("KEYS *"), Array(vec![text("table")]));
-        let released = client.pipeline((0..readers).map(|it| format!("TENURE.UNLOCK table {it}")));
-        assert!(released.iter().all(|it| *it == Number(1)));
+        let released = client.pipeline((0..readers).map(|reader| format!("TENURE.UNLOCK table {reader}")));
+        assert!(released.iter().all(|reply| *reply == Number(1)));
         assert_eq!(client.ask("DBSIZE"), Number(0));
     });
 }
@@ -145,7 +145,7 @@ fn a_small_request_can_not_make_a_huge_batch_or_reply() {
 fn a_transaction_may_take_a_sixteenth_of_the_memory_limit() {
     with_server(&["--max-memory", "128m"], |server| {
         let (mut client, value) = (server.client(), "v".repeat(60_000));
-        let locks = (0..150).map(|it| format!("SET lock{it} {value}"));
+        let locks = (0..150).map(|number| format!("SET lock{number} {value}"));
         let replies = client.pipeline(
             ["MULTI".into()]
                 .into_iter()
@@ -155,7 +155,7 @@ fn a_transaction_may_take_a_sixteenth_of_the_memory_limit() {
         assert!(
             replies
                 .iter()
-                .any(|it| is_error(it, "OOM the transaction takes more than 8 MiB"))
+                .any(|reply| is_error(reply, "OOM the transaction takes more than 8 MiB"))
         );
         assert!(is_error(&replies[151], "EXECABORT"));
         assert_eq!(client.ask("DBSIZE"), Number(0));

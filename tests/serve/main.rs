@@ -243,7 +243,7 @@ fn own_address() -> String {
     let listener = std::net::TcpListener::bind((&*host, 0))
         .or_else(|_| std::net::TcpListener::bind("127.0.0.1:0"));
     listener
-        .and_then(|it| it.local_addr())
+        .and_then(|listener| listener.local_addr())
         .expect("a port")
         .to_string()
 }
@@ -395,7 +395,7 @@ fn waiting_clients_are_granted_in_order() {
 fn locks_can_be_shared() {
     with_server(&["--in-memory"], |server| {
         let mut client = server.client();
-        let readers = ["a", "b"].map(|it| format!("TENURE.LOCK table {it} PX 60000 SHARED"));
+        let readers = ["a", "b"].map(|reader| format!("TENURE.LOCK table {reader} PX 60000 SHARED"));
         for reader in &readers {
             client.token(reader);
         }

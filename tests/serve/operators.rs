@@ -27,7 +27,7 @@ pub(super) fn scan(
     let mut names = BTreeSet::new();
     loop {
         let (next, found) = page(client, &format!("SCAN {cursor} MATCH lock* COUNT 20"));
-        names.extend(found.iter().map(|it| format!("{it:?}")));
+        names.extend(found.iter().map(|name| format!("{name:?}")));
         if next == "0" {
             return names;
         }
@@ -40,10 +40,10 @@ pub(super) fn scan(
 fn a_scan_finds_each_name_that_exists_all_the_while() {
     with_server(&["--in-memory"], |server| {
         let (mut client, mut pages) = (server.client(), 0);
-        client.pipeline((0..1000).map(|it| format!("SET lock{it} x")));
+        client.pipeline((0..1000).map(|number| format!("SET lock{number} x")));
         let names = scan(&mut client, "0".to_owned(), |client| {
             pages += 1;
-            client.pipeline((0..20).map(|it| format!("SET other{pages}-{it} x")));
+            client.pipeline((0..20).map(|number| format!("SET other{pages}-{number} x")));
         });
         assert_eq!(names.len(), 1000);
         assert!(pages > 20, "{pages}");

@@ -569,7 +569,7 @@ fn passwords_are_read_from_files_as_editors_and_shells_write_them() {
 #[test]
 fn a_doubt_about_a_file_of_secrets_stops_the_start_and_shows_no_secret() {
     let options = ["password", "users", "operator-password", "group-secret"];
-    for flag in options.map(|it| format!("--{it}-file")) {
+    for flag in options.map(|option| format!("--{option}-file")) {
         for (content, code, expected) in [
             (&b""[..], 2, "the file is empty"),
             (b"\xef\xbb\xbf \r\n", 2, "the file is empty"),
@@ -628,7 +628,7 @@ fn a_check_fails_as_a_start_does() {
     let (address, long) = (super::own_address(), "s".repeat(200));
     let (group, sample) = (GROUP.join("|"), "16 or more random characters");
     let pairs = tempfile::tempdir().expect("a directory");
-    let [one, other] = ["one", "other"].map(|it| pairs.path().join(it));
+    let [one, other] = ["one", "other"].map(|name| pairs.path().join(name));
     issue(&one);
     issue(&other);
     let (one, other) = (one.display(), other.display());

@@ -20,7 +20,7 @@ fn files(path: &Path) -> Vec<PathBuf> {
         .expect("a directory")
         .map(|entry| entry.expect("an entry").path());
     entries
-        .flat_map(|it| if it.is_dir() { files(&it) } else { vec![it] })
+        .flat_map(|entry| if entry.is_dir() { files(&entry) } else { vec![entry] })
         .collect()
 }
 
@@ -217,7 +217,7 @@ fn a_log_is_compacted_while_clients_go_on_and_survives_a_kill_at_that_time() {
         );
         while metric(&metrics, "tenure_compactions_total") < 2.0 {
             let tokens = client
-                .pipeline((0..500).map(|it| format!("TENURE.LOCK lock{it} {value} PX 600000")));
+                .pipeline((0..500).map(|number| format!("TENURE.LOCK lock{number} {value} PX 600000")));
             assert!(tokens.into_iter().eq((1..=500).map(Number)));
         }
         server.kill();
@@ -262,7 +262,7 @@ fn one_bad_bit_stops_the_start_with_its_place_and_the_repair_keeps_the_other_loc
             let mut copies = bytes
                 .windows(6)
                 .enumerate()
-                .filter(|(_, it)| it == b"lock10");
+                .filter(|(_, window)| window == b"lock10");
             bit = if kept == 10 {
                 copies.next()
             } else {
@@ -275,9 +275,9 @@ fn one_bad_bit_stops_the_start_with_its_place_and_the_repair_keeps_the_other_loc
         let why = run(data.path(), &[]).expect_err("it is damaged");
         let fault = why
             .lines()
-            .find(|it| it.contains(&format!("{} is damaged", file.display())));
-        let offset = fault.and_then(|it| {
-            it.split_once("at offset ")?
+            .find(|line| line.contains(&format!("{} is damaged", file.display())));
+        let offset = fault.and_then(|line| {
+            line.split_once("at offset ")?
                 .1
                 .split(' ')
                 .next()?
@@ -285,7 +285,7 @@ fn one_bad_bit_stops_the_start_with_its_place_and_the_repair_keeps_the_other_loc
                 .ok()
         });
         assert!(
-            offset.is_some_and(|it| (it..it + 10_000).contains(&bit)),
+            offset.is_some_and(|offset| (offset..offset + 10_000).contains(&bit)),
             "{bit}: {why}"
         );
         assert!(
@@ -329,7 +329,7 @@ fn a_log_that_is_missing_cut_off_or_old_stops_the_start_until_it_is_repaired() {
     ];
     for (name, harm) in cases
         .into_iter()
-        .flat_map(|(name, harms)| harms.iter().map(move |it| (name, it)))
+        .flat_map(|(name, harms)| harms.iter().map(move |harm| (name, harm)))
     {
         let data = copy(used.path());
         harm(&data.path().join("log").join(name));
@@ -360,7 +360,7 @@ fn a_flipped_bit_anywhere_is_refused_or_costs_no_lock() {
         let (used, _) = used_directory(stop);
         let logs: Vec<_> = files(used.path())
             .into_iter()
-            .filter(|it| name_of(it).starts_with("entries"))
+            .filter(|file| name_of(file).starts_with("entries"))
             .collect();
         for _ in 0..20 {
             let data = copy(used.path());
@@ -374,7 +374,7 @@ fn a_flipped_bit_anywhere_is_refused_or_costs_no_lock() {
                 Ok(server) => {
                     let values = server
                         .client()
-                        .pipeline((0..100).map(|it| format!("GET lock{it:02}")));
+                        .pipeline((0..100).map(|number| format!("GET lock{number:02}")));
                     assert_eq!(values, vec![text("a"); 100]);
                 }
                 Err((code, why)) => assert!(code == Some(1) && why.contains("entries.db"), "{why}"),
@@ -595,7 +595,7 @@ fn the_advised_repair_runs_in_a_shell() {
     Server::start(&data, &[]).end();
     fs::remove_file(data.join("log/entries.db")).expect("it is there");
     let advice = run(&data, &[]).expect_err("a file is missing");
-    let command = advice.lines().find_map(|it| it.strip_prefix("  tenure "));
+    let command = advice.lines().find_map(|line| line.strip_prefix("  tenure "));
     let command = command.expect("a command").replace("LONGEST_TTL", "1s");
     let script = format!("\"$0\" {command}");
     let arguments = ["-c", &script, env!("CARGO_BIN_EXE_tenure")];

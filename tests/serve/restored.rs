@@ -37,7 +37,7 @@ fn back_up(group: &Group, node: usize) -> PathBuf {
         group.data(node).with_extension("backup"),
         &group.nodes[node],
     );
-    let signal = |signal| server.as_ref().map(|it| it.signal(signal));
+    let signal = |signal| server.as_ref().map(|server| server.signal(signal));
     signal(Signal::STOP);
     // A write that is under way ends first.
     sleep(Duration::from_millis(100));
@@ -280,7 +280,7 @@ fn a_follower_that_is_found_behind_is_logged_counted_and_refilled() {
             group.elect((restored + 1) % 3);
         }
         let leader = group.leader();
-        (0..50).for_each(|it| _ = group.ask(leader, &format!("SET lock{it} a")));
+        (0..50).for_each(|number| _ = group.ask(leader, &format!("SET lock{number} a")));
         settle(&group, &[restored]);
         let before = http_get(&group.metrics[leader], "/metrics");
         group.take(restored).kill();

@@ -226,10 +226,10 @@ fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
     with_server(&["--in-memory", "--max-memory", "1m"], |server| {
         let mut client = server.client();
         let acquire = "redis.pcall('hincrby', KEYS[1], 'me', 1); return redis.call('pexpire', KEYS[1], 60000)";
-        let mut acquire = (0..).map(|it| client.ask(&eval(acquire, &format!("1 lock{it}"))));
+        let mut acquire = (0..).map(|number| client.ask(&eval(acquire, &format!("1 lock{number}"))));
         assert!(
             is_error(
-                &acquire.find(|it| *it != Number(1)).expect("it is endless"),
+                &acquire.find(|reply| *reply != Number(1)).expect("it is endless"),
                 "OOM"
             ),
             "`pcall` does not hide it"
@@ -257,9 +257,9 @@ fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
         let release =
             "redis.call('hincrby', KEYS[1], 'me', -1); return redis.call('set', KEYS[2], ARGV[1])";
         let mut replies =
-            (0..).map(|it| client.ask(&eval(release, &format!("2 lock0 latch{it} {value}"))));
+            (0..).map(|number| client.ask(&eval(release, &format!("2 lock0 latch{number} {value}"))));
         let released = replies
-            .position(|it| it != text("OK"))
+            .position(|reply| reply != text("OK"))
             .expect("it is endless");
         assert!(
             (20..40).contains(&released),

@@ -48,7 +48,7 @@ fn words(group: &Group, node: usize) -> String {
 fn listed(group: &Group, node: usize, kind: &str) -> BTreeMap<usize, Fields> {
     let numbered = |fields: Fields| {
         let address = format!("{}:{}", fields["ip"], fields["port"]);
-        let number = group.addresses.iter().position(|it| *it == address);
+        let number = group.addresses.iter().position(|known| *known == address);
         (number.expect("a member"), fields)
     };
     let list = items(group.ask(node, &format!("SENTINEL {kind} test")));
@@ -80,7 +80,7 @@ fn expect_event(subscriber: &mut Client, channel: &str, event: &str) {
 
 fn role_in_hello(client: &mut Client) -> Reply {
     let hello = items(client.ask("HELLO 2"));
-    let role = hello.chunks(2).find(|it| it[0] == text("role"));
+    let role = hello.chunks(2).find(|pair| pair[0] == text("role"));
     role.expect("a role")[1].clone()
 }
 
@@ -97,7 +97,7 @@ fn each_node_names_the_leader_the_replicas_and_the_other_sentinels() {
         let master = fields(master);
         let names = ["name", "ip", "port", "flags", "quorum"];
         assert_eq!(
-            names.map(|it| &*master[it]),
+            names.map(|name| &*master[name]),
             ["test", host, port, "master", "2"]
         );
         assert_eq!(master["num-other-sentinels"], "2");
@@ -108,14 +108,14 @@ fn each_node_names_the_leader_the_replicas_and_the_other_sentinels() {
         assert!(replicas.keys().eq(&[one.min(other), one.max(other)]));
         let names = ["flags", "master-link-status", "master-host", "master-port"];
         for replica in replicas.values() {
-            assert_eq!(names.map(|it| &*replica[it]), ["slave", "ok", host, port]);
+            assert_eq!(names.map(|name| &*replica[name]), ["slave", "ok", host, port]);
         }
         let sentinels = listed(&group, node, "SENTINELS");
         assert!(
             sentinels
                 .keys()
                 .copied()
-                .eq((0..3).filter(|it| *it != node))
+                .eq((0..3).filter(|peer| *peer != node))
         );
         for (peer, sentinel) in sentinels {
             assert_eq!(sentinel["flags"], "sentinel");
@@ -165,7 +165,7 @@ fn only_a_leader_with_a_majority_says_that_it_is_the_master() {
     let (mut master, mut replica) = (group.client(leader), group.client(one));
     let replication = |client: &mut Client| {
         ["role", "master_host", "master_port", "master_link_status"]
-            .map(|it| client.field("INFO replication", it))
+            .map(|name| client.field("INFO replication", name))
     };
     let (host, port) = host_and_port(&group, leader);
     assert_eq!(replica.ask("SET lock mine NX"), text("OK"));
@@ -211,7 +211,7 @@ fn the_survivors_announce_a_new_leader_and_the_return_of_the_old_one() {
     let mut group = Group::founded();
     let [old, one, other] = settled(&group);
     let mut subscribers =
-        [one, other].map(|it| subscriber(&group, it, "+switch-master +sdown -sdown"));
+        [one, other].map(|node| subscriber(&group, node, "+switch-master +sdown -sdown"));
     group.take(old).kill();
     let new = group.leader();
     let (from, to) = (words(&group, old), words(&group, new));
@@ -265,7 +265,7 @@ fn a_failover_at_a_follower_moves_the_leadership_with_its_locks() {
     let mut client = group.client(old);
     assert_eq!(client.ask("SET lock mine NX"), text("OK"));
     assert_eq!(group.ask(follower, "SENTINEL FAILOVER test"), text("OK"));
-    let new = eventually(|| Some(group.leader()).filter(|it| *it != old));
+    let new = eventually(|| Some(group.leader()).filter(|leader| *leader != old));
     eventually(|| (client.ask(ADDRESS) == address(&group, new)).then_some(()));
     assert_eq!(client.field("INFO", "role"), "slave");
     assert_eq!(client.ask("GET lock"), text("mine"));
@@ -294,7 +294,7 @@ fn sentinels_need_the_password_and_a_failover_needs_the_operator() {
         assert!(is_error(&reply, "NOPERM"), "{reply:?}");
     }
     eventually(|| {
-        let mut operators = nodes.iter().map(|it| Client::connect(it.local_addr()));
+        let mut operators = nodes.iter().map(|node| Client::connect(node.local_addr()));
         operators.find_map(|mut operator| {
             operator.ask("AUTH operator for-operators");
             (operator.ask("SENTINEL FAILOVER test") == text("OK")).then_some(())

@@ -49,7 +49,7 @@ fn expect(command: &mut Command, code: i32) -> (String, String) {
         stdout,
         stderr,
     } = command.output().expect("it starts");
-    let [out, error] = [stdout, stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
+    let [out, error] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     assert_eq!(status.code(), Some(code), "{out}{error}");
     (out, error)
 }
@@ -77,7 +77,7 @@ fn wait_for_renewal(client: &mut Client) {
 /// Not yet reaped counts as ended: the first process of a container may never reap.
 fn has_ended(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
-    test_kill_process(pid).is_err() || stat.is_ok_and(|it| it.contains(") Z "))
+    test_kill_process(pid).is_err() || stat.is_ok_and(|stat| stat.contains(") Z "))
 }
 
 /// A running command, in a process group of its own like a job of a shell.
@@ -672,7 +672,7 @@ fn locks_are_listed_by_name_with_holders_and_waiters() {
     in_memory(|server, client| {
         assert_eq!(list(&server.address, ""), json!([]));
         let readers =
-            ["x", "y"].map(|it| client.token(&format!("TENURE.LOCK b {it} PX 7230000 SHARED")));
+            ["x", "y"].map(|reader| client.token(&format!("TENURE.LOCK b {reader} PX 7230000 SHARED")));
         client.ask("SET a me");
         client.token("TENURE.LOCK c me PX 60000");
         let token = client.token("TENURE.TOKEN a me");
@@ -734,7 +734,7 @@ fn names_and_arguments_are_bytes_and_no_control_character_is_printed() {
             run.arg(bytes).args(["--", "sh", "-c", compares]).arg(bytes),
             0,
         );
-        let is_unsafe = |it: char| it != '\n' && it.is_control() || it == '\u{202e}';
+        let is_unsafe = |character: char| character != '\n' && character.is_control() || character == '\u{202e}';
         assert!(!format!("{out}{error}").contains(is_unsafe), "{out:?}");
         let (table, json) = out.split_at(out.find("\n[\n").expect("both forms"));
         assert_eq!(table.lines().count(), 3);
@@ -751,7 +751,7 @@ fn names_and_arguments_are_bytes_and_no_control_character_is_printed() {
 #[test]
 fn a_list_of_many_pages_is_complete_and_may_be_cut_short() {
     in_memory(|server, client| {
-        let names: Vec<String> = (0..4000).map(|it| format!("lock:{it:04}")).collect();
+        let names: Vec<String> = (0..4000).map(|number| format!("lock:{number:04}")).collect();
         client.pipeline(names.iter().map(|name| format!("SET {name} holder")));
         let listed = list(&server.address, "");
         let listed = listed.as_array().expect("an array").iter();

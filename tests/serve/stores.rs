@@ -146,8 +146,8 @@ fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections
     );
     sql(&primary, "REVOKE CREATE ON SCHEMA public FROM PUBLIC");
     let standby = primary.standby();
-    let [first, second] = [&standby, &primary].map(|it| {
-        postgres_url(it)
+    let [first, second] = [&standby, &primary].map(|server| {
+        postgres_url(server)
             .split(['@', '/'])
             .nth(3)
             .expect("a host")
@@ -186,7 +186,7 @@ fn many_shards_commit_at_once(store: &str, shards: &str) {
     let (_launch, next) = serving(store, shards);
     server.end();
     let mut client = next.client();
-    let again = (0..384 * 8).map(|it| lock(it / 8, it % 8));
+    let again = (0..384 * 8).map(|number| lock(number / 8, number % 8));
     for (reply, again) in client.pipeline(again.clone()).into_iter().zip(again) {
         // Its shard may still be moving.
         assert!(
@@ -214,7 +214,7 @@ fn delayed(server: &str) -> String {
     let (address, server) = (own_address(), server.to_owned());
     let listener = TcpListener::bind(&address).expect("it is free");
     let copy = |from: &TcpStream, to: &TcpStream, delay| {
-        let [mut from, mut to] = [from, to].map(|it| it.try_clone().expect("a descriptor"));
+        let [mut from, mut to] = [from, to].map(|stream| stream.try_clone().expect("a descriptor"));
         to.set_nodelay(true).expect("it is TCP");
         thread::spawn(move || {
             let mut buffer = vec![0; 1 << 20];

@@ -79,7 +79,7 @@ fn a_transaction_never_waits_and_has_a_limit() {
         let large = format!("SET lock {}", "b".repeat(65_536));
         let refused = (0..1_024)
             .map(|_| client.ask(&large))
-            .find(|it| *it != text("QUEUED"));
+            .find(|reply| *reply != text("QUEUED"));
         assert!(matches!(refused, Some(Error(why)) if why.starts_with("OOM")));
         assert!(matches!(client.ask("EXEC"), Error(why) if why.starts_with("EXECABORT")));
         assert_eq!(client.ask("GET lock"), text("a"));

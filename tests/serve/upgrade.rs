@@ -40,7 +40,7 @@ fn a_released_group_upgrades_one_node_at_a_time_and_back_with_leaders_of_both_ve
     let mut held = vec![];
     let steps = [PROGRAM.to_owned(), released()]
         .into_iter()
-        .flat_map(|it| (0..3).map(move |node| (node, it.clone())));
+        .flat_map(|program| (0..3).map(move |node| (node, program.clone())));
     for (step, (node, program)) in steps.enumerate() {
         group.take(node).end();
         group.programs[node] = vec![program];
@@ -99,7 +99,7 @@ fn a_released_follower_takes_the_compacted_log_of_a_new_leader_and_then_leads() 
     let value = "v".repeat(60_000);
     let compactions = |node: usize| metric(&group.metrics[node], "tenure_compactions_total");
     while compactions(0) + compactions(1) < 2.0 {
-        (0..50).for_each(|it| _ = group.ask(0, &format!("SET large {it}{value}")));
+        (0..50).for_each(|number| _ = group.ask(0, &format!("SET large {number}{value}")));
     }
     group.start(2, &[]);
     group.elect(2);
@@ -130,7 +130,7 @@ fn the_manuals_configuration_does_not_start_before_its_secrets_are_filled_in() {
     let sample = page
         .split("```toml\n")
         .nth(1)
-        .and_then(|it| it.split("```").next());
+        .and_then(|rest| rest.split("```").next());
     let directory = tempfile::tempdir().expect("a directory");
     let (file, data) = (
         directory.path().join("tenure.toml"),

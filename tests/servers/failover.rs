@@ -125,7 +125,7 @@ fn a_member_keeps_its_epochs(bypass: Bypass) {
     let (tokens, version) = (take(&[&member], 4), member.routes().version());
     let (split, seen) = servers.fail_over_during(Some(bypass), || {
         let split = member.split(0..SLOTS / 2, SLOTS / 2..SLOTS);
-        let newer = || Some(member.routes().version()).filter(|it| *it > version);
+        let newer = || Some(member.routes().version()).filter(|current| *current > version);
         (split, eventually(newer))
     });
     assert!(store(&servers).read(0).unwrap().last >= seen);

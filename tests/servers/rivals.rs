@@ -300,7 +300,7 @@ fn stop_in_turns(server: &str, turns: usize) {
         assert!(
             fighters
                 .iter_mut()
-                .all(|it| it.child.try_wait().unwrap().is_none()),
+                .all(|fighter| fighter.child.try_wait().unwrap().is_none()),
             "one of them ended in turn {turn}"
         );
     }
@@ -316,7 +316,7 @@ fn stop_in_turns(server: &str, turns: usize) {
     let leases = said.concat();
     assert_tokens_are_disjoint(&leases);
     for key in 0..KEYS {
-        let of_key: Vec<Lease> = leases.iter().copied().filter(|it| it.key == key).collect();
+        let of_key: Vec<Lease> = leases.iter().copied().filter(|lease| lease.key == key).collect();
         assert_no_two_live_at_once(of_key.clone());
         assert_tokens_rise(&of_key);
         assert_never_backwards(&fences.join(key.to_string()));
@@ -360,7 +360,7 @@ fn assert_tokens_rise(leases: &[Lease]) {
     let mut returned = by_return.iter().peekable();
     let mut highest = 0;
     for lease in by_request {
-        while let Some(earlier) = returned.next_if(|it| it.granted < lease.asked) {
+        while let Some(earlier) = returned.next_if(|other| other.granted < lease.asked) {
             highest = highest.max(earlier.token);
         }
         assert!(

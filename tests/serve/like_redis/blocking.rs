@@ -29,7 +29,7 @@ fn await_blocked(control: &mut Both, count: usize) {
     while !control
         .ask(&["INFO", "clients"])
         .iter()
-        .all(|it| it.body.contains(&line))
+        .all(|reply| reply.body.contains(&line))
     {
         assert!(began.elapsed().as_secs() < 60, "not {count} are blocked");
     }

@@ -52,7 +52,7 @@ fn ttls_are_read_as_by_redis() {
         "SELECT #",
     ];
     let cases = numbers.split(' ').flat_map(|number| {
-        commands.map(|it| format!("SET k x; {}; GET k; TTL k", it.replace('#', number)))
+        commands.map(|command| format!("SET k x; {}; GET k; TTL k", command.replace('#', number)))
     });
     compare(&cases.collect::<Vec<_>>());
 }
@@ -71,7 +71,7 @@ fn the_largest_integers_are_read_as_by_redis() {
     ];
     let cases = numbers
         .split(' ')
-        .flat_map(|number| commands.map(|it| it.replace('#', number)));
+        .flat_map(|number| commands.map(|command| command.replace('#', number)));
     compare(&cases.collect::<Vec<_>>());
 }
 
@@ -95,7 +95,7 @@ fn ranges_of_members_are_read_as_by_redis() {
         let mut commands = vec![format!("ZADD k {members}")];
         for (min, max) in bounds.iter().flat_map(|min| bounds.map(|max| (min, max))) {
             let options = ["", " REV", " LIMIT 1 2", " REV LIMIT 1 -1"];
-            commands.extend(options.map(|it| format!("ZRANGE k {min} {max} BYLEX{it}")));
+            commands.extend(options.map(|option| format!("ZRANGE k {min} {max} BYLEX{option}")));
         }
         cases.push(commands.join("; "));
     }
@@ -194,7 +194,7 @@ fn quotes_and_malformed_requests_are_read_as_by_redis() {
 fn requests_with_many_arguments() {
     let words = |count: usize| {
         (0..count)
-            .map(|it| format!("w{it}"))
+            .map(|number| format!("w{number}"))
             .collect::<Vec<_>>()
             .join(" ")
     };

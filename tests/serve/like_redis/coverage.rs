@@ -23,14 +23,14 @@ const OF_ONE_SERVER: &[&str] = &["client|id", "client|info", "command|count", "t
 
 fn commands(servers: &Servers) -> BTreeSet<String> {
     let [_, list] = servers.connect(2).ask(&["COMMAND", "LIST"]);
-    list.parts.into_iter().map(|it| it.body).collect()
+    list.parts.into_iter().map(|name| name.body).collect()
 }
 
 fn is_among(names: &[&str], command: &str) -> bool {
     names.contains(&command)
         || command
             .split_once('|')
-            .is_some_and(|it| names.contains(&it.0))
+            .is_some_and(|parts| names.contains(&parts.0))
 }
 
 #[test]
@@ -45,9 +45,9 @@ fn every_command_is_compared_or_is_an_exception() {
         cases::CONNECTIONS,
         scripts::CACHE,
     ];
-    let lists = grammar::FAMILIES.map(|it| it.1).into_iter().chain(others);
+    let lists = grammar::FAMILIES.map(|family| family.1).into_iter().chain(others);
     let mut compared = BTreeSet::new();
-    for command in lists.flatten().flat_map(|it| it.split("; ")) {
+    for command in lists.flatten().flat_map(|commands| commands.split("; ")) {
         let command = command.to_lowercase();
         let words = words(&command);
         compared.extend([words[0].to_owned(), words[..words.len().min(2)].join("|")]);
@@ -58,7 +58,7 @@ fn every_command_is_compared_or_is_an_exception() {
     );
     let left: Vec<_> = commands
         .iter()
-        .filter(|it| !compared.contains(*it) && !is_among(&exceptions, it))
+        .filter(|name| !compared.contains(*name) && !is_among(&exceptions, name))
         .collect();
     assert!(left.is_empty(), "not compared: {left:?}");
     for exception in exceptions {
@@ -71,10 +71,10 @@ fn every_command_is_compared_or_is_an_exception() {
 fn every_command_has_the_arity_and_the_keys_that_it_has_in_redis() {
     let servers = Servers::start();
     let mut commands = commands(&servers);
-    commands.retain(|it| !is_among(NOT_IN_REDIS, it));
+    commands.retain(|name| !is_among(NOT_IN_REDIS, name));
     let requests: Vec<_> = commands
         .iter()
-        .map(|it| format!("COMMAND INFO {it}"))
+        .map(|name| format!("COMMAND INFO {name}"))
         .collect();
     servers.connect(2).compare(&requests.join("; "));
 }

@@ -36,7 +36,7 @@ fn compare_sequences(first_seed: u64, command: impl Fn(&mut Grammar) -> Vec<Stri
         let (mut grammar, mut history) = (Grammar::new(seed), vec![]);
         (0..STEPS).find_map(|_| {
             let (client, words) = (grammar.random.usize(..2), command(&mut grammar));
-            let replies = clients[client].ask(&words.iter().map(|it| &**it).collect::<Vec<_>>());
+            let replies = clients[client].ask(&words.iter().map(|word| &**word).collect::<Vec<_>>());
             history.push((client, words));
             let (step, last) = (history.len(), &history[history.len() - 1]);
             difference(&replies, format_args!("seed {seed}, step {step}: {last:?}"))
@@ -90,7 +90,7 @@ fn the_same_commands_count_as_a_change_of_a_watched_key() {
             ]
             .iter()
             .find_map(|words| {
-                let replies = both.ask(&words.iter().map(|it| &**it).collect::<Vec<_>>());
+                let replies = both.ask(&words.iter().map(|word| &**word).collect::<Vec<_>>());
                 difference(
                     &replies,
                     format_args!("seed {seed}, step {step}: {command:?}"),

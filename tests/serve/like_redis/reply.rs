@@ -64,7 +64,7 @@ impl Frame {
             }
             // The name, the arity, and the positions of the keys remain.
             ["COMMAND", "INFO", ..] => {
-                for row in self.parts.iter_mut().filter(|it| it.parts.len() == 10) {
+                for row in self.parts.iter_mut().filter(|row| row.parts.len() == 10) {
                     row.parts.truncate(6);
                     row.parts.remove(2);
                 }

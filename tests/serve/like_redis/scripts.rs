@@ -54,7 +54,7 @@ fn values_of_lua_become_the_replies_that_they_do_in_redis() {
         "{bit.band(12, 10), bit.tohex(255), bit.lshift(1, 31)}",
     ];
     let scripts =
-        [2, 3].map(|it| values.map(|value| format!("redis.setresp({it}) return {value}")));
+        [2, 3].map(|protocol| values.map(|value| format!("redis.setresp({protocol}) return {value}")));
     compare_scripts(scripts.as_flattened());
 }
 
@@ -137,7 +137,7 @@ fn scripts_may_run_the_commands_that_they_may_in_redis() {
                     PUBSUB NUMPAT; COMMAND GETKEYS GET a; FLUSHALL; PING; ECHO a";
     let cases = commands
         .split("; ")
-        .map(|it| format!("EVAL return(redis.call(unpack(ARGV))) 0 {it}"));
+        .map(|command| format!("EVAL return(redis.call(unpack(ARGV))) 0 {command}"));
     compare(&cases.collect::<Vec<_>>());
 }
 
@@ -156,7 +156,7 @@ fn scripts_are_cached_as_by_redis() {
         .ask(&["SCRIPT", "LOAD", "return(1)"]);
     let cases = [digest.body.to_uppercase(), digest.body]
         .into_iter()
-        .flat_map(|digest| CACHE.iter().map(move |it| it.replace('@', &digest)));
+        .flat_map(|digest| CACHE.iter().map(move |case| case.replace('@', &digest)));
     compare(&cases.collect::<Vec<_>>());
 }
 

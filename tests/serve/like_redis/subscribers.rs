@@ -28,15 +28,15 @@ const END: &str = "the end";
 
 /// All that has been sent to a client. Redis tells how much that is, so the test needs no timeout.
 fn received(both: &mut Both, command: &[&str]) -> [Vec<Frame>; 2] {
-    let is_end = |it: &Frame| it.parts.last().unwrap_or(it).body == END;
+    let is_end = |frame: &Frame| frame.parts.last().unwrap_or(frame).body == END;
     let [redis, server] = &mut both.sides;
     redis.send(&["PING", END]);
     let expected: Vec<_> = std::iter::repeat_with(|| redis.read())
-        .take_while(|it| !is_end(it))
+        .take_while(|frame| !is_end(frame))
         .collect();
     let mut answer: Vec<_> = expected.iter().map(|_| server.read()).collect();
     server.send(&["PING", END]);
-    answer.extend(std::iter::repeat_with(|| server.read()).take_while(|it| !is_end(it)));
+    answer.extend(std::iter::repeat_with(|| server.read()).take_while(|frame| !is_end(frame)));
     [expected, answer].map(|mut frames| {
         normalize(&mut frames, command);
         frames
@@ -52,7 +52,7 @@ fn normalize(frames: &mut [Frame], command: &[&str]) {
     if let [reply] = frames {
         reply.normalize(command);
     } else if matches!(command, [name] if name.ends_with("UNSUBSCRIBE")) {
-        let mut names: Vec<_> = frames.iter().map(|it| it.parts[1].clone()).collect();
+        let mut names: Vec<_> = frames.iter().map(|frame| frame.parts[1].clone()).collect();
         names.sort();
         for (frame, name) in frames.iter_mut().zip(names) {
             frame.parts[1] = name;
@@ -90,7 +90,7 @@ fn random_subscribers_receive_what_they_do_from_redis() {
                 .concat(),
                 _ => grammar.expand(form),
             };
-            let command = command.iter().map(|it| &**it).collect();
+            let command = command.iter().map(|word| &**word).collect();
             exchange(
                 &mut clients,
                 &[command],
