@@ -108,7 +108,7 @@ impl Client {
     /// Splits the shard of the group `from` at `key`, and moves its right half into a group that has no keys yet.
     pub(crate) async fn split(&mut self, key: &str, from: usize, group: usize) -> Reply {
         match self.call(key, Action::Split { group: from }).await? {
-            Answer::Parcel(parcel) => self.call(key, Action::Take { group, parcel }).await,
+            Answer::Snapshot(snapshot) => self.call(key, Action::Take { group, snapshot }).await,
             other => unexpected(&other),
         }
     }

@@ -3,7 +3,7 @@
 //! A process has one [`Node`], and one [`Journal`] for each group. Four rules keep the locks through a crash:
 //!
 //! 1. Each replica, the leader too, applies each committed delta.
-//! 2. A new leader commits an entry of its own term, and so has applied all earlier ones. Then it leads the shards.
+//! 2. A new leader commits an entry of its own Raft term, and so has applied all earlier ones. Then it leads the shards.
 //! 3. The leader proposes the journal's deltas, one after the other, in its own term only.
 //! 4. A deposed leader closes its shards.
 
@@ -21,8 +21,8 @@ use tenure::node::{Journal, Node, RaftEpochs, Span};
 use tokio::sync::Notify;
 
 pub(crate) use self::requests::Store;
-use crate::protocol::{Answer, Entry, Keys, Parcel, Refusal, Reply, Status};
-use crate::raft::Raft;
+use crate::protocol::{Answer, Entry, Keys, Refusal, Reply, ShardSnapshot, Status};
+use crate::raft::{Raft, StateMachine};
 use crate::rows::Row;
 
 pub(crate) struct Group {
@@ -40,7 +40,7 @@ struct State {
     epochs: u64,
     rows: BTreeMap<String, Row>,
     /// The shards that have left, by their first keys, for a request that is repeated.
-    given: BTreeMap<String, Parcel>,
+    given: BTreeMap<String, ShardSnapshot>,
     /// The lock table of the benchmark's contender.
     contender: HashMap<String, u64>,
     /// Set while this replica serves the shards.
@@ -120,9 +120,10 @@ impl Group {
         let status = state.leading?;
         Some((Span::from(&state.shards[state.shard_of(key)?]), status))
     }
+}
 
-    /// Applies a committed entry of that term. An error stops the process.
-    pub(crate) fn apply(&self, term: u64, entry: Entry) -> Result<Reply> {
+impl StateMachine for Group {
+    fn apply(&self, term: u64, entry: Entry) -> Result<Reply> {
         let state = &mut *self.state.lock();
         if state.leading.is_some_and(|status| status.term < term) {
             self.resign(state);
@@ -134,22 +135,24 @@ impl Group {
                 Ok(Answer::Done)
             }
             Entry::Change(key, _) if state.shard_of(&key).is_none() => Err(Refusal::Elsewhere),
-            Entry::Change(key, change) => change.apply(key, &mut state.rows),
+            Entry::Change(key, change) => match change.apply(key, &mut state.rows) {
+                Ok(row) => Ok(row.map_or(Answer::Done, Answer::Row)),
+                Err(stale) => Err(Refusal::Over(stale)),
+            },
             Entry::Split(key) => self.split(state, term, key),
             Entry::Give(key) => self.give(state, term, key),
-            Entry::Take(parcel) => self.take(state, parcel)?,
+            Entry::Take(snapshot) => self.take(state, snapshot)?,
             Entry::Contender(key, request) => request.apply(key, &mut state.contender),
         })
     }
 
-    /// All that was applied, for log compaction and for a replica that is far behind.
-    pub(crate) fn snapshot(&self) -> Result<Bytes> {
+    fn snapshot(&self) -> Result<Bytes> {
         let state = self.state.lock();
         let locks = Bytes::from(self.journal.snapshot()?);
         Ok(postcard::to_allocvec(&(&*state, locks))?.into())
     }
 
-    pub(crate) fn restore(&self, snapshot: &[u8]) -> Result<()> {
+    fn restore(&self, snapshot: &[u8]) -> Result<()> {
         let (restored, locks): (State, &[u8]) = postcard::from_bytes(snapshot)?;
         let mut state = self.state.lock();
         self.journal.install(locks)?;

@@ -1,6 +1,7 @@
 //! A replicated key-value store whose locks outlive their leader. `README.md` says where to begin.
 
 mod client;
+mod load;
 mod locks;
 mod proof;
 mod protocol;

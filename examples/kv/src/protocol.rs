@@ -1,13 +1,12 @@
-//! What clients ask for, what nodes answer, and what the logs contain.
+//! The requests of clients, the replies of nodes, and the entries of the logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::proof::Contender;
 use crate::rows::{Change, Row};
 
 /// The TTL of all locks. It has to outlast an election.
@@ -53,14 +52,14 @@ pub(crate) enum Action {
         id: u64,
     },
     Change(Change),
-    /// Splits the shard at the key. The keys from there on leave its group, as a [`Parcel`].
+    /// Splits the shard at the key. The keys from there on leave its group, as a [`ShardSnapshot`].
     Split {
         group: usize,
     },
-    /// Gives a parcel to a group that has no keys yet.
+    /// Gives a shard to a group that has no keys yet.
     Take {
         group: usize,
-        parcel: Parcel,
+        snapshot: ShardSnapshot,
     },
     Status,
     Contender(Contender),
@@ -87,7 +86,7 @@ pub(crate) enum Answer {
     Done,
     Token(u64),
     Row(Row),
-    Parcel(Parcel),
+    Snapshot(ShardSnapshot),
     Status(Status),
 }
 
@@ -135,7 +134,7 @@ impl Keys {
 
 /// A shard on its way from one group's log to another's.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Parcel {
+pub(crate) struct ShardSnapshot {
     pub(crate) keys: Keys,
     pub(crate) epoch: u64,
     pub(crate) locks: Bytes,
@@ -152,7 +151,7 @@ pub(crate) enum Entry {
     Split(String),
     /// The shard that starts at this key leaves the group.
     Give(String),
-    Take(Parcel),
+    Take(ShardSnapshot),
     Contender(String, Contender),
 }
 
@@ -160,4 +159,39 @@ impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
+}
+
+/// The benchmark's contender takes or releases a lock with a log entry of its own. It has no deadlines, modes, waiters or tokens.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Contender {
+    pub(crate) id: u64,
+    pub(crate) takes: bool,
+}
+
+impl Contender {
+    pub(crate) fn apply(self, key: String, table: &mut HashMap<String, u64>) -> Reply {
+        match table.get(&key) {
+            Some(owner) if *owner != self.id => return Err(Refusal::Busy),
+            _ if self.takes => table.insert(key, self.id),
+            _ => table.remove(&key),
+        };
+        Ok(Answer::Token(self.id))
+    }
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Load {
+    /// That many locks in one message.
+    Together(u32),
+    /// That many locks one after the other, as a transaction takes them while it reads. The contender grants when it applies an
+    /// entry, so it waits for each. The journal waits once, at `prepare`.
+    InTurn(u32),
+}
+
+/// One round of the benchmark. `load.rs` runs it.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Round {
+    pub(crate) has_journal: bool,
+    pub(crate) load: Load,
+    pub(crate) callers: u64,
 }

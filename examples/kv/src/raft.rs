@@ -19,9 +19,9 @@ use openraft::{Config, ReadPolicy, SnapshotPolicy};
 
 use self::log::Log;
 use self::machine::Machine;
+pub(crate) use self::machine::StateMachine;
 use self::network::Peers;
 use self::types::Types;
-use crate::locks::Group;
 use crate::protocol::{Answer, Entry, Refusal, Reply};
 
 mod types {
@@ -71,7 +71,7 @@ impl Raft {
     pub(crate) async fn start(
         options: Options<'_>,
         number: usize,
-        group: Arc<Group>,
+        group: Arc<dyn StateMachine>,
     ) -> Result<Self> {
         let Timing {
             election_timeout,
@@ -143,7 +143,7 @@ impl Raft {
             .await;
     }
 
-    /// Appends the entry as the leader of `term`, and returns what applying it has returned.
+    /// Appends the entry as the leader of `term`, and returns the result of applying it.
     pub(crate) async fn propose(&self, term: u64, entry: Entry) -> Reply {
         self.submit(term, entry, true).await
     }

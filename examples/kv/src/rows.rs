@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::{Answer, Refusal, Reply};
-
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Row {
     pub(crate) value: Option<i64>,
@@ -46,18 +44,23 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    pub(crate) fn apply(self, key: String, rows: &mut BTreeMap<String, Row>) -> Reply {
+    /// Returns the row, unless it was removed. The error describes a stale token.
+    pub(crate) fn apply(
+        self,
+        key: String,
+        rows: &mut BTreeMap<String, Row>,
+    ) -> Result<Option<Row>, String> {
         if let Self::Remove = self {
             rows.remove(&key);
-            return Ok(Answer::Done);
+            return Ok(None);
         }
         let row = rows.entry(key).or_default();
         if let Self::Read { token } | Self::Stage { token, .. } = self {
             if token < row.fence {
-                return Err(Refusal::Over(format!(
+                return Err(format!(
                     "token {token} is stale: the row has seen {}",
                     row.fence
-                )));
+                ));
             }
             row.fence = token;
         }
@@ -73,6 +76,6 @@ impl Change {
             }
             Self::Read { .. } | Self::Remove => {}
         }
-        Ok(Answer::Row(row.clone()))
+        Ok(Some(row.clone()))
     }
 }

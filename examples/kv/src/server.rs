@@ -10,8 +10,8 @@ use tenure::node::{Node, Routing};
 use tenure::{KeyHash, LockManager};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use crate::load::Caller;
 use crate::locks::{Group, Store};
-use crate::proof::Caller;
 use crate::protocol::Status;
 use crate::raft::network::{Call, Connection};
 use crate::raft::{Options, Raft};
@@ -73,11 +73,14 @@ pub(crate) async fn serve(options: Options<'_>, is_broken: bool) -> Result<()> {
 
 async fn listen(listener: TcpListener, store: &Arc<Store>) -> Result<()> {
     loop {
-        tokio::spawn(converse(listener.accept().await?.0, Arc::clone(store)));
+        tokio::spawn(serve_connection(
+            listener.accept().await?.0,
+            Arc::clone(store),
+        ));
     }
 }
 
-async fn converse(stream: TcpStream, store: Arc<Store>) -> Result<()> {
+async fn serve_connection(stream: TcpStream, store: Arc<Store>) -> Result<()> {
     let mut caller = Connection::new(stream)?;
     loop {
         match caller.receive().await? {

@@ -1,8 +1,7 @@
 //! The leader's answers to clients.
 //!
 //! The leader grants a lock in memory, and waits for the journal only if the client needs that. A deposed leader may not
-//! have noticed yet. Its grants never become durable, but it knows nothing of its successor's locks. So a leader confirms
-//! its term before it says that a lock is live or has ended.
+//! have noticed yet. Its grants never become durable, but it can't see its successor's locks. So a leader confirms its Raft term before it replies that a lock is live or has ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use crate::protocol::{Access, Action, Answer, Entry, Held, Refusal, Reply, Reque
 use crate::raft::Raft;
 
 /// How long a lock waits in its queue. That also ends the deadlocks that span nodes.
-const PATIENCE: Duration = Duration::from_millis(100);
+const WAIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct Store {
     pub(crate) node: Node,
@@ -36,11 +35,11 @@ impl Store {
         if let Action::Split { group } | Action::Take { group, .. } = action {
             let unknown = Refusal::Failed(format!("there is no group {group}"));
             let (group, raft) = self.groups.get(group).ok_or(unknown)?;
-            let Action::Take { parcel, .. } = action else {
+            let Action::Take { snapshot, .. } = action else {
                 return group.split_off(raft, key).await;
             };
             let term = raft.leader_term().ok_or(Refusal::Elsewhere)?;
-            return raft.propose(term, Entry::Take(parcel)).await;
+            return raft.propose(term, Entry::Take(snapshot)).await;
         }
         for (group, raft) in &self.groups {
             if let Some((shard, status)) = group.serving(&key) {
@@ -61,7 +60,7 @@ impl Store {
     }
 }
 
-/// This node as the leader of one shard, in one term.
+/// This node as the leader of one shard, in one Raft term.
 struct Leader<'s> {
     store: &'s Store,
     raft: &'s Raft,
@@ -98,7 +97,9 @@ impl Leader<'_> {
                     None => part.lock(key, mode),
                     Some(last) => part.lock_byte_range(&node.space("rows"), key..=last, mode),
                 };
-                let token = timeout(PATIENCE, lock).await.map_err(|_| Refusal::Busy)??;
+                let token = timeout(WAIT_TIMEOUT, lock)
+                    .await
+                    .map_err(|_| Refusal::Busy)??;
                 self.granted(self.name(key, last), token, wait).await
             }
             Action::Validate(lock) => {
@@ -120,7 +121,10 @@ impl Leader<'_> {
                 .confirm(term)
                 .await
                 .and(Ok(Answer::Status(self.status))),
-            Action::Contender(request) => request.propose(raft, term, key).await,
+            Action::Contender(request) => {
+                let entry = Entry::Contender(key.into(), request);
+                raft.submit(term, entry, request.takes).await
+            }
             Action::Split { .. } | Action::Take { .. } => Err(Refusal::Elsewhere),
         }
     }

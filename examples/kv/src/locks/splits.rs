@@ -1,25 +1,26 @@
 //! A split, and the move of its right half into another group's log.
 //!
-//! | entry | log | each replica | the leader also |
-//! |---|---|---|---|
-//! | `Split` | the old group's | has two shards, at a higher epoch | splits the node's shard, then hands the right half over |
-//! | `Give` | the old group's | packs the right half's locks and rows into a parcel, and forgets them | |
-//! | `Take` | the new group's | unpacks the parcel, and goes on above its epoch | leads the shard |
+//! - `Split`, in the old group's log: each replica now has two shards, at a higher epoch. The
+//!   leader also splits the node's shard, and then hands the right half over.
+//! - `Give`, in the old group's log: each replica moves the right half's locks and rows into a
+//!   snapshot.
+//! - `Take`, in the new group's log: each replica installs the snapshot, and continues above its
+//!   epoch. The leader also leads the shard.
 //!
-//! The client carries the parcel. It may repeat its requests after any crash, and each entry has its effect only once.
+//! The client carries the snapshot. It may repeat its requests after any crash, and each entry has its effect only once.
 
 use anyhow::Result;
 use tenure::node::RaftEpochs;
 
 use super::{Group, State};
-use crate::protocol::{Answer, Entry, Keys, Parcel, Refusal, Reply};
+use crate::protocol::{Answer, Entry, Keys, Refusal, Reply, ShardSnapshot};
 use crate::raft::Raft;
 
 impl Group {
-    /// Splits the shard of `key` there, and returns the parcel of the right half.
+    /// Splits the shard of `key` there, and returns the snapshot of the right half.
     pub(super) async fn split_off(&self, raft: &Raft, key: String) -> Reply {
-        if let Some(parcel) = self.state.lock().given.get(&key) {
-            return Ok(Answer::Parcel(parcel.clone()));
+        if let Some(snapshot) = self.state.lock().given.get(&key) {
+            return Ok(Answer::Snapshot(snapshot.clone()));
         }
         let term = raft.leader_term().ok_or(Refusal::Elsewhere)?;
         raft.propose(term, Entry::Split(key.clone())).await?;
@@ -64,24 +65,24 @@ impl Group {
         let locks = self.journal.snapshot_of(&keys)?.into();
         self.journal.forget(&keys)?;
         let epoch = RaftEpochs::new(state.epochs).at(term);
-        let parcel = Parcel {
+        let snapshot = ShardSnapshot {
             keys,
             epoch,
             locks,
             rows,
         };
         state.rows = kept;
-        state.given.insert(key, parcel.clone());
-        Ok(Answer::Parcel(parcel))
+        state.given.insert(key, snapshot.clone());
+        Ok(Answer::Snapshot(snapshot))
     }
 
-    pub(super) fn take(&self, state: &mut State, parcel: Parcel) -> Result<Reply> {
+    pub(super) fn take(&self, state: &mut State, snapshot: ShardSnapshot) -> Result<Reply> {
         if state.shards.is_empty() {
-            self.journal.apply(&parcel.locks)?;
-            state.epochs = RaftEpochs::new(state.epochs).above(parcel.epoch).count();
-            (state.shards, state.rows) = (vec![parcel.keys], parcel.rows);
+            self.journal.apply(&snapshot.locks)?;
+            state.epochs = RaftEpochs::new(state.epochs).above(snapshot.epoch).count();
+            (state.shards, state.rows) = (vec![snapshot.keys], snapshot.rows);
             self.lead_again(state);
-        } else if state.shards[0].start != parcel.keys.start {
+        } else if state.shards[0].start != snapshot.keys.start {
             return Ok(Err(Refusal::Failed("the group has other keys".into())));
         }
         Ok(Ok(Answer::Done))

@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::Cluster;
-use super::load::{Caller, Load, Round};
+use crate::load::Caller;
+use crate::protocol::{Load, Round};
 use crate::raft::network::{Call, Link};
 
 const TAKEOVER_LOCKS: u32 = 10_000;

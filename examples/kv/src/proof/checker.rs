@@ -1,4 +1,4 @@
-//! Judges the locks that were acknowledged as durable. All clients are in one process, so their times are of one clock.
+//! Checks the locks that were acknowledged as durable. All clients are in one process, so their times come from one clock.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,9 +17,9 @@ pub(super) struct Holding {
     pub(super) acknowledged: Instant,
     /// When the client first sent the release, or the TTL after it had asked, if that is earlier.
     pub(super) until: Instant,
-    /// A leader said before `until` that it had ended.
+    /// A leader replied before `until` that it had ended.
     pub(super) is_lost: bool,
-    /// A leader said that it was live, after its release had been acknowledged as durable.
+    /// A leader replied that it was live, after its release had been acknowledged as durable.
     pub(super) is_revived: bool,
 }
 

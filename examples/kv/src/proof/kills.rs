@@ -149,7 +149,7 @@ async fn hold(client: &mut Client) -> Result<Vec<Holding>> {
     Ok(locks)
 }
 
-/// Holds locks until the run is over. After each kill, it checks that none has come back of those that it had released.
+/// Holds locks until the run is over. After each kill, it checks that no released lock has come back.
 async fn keep_holding(mut client: Client, progress: Arc<Progress>) -> Result<Vec<Holding>> {
     let (mut history, mut checked) = (Vec::new(), 0);
     while !progress.is_done.load(Relaxed) {
@@ -167,7 +167,7 @@ async fn keep_holding(mut client: Client, progress: Arc<Progress>) -> Result<Vec
     Ok(history)
 }
 
-/// Moves 1 between two accounts, without waiting for its locks before `prepare`. Notes it in `expected` if it commits.
+/// Moves 1 between two accounts, without waiting for its locks before `prepare`. Records it in `expected` if it commits.
 async fn transfer(client: &mut Client, expected: &mut [i64; ACCOUNTS.len()]) -> Result<bool> {
     let from = fastrand::usize(..ACCOUNTS.len() - 1);
     let (to, mut transaction) = (

@@ -1,4 +1,4 @@
-//! A [`Group`] as the state machine of `openraft`. It lives in memory: a restart reads its snapshot, and applies the log again.
+//! Adapts a [`StateMachine`] to `openraft`. The state lives in memory: a restart reads its snapshot, and applies the log again.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,14 +13,24 @@ use tokio::sync::Mutex;
 
 use super::log::{replace, seal, unseal};
 use super::types::Types;
-use crate::locks::Group;
-use crate::protocol::Entry;
+use crate::protocol::{Entry, Reply};
+
+/// The replicated state of one Raft group.
+pub(crate) trait StateMachine: Send + Sync {
+    /// Applies a committed entry of that Raft term. An error stops the process.
+    fn apply(&self, term: u64, entry: Entry) -> anyhow::Result<Reply>;
+
+    /// The applied state, for log compaction and for a replica that is far behind.
+    fn snapshot(&self) -> anyhow::Result<Bytes>;
+
+    fn restore(&self, snapshot: &[u8]) -> anyhow::Result<()>;
+}
 
 /// The last entry that a snapshot covers, and its bytes.
 pub(super) type Saved = (SnapshotMetaOf<Types>, Bytes);
 
 pub(crate) struct Machine {
-    group: Arc<Group>,
+    group: Arc<dyn StateMachine>,
     applied: SnapshotMetaOf<Types>,
     file: Arc<SnapshotFile>,
 }
@@ -47,7 +57,7 @@ impl SnapshotFile {
 }
 
 impl Machine {
-    pub(super) fn open(path: PathBuf, group: Arc<Group>) -> anyhow::Result<Self> {
+    pub(super) fn open(path: PathBuf, group: Arc<dyn StateMachine>) -> anyhow::Result<Self> {
         let (mut applied, mut content) = (SnapshotMetaOf::<Types>::default(), None);
         if path.try_exists()? {
             let bytes = std::fs::read(&path)?;

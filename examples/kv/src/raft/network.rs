@@ -20,8 +20,7 @@ use tokio::net::TcpStream;
 use super::Raft;
 use super::machine::Saved;
 use super::types::Types;
-use crate::proof::Round;
-use crate::protocol::Request;
+use crate::protocol::{Request, Round};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Call {

@@ -3,44 +3,18 @@
 //! A caller takes some locks, waits until all are durable, and releases them in one message. No release waits for the log. The
 //! contender's leader proposes all entries concurrently, so `openraft` batches them.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use futures_util::future::try_join_all;
-use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
 use crate::locks::Store;
-use crate::protocol::{Access, Action, Answer, Entry, Held, Refusal, Reply, Request};
-use crate::raft::Raft;
+use crate::protocol::{Access, Action, Answer, Contender, Held, Load, Refusal, Request, Round};
 
 const LENGTH: Duration = Duration::from_secs(2);
-
-/// The contender takes or releases a lock with a log entry of its own. It has no deadlines, modes, waiters or tokens.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Contender {
-    id: u64,
-    takes: bool,
-}
-
-impl Contender {
-    pub(crate) async fn propose(self, raft: &Raft, term: u64, key: &str) -> Reply {
-        let entry = Entry::Contender(key.into(), self);
-        raft.submit(term, entry, self.takes).await
-    }
-
-    pub(crate) fn apply(self, key: String, table: &mut HashMap<String, u64>) -> Reply {
-        match table.get(&key) {
-            Some(owner) if *owner != self.id => return Err(Refusal::Busy),
-            _ if self.takes => table.insert(key, self.id),
-            _ => table.remove(&key),
-        };
-        Ok(Answer::Token(self.id))
-    }
-}
 
 /// Where the requests come from.
 pub(crate) enum Caller {
@@ -50,22 +24,6 @@ pub(crate) enum Caller {
     Task(Arc<Store>),
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) enum Load {
-    /// That many locks in one message.
-    Together(u32),
-    /// That many locks one after the other, as a transaction takes them while it reads. The contender grants when it applies an
-    /// entry, so it waits for each. The journal waits once, at `prepare`.
-    InTurn(u32),
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Round {
-    pub(super) has_journal: bool,
-    pub(super) load: Load,
-    pub(super) callers: u64,
-}
-
 /// A request for a key of 40 bytes.
 fn request(owner: u64, number: u32, action: Action) -> Request {
     let key = format!("bank/europe/accounts/{owner:08}/{number:010}");
@@ -73,7 +31,7 @@ fn request(owner: u64, number: u32, action: Action) -> Request {
 }
 
 impl Caller {
-    pub(super) async fn call_all(
+    pub(crate) async fn call_all(
         &mut self,
         requests: Vec<Request>,
     ) -> Result<Vec<Answer>, Refusal> {
@@ -84,7 +42,7 @@ impl Caller {
     }
 
     /// Takes these locks durably, with one message. Returns the requests that release them.
-    pub(super) async fn acquire(
+    pub(crate) async fn acquire(
         &mut self,
         has_journal: bool,
         id: u64,
