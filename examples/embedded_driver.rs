@@ -36,7 +36,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     ];
     for (second, request) in log {
         clock.set(Timestamp::from_nanos(second * 1_000_000_000));
-        turn(&replica);
+        reclaim(&replica);
         serve(&replica, request);
     }
     Ok(())
@@ -65,12 +65,12 @@ fn run_loop(locks: &LockManager, inbox: &Receiver<Request>) {
             },
             (false, wait) => thread::sleep(wait.unwrap_or_default()),
         }
-        turn(locks);
+        reclaim(locks);
     }
 }
 
 /// Reclaims all leases that are due. Costs next to nothing if there are none.
-fn turn(locks: &LockManager) {
+fn reclaim(locks: &LockManager) {
     let expired = locks.advance();
     if expired > 0 {
         println!("  {expired} expired, {} left", locks.len());

@@ -1,5 +1,5 @@
 //! A payment that clients ask for again and again, and that is made once. The database keeps its outcome in the
-//! transaction that moves the money. A first attempt crashes half-way, and the next caller goes on with a higher token.
+//! transaction that moves the money. A first attempt crashes half-way, and the next caller continues with a higher token.
 
 use std::error::Error;
 use std::panic;

@@ -15,7 +15,7 @@ use tenure::{Fenced, LockManager, StaleToken};
 type Failure = Box<dyn Error + Send + Sync>;
 
 const TTL: Duration = Duration::from_millis(300);
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Only the leader may write to it. Each entry names its term.
 type Journal = Fenced<Vec<String>>;
@@ -34,7 +34,7 @@ fn paused(election: &Election, journal: &Journal, leads: &Barrier) -> Result<(),
     leadership.keep_alive()?;
     println!("1: is paused until its successor has written");
     let start = Instant::now();
-    while journal.highest() <= Some(leadership.token()) && start.elapsed() < PATIENCE {
+    while journal.highest() <= Some(leadership.token()) && start.elapsed() < TIMEOUT {
         thread::sleep(TTL / 10);
     }
     match write(journal, &leadership, "written late") {
@@ -50,7 +50,7 @@ fn paused(election: &Election, journal: &Journal, leads: &Barrier) -> Result<(),
 
 /// Waits for its turn, leads, and resigns.
 fn orderly(owner: u64, election: &Election, journal: &Journal) -> Result<(), Failure> {
-    let leadership = election.campaign(owner, TTL).wait_timeout(PATIENCE)?;
+    let leadership = election.campaign(owner, TTL).wait_timeout(TIMEOUT)?;
     println!("{owner}: leads, with token {}", leadership.token());
     for _ in 0..3 {
         write(journal, &leadership, "written")?;
@@ -66,7 +66,7 @@ fn orderly(owner: u64, election: &Election, journal: &Journal) -> Result<(), Fai
 fn follow(election: &Election) -> Result<Vec<u64>, Failure> {
     let (mut observer, mut leaders) = (election.observe(), vec![]);
     loop {
-        match observer.wait_timeout(PATIENCE)? {
+        match observer.wait_timeout(TIMEOUT)? {
             Some(leader) => {
                 println!(
                     "observer: {} leads, with token {}",

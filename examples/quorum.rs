@@ -1,4 +1,4 @@
-//! Three lock managers that know nothing of each other, and one lock that a majority of them grants. Clients write to a
+//! Three independent lock managers, and one lock that a majority of them grants. Clients write to a
 //! ledger that checks tokens, while one node after the other is stopped and started again.
 
 use std::error::Error;
@@ -93,7 +93,7 @@ fn main() -> Result<(), Failure> {
             thread::sleep(Duration::from_millis(300));
             let meanwhile = written.load(Ordering::Relaxed) - before;
             println!("node {number} is down: {meanwhile} writes meanwhile");
-            // Its leases are lost. It may come back when the last of them would be over.
+            // Its leases are lost. It may come back when the last of them would have expired.
             thread::sleep(TTL);
             machine.start(file)?;
         }

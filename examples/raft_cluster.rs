@@ -74,7 +74,7 @@ impl Node {
 
     /// Applies a committed entry. The index becomes the fencing token of a grant.
     ///
-    /// After an error the node must not go on to the next entry: other nodes may have applied this
+    /// After an error the node must not continue with the next entry: other nodes may have applied this
     /// one.
     fn apply(&mut self, index: u64, entry: &Entry) -> Result<Outcome> {
         Ok(self.replica.apply(&entry.command, entry.time, index)?)
@@ -228,7 +228,7 @@ fn main() -> Result<()> {
     assert_eq!(cluster.submit(Command::acquire(key, bob, ttl))?, held);
     println!("Bob is refused: Alice's lease has {remaining:?} left");
 
-    // If the crash has lost Alice's response, her retry tells her the token.
+    // If the crash has lost Alice's response, her retry returns the token.
     assert_eq!(cluster.submit(Command::acquire(key, alice, ttl))?, held);
     let renewal = cluster.submit(Command::renew(key, token, ttl))?;
     assert!(matches!(renewal, Outcome::Renewed { .. }));
@@ -248,7 +248,12 @@ fn main() -> Result<()> {
 
     cluster.start(0)?;
     let snapshot = cluster.leader()?.snapshot();
-    assert!(cluster.nodes.values().all(|node| node.snapshot() == snapshot));
+    assert!(
+        cluster
+            .nodes
+            .values()
+            .all(|node| node.snapshot() == snapshot)
+    );
     println!("node 0 restarts; all three replicas are equal, byte for byte");
     Ok(())
 }

@@ -39,7 +39,7 @@ enum Answer {
         retry_after: Duration,
     },
     Done,
-    /// The lease is over: the client has to stop writing, and to acquire the key again.
+    /// The lease has ended: the client has to stop writing, and to acquire the key again.
     Lost,
     Refused,
 }
@@ -81,7 +81,7 @@ impl Server {
         }
     }
 
-    fn tell(&self, request: Request) -> Answer {
+    fn call(&self, request: Request) -> Answer {
         let answer = self.handle("shard/7", request);
         println!("{request:?} -> {answer:?}");
         answer
@@ -97,26 +97,26 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build()?;
     let server = Server { locks };
 
-    let Answer::Granted { token: first } = server.tell(Request::Acquire { client: 1 }) else {
+    let Answer::Granted { token: first } = server.call(Request::Acquire { client: 1 }) else {
         return Err("the key should be free".into());
     };
     println!("-- the answer is lost, and the client asks again");
-    server.tell(Request::Acquire { client: 1 });
-    if let Answer::Busy { retry_after } = server.tell(Request::Acquire { client: 2 }) {
+    server.call(Request::Acquire { client: 1 });
+    if let Answer::Busy { retry_after } = server.call(Request::Acquire { client: 2 }) {
         println!("-- client 2 comes back within {retry_after:?}");
     }
 
     println!("-- the client renews after 8 s, then stalls");
     clock.advance(Duration::from_secs(8));
-    server.tell(Request::Renew { token: first });
+    server.call(Request::Renew { token: first });
     clock.advance(Duration::from_secs(10));
     server.locks.advance();
-    server.tell(Request::Acquire { client: 2 });
+    server.call(Request::Acquire { client: 2 });
 
     println!("-- it wakes up with its old token");
-    server.tell(Request::Validate { token: first });
-    server.tell(Request::Renew { token: first });
-    server.tell(Request::Release { token: first });
+    server.call(Request::Validate { token: first });
+    server.call(Request::Renew { token: first });
+    server.call(Request::Release { token: first });
 
     for holder in server.locks.iter() {
         let (owner, token) = (holder.owner, holder.token);
@@ -129,6 +129,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         "-- the operator evicts the holder: {:?}",
         server.locks.revoke("shard/7")?
     );
-    server.tell(Request::Acquire { client: 3 });
+    server.call(Request::Acquire { client: 3 });
     Ok(())
 }

@@ -13,15 +13,15 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 const SHARDS: usize = 8;
 const TTL: Duration = Duration::from_millis(400);
-const TURN: Duration = Duration::from_millis(20);
-const PATIENCE: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A shard: counts the writes that it accepted, and rejects those of former owners.
 type Shard = Fenced<u64>;
 
-/// How a worker is told to end.
+/// The signals that stop a worker.
 #[derive(Default)]
-struct Orders {
+struct Signals {
     leave: AtomicBool,
     /// The worker stops at once, without leaving the pool.
     die: AtomicBool,
@@ -34,11 +34,11 @@ struct World {
 }
 
 /// The loop of a worker.
-fn work(world: &World, worker: u64, orders: &Orders) -> Result<(), Failure> {
+fn work(world: &World, worker: u64, signals: &Signals) -> Result<(), Failure> {
     let mut member = world.pool.join(worker, TTL)?;
     println!("{worker}: joins");
-    while !orders.leave.load(Ordering::Relaxed) {
-        if orders.die.load(Ordering::Relaxed) {
+    while !signals.leave.load(Ordering::Relaxed) {
+        if signals.die.load(Ordering::Relaxed) {
             println!("{worker}: dies");
             std::mem::forget(member);
             return Ok(());
@@ -61,7 +61,7 @@ fn work(world: &World, worker: u64, orders: &Orders) -> Result<(), Failure> {
                 world.refused.fetch_add(1, Ordering::Relaxed);
             }
         }
-        thread::sleep(TURN);
+        thread::sleep(INTERVAL);
     }
     println!("{worker}: leaves");
     member.leave()?;
@@ -103,10 +103,10 @@ fn until_even(
             *before = owners;
             return Ok(());
         }
-        if start.elapsed() > PATIENCE {
-            return Err(format!("{workers:?} own {counts:?} after {PATIENCE:?}").into());
+        if start.elapsed() > TIMEOUT {
+            return Err(format!("{workers:?} own {counts:?} after {TIMEOUT:?}").into());
         }
-        thread::sleep(TURN / 4);
+        thread::sleep(INTERVAL / 4);
     }
 }
 
@@ -116,29 +116,29 @@ fn main() -> Result<(), Failure> {
         shards: (0..SHARDS).map(|_| Shard::default()).collect(),
         refused: AtomicU64::new(0),
     };
-    let orders: [Orders; 4] = Default::default();
+    let signals: [Signals; 4] = Default::default();
     let mut owners = vec![None; SHARDS];
     thread::scope(|scope| {
-        let (world, orders) = (&world, &orders);
-        let hire = |worker: u64| {
-            let orders = &orders[usize::try_from(worker).unwrap_or(0)];
-            scope.spawn(move || work(world, worker, orders))
+        let (world, signals) = (&world, &signals);
+        let start_worker = |worker: u64| {
+            let signals = &signals[usize::try_from(worker).unwrap_or(0)];
+            scope.spawn(move || work(world, worker, signals))
         };
         let run = |owners: &mut Vec<_>| -> Result<_, Failure> {
-            let mut threads = vec![hire(1), hire(2)];
+            let mut threads = vec![start_worker(1), start_worker(2)];
             until_even(&world.pool, &[1, 2], owners)?;
-            threads.push(hire(3));
+            threads.push(start_worker(3));
             until_even(&world.pool, &[1, 2, 3], owners)?;
-            orders[1].die.store(true, Ordering::Relaxed);
+            signals[1].die.store(true, Ordering::Relaxed);
             until_even(&world.pool, &[2, 3], owners)?;
-            orders[2].leave.store(true, Ordering::Relaxed);
+            signals[2].leave.store(true, Ordering::Relaxed);
             until_even(&world.pool, &[3], owners)?;
             Ok(threads)
         };
         let ran = run(&mut owners);
         // The threads have to end, even after an error.
-        for orders in orders {
-            orders.leave.store(true, Ordering::Relaxed);
+        for signals in signals {
+            signals.leave.store(true, Ordering::Relaxed);
         }
         for thread in ran? {
             thread.join().expect("no panic")?;

@@ -5,7 +5,7 @@
 //! prevents it: a transfer waits only for younger ones, and otherwise begins again.
 //!
 //! A teller coordinates its transfer by an id. It ends the transfer on the nodes that have granted its locks, and does not
-//! care whether they are still there. The takeover from the dead node takes a term, 10 s.
+//! care whether they are still there. The takeover from the dead node takes 10 s, the term of its authority lease.
 //!
 //! The nodes run in one process, so a call of another node stands for a request over the network. For several
 //! machines, replace the `Memory` store by `Etcd` or `Postgres`.
@@ -109,10 +109,10 @@ impl Locks<'_> {
         }
     }
 
-    /// Frees all locks, and goes on under a new id.
+    /// Frees all locks, and continues under a new id.
     fn abort(&mut self) {
         while let Some((_, (node, _))) = self.parts.pop_first() {
-            // The call goes on without its answer.
+            // The abort takes effect although its future is dropped.
             drop(node.transaction_by_id(self.id, TTL).abort());
         }
         self.id = HolderId::new(self.id.owner(), self.bank.begun.fetch_add(1, Relaxed));
@@ -228,12 +228,12 @@ async fn operate(bank: Arc<Bank>, store_of_c: Memory) -> Result<(), Failure> {
     bank.report("split in three", &a).await;
 
     // The shard of account 2,000 moves twice in the middle of a transfer, which goes through.
-    let journey = async {
+    let migration = async {
         for (span, address) in [(&low, "a"), (&middle, "b"), (&high, "b"), (&high, "c")] {
             a.move_shard(span, address).await.expect("all nodes are up");
         }
     };
-    let moved = bank.transfer(100, (2_000, 2_001), journey).await?;
+    let moved = bank.transfer(100, (2_000, 2_001), migration).await?;
     bank.report("moved with their locks", &a).await;
 
     // Node c dies in the middle of a transfer, whose teller is paused until another one has the accounts.

@@ -1,21 +1,23 @@
-//! What a subscriber of `tracing` is told. I10: it is code of the user's, and may use the manager.
+//! The events that a subscriber of `tracing` receives. I10: it is user code, and may use the
+//! manager.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use tenure::{LockManager, ManualClock};
+use tenure::LockManager;
+use tenure_test_support::setup::{manual_with, pass};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Looks at the manager when it is told something.
-struct Looks(Arc<LockManager>, AtomicBool);
+/// A subscriber that passes each event to a function.
+struct OnEvent<F>(F);
 
-impl Subscriber for Looks {
+impl<F: Fn(&Event<'_>) + 'static> Subscriber for OnEvent<F> {
     fn enabled(&self, _: &Metadata<'_>) -> bool {
         true
     }
@@ -24,10 +26,8 @@ impl Subscriber for Looks {
     }
     fn record(&self, _: &Id, _: &Record<'_>) {}
     fn record_follows_from(&self, _: &Id, _: &Id) {}
-    fn event(&self, _: &Event<'_>) {
-        if !self.1.swap(true, Ordering::SeqCst) {
-            assert!(self.0.holder("k").is_some());
-        }
+    fn event(&self, event: &Event<'_>) {
+        (self.0)(event);
     }
     fn enter(&self, _: &Id) {}
     fn exit(&self, _: &Id) {}
@@ -41,7 +41,12 @@ fn a_subscriber_may_use_the_manager() {
             .build()
             .expect("in order"),
     );
-    let subscriber = Looks(Arc::clone(&manager), AtomicBool::new(false));
+    let (observed, has_run) = (Arc::clone(&manager), AtomicBool::new(false));
+    let subscriber = OnEvent(move |_: &Event<'_>| {
+        if !has_run.swap(true, Ordering::SeqCst) {
+            assert!(observed.holder("k").is_some());
+        }
+    });
     tracing::subscriber::set_global_default(subscriber).expect("the first");
     let (done, is_done) = mpsc::channel();
     thread::spawn(move || {
@@ -56,7 +61,7 @@ fn a_subscriber_may_use_the_manager() {
 }
 
 /// The fields of an event as text.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Fields(BTreeMap<&'static str, String>);
 
 impl Visit for Fields {
@@ -68,55 +73,33 @@ impl Visit for Fields {
     }
 }
 
-/// Writes down what it is told.
-#[derive(Clone, Default)]
-struct Writes(Arc<Mutex<Vec<(Level, Fields)>>>);
-
-impl Subscriber for Writes {
-    fn enabled(&self, _: &Metadata<'_>) -> bool {
-        true
-    }
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-    fn event(&self, event: &Event<'_>) {
+#[test]
+fn a_subscriber_gets_every_change_and_a_warning_when_renewals_stop() {
+    let (ms, (sender, events)) = (Duration::from_millis(1), mpsc::channel());
+    let subscriber = OnEvent(move |event: &Event<'_>| {
         let mut fields = Fields::default();
         event.record(&mut fields);
         assert_eq!(event.metadata().target(), "tenure");
-        let told = (*event.metadata().level(), fields);
-        self.0.lock().expect("no panic").push(told);
-    }
-    fn enter(&self, _: &Id) {}
-    fn exit(&self, _: &Id) {}
-}
-
-#[test]
-fn a_subscriber_is_told_of_every_change_and_warned_of_what_is_rare() {
-    let (ms, writes) = (Duration::from_millis(1), Writes::default());
-    let token = tracing::subscriber::with_default(writes.clone(), || {
-        let clock = ManualClock::new();
-        let built = LockManager::builder()
-            .clock(clock.clone())
-            .driver(false)
-            .introspection(true)
-            .build();
-        let manager = built.expect("in order");
+        sender
+            .send((*event.metadata().level(), fields))
+            .expect("the receiver is alive");
+    });
+    let token = tracing::subscriber::with_default(subscriber, || {
+        let (manager, clock) = manual_with(LockManager::builder().introspection(true));
         let kept = manager.acquire("k", 7, 9 * ms).auto_renew(10 * ms);
         let kept = kept.try_now().expect("free");
-        for _ in 0..11 {
-            clock.advance(ms);
-            manager.advance();
-        }
+        pass(&manager, &clock, 11);
         assert!(!kept.is_live());
         kept.token().to_string()
     });
-    let told = writes.0.lock().expect("no panic");
+    let events: Vec<_> = events.try_iter().collect();
     let (warnings, changes): (Vec<_>, Vec<_>) =
-        told.iter().partition(|(level, _)| *level == Level::WARN);
+        events.iter().partition(|(level, _)| *level == Level::WARN);
     let field = |fields: &Fields, name| fields.0.get(name).cloned().unwrap_or_default();
-    let kinds: Vec<_> = changes.iter().map(|change| field(&change.1, "kind")).collect();
+    let kinds: Vec<_> = changes
+        .iter()
+        .map(|change| field(&change.1, "kind"))
+        .collect();
     assert_eq!(
         kinds,
         ["granted", "renewed", "given_up", "expired", "reclaimed"]

@@ -1,9 +1,10 @@
-//! Any bytes, as a checkpoint in each form that can be read: what is read is written as it was, and can be
-//! restored, or is refused with a reason; and what is restored has the leases, and goes on.
+//! Any bytes, as a checkpoint in each readable form. A checkpoint that parses is written back
+//! unchanged, and is restored or refused with a reason. A restored manager has its leases, and
+//! works.
 //!
-//! Most inputs are contents of the right shape with any values in them, some of them with bytes changed after
-//! that, under a checksum that was made of them. An input that begins as a checkpoint does is one, of any format, and
-//! gets its checksum anew.
+//! Most inputs are contents of the right shape with arbitrary values and a correct checksum; some
+//! have bytes changed before the checksum is computed. An input that begins with the magic bytes is
+//! a checkpoint of any format, and gets a new checksum.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run checkpoint -- -max_total_time=60`
 
@@ -26,32 +27,31 @@ mod spaces;
 
 #[derive(Arbitrary, Debug)]
 enum Input {
-    /// As they are, in all forms.
+    /// Unchanged bytes, read in each form.
     Raw(Vec<u8>),
     /// The content of the binary form, under its checksum.
-    Sealed(Vec<u8>, Plan),
-    Made(Content, Vec<(u16, u8)>, Plan),
+    Sealed(Vec<u8>, RestoreOptions),
+    Generated(Content, Vec<(u16, u8)>, RestoreOptions),
 }
 
-/// How it is restored.
 #[derive(Arbitrary, Clone, Copy, Debug)]
-struct Plan {
+struct RestoreOptions {
     grace: Option<u64>,
     max_keys: Option<u8>,
-    /// A manager whose clock says something else.
+    /// The time of the manager's clock, if it differs from the checkpoint's.
     now: Option<u64>,
-    /// With the tick of the checkpoint, so that what is restored is the same.
+    /// With the tick of the checkpoint, so that no time is rounded.
     same_tick: bool,
 }
 
-const AS_IT_WAS: Plan = Plan {
+const UNCHANGED: RestoreOptions = RestoreOptions {
     grace: None,
     max_keys: None,
     now: None,
     same_tick: true,
 };
 
-/// The same shape as that of the crate's.
+/// The same layout as the crate's `Content`.
 #[derive(Arbitrary, Debug, Serialize)]
 struct Content {
     format: u32,
@@ -61,12 +61,12 @@ struct Content {
     floor: u64,
     log: Option<Log>,
     leases: Vec<Saved>,
-    kept: Vec<Kept>,
+    kept: Vec<SavedDelay>,
     #[serde(skip)]
     repair: Repair,
 }
 
-/// What is put right, so that there is a chance that the rest is read.
+/// The parts that are made valid, so that parsing can reach the rest.
 #[derive(Arbitrary, Debug)]
 struct Repair {
     /// All but the leases.
@@ -86,14 +86,14 @@ struct Saved {
     key: Name,
     owner: u64,
     token: u64,
-    mode: Way,
+    mode: SavedMode,
     entries: u32,
     remaining: u64,
-    terms: Option<Terms>,
+    terms: Option<SavedOptions>,
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug, Default, PartialEq, Serialize)]
-struct Terms {
+struct SavedOptions {
     lock_delay: u64,
     min_hold: u64,
     max_hold: Option<u64>,
@@ -107,7 +107,7 @@ struct Renewal {
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug, Serialize)]
-struct Kept {
+struct SavedDelay {
     key: Name,
     remaining: u64,
 }
@@ -135,13 +135,13 @@ impl Serialize for Name {
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize)]
-enum Way {
+enum SavedMode {
     Exclusive,
     Shared,
     Permit { of: u32 },
 }
 
-/// The longest that anything may last.
+/// The longest valid duration, in nanoseconds.
 const LONGEST: u64 = 1 << 62;
 const MAX_FLOOR: u64 = (1 << 63) - 1 - (1 << 55);
 
@@ -163,10 +163,10 @@ impl Content {
                 lease.token = (lease.token % floor + 1).max(number as u64 + 1).min(floor);
                 lease.entries = lease.entries.max(1);
                 lease.remaining = lease.remaining.clamp(1, LONGEST);
-                if let Way::Permit { of } = &mut lease.mode {
+                if let SavedMode::Permit { of } = &mut lease.mode {
                     *of = 1 + *of % ((1 << 30) - 1);
                 }
-                lease.terms = lease.terms.filter(|terms| *terms != Terms::default());
+                lease.terms = lease.terms.filter(|terms| *terms != SavedOptions::default());
                 if let Some(terms) = &mut lease.terms {
                     if let Some(renewal) = &mut terms.renewal {
                         renewal.ttl = renewal.ttl.clamp(1, LONGEST);
@@ -186,11 +186,11 @@ impl Content {
         if self.repair.order {
             self.leases.sort_by_key(|lease| (lease.key.raw(), lease.token));
             self.leases.dedup_by_key(|lease| (lease.key.raw(), lease.token));
-            // Of each key, those that go with its first.
+            // Keeps the leases of each key that are compatible with its first one.
             let mut first: Option<Saved> = None;
             self.leases.retain(|lease| match first {
                 Some(one) if one.key.raw() == lease.key.raw() => {
-                    one.mode == lease.mode && one.mode != Way::Exclusive
+                    one.mode == lease.mode && one.mode != SavedMode::Exclusive
                 }
                 _ => {
                     first = Some(*lease);
@@ -218,7 +218,7 @@ fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
 fuzz_target!(|bytes: &[u8]| {
     if bytes.starts_with(b"tenureCP") {
         let file = with_checksum(bytes[..bytes.len() - 8].to_vec());
-        let _ = Checkpoint::from_bytes(&file).map(|checkpoint| restore(&checkpoint, AS_IT_WAS));
+        let _ = Checkpoint::from_bytes(&file).map(|checkpoint| restore(&checkpoint, UNCHANGED));
     } else if let Ok(input) = Input::arbitrary_take_rest(Unstructured::new(bytes)) {
         read(input);
     }
@@ -227,15 +227,15 @@ fuzz_target!(|bytes: &[u8]| {
 fn read(input: Input) {
     match input {
         Input::Raw(bytes) => {
-            let plan = AS_IT_WAS;
-            let _ = Checkpoint::from_bytes(&bytes).map(|checkpoint| restore(&checkpoint, plan));
-            let _ = postcard::from_bytes::<Checkpoint>(&bytes).map(|checkpoint| restore(&checkpoint, plan));
-            let _ = serde_json::from_slice::<Checkpoint>(&bytes).map(|checkpoint| restore(&checkpoint, plan));
+            let options = UNCHANGED;
+            let _ = Checkpoint::from_bytes(&bytes).map(|checkpoint| restore(&checkpoint, options));
+            let _ = postcard::from_bytes::<Checkpoint>(&bytes).map(|checkpoint| restore(&checkpoint, options));
+            let _ = serde_json::from_slice::<Checkpoint>(&bytes).map(|checkpoint| restore(&checkpoint, options));
         }
-        Input::Sealed(content, plan) => {
-            let _ = Checkpoint::from_bytes(&sealed(&content)).map(|checkpoint| restore(&checkpoint, plan));
+        Input::Sealed(content, options) => {
+            let _ = Checkpoint::from_bytes(&sealed(&content)).map(|checkpoint| restore(&checkpoint, options));
         }
-        Input::Made(content, changes, plan) => {
+        Input::Generated(content, changes, options) => {
             let content = content.repaired();
             let mut bytes = postcard::to_allocvec(&content).expect("a vector has room");
             let changed = !changes.is_empty();
@@ -246,7 +246,7 @@ fn read(input: Input) {
             }
             let read = Checkpoint::from_bytes(&sealed(&bytes));
             if changed {
-                // Without the checksum anew, a change of the file is seen.
+                // With the old checksum, the change is detected.
                 let whole = sealed(&postcard::to_allocvec(&content).expect("a vector has room"));
                 let mut torn = whole.clone();
                 let body = 12..12 + bytes.len();
@@ -257,26 +257,26 @@ fn read(input: Input) {
             } else {
                 let repair = &content.repair;
                 if repair.frame && repair.leases && repair.order && content.log.is_none() {
-                    assert!(permits_are_few(&content) || read.is_ok(), "{read:?}");
+                    assert!(exceeds_permits(&content) || read.is_ok(), "{read:?}");
                 }
             }
-            let _ = read.map(|checkpoint| restore(&checkpoint, plan));
+            let _ = read.map(|checkpoint| restore(&checkpoint, options));
         }
     }
 }
 
-/// Whether a key may have more permits out than it has; which of them counts is the crate's matter.
-fn permits_are_few(content: &Content) -> bool {
+/// Whether a key has more leases than one of its permits allows. The crate may refuse that.
+fn exceeds_permits(content: &Content) -> bool {
     let mut out: BTreeMap<u128, u32> = BTreeMap::new();
     for lease in &content.leases {
         *out.entry(lease.key.raw()).or_default() += 1;
     }
-    let few = |lease: &Saved| matches!(lease.mode, Way::Permit { of } if of < out[&lease.key.raw()]);
-    content.leases.iter().any(few)
+    let exceeds = |lease: &Saved| matches!(lease.mode, SavedMode::Permit { of } if of < out[&lease.key.raw()]);
+    content.leases.iter().any(exceeds)
 }
 
-/// A checkpoint that was read, from wherever.
-fn restore(checkpoint: &Checkpoint, plan: Plan) {
+/// Checks a checkpoint that has parsed, in whichever form.
+fn restore(checkpoint: &Checkpoint, options: RestoreOptions) {
     let bytes = checkpoint.to_bytes();
     assert_eq!(Checkpoint::from_bytes(&bytes).as_ref(), Ok(checkpoint));
     let text = serde_json::to_string(checkpoint).expect("it can be written");
@@ -285,7 +285,7 @@ fn restore(checkpoint: &Checkpoint, plan: Plan) {
     assert_eq!(read.to_bytes(), bytes, "equal checkpoints are equal bytes");
     assert!(format!("{checkpoint:?}").len() < 500);
 
-    as_manager(checkpoint, plan);
+    as_manager(checkpoint, options);
     match Replica::from_checkpoint(checkpoint) {
         Ok(replica) => as_replica(checkpoint, replica),
         Err(RestoreError::NotOfAReplica) => assert_eq!(checkpoint.last_applied(), None),
@@ -293,36 +293,36 @@ fn restore(checkpoint: &Checkpoint, plan: Plan) {
     }
 }
 
-/// Any manager can count so far.
-const MUCH: Duration = Duration::from_nanos(1 << 60);
+/// Every manager can represent this duration.
+const ALWAYS_IN_RANGE: Duration = Duration::from_nanos(1 << 60);
 
-/// That of the manager that is made.
-fn tick_of(checkpoint: &Checkpoint, plan: Plan) -> Duration {
+/// The tick of the restored manager.
+fn tick_of(checkpoint: &Checkpoint, options: RestoreOptions) -> Duration {
     let default = Duration::from_millis(1);
-    if plan.same_tick { checkpoint.tick() } else { default }
+    if options.same_tick { checkpoint.tick() } else { default }
 }
 
-fn as_manager(checkpoint: &Checkpoint, plan: Plan) {
+fn as_manager(checkpoint: &Checkpoint, options: RestoreOptions) {
     let clock = ManualClock::new();
-    // At most there, so that there is some time left.
-    let now = plan.now.map_or(checkpoint.now().as_nanos(), |now| now >> 1);
+    // Capped, so that the clock can still advance.
+    let now = options.now.map_or(checkpoint.now().as_nanos(), |now| now >> 1);
     clock.set(Timestamp::from_nanos(now.min(u64::MAX >> 1)));
     let mut builder = LockManager::builder().clock(clock.clone()).driver(false);
-    if plan.same_tick {
+    if options.same_tick {
         builder = builder.tick(checkpoint.tick()).min_ttl(checkpoint.tick());
     }
-    if let Some(most) = plan.max_keys {
+    if let Some(most) = options.max_keys {
         builder = builder.max_keys(usize::from(most) + 1);
     }
-    let grace = Duration::from_nanos(plan.grace.unwrap_or(0));
+    let grace = Duration::from_nanos(options.grace.unwrap_or(0));
     let restored = builder.restore_with_grace(checkpoint, grace);
     let locks = match restored {
         Ok(locks) => locks,
         Err(RestoreError::TooLong { .. }) => {
-            // Some 2^42 ticks and 2^64 ns can be counted, from when the manager was made.
-            let much = tick_of(checkpoint, plan).saturating_mul(1 << 30).min(MUCH);
+            // A manager can represent about 2^42 ticks and 2^64 ns from its creation.
+            let in_range = tick_of(checkpoint, options).saturating_mul(1 << 30).min(ALWAYS_IN_RANGE);
             let mut left = checkpoint.leases().map(|saved| saved.remaining);
-            assert!(left.any(|left| left.saturating_add(grace) > much), "not too long");
+            assert!(left.any(|left| left.saturating_add(grace) > in_range), "not too long");
             return;
         }
         Err(RestoreError::Build(error)) => {
@@ -331,7 +331,7 @@ fn as_manager(checkpoint: &Checkpoint, plan: Plan) {
         }
         Err(error) => panic!("{error:?} of a good checkpoint"),
     };
-    // More than `max_keys` are kept as well.
+    // Leases beyond `max_keys` are restored too.
     assert_eq!(locks.len(), checkpoint.len());
     let tick = locks.tick();
     for saved in checkpoint.leases() {
@@ -342,14 +342,14 @@ fn as_manager(checkpoint: &Checkpoint, plan: Plan) {
         let rounded = least..least.saturating_add(tick);
         assert!(rounded.contains(&holder.remaining), "{holder:?}, not {least:?}");
     }
-    if plan.same_tick && grace.is_zero() {
+    if options.same_tick && grace.is_zero() {
         let mut saved: Vec<_> = checkpoint.leases().map(|lease| (lease.key, lease.token)).collect();
         let mut again: Vec<_> = locks.iter().map(|lease| (lease.key, lease.token)).collect();
         saved.sort_unstable();
         again.sort_unstable();
         assert_eq!(saved, again);
     }
-    // I2, of a key of the checkpoint as of any other.
+    // I2, for the keys of the checkpoint and for a new one.
     let floor = checkpoint.floor().map_or(0, FencingToken::get);
     let keys = checkpoint.leases().map(|lease| lease.key).take(8);
     for key in keys.chain([Key::from_raw(u128::MAX)]) {
@@ -358,9 +358,9 @@ fn as_manager(checkpoint: &Checkpoint, plan: Plan) {
         }
     }
     let _transactions = spaces::resume_each(&locks);
-    use_it(&locks, checkpoint);
+    use_leases(&locks, checkpoint);
     spaces::replace_each(&locks, checkpoint.floor());
-    // What is left ends in time.
+    // Lets the remaining leases expire.
     for _ in 0..64 {
         let Some(next) = locks.next_wakeup() else {
             break;
@@ -371,8 +371,8 @@ fn as_manager(checkpoint: &Checkpoint, plan: Plan) {
     let _ = locks.checkpoint().to_bytes();
 }
 
-/// Some of all that can be done with leases by their tokens.
-fn use_it(locks: &LockManager, checkpoint: &Checkpoint) {
+/// Runs some of the operations by token.
+fn use_leases(locks: &LockManager, checkpoint: &Checkpoint) {
     for (number, saved) in checkpoint.leases().enumerate().take(24) {
         let (key, token) = (saved.key, saved.token);
         match number % 5 {
@@ -383,7 +383,7 @@ fn use_it(locks: &LockManager, checkpoint: &Checkpoint) {
             1 => {
                 let before = locks.holders(key).len();
                 assert_eq!(locks.release(key, token), Ok(()));
-                // Entered more than once, it goes on.
+                // A lease with several entries outlasts one release.
                 assert!(locks.holders(key).len() + 1 >= before);
             }
             2 if saved.mode == Mode::Exclusive => {

@@ -1,4 +1,4 @@
-//! Any arguments of the program: they are read, and then they are within their limits, or the user gets an error.
+//! Any arguments of the program: they parse and are within their limits, or the user gets an error.
 //! No command is run.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run command_line -- -max_total_time=60 -dict=fuzz/dictionaries/command_line`
@@ -34,13 +34,13 @@ fuzz_target!(|data: &[u8]| {
     match cli::read([program].into_iter().chain(arguments)) {
         Ok(command) => check(&command),
         Err(error) => {
-            let told = error.render().to_string();
-            assert!(!told.trim().is_empty(), "the error has no text");
+            let message = error.render().to_string();
+            assert!(!message.trim().is_empty(), "the error has no text");
             let asked = matches!(
                 error.kind(),
                 ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
             );
-            assert_eq!(error.exit_code(), if asked { 0 } else { 2 }, "{told}");
+            assert_eq!(error.exit_code(), if asked { 0 } else { 2 }, "{message}");
         }
     }
 });

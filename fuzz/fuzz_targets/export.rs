@@ -1,4 +1,4 @@
-//! Any bytes, as the export of a shard: what is read is written as it was, and is imported or refused with a reason. A
+//! Any bytes, as the export of a shard: an export that parses is written back unchanged, and is imported or refused with a reason. A
 //! refused export changes nothing. An imported one has its leases, can move again, and leaves other shards alone.
 //!
 //! The first byte of an input chooses the node. The rest is an export, which gets that node's fingerprint and a checksum.
@@ -145,7 +145,7 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
     move_on(node, export, options);
 }
 
-/// What a node exports, the next one imports. Nothing is left behind.
+/// The next node imports the node's export. Nothing is left behind.
 fn move_on(node: &Node, first: &Export, options: u8) {
     let (span, epoch) = (first.span(), first.epoch() + 1);
     node.freeze(span).expect("it is open");

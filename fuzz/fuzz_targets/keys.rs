@@ -1,5 +1,5 @@
-//! Any names as keys: equal names are equal keys, whatever type they come as; different ones that are exact
-//! are different keys; and a key is written, read and printed as it should be.
+//! Any names as keys. Equal names give equal keys, whatever their type, and different names give
+//! different keys. A key survives serialization, and prints as its name.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run keys -- -max_total_time=60`
 
@@ -17,7 +17,7 @@ enum Name {
     Bytes(Vec<u8>),
 }
 
-/// What a name is, as far as keys go.
+/// The part of a name that decides its key.
 #[derive(Debug, PartialEq)]
 enum Identity {
     Number(i128),
@@ -40,7 +40,7 @@ impl Name {
         }
     }
 
-    /// By all ways there are to it, which agree.
+    /// Converts the name through each type that can hold it. All keys must be equal.
     fn key(&self, seed: &HashSeed) -> Key {
         match self {
             Self::Signed(number) => {
@@ -75,7 +75,7 @@ impl Name {
     }
 }
 
-fn written_as_read(key: Key) {
+fn assert_round_trip(key: Key) {
     assert_eq!(Key::from_raw(key.as_raw()), key);
     let bytes = postcard::to_allocvec(&key).expect("a vector has room");
     assert_eq!(postcard::from_bytes(&bytes), Ok(key));
@@ -92,12 +92,13 @@ fuzz_target!(|input: (u128, Name, Name, u128, Vec<u8>)| {
     let names = [&one, &other].map(Name::identity);
     let [first, second] = &names;
     match (first, second) {
-        // Of long names 127 bits of a hash are kept: they may coincide, and are not seen to.
+        // A long name keeps 127 bits of its hash. A collision is possible, but too unlikely to
+        // occur.
         _ if first == second => assert_eq!(keys[0], keys[1]),
         _ => assert_ne!(keys[0], keys[1], "{one:?} and {other:?}"),
     }
     for (name, key) in names.iter().zip(keys) {
-        written_as_read(key);
+        assert_round_trip(key);
         match name {
             Identity::Number(number) => assert_eq!(key.to_string(), number.to_string()),
             Identity::Short(bytes) => {
@@ -114,17 +115,17 @@ fuzz_target!(|input: (u128, Name, Name, u128, Vec<u8>)| {
             }
         }
     }
-    written_as_read(Key::from_raw(raw));
-    // Whatever is read is written, and read again.
+    assert_round_trip(Key::from_raw(raw));
+    // Each value that parses survives a round trip.
     if let Ok(key) = serde_json::from_slice::<Key>(&bytes) {
-        written_as_read(key);
+        assert_round_trip(key);
     }
     if let Ok(seed) = serde_json::from_slice::<HashSeed>(&bytes) {
         let text = serde_json::to_string(&seed).expect("it can be written");
         assert_eq!(serde_json::from_str::<HashSeed>(&text).expect(&text), seed);
     }
     if let Ok((key, rest)) = postcard::take_from_bytes::<Key>(&bytes) {
-        written_as_read(key);
+        assert_round_trip(key);
         assert!(rest.len() < bytes.len());
     }
 });

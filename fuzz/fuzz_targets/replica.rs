@@ -1,5 +1,5 @@
-//! Any log: what is read as a command or an outcome is written as it was; and replicas with different pasts
-//! that apply the same commands at the same times give the same outcomes and checkpoints.
+//! Any log. Commands and outcomes survive a round trip. Replicas with different histories that
+//! apply the same commands at the same times give the same outcomes and checkpoints.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run replica -- -max_total_time=60`
 
@@ -21,34 +21,34 @@ const SEED: HashSeed = HashSeed::new(0x5eed);
 enum Input {
     /// Bytes that are read as commands, and times and indices between them.
     Read(u8, Vec<u8>),
-    Made(u8, Vec<Step>),
+    Generated(u8, Vec<Step>),
     /// Bytes that are read as outcomes.
     Outcomes(Vec<u8>),
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
 enum Step {
-    /// So long after the last, or before it.
-    Command(Asked, i32),
-    /// Far from the last.
-    Leap(Asked, u64),
+    /// A command at this offset from the previous time.
+    Command(AnyCommand, i32),
+    /// A command long after the previous one.
+    Jump(AnyCommand, u64),
     /// Entries of the log that are no commands.
     Skip(u8),
-    /// The second one is made anew from the bytes of a checkpoint.
+    /// The second replica is rebuilt from the bytes of a checkpoint.
     Restore,
-    /// The second one is looked at, which changes nothing.
-    Look(u8),
-    /// One that was applied before.
-    Again(u8),
+    /// The second replica is queried, which changes nothing.
+    Query(u8),
+    /// A log index that was applied before.
+    Repeat(u8),
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
-enum Asked {
+enum AnyCommand {
     Acquire {
         key: u8,
         owner: u8,
         ttl: Length,
-        mode: Way,
+        mode: AnyMode,
         reentrant: bool,
         lock_delay: Option<Length>,
         min_hold: Option<Length>,
@@ -69,7 +69,7 @@ enum Length {
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
-enum Way {
+enum AnyMode {
     Exclusive,
     Shared,
     Permit(u8),
@@ -86,10 +86,10 @@ impl Length {
     }
 }
 
-/// Replicas with different pasts.
+/// Two replicas with different histories.
 struct Pair {
-    lives: Replica,
-    anew: Replica,
+    original: Replica,
+    restored: Replica,
     index: u64,
     time: u64,
     granted: Vec<(Key, FencingToken)>,
@@ -101,8 +101,8 @@ impl Pair {
         let options = ReplicaOptions::new().max_leases(most);
         let replica = || Replica::with_options(SEED, options).expect("in range");
         Self {
-            lives: replica(),
-            anew: replica(),
+            original: replica(),
+            restored: replica(),
             index: 0,
             time: 0,
             granted: vec![],
@@ -110,22 +110,22 @@ impl Pair {
     }
 
     fn apply(&mut self, command: &Command) {
-        written_as_read(command);
+        assert_round_trip(command);
         self.index += 1;
         let now = Timestamp::from_nanos(self.time);
-        let told = self.lives.apply(command, now, self.index);
-        assert_eq!(told, self.anew.apply(command, now, self.index), "{command:?}");
-        let told = told.expect("there is memory, and the index is the next");
-        written_as_read(&told);
-        if let Outcome::Granted { token, .. } = told {
+        let result = self.original.apply(command, now, self.index);
+        assert_eq!(result, self.restored.apply(command, now, self.index), "{command:?}");
+        let result = result.expect("there is memory, and the index is the next");
+        assert_round_trip(&result);
+        if let Outcome::Granted { token, .. } = result {
             assert_eq!(token.get(), self.index, "the token is the log index");
             if let Command::Acquire { key, .. } | Command::Upgrade { key, .. } = *command {
                 self.granted.push((key, token));
             }
         }
-        assert_eq!(self.lives.now(), self.anew.now());
-        assert_eq!(self.lives.last_applied(), self.anew.last_applied());
-        assert_eq!(self.lives.checkpoint(), self.anew.checkpoint());
+        assert_eq!(self.original.now(), self.restored.now());
+        assert_eq!(self.original.last_applied(), self.restored.last_applied());
+        assert_eq!(self.original.checkpoint(), self.restored.checkpoint());
     }
 
     fn pick(&self, at: u8) -> (Key, FencingToken) {
@@ -135,10 +135,10 @@ impl Pair {
         picked.unwrap_or((Key::from_raw(u128::from(at % 4)), FencingToken::MIN))
     }
 
-    fn command(&self, asked: Asked) -> Command {
+    fn command(&self, asked: AnyCommand) -> Command {
         let few = |number: u8| Key::from_raw(u128::from(number % 4));
         match asked {
-            Asked::Acquire {
+            AnyCommand::Acquire {
                 key,
                 owner,
                 ttl,
@@ -151,36 +151,36 @@ impl Pair {
                 owner: OwnerId(u64::from(owner % 3)),
                 ttl: ttl.get(),
                 mode: match mode {
-                    Way::Exclusive => Mode::Exclusive,
-                    Way::Shared => Mode::Shared,
-                    Way::Permit(of) => Mode::Permit {
+                    AnyMode::Exclusive => Mode::Exclusive,
+                    AnyMode::Shared => Mode::Shared,
+                    AnyMode::Permit(of) => Mode::Permit {
                         of: u32::from(of % 4),
                     },
-                    Way::Permits(of) => Mode::Permit { of },
+                    AnyMode::Permits(of) => Mode::Permit { of },
                 },
                 reentrant,
                 lock_delay: lock_delay.map_or(Duration::ZERO, Length::get),
                 min_hold: min_hold.map_or(Duration::ZERO, Length::get),
             },
-            Asked::Renew(at, ttl) => {
+            AnyCommand::Renew(at, ttl) => {
                 let (key, token) = self.pick(at);
                 Command::renew(key, token, ttl.get())
             }
-            Asked::Release(at) => {
+            AnyCommand::Release(at) => {
                 let (key, token) = self.pick(at);
                 Command::release(key, token)
             }
-            Asked::Revoke(number) => Command::Revoke { key: few(number) },
-            Asked::Upgrade(at, ttl) => {
+            AnyCommand::Revoke(number) => Command::Revoke { key: few(number) },
+            AnyCommand::Upgrade(at, ttl) => {
                 let (key, token) = self.pick(at);
                 let ttl = ttl.get();
                 Command::Upgrade { key, token, ttl }
             }
-            Asked::Downgrade(at) => {
+            AnyCommand::Downgrade(at) => {
                 let (key, token) = self.pick(at);
                 Command::Downgrade { key, token }
             }
-            Asked::Advance => Command::Advance,
+            AnyCommand::Advance => Command::Advance,
         }
     }
 
@@ -192,40 +192,40 @@ impl Pair {
                 self.time = self.time.saturating_add_signed(after);
                 self.apply(&self.command(asked));
             }
-            Step::Leap(asked, to) => {
+            Step::Jump(asked, to) => {
                 // By any power of two.
                 self.time = self.time.saturating_add(to >> (to % 64));
                 self.apply(&self.command(asked));
             }
             Step::Skip(entries) => self.index += u64::from(entries),
             Step::Restore => {
-                let bytes = self.lives.checkpoint().to_bytes();
+                let bytes = self.original.checkpoint().to_bytes();
                 let read = Checkpoint::from_bytes(&bytes).expect("it was written so");
-                self.anew = Replica::from_checkpoint(&read).expect("it is of a replica");
-                assert_eq!(self.anew.checkpoint().to_bytes(), bytes);
+                self.restored = Replica::from_checkpoint(&read).expect("it is of a replica");
+                assert_eq!(self.restored.checkpoint().to_bytes(), bytes);
             }
-            Step::Look(number) => {
+            Step::Query(number) => {
                 let key = Key::from_raw(u128::from(number % 4));
-                let _ = (self.anew.holder(key), self.anew.len());
+                let _ = (self.restored.holder(key), self.restored.len());
             }
-            Step::Again(back) => {
-                let index = self.lives.last_applied().saturating_sub(u64::from(back));
-                let before = self.lives.checkpoint();
-                let told = self.lives.apply(&Command::Advance, Timestamp::MAX, index);
+            Step::Repeat(back) => {
+                let index = self.original.last_applied().saturating_sub(u64::from(back));
+                let before = self.original.checkpoint();
+                let result = self.original.apply(&Command::Advance, Timestamp::MAX, index);
                 let refused = ReplicaError::Applied {
                     log_index: index,
                     last_applied: before.last_applied().unwrap_or(0),
                 };
                 let zero = ReplicaError::LogIndex { log_index: 0 };
-                assert_eq!(told, Err(if index == 0 { zero } else { refused }));
-                assert_eq!(self.lives.checkpoint(), before, "nothing was done");
+                assert_eq!(result, Err(if index == 0 { zero } else { refused }));
+                assert_eq!(self.original.checkpoint(), before, "nothing was done");
             }
         }
     }
 }
 
-/// A value that there is, in both forms.
-fn written_as_read<T: Serialize + DeserializeOwned + Debug + PartialEq>(value: &T) {
+/// The value survives serialization as postcard and as JSON.
+fn assert_round_trip<T: Serialize + DeserializeOwned + Debug + PartialEq>(value: &T) {
     let bytes = postcard::to_allocvec(value).expect("a vector has room");
     assert_eq!(postcard::from_bytes::<T>(&bytes).as_ref(), Ok(value));
     let text = serde_json::to_string(value).expect("it can be written");
@@ -233,7 +233,7 @@ fn written_as_read<T: Serialize + DeserializeOwned + Debug + PartialEq>(value: &
 }
 
 fuzz_target!(|input: Input| match input {
-    Input::Made(most, steps) => {
+    Input::Generated(most, steps) => {
         let mut pair = Pair::new(most);
         for step in steps {
             pair.step(step);
@@ -241,7 +241,7 @@ fuzz_target!(|input: Input| match input {
     }
     Input::Read(most, bytes) => {
         if let Ok(command) = serde_json::from_slice::<Command>(&bytes) {
-            written_as_read(&command);
+            assert_round_trip(&command);
         }
         let mut pair = Pair::new(most);
         let mut rest = &bytes[..];
@@ -258,11 +258,11 @@ fuzz_target!(|input: Input| match input {
     }
     Input::Outcomes(bytes) => {
         if let Ok(outcome) = serde_json::from_slice::<Outcome>(&bytes) {
-            written_as_read(&outcome);
+            assert_round_trip(&outcome);
         }
         let mut rest = &bytes[..];
         while let Ok((outcome, more)) = postcard::take_from_bytes::<Outcome>(rest) {
-            written_as_read(&outcome);
+            assert_round_trip(&outcome);
             if let Outcome::Refused(refusal) = &outcome {
                 assert!(!refusal.to_string().is_empty());
             }

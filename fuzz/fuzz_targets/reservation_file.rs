@@ -1,6 +1,7 @@
-//! Any content of a reservation's file, its lock file and what a crash has left beside it, and any sequence of
-//! opening, reserving and meddling: what is a mark is gone on from, and whatever else is `Corrupt` and stays as
-//! it is. Blocks never overlap, and each is above all before it.
+//! Any content of a reservation's file, its lock file and its temporary file, and any sequence of
+//! opens, reservations and outside changes. A reservation continues from a valid mark. Any other
+//! content is `Corrupt`, and stays unchanged. Blocks never overlap, and each is above all earlier
+//! ones.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run reservation_file -- -max_total_time=60`
 
@@ -21,13 +22,13 @@ use tenure::reservation::{File, Reservation, ReservationError};
 #[derive(Arbitrary, Debug)]
 enum Content {
     Raw(Vec<u8>),
-    /// With a checksum that was made of it.
+    /// Any text, with a correct checksum.
     Checked(String),
     Mark(u64),
     /// Cut off.
     Torn(u64, u8),
     /// A byte was changed.
-    Rotten(u64, u8, u8),
+    Corrupted(u64, u8, u8),
     /// Something follows.
     Longer(u64, Vec<u8>),
 }
@@ -39,20 +40,20 @@ enum Step {
         above: Option<u64>,
     },
     Reserve(u64),
-    /// Of a size that leaves some for others.
+    /// A small block, which does not exhaust the tokens.
     ReserveFew(u16),
     /// The process ends, cleanly or not: there is no difference.
     Close,
-    /// While it is open or not.
+    /// Overwrites the file, whether it is open or not.
     Write(Content),
     Remove,
     RemoveLock,
-    /// A crash has left it there.
+    /// A temporary file, as a crash leaves it.
     WriteTemporary(Content),
     EmptyLock,
 }
 
-/// What the head comment of `mark.rs` says of the format.
+/// The format, as the head comment of `mark.rs` describes it.
 fn checked(text: &str) -> Vec<u8> {
     let mut hasher = SipHasher24::new_with_keys(0x7465_6e75_7265, 0x6d61_726b);
     hasher.write(text.as_bytes());
@@ -63,7 +64,7 @@ fn line(mark: u64) -> Vec<u8> {
     checked(&format!("tenure-reservation 1 {mark}"))
 }
 
-/// The one mark whose line that is.
+/// The mark, if the content is exactly the line of one.
 fn mark_of(content: &[u8]) -> Option<u64> {
     let digits = content.strip_prefix(b"tenure-reservation 1 ")?;
     let digits = digits.split(|&byte| byte == b' ').next()?;
@@ -82,7 +83,7 @@ impl Content {
                 line.truncate(usize::from(at) % line.len());
                 line
             }
-            Self::Rotten(mark, at, to) => {
+            Self::Corrupted(mark, at, to) => {
                 let mut line = line(mark);
                 let at = usize::from(at) % line.len();
                 line[at] = to;
@@ -103,7 +104,7 @@ struct World {
     path: PathBuf,
     lock: PathBuf,
     temporary: PathBuf,
-    /// Open, and its mark.
+    /// The open reservation, and its mark.
     file: Option<(File, u64)>,
     /// The lock file was removed while the reservation was open, so its answers can't be predicted.
     unlocked: bool,
@@ -111,7 +112,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        // In memory if there is such a place: nothing here is to outlive a power failure.
+        // In memory if possible: nothing here has to survive a power failure.
         let memory = Path::new("/dev/shm");
         let directory = if memory.is_dir() {
             TempDir::new_in(memory)
@@ -189,7 +190,7 @@ impl World {
                 self.file = Some((file, mark));
             }
             (Err(error @ ReservationError::Corrupt { .. }), None) => {
-                // Twice an excerpt, and two paths.
+                // The message has at most two excerpts and two paths.
                 assert!(error.to_string().len() < 2000, "{error}");
                 assert_eq!(self.stored(), before, "left as it is");
             }

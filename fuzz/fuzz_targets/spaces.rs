@@ -1,4 +1,4 @@
-//! What the targets `checkpoint` and `export` do with the positions and ranges that they have read.
+//! Checks of restored positions and ranges, for the targets `checkpoint` and `export`.
 
 use std::ops::Bound;
 use std::time::Duration;

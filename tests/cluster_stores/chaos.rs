@@ -17,7 +17,7 @@ use tenure_test_support::stores::{
     LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take,
 };
 
-use crate::relay::{Fate, Relay};
+use crate::relay::{Outcome, Relay};
 
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 const KEYS: u64 = 48;
@@ -30,13 +30,13 @@ fn seeds() -> Vec<u64> {
 }
 
 /// One call in six goes wrong.
-fn unsettle(relay: &Relay, seed: u64) {
+fn inject_faults(relay: &Relay, seed: u64) {
     let random = Mutex::new(Rng::with_seed(seed));
     relay.rule(move |_| match random.lock().unwrap().u8(..18) {
-        0 => Fate::Fails,
-        1 => Fate::Unanswered,
-        2 => Fate::Late,
-        _ => Fate::Works,
+        0 => Outcome::Fails,
+        1 => Outcome::Unanswered,
+        2 => Outcome::Late,
+        _ => Outcome::Works,
     });
 }
 
@@ -44,7 +44,7 @@ fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Relay; 3]) {
     let store = Memory::new();
     let relays = ADDRESSES.map(|_| Relay::new(&store));
     let members = [0, 1, 2].map(|position| {
-        unsettle(&relays[position], random.u64(..));
+        inject_faults(&relays[position], random.u64(..));
         done(
             member(relays[position].clone(), ADDRESSES[position])
                 .term(term)
@@ -175,13 +175,13 @@ fn a_key_has_one_holder_and_rising_tokens_while_members_lose_their_terms() {
                 let partition = random.u32(..25);
                 for step in 0..25 {
                     if step == partition {
-                        victim.rule(|_| Fate::Fails);
+                        victim.rule(|_| Outcome::Fails);
                     }
                     drop(change(&members, &mut random));
                     relays[random.usize(..3)].deliver();
                     thread::sleep(term / 16);
                 }
-                unsettle(victim, random.u64(..));
+                inject_faults(victim, random.u64(..));
             }
             assert_recovery(&members, &relays);
             drop(ending);
@@ -198,7 +198,7 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
         let (store, mut random) = (Memory::new(), Rng::with_seed(seed));
         let relays = ADDRESSES.map(|_| Relay::new(&store));
         let join = |position: usize, seed| {
-            unsettle(&relays[position], seed);
+            inject_faults(&relays[position], seed);
             let builder = journaled(relays[position].clone(), ADDRESSES[position]);
             done(builder.term(term).join())
         };
@@ -223,8 +223,10 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
                 for step in 0..40 {
                     match fault {
                         _ if step != moment => {}
-                        0 => relays[victim].rule(|_| Fate::Fails),
-                        1 => relays.iter().for_each(|relay| relay.rule(|_| Fate::Fails)),
+                        0 => relays[victim].rule(|_| Outcome::Fails),
+                        1 => relays
+                            .iter()
+                            .for_each(|relay| relay.rule(|_| Outcome::Fails)),
                         _ => {
                             members[victim] = join(victim, random.u64(..));
                             *nodes.lock().unwrap() = nodes_of(&members);
@@ -235,7 +237,7 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
                     thread::sleep(term / 16);
                 }
                 for relay in &relays {
-                    unsettle(relay, random.u64(..));
+                    inject_faults(relay, random.u64(..));
                 }
             }
             assert_recovery(&members, &relays);

@@ -1,7 +1,6 @@
 //! Members on a store that fails in one chosen way. In real time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use tenure::FencingToken;
@@ -11,8 +10,8 @@ use tenure_test_support::stores::{
     Fixture, LONG, SLOTS, assert_held, done, eventually, member, take,
 };
 
-use crate::members::refusal;
-use crate::relay::{Call, Fate, Relay};
+use crate::relay::{Call, Outcome, Relay};
+use crate::{end_sessions, refusal};
 
 const SHORT: Duration = <Memory as Fixture>::SHORT_TERM;
 
@@ -28,9 +27,9 @@ fn state(member: &Cluster) -> Option<ShardState> {
     member.node().shards().first().map(|shard| shard.state)
 }
 
-/// Waits until the heir grants key 0. The former owner must have no term left by then (I1), and a lower token (I2).
-fn assert_succession(former: &Cluster, token: FencingToken, heir: &Cluster) {
-    let later = take(&[heir], 1)[0];
+/// Waits until the successor grants key 0. The former owner must have no term left by then (I1), and a lower token (I2).
+fn assert_succession(former: &Cluster, token: FencingToken, successor: &Cluster) {
+    let later = take(&[successor], 1)[0];
     assert_eq!(former.node().term_left(), Some(Duration::ZERO));
     assert!(former.node().validate(0_u64, token).is_err());
     assert!(former.node().try_acquire(1_u64, 1, LONG).is_err());
@@ -60,12 +59,7 @@ fn a_member_whose_threads_are_paused_never_grants_beside_its_successor() {
     let store = Memory::new();
     let (a, relay) = join(&store, "a", SHORT);
     let token = take(&[&a], 1)[0];
-    let (resume, gate) = mpsc::channel::<()>();
-    let gate = Mutex::new(gate);
-    relay.rule(move |_| {
-        let _ = gate.lock().unwrap().recv();
-        Fate::Works
-    });
+    let resume = relay.block(|_| true);
     let (b, _) = join(&store, "b", SHORT);
     assert_succession(&a, token, &b);
     drop(resume);
@@ -78,14 +72,7 @@ fn a_member_whose_threads_are_paused_never_grants_beside_its_successor() {
 #[test]
 fn the_term_is_kept_alive_while_the_worker_is_stuck_in_the_store() {
     let (_a, relay) = join(&Memory::new(), "a", Duration::from_secs(2));
-    let (resume, gate) = mpsc::channel::<()>();
-    let gate = Mutex::new(gate);
-    relay.rule(move |call| {
-        if call == Call::Read {
-            let _ = gate.lock().unwrap().recv();
-        }
-        Fate::Works
-    });
+    let resume = relay.block(|call| call == Call::Read);
     let before = relay.count(Call::KeepAlive);
     eventually(|| (relay.count(Call::KeepAlive) > before + 1).then_some(()));
     drop(resume);
@@ -96,8 +83,8 @@ fn a_move_goes_through_when_all_answers_to_appends_are_lost() {
     let store = Memory::new();
     let [(a, from), (b, to)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
-    from.only(Call::Append, Fate::Unanswered);
-    to.only(Call::Append, Fate::Unanswered);
+    from.only(Call::Append, Outcome::Unanswered);
+    to.only(Call::Append, Outcome::Unanswered);
     done(a.move_shard(0..SLOTS, "b"));
     done(a.split(0..1, 1..SLOTS));
     done(b.merge(0..1, 1..SLOTS));
@@ -111,7 +98,7 @@ fn a_shard_stays_frozen_while_its_handover_may_still_be_appended() {
     let store = Memory::new();
     let [(a, from), (b, _)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
-    from.only(Call::Append, Fate::Late);
+    from.only(Call::Append, Outcome::Late);
     let before = from.count(Call::Append);
     let moved = b.move_shard(0..SLOTS, "b");
     eventually(|| (from.count(Call::Append) > before + 5).then_some(()));
@@ -128,7 +115,7 @@ fn a_move_is_called_off_when_its_target_goes_and_a_late_handover_changes_nothing
     let [(a, from), (b, _)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let (c, _) = join(&store, "c", LONG);
     let tokens = take(&[&a], 20);
-    from.only(Call::Append, Fate::Late);
+    from.only(Call::Append, Outcome::Late);
     let before = from.count(Call::Append);
     let moved = c.move_shard(0..SLOTS, "b");
     eventually(|| (from.count(Call::Append) > before).then_some(()));
@@ -146,7 +133,7 @@ fn a_move_is_called_off_when_the_store_takes_no_export() {
     let store = Memory::new();
     let [(a, from), (_b, _)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
-    from.only(Call::PutBlob, Fate::Fails);
+    from.only(Call::PutBlob, Outcome::Fails);
     assert!(matches!(
         refusal(a.move_shard(0..SLOTS, "b")),
         ClusterError::CalledOff
@@ -154,7 +141,7 @@ fn a_move_is_called_off_when_the_store_takes_no_export() {
     assert_held(&[&a], &tokens);
 }
 
-/// The store lists a dead member for a term, so it looks like an heir.
+/// The store lists a dead member for a term, so it looks like a successor.
 #[test]
 fn a_member_that_leaves_hands_no_lease_to_one_that_has_died() {
     let store = Memory::new();
@@ -165,16 +152,13 @@ fn a_member_that_leaves_hands_no_lease_to_one_that_has_died() {
         done(b.move_shard(route.span, "a"));
     }
     let tokens = take(&[&a], 100);
-    relay.rule(|_| Fate::Fails);
+    relay.rule(|_| Outcome::Fails);
     eventually(|| b.last_error());
 
     let leaving = a.leave();
     eventually(|| (c.node().shards().len() == 3).then_some(()));
     assert_held(&[&a, &c], &tokens);
-    let sessions = store.read(0).unwrap().sessions;
-    for session in sessions.into_iter().filter(|session| !living.contains(session)) {
-        store.close_session(session).unwrap();
-    }
+    end_sessions(&store, &living);
     done(leaving);
     assert_held(&[&c], &tokens);
 }
@@ -188,9 +172,9 @@ fn a_member_that_dies_while_it_gets_many_shards_is_handed_one_batch() {
     let has_joined = AtomicBool::new(false);
     to.rule(move |call| {
         if call == Call::Append && has_joined.swap(true, Ordering::SeqCst) {
-            Fate::Fails
+            Outcome::Fails
         } else {
-            Fate::Works
+            Outcome::Works
         }
     });
     let _b = done(member(to, "b").join());
@@ -207,17 +191,19 @@ fn a_move_is_called_off_even_if_the_caller_never_sees_its_shard_without_an_owner
     let [(a, _), (c, caller)] = ["a", "c"].map(|address| join(&store, address, term));
     let living = store.read(0).unwrap().sessions;
     let (_b, to) = join(&store, "b", term);
-    to.only(Call::Blob, Fate::Fails);
+    to.only(Call::Blob, Outcome::Fails);
     let moved = c.move_shard(0..SLOTS, "b");
     eventually(|| c.routes().find(0)?.address.filter(|address| address == "b"));
-    caller.only(Call::Read, Fate::Fails);
+    caller.only(Call::Read, Outcome::Fails);
     eventually(|| c.last_error());
-    to.rule(|_| Fate::Fails);
-    let sessions = store.read(0).unwrap().sessions;
-    for session in sessions.into_iter().filter(|session| !living.contains(session)) {
-        store.close_session(session).unwrap();
-    }
-    eventually(|| a.routes().shards().all(|route| route.epoch > 2).then_some(()));
+    to.rule(|_| Outcome::Fails);
+    end_sessions(&store, &living);
+    eventually(|| {
+        a.routes()
+            .shards()
+            .all(|route| route.epoch > 2)
+            .then_some(())
+    });
     caller.heal();
     assert!(matches!(refusal(moved), ClusterError::CalledOff));
 }
@@ -228,7 +214,7 @@ fn a_shard_is_imported_only_after_a_keep_alive_that_follows_its_export() {
     let store = Memory::new();
     let [(a, _), (b, to)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
-    to.only(Call::KeepAlive, Fate::Fails);
+    to.only(Call::KeepAlive, Outcome::Fails);
     let moved = a.move_shard(0..SLOTS, "b");
     eventually(|| (to.count(Call::KeepAlive) > 2).then_some(()));
     assert_eq!(state(&b), None);
@@ -246,18 +232,15 @@ fn a_shard_whose_export_is_not_imported_waits_for_the_deadlines_of_its_leases() 
         let (a, _) = join(&store, "a", term);
         let senders = store.read(0).unwrap().sessions;
         let (b, to) = join(&store, "b", term);
-        to.only(Call::Blob, Fate::Fails);
+        to.only(Call::Blob, Outcome::Fails);
         let lease = eventually(|| a.node().try_acquire(0_u64, 1, LONG).ok());
         let deadline = lease.deadline();
         let token = lease.detach();
         drop(a.move_shard(0..SLOTS, "b"));
         eventually(|| (to.count(Call::Blob) > 0).then_some(()));
         if target_dies {
-            to.rule(|_| Fate::Fails);
-            let sessions = store.read(0).unwrap().sessions;
-            for session in sessions.into_iter().filter(|session| !senders.contains(session)) {
-                store.close_session(session).unwrap();
-            }
+            to.rule(|_| Outcome::Fails);
+            end_sessions(&store, &senders);
         }
         assert!(take(&[&a, &b], 1)[0] > token, "I2");
         assert!(a.node().precise_now() >= deadline, "I1");
@@ -308,7 +291,7 @@ fn joining_waits_for_the_store_and_gives_up_with_its_error() {
     ));
 
     let relay = Relay::new(&store);
-    relay.rule(|_| Fate::Fails);
+    relay.rule(|_| Outcome::Fails);
     let joining = member(relay.clone(), "a").join();
     eventually(|| (relay.count(Call::Read) > 2).then_some(()));
     relay.heal();
@@ -325,7 +308,7 @@ fn joining_waits_for_the_store_and_gives_up_with_its_error() {
 #[test]
 fn leaving_without_the_store_ends_with_the_term() {
     let (a, relay) = join(&Memory::new(), "a", SHORT);
-    relay.rule(|_| Fate::Fails);
+    relay.rule(|_| Outcome::Fails);
     eventually(|| a.last_error());
     assert!(matches!(refusal(a.leave()), ClusterError::TermLost));
     assert_eq!(state(&a), None);
@@ -339,7 +322,7 @@ fn a_store_that_panics_stops_the_member() {
             if made == call {
                 std::panic::resume_unwind(Box::new(()));
             }
-            Fate::Works
+            Outcome::Works
         });
         assert!(matches!(
             refusal(a.changed(u64::MAX)),

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tenure::node::cluster::{ClusterError, File, SessionId, Store, StoreError};
 use tenure_test_support::stores::{Fixture, done, eventually, member, take};
 
-use crate::members::refusal;
+use crate::refusal;
 
 tenure_test_support::store_tests!(TempDir);
 
@@ -42,8 +42,8 @@ fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
     let token = lines.find_map(|line| line.unwrap().strip_prefix("token ")?.parse::<u64>().ok());
     child.kill().unwrap();
     child.wait().unwrap();
-    let heir = join(directory.path(), "heir");
-    assert!(take(&[&heir], 1)[0].get() > token.unwrap(), "I2");
+    let successor = join(directory.path(), "heir");
+    assert!(take(&[&successor], 1)[0].get() > token.unwrap(), "I2");
     let sessions = || {
         fs::read_dir(directory.path().join("sessions"))
             .unwrap()

@@ -10,7 +10,7 @@ use tenure::{Lease, Mode};
 use tenure_test_support::stores::guards::first;
 use tenure_test_support::stores::{LONG, PATIENCE, SLOTS, done, eventually, member};
 
-use crate::relay::{Call, Fate, Relay};
+use crate::relay::{Call, Outcome, Relay};
 
 /// Two members, and the guard on the first one of a lease that has moved to the second.
 fn moved(from: impl Store, to: impl Store) -> (Cluster, Cluster, Lease<'static>) {
@@ -48,7 +48,7 @@ fn a_drop_is_delivered_once_its_shard_has_arrived() {
         done(member(to.clone(), "b").join()),
     );
     let lease = a.node().try_acquire("key", 1, LONG).unwrap();
-    to.only(Call::Blob, Fate::Fails);
+    to.only(Call::Blob, Outcome::Fails);
     let moving = a.move_shard(0..SLOTS, "b");
     eventually(|| (to.count(Call::Blob) > 0).then_some(()));
     drop(lease);
@@ -60,7 +60,7 @@ fn a_drop_is_delivered_once_its_shard_has_arrived() {
 #[test]
 fn a_release_goes_through_whichever_call_of_the_store_fails_for_a_while() {
     for call in [Call::PutBlob, Call::Append, Call::Blob] {
-        for fate in [Fate::Fails, Fate::Unanswered, Fate::Late] {
+        for outcome in [Outcome::Fails, Outcome::Unanswered, Outcome::Late] {
             let store = Memory::new();
             let relays = [Relay::new(&store), Relay::new(&store)];
             let (_a, b, lease) = moved(relays[0].clone(), relays[1].clone());
@@ -68,9 +68,9 @@ fn a_release_goes_through_whichever_call_of_the_store_fails_for_a_while() {
                 let (counts, until) = (relay.clone(), relay.count(call) + 2);
                 relay.rule(move |made| {
                     if made == call && counts.count(call) <= until {
-                        fate
+                        outcome
                     } else {
-                        Fate::Works
+                        Outcome::Works
                     }
                 });
             }

@@ -11,7 +11,7 @@ use tenure_test_support::stores::{
     LONG, SLOTS, assert_held, done, eventually, loads, member, take,
 };
 
-use crate::members::refusal;
+use crate::refusal;
 
 const TERM: Duration = Duration::from_secs(2);
 

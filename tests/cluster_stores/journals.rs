@@ -16,9 +16,9 @@ use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably
 use tenure_test_support::stores::lenient::Lenient;
 use tenure_test_support::stores::{Fixture, LONG, SLOTS, assert_held, done, eventually, member};
 
-use crate::members::refusal;
 use crate::placement::formats;
-use crate::relay::{Call, Fate, Relay};
+use crate::relay::{Call, Outcome, Relay};
+use crate::{end_sessions, refusal};
 
 const TERM: Duration = <Memory as Fixture>::SHORT_TERM;
 
@@ -37,19 +37,11 @@ fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Relay) {
 
 /// Drops a member, and ends all sessions but these. The member has stopped granting by then.
 fn crash(store: &Memory, (member, relay): (Cluster, Relay), living: &[SessionId]) {
-    relay.rule(|_| Fate::Fails);
+    relay.rule(|_| Outcome::Fails);
     let node = member.node().clone();
     drop(member);
     eventually(|| node.shards().is_empty().then_some(()));
     end_sessions(store, living);
-}
-
-fn end_sessions(store: &Memory, living: &[SessionId]) {
-    for session in store.read(0).unwrap().sessions {
-        if !living.contains(&session) {
-            store.close_session(session).unwrap();
-        }
-    }
 }
 
 #[test]
@@ -82,8 +74,8 @@ fn a_member_that_disagrees_about_the_journal_or_has_no_streams_is_refused() {
 fn no_lock_is_durable_before_the_store_has_confirmed_its_record() {
     let (a, relay) = join(&Memory::new(), "a", LONG);
     done(a.served());
-    for fate in [Fate::Fails, Fate::Unanswered, Fate::Late] {
-        relay.only(Call::AppendRecord, fate);
+    for outcome in [Outcome::Fails, Outcome::Unanswered, Outcome::Late] {
+        relay.only(Call::AppendRecord, outcome);
         let before = relay.count(Call::AppendRecord);
         let lease = a.node().try_acquire("key", 1, LONG).unwrap();
         let durable = lease.durable();
@@ -95,32 +87,32 @@ fn no_lock_is_durable_before_the_store_has_confirmed_its_record() {
     }
 }
 
-/// An heir whose writes stop after so many. The answer to the last one is lost. Returns its lock, if that became durable.
-fn short_lived_heir(store: &Memory, writes: usize, key: u64) -> Option<FencingToken> {
+/// A successor whose writes fail after the first `writes`. The answer to the last one is lost. Returns its lock, if that became durable.
+fn short_lived_successor(store: &Memory, writes: usize, key: u64) -> Option<FencingToken> {
     let (relay, count) = (Relay::new(store), Arc::new(AtomicUsize::new(0)));
     let counted = Arc::clone(&count);
     relay.rule(move |call| {
         if !matches!(call, Call::Append | Call::AppendRecord | Call::RemoveStream) {
-            return Fate::Works;
+            return Outcome::Works;
         }
         match counted.fetch_add(1, Ordering::SeqCst).cmp(&writes) {
-            cmp::Ordering::Less => Fate::Works,
-            cmp::Ordering::Equal => Fate::Unanswered,
-            cmp::Ordering::Greater => Fate::Fails,
+            cmp::Ordering::Less => Outcome::Works,
+            cmp::Ordering::Equal => Outcome::Unanswered,
+            cmp::Ordering::Greater => Outcome::Fails,
         }
     });
     let mut joining = pin!(journaled(relay.clone(), "heir").join());
-    let (mut heir, mut lock) = (None::<Cluster>, None);
+    let (mut successor, mut lock) = (None::<Cluster>, None);
     let token = eventually(|| {
-        if heir.is_none()
+        if successor.is_none()
             && let Poll::Ready(joined) = joining
                 .as_mut()
                 .poll(&mut Context::from_waker(Waker::noop()))
         {
-            heir = joined.ok();
+            successor = joined.ok();
         }
-        if let (Some(heir), None) = (&heir, &lock) {
-            let lease = heir.node().try_acquire(key, key, LONG).ok();
+        if let (Some(successor), None) = (&successor, &lock) {
+            let lease = successor.node().try_acquire(key, key, LONG).ok();
             lock = lease.map(|lease| (lease.durable(), lease.detach()));
         }
         match &lock {
@@ -128,7 +120,7 @@ fn short_lived_heir(store: &Memory, writes: usize, key: u64) -> Option<FencingTo
             _ => (count.load(Ordering::SeqCst) > writes + 1).then_some(None),
         }
     });
-    relay.rule(|_| Fate::Fails);
+    relay.rule(|_| Outcome::Fails);
     token
 }
 
@@ -141,7 +133,7 @@ fn locks_survive_two_more_crashes_at_each_step_of_a_take_over() {
         let tokens = take_durably(&[&a.0], 10);
         crash(&store, a, &[]);
         let locks = [10, 11].map(|key| {
-            let token = short_lived_heir(&store, writes, key);
+            let token = short_lived_successor(&store, writes, key);
             end_sessions(&store, &[]);
             token.map(|token| (key, token))
         });
@@ -163,12 +155,12 @@ fn locks_survive_when_the_target_of_a_move_dies_and_then_its_sender() {
         let senders = store.read(0).unwrap().sessions;
         let tokens = take_durably(&[&a.0], 10);
         let b = join(&store, "b", LONG);
-        b.1.only(Call::AppendRecord, Fate::Fails);
+        b.1.only(Call::AppendRecord, Outcome::Fails);
         drop(a.0.move_shard(0..SLOTS, "b"));
         eventually(|| b.0.last_error());
         assert_eq!(b.0.node().shards(), []);
         if sender_dies {
-            a.1.rule(|_| Fate::Fails);
+            a.1.rule(|_| Outcome::Fails);
             crash(&store, b, &senders);
             crash(&store, a, &[]);
             assert_kept(&[&join(&store, "c", LONG).0], &tokens);
@@ -180,7 +172,7 @@ fn locks_survive_when_the_target_of_a_move_dies_and_then_its_sender() {
 }
 
 #[test]
-fn a_shard_whose_parcel_is_lost_is_read_from_the_stream_of_its_sender() {
+fn a_shard_whose_snapshot_is_lost_is_read_from_the_stream_of_its_sender() {
     let store = Memory::new();
     let (a, _) = join(&store, "a", LONG);
     let sender = store.read(0).unwrap().sessions[0];
@@ -191,7 +183,7 @@ fn a_shard_whose_parcel_is_lost_is_read_from_the_stream_of_its_sender() {
         if call == Call::Blob {
             other.remove_blobs(sender, u64::MAX >> 1).unwrap();
         }
-        Fate::Works
+        Outcome::Works
     });
     done(a.move_shard(0..SLOTS, "b"));
     assert!(to.count(Call::Records) > 0);
@@ -284,10 +276,10 @@ fn members_at_rest_call_nothing_for_their_streams() {
 }
 
 #[test]
-fn the_last_member_is_told_if_it_leaves_before_the_store_has_its_locks() {
+fn the_last_member_gets_an_error_if_it_leaves_before_the_store_has_its_locks() {
     let (a, relay) = join(&Memory::new(), "a", LONG);
     done(a.served());
-    relay.only(Call::AppendRecord, Fate::Fails);
+    relay.only(Call::AppendRecord, Outcome::Fails);
     let _ = a.node().try_acquire("key", 1, LONG).unwrap().detach();
     assert!(matches!(refusal(a.leave()), ClusterError::TermLost));
 }

@@ -30,8 +30,8 @@ fn join(directory: &Path, address: &str) -> Cluster {
     )
 }
 
-/// Takes keys of its own, and frees most of them. It prints what the cluster has promised.
-fn be_a_member(directory: &Path, number: u64) -> ! {
+/// Takes keys of its own, and frees most of them. It prints each durable grant and release.
+fn run_member(directory: &Path, number: u64) -> ! {
     thread::spawn(|| {
         let _ = io::stdin().read(&mut [0]);
         process::exit(0)
@@ -111,7 +111,7 @@ impl Drop for Process {
 fn no_durable_lock_is_lost_revived_or_granted_twice_when_processes_are_killed() {
     if let Ok(member) = env::var(MEMBER) {
         let (number, directory) = member.split_once(' ').unwrap();
-        be_a_member(directory.as_ref(), number.parse().unwrap());
+        run_member(directory.as_ref(), number.parse().unwrap());
     }
     let kills = env::var("TENURE_KILLS").map_or(4, |kills| kills.parse().unwrap());
     let (directory, (sender, promises)) = (tempfile::tempdir().unwrap(), mpsc::channel());
@@ -138,12 +138,12 @@ fn no_durable_lock_is_lost_revived_or_granted_twice_when_processes_are_killed() 
     drop((processes, sender));
     promises.into_iter().map(note).for_each(drop);
 
-    let heir = join(directory.path(), "heir");
+    let successor = join(directory.path(), "heir");
     for (&key, &token) in &keys {
-        let found = eventually(|| match heir.node().try_acquire(key, 0, TTL) {
+        let found = eventually(|| match successor.node().try_acquire(key, 0, TTL) {
             Ok(_) => Some(None),
             Err(AcquireError::Held { .. }) => {
-                Some(Some(heir.node().holder(key).ok()??.token.get()))
+                Some(Some(successor.node().holder(key).ok()??.token.get()))
             }
             Err(_) => None,
         });

@@ -1,4 +1,4 @@
-//! Members that share shards through a store, in real time. `suite` runs on every store; the other files use `Memory`.
+//! Members that share shards through a store, in real time. `store_tests!` runs on every store. `file`, `file_streams` and `kills` use `File`, and the other files `Memory`.
 
 mod chaos;
 mod failures;
@@ -14,4 +14,21 @@ mod relay;
 
 mod memory {
     tenure_test_support::store_tests!(tenure::node::cluster::Memory);
+}
+
+use tenure::node::cluster::{ClusterError, Memory, Pending, SessionId, Store};
+use tenure_test_support::stores::PATIENCE;
+
+#[track_caller]
+fn refusal<T: std::fmt::Debug>(pending: Pending<T>) -> ClusterError {
+    pending.wait_timeout(PATIENCE).unwrap_err()
+}
+
+/// Closes all sessions but the `living` ones.
+fn end_sessions(store: &Memory, living: &[SessionId]) {
+    for session in store.read(0).unwrap().sessions {
+        if !living.contains(&session) {
+            store.close_session(session).unwrap();
+        }
+    }
 }

@@ -8,20 +8,17 @@ use tenure::node::cluster::{
 };
 use tenure::node::{Node, Routing, Span};
 use tenure_test_support::stores::{
-    LONG, PATIENCE, SLOTS, assert_held, done, eventually, loads, member, take,
+    LONG, SLOTS, assert_held, done, eventually, loads, member, take,
 };
 
-use crate::relay::{Call, Fate, Relay};
-
-#[track_caller]
-pub(crate) fn refusal<T: std::fmt::Debug>(pending: Pending<T>) -> ClusterError {
-    pending.wait_timeout(PATIENCE).unwrap_err()
-}
+use crate::refusal;
+use crate::relay::{Call, Outcome, Relay};
 
 #[test]
 fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
     let store = Memory::new();
-    let joins = ["a", "b", "c", "d"].map(|address| member(store.connect(), address).shards(1_201).join());
+    let joins =
+        ["a", "b", "c", "d"].map(|address| member(store.connect(), address).shards(1_201).join());
     let members = joins.map(done);
     let mut loads = loads(&members[3]);
     loads.sort_unstable();
@@ -171,7 +168,7 @@ fn calls_that_name_no_shard_or_member_are_refused() {
         refusal(a.merge(4..8, Span::keys("", ""))),
         ClusterError::NotAdjacent
     ));
-    // These ask for what is so already.
+    // These calls ask for the present state.
     done(a.move_shard(0..4, "a"));
     done(a.split(0..4, 4..8));
     done(a.merge(0..2, 2..4));
@@ -280,12 +277,7 @@ fn tasks_join_move_and_leave_without_blocking_their_thread() {
     let store = Memory::new();
     let relay = Relay::new(&store);
     // The store answers only after another task of the same thread has run.
-    let (open, gate) = mpsc::channel::<()>();
-    let gate = Mutex::new(gate);
-    relay.rule(move |_| {
-        let _ = gate.lock().unwrap().recv();
-        Fate::Works
-    });
+    let open = relay.block(|_| true);
     let task = runtime.spawn(async move {
         tokio::spawn(async move { drop(open) });
         let a = member(relay, "a").shards(1).join().await?;
@@ -314,7 +306,7 @@ fn a_drop_does_not_wait_for_the_store_and_ends_the_threads() {
     let in_use = Arc::downgrade(&gate);
     relay.rule(move |_| {
         let _ = gate.lock().unwrap().recv();
-        Fate::Works
+        Outcome::Works
     });
     let reads = relay.count(Call::Read);
     let (node, never) = (a.node().clone(), a.changed(u64::MAX));

@@ -8,7 +8,7 @@ use tenure_test_support::stores::{
     Fixture, SLOTS, assert_held, done, eventually, loads, member, take,
 };
 
-use crate::members::refusal;
+use crate::refusal;
 
 const EIGHTH: u32 = SLOTS / 8;
 
@@ -188,7 +188,9 @@ fn living_members_with_one_address_share_the_shards_after_a_term() {
     // The first may not have closed the shards yet that it has handed over.
     let open = |member: &Cluster| {
         let shards = member.node().shards().into_iter();
-        shards.filter(|shard| shard.state == ShardState::Open).count()
+        shards
+            .filter(|shard| shard.state == ShardState::Open)
+            .count()
     };
     assert_eq!(members.each_ref().map(open), [4, 4]);
 }

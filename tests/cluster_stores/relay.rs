@@ -1,7 +1,7 @@
-//! A store that passes calls on to a `Memory`, and lets the test decide the fate of each.
+//! A store that passes calls on to a `Memory`, and lets the test decide the outcome of each.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use tenure::node::cluster::{Changes, Memory, SessionId, Store, StoreError};
@@ -23,7 +23,7 @@ pub(crate) enum Call {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Outcome {
     Works,
     /// The request is lost.
     Fails,
@@ -33,7 +33,7 @@ pub(crate) enum Fate {
     Late,
 }
 
-type Rule = Arc<dyn Fn(Call) -> Fate + Send + Sync>;
+type Rule = Arc<dyn Fn(Call) -> Outcome + Send + Sync>;
 
 #[derive(Clone)]
 pub(crate) struct Relay(Arc<Mutex<State>>);
@@ -49,24 +49,43 @@ impl Relay {
     pub(crate) fn new(store: &Memory) -> Self {
         Self(Arc::new(Mutex::new(State {
             store: store.connect(),
-            rule: Arc::new(|_| Fate::Works),
+            rule: Arc::new(|_| Outcome::Works),
             counts: BTreeMap::new(),
             late: Vec::new(),
         })))
     }
 
     /// The rule runs on the calling thread, and may block it.
-    pub(crate) fn rule(&self, rule: impl Fn(Call) -> Fate + Send + Sync + 'static) {
+    pub(crate) fn rule(&self, rule: impl Fn(Call) -> Outcome + Send + Sync + 'static) {
         self.0.lock().unwrap().rule = Arc::new(rule);
     }
 
-    /// Gives one kind of call that fate, and lets the others work.
-    pub(crate) fn only(&self, call: Call, fate: Fate) {
-        self.rule(move |made| if made == call { fate } else { Fate::Works });
+    /// Gives one kind of call that outcome, and lets the others work.
+    pub(crate) fn only(&self, call: Call, outcome: Outcome) {
+        self.rule(move |made| {
+            if made == call {
+                outcome
+            } else {
+                Outcome::Works
+            }
+        });
+    }
+
+    /// Blocks the calls that `is_blocked` selects, until the returned sender is dropped.
+    pub(crate) fn block(&self, is_blocked: fn(Call) -> bool) -> mpsc::Sender<()> {
+        let (resume, gate) = mpsc::channel();
+        let gate = Mutex::new(gate);
+        self.rule(move |call| {
+            if is_blocked(call) {
+                let _ = gate.lock().unwrap().recv();
+            }
+            Outcome::Works
+        });
+        resume
     }
 
     pub(crate) fn heal(&self) {
-        self.rule(|_| Fate::Works);
+        self.rule(|_| Outcome::Works);
     }
 
     pub(crate) fn redirect(&self, store: &Memory) {
@@ -99,10 +118,10 @@ impl Relay {
             (Arc::clone(&state.rule), state.store.clone())
         };
         match rule(call) {
-            Fate::Works => return run(&store),
-            Fate::Fails => {}
-            Fate::Unanswered => drop(run(&store)),
-            Fate::Late => self
+            Outcome::Works => return run(&store),
+            Outcome::Fails => {}
+            Outcome::Unanswered => drop(run(&store)),
+            Outcome::Late => self
                 .0
                 .lock()
                 .unwrap()
@@ -119,7 +138,9 @@ impl Store for Relay {
     }
 
     fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
-        self.pass(Call::KeepAlive, move |store| store.keep_alive(session, term))
+        self.pass(Call::KeepAlive, move |store| {
+            store.keep_alive(session, term)
+        })
     }
 
     fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
@@ -132,12 +153,16 @@ impl Store for Relay {
 
     fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
         let entry = entry.to_vec();
-        self.pass(Call::Append, move |store| store.append(index, &entry, keep_from))
+        self.pass(Call::Append, move |store| {
+            store.append(index, &entry, keep_from)
+        })
     }
 
     fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
         let blob = blob.to_vec();
-        self.pass(Call::PutBlob, move |store| store.put_blob(session, number, &blob))
+        self.pass(Call::PutBlob, move |store| {
+            store.put_blob(session, number, &blob)
+        })
     }
 
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
@@ -145,7 +170,9 @@ impl Store for Relay {
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
-        self.pass(Call::RemoveBlobs, move |store| store.remove_blobs(session, below))
+        self.pass(Call::RemoveBlobs, move |store| {
+            store.remove_blobs(session, below)
+        })
     }
 
     fn wait(&self, after: u64, timeout: Duration) -> bool {

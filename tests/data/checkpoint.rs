@@ -1,4 +1,4 @@
-//! A manager's checkpoint, with all that a lease can be.
+//! A manager's checkpoint, with every kind of lease.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The leases as the old version listed them.
 #[derive(Debug, Deserialize)]
-struct Told {
+struct Listed {
     floor: FencingToken,
-    holders: Vec<ToldHolder>,
+    holders: Vec<ListedHolder>,
 }
 
 #[derive(Debug, Deserialize)]
-struct ToldHolder {
+struct ListedHolder {
     key: Value,
     owner: OwnerId,
     token: FencingToken,
@@ -28,14 +28,14 @@ struct ToldHolder {
     remaining_ms: u64,
 }
 
-fn told() -> Told {
+fn listed() -> Listed {
     serde_json::from_value(json("format-1/manager.holders.json")).unwrap()
 }
 
 /// The token of the only lease of that key.
 fn token_of(key: &str) -> FencingToken {
-    let told = told();
-    let found = told.holders.iter().find(|holder| holder.key == key);
+    let listed = listed();
+    let found = listed.holders.iter().find(|holder| holder.key == key);
     found.unwrap_or_else(|| panic!("no lease of {key}")).token
 }
 
@@ -63,7 +63,7 @@ fn holders(locks: &LockManager, key: &Value) -> Vec<Holder> {
 fn both_forms_say_the_same_and_can_be_stored_again() {
     let [binary, text] = both_forms();
     assert_eq!(binary, text);
-    assert_eq!(binary.floor(), Some(told().floor));
+    assert_eq!(binary.floor(), Some(listed().floor));
     // Perhaps in a later format.
     let again = Checkpoint::from_bytes(&binary.to_bytes()).unwrap();
     assert!(again.leases().eq(binary.leases()));
@@ -76,9 +76,9 @@ fn both_forms_say_the_same_and_can_be_stored_again() {
 #[test]
 fn each_lease_has_its_owner_token_mode_and_time() {
     let (locks, _) = restored();
-    let told = told();
-    assert_eq!(locks.len(), told.holders.len());
-    for old in &told.holders {
+    let listed = listed();
+    assert_eq!(locks.len(), listed.holders.len());
+    for old in &listed.holders {
         let now = holders(&locks, &old.key);
         let lease = now.iter().find(|lease| lease.token == old.token);
         let lease = lease.unwrap_or_else(|| panic!("{old:?} is not in {now:?}"));
@@ -102,12 +102,12 @@ fn tokens_go_on_above_all_old_ones_and_stale_ones_are_refused() {
     locks.release("plain", old).unwrap();
     for key in ["plain", "a key of later"] {
         let lease = locks.try_acquire(key, 1, SECOND).unwrap();
-        assert!(lease.token() > told().floor, "{key}");
+        assert!(lease.token() > listed().floor, "{key}");
     }
 }
 
 #[test]
-fn leases_of_all_modes_go_on_as_what_they_are() {
+fn leases_keep_their_modes_and_options() {
     let (locks, clock) = restored();
     let refused = |key| locks.try_acquire(key, 99, SECOND).unwrap_err();
     // One more reader, and no writer.
@@ -131,7 +131,7 @@ fn leases_of_all_modes_go_on_as_what_they_are() {
             .try_now()
             .is_err()
     );
-    // Entered three times, and so left three times.
+    // Entered three times, so it takes three releases.
     let entered = token_of("reentrant");
     for _ in 0..3 {
         assert!(matches!(refused("reentrant"), AcquireError::Held { .. }));
@@ -139,7 +139,7 @@ fn leases_of_all_modes_go_on_as_what_they_are() {
     }
     locks.try_acquire("reentrant", 99, SECOND).unwrap().detach();
 
-    // It had 12 seconds left; the key is kept free for 25 more after that.
+    // It had 12 seconds left; a lock-delay of 25 seconds follows.
     clock.advance(13 * SECOND);
     locks.advance();
     assert!(matches!(
@@ -170,9 +170,9 @@ fn a_lease_that_the_manager_has_renewed_lasts_to_its_limit_if_its_holder_renews_
 }
 
 #[test]
-fn keys_that_are_kept_free_stay_so_for_the_rest_of_the_time() {
+fn a_lock_delay_lasts_for_the_rest_of_its_time() {
     let (locks, clock) = restored();
-    // From 2 s on for 30, and from 0 s on for 35; 3 had passed.
+    // One delay of 30 s began at 2 s, and one of 35 s at 0 s. The checkpoint was taken at 3 s.
     for (key, seconds) in [("after an end", 29), ("after a release", 32)] {
         let until = tenure::Timestamp::ZERO.saturating_add(seconds * SECOND);
         let refused = locks.try_acquire(key, 99, SECOND).unwrap_err();

@@ -15,7 +15,15 @@ const MANAGERS: [&str; 2] = ["manager-2", "manager-3"];
 type Row = (Key, OwnerId, FencingToken, Mode, Duration);
 
 fn rows(leases: impl IntoIterator<Item = Holder>) -> Vec<Row> {
-    let row = |lease: Holder| (lease.key, lease.owner, lease.token, lease.mode, lease.remaining);
+    let row = |lease: Holder| {
+        (
+            lease.key,
+            lease.owner,
+            lease.token,
+            lease.mode,
+            lease.remaining,
+        )
+    };
     leases.into_iter().map(row).collect()
 }
 

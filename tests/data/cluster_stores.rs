@@ -74,7 +74,7 @@ fn a_member_takes_over_the_shards_in_a_directory() {
 #[cfg(feature = "etcd")]
 #[test]
 fn a_member_takes_over_the_shards_in_etcd() {
-    // One of its own: the keys have to keep their names.
+    // A separate server: the keys have to keep their names.
     let server = tenure_test_support::servers::Etcd::start();
     server.load(include_str!("475c954/store-etcd.json"));
     takes_over("store-etcd", |cluster| {

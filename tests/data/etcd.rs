@@ -11,7 +11,7 @@ use crate::json;
 
 #[test]
 fn a_reservation_in_etcd_goes_on_above_the_old_mark() {
-    // One of its own: the keys have to keep their names.
+    // A separate server: the keys have to keep their names.
     let server = servers::Etcd::start();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

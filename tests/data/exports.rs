@@ -20,7 +20,7 @@ const HASHED: Routing = Routing::Hashed { slots: 64 };
 /// A lease, with its remaining time.
 type Row = (Key, OwnerId, FencingToken, Mode, Duration);
 
-/// What the old version said when it stored the leases.
+/// The leases as the old version listed them.
 struct Listed {
     /// The last token of the key `released`, which is above that of every lease.
     released: FencingToken,

@@ -1,4 +1,4 @@
-//! A fence that lies with the data, in an object store.
+//! A fence that is stored with the data, in an object store.
 
 use object_store::memory::InMemory;
 use object_store::path::Path;

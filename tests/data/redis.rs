@@ -7,7 +7,7 @@ use crate::{json, token};
 
 #[test]
 fn a_fenced_value_of_redis_is_read_and_refuses_stale_tokens() {
-    // One of its own: the key has to keep its name.
+    // A separate server: the key has to keep its name.
     let server = servers::Redis::start();
     let mut client = redis::Client::open(server.url())
         .unwrap()

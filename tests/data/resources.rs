@@ -1,4 +1,4 @@
-//! Fences that lie with the data, and the marks of a reservation, in files.
+//! Fences that are stored with the data, and the marks of a reservation, in files.
 
 use std::fs;
 use std::num::NonZeroU64;
@@ -50,7 +50,7 @@ fn fenced_rows_of_sqlite_are_read_and_their_triggers_hold() {
     assert_eq!(stale.stale().unwrap().highest, token(34));
     let value: Option<String> = sqlite::read(&database, "account/7", token(34)).unwrap();
     assert_eq!(value.as_deref(), Some("125"));
-    // A writer that knows nothing of tokens, and one that presents a stale one in a statement of its own.
+    // A writer without a token, and one that presents a stale one in a statement of its own.
     let plain = "UPDATE fenced_values SET value = '110'";
     assert!(database.execute(plain, []).is_err());
     let late = "UPDATE fenced_values SET value = '110', fence = 33 WHERE key = 'account/7'";

@@ -1,5 +1,5 @@
-//! `Retry`, and what is told to the `metrics` facade. (What is told to `tracing` is in `tests/subscriber.rs`: a subscriber
-//! is for a whole process.)
+//! `Retry`, and the reports to the `metrics` facade. `tests/subscriber.rs` tests `tracing`, since a
+//! global subscriber needs its own process.
 
 mod metrics;
 mod retry;

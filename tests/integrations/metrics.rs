@@ -1,16 +1,16 @@
-//! What a recorder of `metrics` is told.
+//! The values that a recorder of `metrics` receives.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };
-use tenure::{LockManager, ManualClock};
+use tenure::LockManager;
+use tenure_test_support::setup::{manual_with, pass};
+use tenure_test_support::task::Task;
 
 /// Seconds, in the order in which they were recorded.
 #[derive(Default)]
@@ -22,14 +22,14 @@ impl HistogramFn for Times {
     }
 }
 
-/// By their names, with their labels.
+/// Counters and histograms by name. A counter's name includes its labels.
 #[derive(Default)]
-struct Writes {
+struct Recording {
     counts: Mutex<BTreeMap<String, Arc<AtomicU64>>>,
     times: Mutex<BTreeMap<String, Arc<Times>>>,
 }
 
-impl Recorder for Writes {
+impl Recorder for Recording {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -52,14 +52,12 @@ impl Recorder for Writes {
     }
 }
 
-/// An upgrade ends a lease and grants another: each has been held for as long as it was.
+/// An upgrade ends one lease and grants another.
 #[test]
-fn a_shared_lease_and_what_it_becomes_are_held_for_their_own_times() {
-    let (secs, writes) = (Duration::from_secs, Writes::default());
-    metrics::with_local_recorder(&writes, || {
-        let clock = ManualClock::new();
-        let builder = LockManager::builder().clock(clock.clone()).driver(false);
-        let manager = builder.introspection(true).build().expect("in order");
+fn a_shared_lease_and_its_upgrade_have_separate_hold_times() {
+    let (secs, recording) = (Duration::from_secs, Recording::default());
+    metrics::with_local_recorder(&recording, || {
+        let (manager, clock) = manual_with(LockManager::builder().introspection(true));
         let lease = manager.acquire("k", 1, secs(60)).shared().try_now();
         let mut lease = lease.expect("free");
         clock.advance(secs(10));
@@ -67,42 +65,29 @@ fn a_shared_lease_and_what_it_becomes_are_held_for_their_own_times() {
         clock.advance(secs(10));
         lease.release().expect("live");
     });
-    let times = writes.times.into_inner().expect("no panic");
+    let times = recording.times.into_inner().expect("no panic");
     let held = times["tenure_hold_seconds"].0.lock().expect("no panic");
     assert_eq!(*held, [10.0, 10.0]);
 }
 
 #[test]
-fn a_recorder_is_told_of_changes_times_and_what_was_given_up() {
-    let (ms, writes) = (Duration::from_millis(1), Writes::default());
-    metrics::with_local_recorder(&writes, || {
-        let clock = ManualClock::new();
-        let built = LockManager::builder()
-            .clock(clock.clone())
-            .driver(false)
-            .introspection(true)
-            .build();
-        let manager = built.expect("in order");
-        let context = &mut Context::from_waker(Waker::noop());
+fn a_recorder_gets_changes_times_and_abandoned_waits_and_renewals() {
+    let (ms, recording) = (Duration::from_millis(1), Recording::default());
+    metrics::with_local_recorder(&recording, || {
+        let (manager, clock) = manual_with(LockManager::builder().introspection(true));
+
         let first = manager.try_acquire("k", 1, 50 * ms).expect("free");
-        {
-            let mut waits = pin!(manager.acquire("k", 2, 50 * ms));
-            assert!(waits.as_mut().poll(context).is_pending());
-        }
-        let mut waits = pin!(manager.acquire("k", 3, 50 * ms));
-        assert!(waits.as_mut().poll(context).is_pending());
+        drop(Task::pending(manager.acquire("k", 2, 50 * ms)));
+        let mut waits = Task::pending(manager.acquire("k", 3, 50 * ms));
         clock.advance(20 * ms);
         first.release().expect("live");
-        assert!(waits.as_mut().poll(context).is_ready());
-        // The manager keeps it for ten milliseconds, and no longer.
+        assert!(waits.poll().is_some());
+        // The manager renews it for ten milliseconds, and no longer.
         let kept = manager.acquire("kept", 1, 9 * ms).auto_renew(10 * ms);
         let _kept = kept.try_now().expect("free");
-        for _ in 0..11 {
-            clock.advance(ms);
-            manager.advance();
-        }
+        pass(&manager, &clock, 11);
     });
-    let counts = writes.counts.into_inner().expect("no panic");
+    let counts = recording.counts.into_inner().expect("no panic");
     let counts: Vec<_> = counts
         .iter()
         .map(|(name, count)| (name.as_str(), count.load(Ordering::Relaxed)))
@@ -120,9 +105,9 @@ fn a_recorder_is_told_of_changes_times_and_what_was_given_up() {
             ("tenure_waits_given_up", 1),
         ]
     );
-    let times = writes.times.into_inner().expect("no panic");
+    let times = recording.times.into_inner().expect("no panic");
     let times = |name| times[name].0.lock().expect("no panic").clone();
-    let near = |seconds: f64, told: f64| (seconds - told).abs() < 0.001;
+    let near = |seconds: f64, recorded: f64| (seconds - recorded).abs() < 0.001;
     let waited = times("tenure_wait_seconds");
     assert!(waited.len() == 1 && near(waited[0], 0.02), "{waited:?}");
     let held = times("tenure_hold_seconds");

@@ -1,29 +1,18 @@
-//! Trying again: the sleeps are injected and move the manual clock, nothing here waits.
+//! `Retry`. The injected sleeps advance the manual clock, so no test waits.
 
 use std::cell::RefCell;
 use std::future::{Future, ready};
 use std::num::NonZeroU64;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tenure::reservation::Memory;
 use tenure::{AcquireError, Lease, LockManager, ManualClock, OwnerId, Retry};
+use tenure_test_support::setup::{HOUR, SECOND, manual, manual_with};
+use tenure_test_support::task::Task;
 
 const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3_600);
-
-fn manual() -> (LockManager, ManualClock) {
-    let clock = ManualClock::new();
-    let built = LockManager::builder()
-        .clock(clock.clone())
-        .driver(false)
-        .build();
-    (built.expect("these options are in order"), clock)
-}
 
 /// Remembers the sleeps, and moves the clock by them.
 #[derive(Clone, Default)]
@@ -59,8 +48,8 @@ fn is_held_by(error: &AcquireError, by: u64) -> bool {
     matches!(error, AcquireError::Held { owner, .. } if *owner == OwnerId(by))
 }
 
-/// From the grant on, not from the first attempt; rounded up to a tick.
-fn lasts_for_its_ttl(lease: &Lease<'_>) {
+/// The TTL counts from the grant, not from the first attempt, and is rounded up to a tick.
+fn assert_full_ttl(lease: &Lease<'_>) {
     let remaining = lease.remaining();
     assert!((SECOND..SECOND + MS).contains(&remaining), "{remaining:?}");
 }
@@ -72,7 +61,7 @@ fn a_free_key_is_granted_without_a_sleep() {
     let lease = Retry::new().acquire_with(&locks, "a", 1, SECOND, sleeps.sleep());
     assert!(lease.expect("it is free").is_live());
     assert!(sleeps.take().is_empty());
-    // Nor by the one that would really sleep.
+    // The same with the real sleep function.
     let lease = Retry::default().acquire(&locks, "a", 1, SECOND);
     assert_eq!(lease.expect("it is free").owner(), OwnerId(1));
 }
@@ -95,7 +84,7 @@ fn sleeps_are_spread_over_the_whole_of_a_range_that_doubles_up_to_the_cap() {
     for (retry, range) in ranges.into_iter().enumerate() {
         let mut slept: Vec<_> = rounds.iter().map(|round| round[retry]).collect();
         slept.sort();
-        // The series is reckoned in single precision.
+        // The series is computed in single precision.
         let longest = slept[ROUNDS - 1];
         assert!(
             longest <= range + range / 1_000_000,
@@ -147,7 +136,7 @@ fn the_lease_is_acquired_once_the_holder_has_gone() {
     let lease = retry.acquire_with(&locks, "a", 2, SECOND, sleeps.sleep());
     let lease = lease.expect("the first is over some time");
     assert!(lease.token() > before.token(), "I2");
-    lasts_for_its_ttl(&lease);
+    assert_full_ttl(&lease);
     let slept = sleeps.take();
     let (last, earlier) = slept.split_last().expect("it was held");
     let earlier: Duration = earlier.iter().sum();
@@ -165,7 +154,7 @@ fn the_last_sleep_ends_with_the_time_that_was_given() {
         assert!(is_held_by(&refused.expect_err("it is held"), 1));
         assert_eq!(sleeps.take().iter().sum::<Duration>(), SECOND);
     }
-    // What is refused at last is of the last attempt.
+    // The clock has advanced by exactly these sleeps.
     let Err(AcquireError::Held { remaining, .. }) = locks.try_acquire("a", 2, SECOND) else {
         panic!("it is held");
     };
@@ -174,9 +163,7 @@ fn the_last_sleep_ends_with_the_time_that_was_given() {
 
 #[test]
 fn other_errors_are_returned_at_once() {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock).driver(false);
-    let locks = builder.max_keys(1).build().expect("these are in order");
+    let (locks, _clock) = manual_with(LockManager::builder().max_keys(1));
     let sleeps = Sleeps::default();
     let retry = |key, ttl| {
         let refused = Retry::new().acquire_with(&locks, key, 2, ttl, sleeps.sleep());
@@ -190,14 +177,12 @@ fn other_errors_are_returned_at_once() {
     assert_eq!(error, AcquireError::CapacityExceeded { capacity: 1 });
 }
 
-/// The next block of tokens is on its way: a waiter in the queue keeps its turn, and a retry goes on.
+/// The next block of tokens is being reserved: a waiter keeps its position in the queue, and a
+/// retry continues.
 #[test]
 fn a_block_of_tokens_that_comes_late_is_waited_for() {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock).driver(false);
-    let builder = builder.reservation(Memory::new());
-    let locks = builder.block_size(NonZeroU64::MIN).build();
-    let locks = locks.expect("these are in order");
+    let builder = LockManager::builder().reservation(Memory::new());
+    let (locks, _clock) = manual_with(builder.block_size(NonZeroU64::MIN));
     let not_reserved = |error: &AcquireError| match error {
         AcquireError::TokensNotReserved { .. } => true,
         error => panic!("{error}"),
@@ -228,11 +213,10 @@ fn a_block_of_tokens_that_comes_late_is_waited_for() {
 fn a_key_that_others_wait_for_is_theirs_first() {
     let (locks, clock) = manual();
     let held = locks.try_acquire("a", 1, MS).expect("it is free");
-    let mut context = Context::from_waker(Waker::noop());
-    let mut waiting = pin!(locks.acquire("a", 2, SECOND));
-    assert!(waiting.as_mut().poll(&mut context).is_pending());
+    let mut waiting = Task::pending(locks.acquire("a", 2, SECOND));
     clock.advance(MS);
-    // The lease is over, but no thread has noticed. The first attempt hands the key over, and is told the new holder.
+    // The lease has expired, but is not reclaimed yet. The first attempt hands the key over, and
+    // fails with the new holder.
     let sleeps = Sleeps::on(&clock);
     let owners = Rc::new(RefCell::new(vec![]));
     let retry = Retry::new().max_times(usize::MAX);
@@ -248,12 +232,12 @@ fn a_key_that_others_wait_for_is_theirs_first() {
     assert_eq!(lease.expect("the second is over").owner(), OwnerId(3));
     let owners = owners.take();
     assert!(!owners.is_empty() && owners.iter().all(|owner| *owner == OwnerId(2)));
-    assert!(matches!(waiting.poll(&mut context), Poll::Ready(Ok(_))));
+    assert!(matches!(waiting.poll(), Some(Ok(_))));
     assert!(held.release().is_err());
 }
 
 #[test]
-fn a_task_sleeps_by_what_it_is_given() {
+fn a_task_uses_the_given_sleep_function() {
     let (locks, clock) = manual();
     let _held = locks.try_acquire("a", 1, SECOND).expect("it is free");
     let sleeps = Arc::new(Mutex::new(vec![]));
@@ -267,11 +251,10 @@ fn a_task_sleeps_by_what_it_is_given() {
     };
     let retry = Retry::new().max_times(usize::MAX);
     let acquiring = on_any_thread(retry.acquire_async(&locks, "a", 2, SECOND, sleep));
-    let mut context = Context::from_waker(Waker::noop());
-    let Poll::Ready(lease) = pin!(acquiring).poll(&mut context) else {
-        panic!("its sleeps are over at once");
-    };
-    lasts_for_its_ttl(&lease.expect("the first is over"));
+    let lease = Task::new(acquiring)
+        .poll()
+        .expect("its sleeps are over at once");
+    assert_full_ttl(&lease.expect("the first is over"));
     let slept: Duration = sleeps.lock().expect("no panic").iter().sum();
     assert!(slept >= SECOND);
 }
@@ -281,9 +264,7 @@ fn a_task_that_is_dropped_in_its_sleep_leaves_nothing() {
     let (locks, _clock) = manual();
     let held = locks.try_acquire("a", 1, SECOND).expect("it is free");
     let sleep = |_| std::future::pending();
-    let mut acquiring = Box::pin(Retry::new().acquire_async(&locks, "a", 2, SECOND, sleep));
-    let mut context = Context::from_waker(Waker::noop());
-    assert!(acquiring.as_mut().poll(&mut context).is_pending());
+    let acquiring = Task::pending(Retry::new().acquire_async(&locks, "a", 2, SECOND, sleep));
     drop(acquiring);
     assert_eq!((locks.waiting(), locks.len()), (0, 1));
     held.release().expect("it is live");

@@ -1,4 +1,4 @@
-//! A clock that is not to be relied on.
+//! A faulty clock.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use tenure::{Clock, SystemClock, Timestamp};
 
-/// The system's clock, except that it jumps ahead, stands still, or strobes: every other reading is from before.
-/// That breaks the first rule of [`Clock`] and the second.
+/// The system clock, except that it jumps ahead, stops, or strobes: every other reading is in the
+/// past. That breaks the first two rules of [`Clock`].
 #[derive(Debug)]
-pub(crate) struct Warped {
+pub(crate) struct FaultyClock {
     clock: SystemClock,
-    /// By how much it is ahead.
+    /// Nanoseconds by which it is ahead.
     ahead: AtomicU64,
     /// By how much every other reading falls back; 0 if it does not strobe.
     back: AtomicU64,
     odd: AtomicBool,
-    /// Where it stands still.
+    /// Its reading while it is stopped.
     stopped: Mutex<Option<Timestamp>>,
 }
 
-impl Warped {
+impl FaultyClock {
     pub(crate) fn new() -> Self {
         Self {
             clock: SystemClock::new(),
@@ -46,14 +46,14 @@ impl Warped {
         *self.stopped.lock().unwrap() = Some(now);
     }
 
-    /// It goes on as a clock should, from where it would be by now.
-    pub(crate) fn go_on(&self) {
+    /// Ends the strobing and the stop. The clock continues as if it had never stopped.
+    pub(crate) fn heal(&self) {
         self.strobe(Duration::ZERO);
         *self.stopped.lock().unwrap() = None;
     }
 }
 
-impl Clock for Warped {
+impl Clock for FaultyClock {
     fn now(&self) -> Timestamp {
         if let Some(stopped) = *self.stopped.lock().unwrap() {
             return stopped;

@@ -4,11 +4,11 @@
 //! waits for the key that the panicking threads use, and no other thread uses that key. The panicking threads
 //! are busy with leases, waiters, sessions, and a table that grows and shrinks. After each point, at rest:
 //!
-//! - no key had two holders, and tokens rose (`witness.rs`);
-//! - every wait was served, though only the thread that turns the wheel came by;
+//! - no key had two holders, and tokens rose (`checker.rs`);
+//! - every wait was served, with no help but from the thread that turns the wheel;
 //! - every key can be granted again, and is handed over from a holder to a waiter;
 //! - no lease and no waiter is counted any more;
-//! - the wheel has nothing to look at in each tick;
+//! - the wheel does not wake up in every tick;
 //! - no cell is lost: as many leases as cells were ever used can be out at once. With a limit on the number
 //!   of leases, as many as that.
 
@@ -28,27 +28,28 @@ use fail::FailScenario;
 use tenure::failpoints::POINTS;
 use tenure::reservation::{Block, Reservation, ReservationError};
 use tenure::{AcquireError, Lease, LockManager, ManualClock, SystemClock};
+use tenure_test_support::setup::HOUR;
 
-use crate::witness::Witness;
+use crate::checker::Checker;
 use crate::{MS, until};
 
 /// The TTL of the leases of threads that panic.
 const TTL: Duration = Duration::from_millis(25);
-/// Keys that all others meet on.
+/// The number of keys that the surviving threads contend for.
 const KEYS: usize = 6;
 /// The key that the panicking threads use.
 const DOOMED_KEY: usize = KEYS;
-/// Others of theirs.
-const OWN: usize = 1_000;
+/// The first of their other keys.
+const PRIVATE_KEYS: usize = 1_000;
 /// So many leases that the table grows.
 const MANY: usize = 1_500;
 /// The most leases, in a manager with a limit.
 const LIMIT: usize = 3_000;
 /// No wait takes that long, however busy the machine is, unless it would never end.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What the thread that turns the wheel comes by, while others do all the rest.
-const OF_THE_DRIVER: [&str; 17] = [
+/// The failpoints that the driver passes while other threads do all the rest.
+const DRIVER_POINTS: [&str; 17] = [
     "driver/sleeping",
     "driver/turning",
     "handover/granted",
@@ -68,38 +69,42 @@ const OF_THE_DRIVER: [&str; 17] = [
     "wheel/turning",
 ];
 
-/// What a thread dies of.
+/// The name of the threads that are made to panic.
+const DOOMED: &str = "doomed";
+
+/// The payload of an injected panic.
 struct Killed;
 
-/// Has a doomed thread die there, once `fuse` is 1: it burns down by one whenever one comes by.
-pub(crate) fn kill_at(point: &'static str, doomed: &'static str, fuse: &Arc<AtomicUsize>) {
-    let fuse = Arc::clone(fuse);
-    let burn = move || {
+/// Makes the thread named `doomed` panic at that point. Each of its passes lowers `countdown`, and
+/// the pass that reaches 0 panics.
+pub(crate) fn kill_at(point: &'static str, doomed: &'static str, countdown: &Arc<AtomicUsize>) {
+    let countdown = Arc::clone(countdown);
+    let callback = move || {
         let is_doomed = thread::current().name() == Some(doomed);
         let shorter = |left: usize| left.checked_sub(1);
         // A second panic would end the process.
         if is_doomed
             && !thread::panicking()
-            && fuse.fetch_update(Ordering::AcqRel, Ordering::Acquire, shorter) == Ok(1)
+            && countdown.fetch_update(Ordering::AcqRel, Ordering::Acquire, shorter) == Ok(1)
         {
             // Without the panic hook, which would print.
             resume_unwind(Box::new(Killed));
         }
     };
-    fail::cfg_callback(point, burn).unwrap();
+    fail::cfg_callback(point, callback).unwrap();
 }
 
-/// How often a point is passed before a thread panics there, with so many panics to come. The last panic comes
-/// at the first pass, and so at the key that is waited for. An operation on many cells is to be cut off in its
-/// midst.
-fn fuse_length(point: &str, to_come: usize) -> usize {
-    let of_buckets = [
+/// The pass at which a thread panics, with `to_come` more panics to follow. The last panic comes at
+/// the first pass, and so at the key that is waited for. An operation on many cells is interrupted
+/// in the middle.
+fn countdown_start(point: &str, to_come: usize) -> usize {
+    let per_bucket = [
         "resize/copied",
         "resize/done",
         "resize/frozen",
         "resize/published",
     ];
-    if of_buckets.contains(&point) {
+    if per_bucket.contains(&point) {
         fastrand::usize(1..60)
     } else {
         1 + to_come % 4
@@ -110,7 +115,7 @@ fn name(key: usize) -> u64 {
     key as u64
 }
 
-/// What a manager is asked to do besides.
+/// The options of the manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Options {
     Plain,
@@ -118,18 +123,18 @@ enum Options {
     All,
 }
 
-/// What goes on while threads die.
-struct Field {
+/// The manager and its load, while threads panic.
+struct Workload {
     locks: LockManager,
     options: Options,
-    witness: Witness,
+    checker: Checker,
     grants: AtomicUsize,
     over: AtomicBool,
     /// The wheel is no longer turned.
-    stands: AtomicBool,
+    is_wheel_stopped: AtomicBool,
 }
 
-impl Field {
+impl Workload {
     fn new(options: Options, driver: Option<&str>) -> Self {
         let mut builder = LockManager::builder()
             .clock(SystemClock::new())
@@ -144,10 +149,10 @@ impl Field {
         Self {
             locks: builder.build().unwrap(),
             options,
-            witness: Witness::new(KEYS),
+            checker: Checker::new(KEYS),
             grants: AtomicUsize::new(0),
             over: AtomicBool::new(false),
-            stands: AtomicBool::new(false),
+            is_wheel_stopped: AtomicBool::new(false),
         }
     }
 
@@ -155,20 +160,17 @@ impl Field {
         self.over.load(Ordering::Acquire)
     }
 
-    /// Acquires, renews, gives back or leaves to expire.
+    /// Acquires, renews, releases or lets expire.
     fn survive(&self, me: u64) {
         let mut random = fastrand::Rng::with_seed(me);
         while !self.is_over() {
             let key = random.usize(..KEYS);
-            let before = self.witness.before(key);
+            let before = self.checker.before(key);
             let ttl = random.u32(1..6) * MS;
             let granted = if random.bool() {
                 self.locks.try_acquire(name(key), me, ttl)
             } else {
-                let granted = self
-                    .locks
-                    .acquire(name(key), me, ttl)
-                    .wait_timeout(PATIENCE);
+                let granted = self.locks.acquire(name(key), me, ttl).wait_timeout(TIMEOUT);
                 assert_ne!(
                     granted.as_ref().err(),
                     Some(&AcquireError::TimedOut),
@@ -180,16 +182,16 @@ impl Field {
                 continue;
             };
             self.grants.fetch_add(1, Ordering::Relaxed);
-            self.witness.granted(&self.locks, key, before, &lease);
+            self.checker.granted(&self.locks, key, before, &lease);
             if random.bool()
                 && let Ok(until) = lease.renew(2 * ttl)
             {
-                self.witness.renewed(key, &lease, until);
+                self.checker.renewed(key, &lease, until);
             }
             if random.u8(..4) == 0 {
                 lease.detach();
             } else {
-                self.witness.give_back(key, lease);
+                self.checker.release(key, lease);
             }
             if random.u8(..8) == 0 {
                 thread::sleep(MS / 2);
@@ -198,32 +200,32 @@ impl Field {
     }
 
     /// Waits for the key that the panicking threads use, again and again.
-    fn mourn(&self) {
+    fn wait_for_doomed_key(&self) {
         while !self.is_over() {
             let granted = self
                 .locks
                 .acquire(name(DOOMED_KEY), 7, TTL)
-                .wait_timeout(PATIENCE);
+                .wait_timeout(TIMEOUT);
             drop(granted.expect("whoever waits is served"));
             thread::sleep(MS / 4);
         }
     }
 
     fn turn(&self) {
-        while !self.stands.load(Ordering::Acquire) {
+        while !self.is_wheel_stopped.load(Ordering::Acquire) {
             self.locks.advance();
             thread::sleep(MS);
         }
     }
 
-    /// Does everything once, until that kills it.
+    /// Runs each kind of operation once, unless it panics first.
     fn do_everything(&self) {
         self.hold();
         self.wait();
-        self.end_for_others();
+        self.revoke_and_expire();
         self.share();
         self.open_session();
-        self.crowd();
+        self.grow_and_shrink();
         self.expire();
     }
 
@@ -236,28 +238,28 @@ impl Field {
 
     /// Plain leases, renewed in each way.
     fn hold(&self) {
-        for key in [DOOMED_KEY, OWN] {
+        for key in [DOOMED_KEY, PRIVATE_KEYS] {
             let Some(lease) = self.held(key, 99, TTL) else {
                 continue;
             };
             let _ = lease.renew(2 * TTL);
             let _ = self.locks.renew(name(key), lease.token(), 3 * TTL);
-            // Others come, and wait.
+            // Time for other threads to queue.
             thread::sleep(MS);
             let _ = self.locks.renew(name(key), lease.token(), 4 * TTL);
             let _ = lease.renew(5 * TTL);
             let _ = lease.release();
         }
-        for key in OWN..OWN + 4 {
+        for key in PRIVATE_KEYS..PRIVATE_KEYS + 4 {
             let lease = self.locks.try_acquire(name(key), 99, TTL);
             let _ = lease.map(|lease| lease.renew(2 * TTL));
         }
     }
 
-    /// Waits behind itself: gives up, and is handed what it does not take.
+    /// Waits behind its own lease. One wait times out, and one is dropped after the hand-over.
     fn wait(&self) {
         let mut context = Context::from_waker(Waker::noop());
-        for key in [DOOMED_KEY, OWN] {
+        for key in [DOOMED_KEY, PRIVATE_KEYS] {
             let lease = self.held(key, 99, TTL);
             let mut waiting = Box::pin(self.locks.acquire(name(key), 100, TTL));
             let _ = waiting.as_mut().poll(&mut context);
@@ -267,9 +269,9 @@ impl Field {
         }
     }
 
-    /// Ends leases that others could have.
-    fn end_for_others(&self) {
-        for key in [DOOMED_KEY, OWN + 1] {
+    /// Ends detached leases by key.
+    fn revoke_and_expire(&self) {
+        for key in [DOOMED_KEY, PRIVATE_KEYS + 1] {
             let _ = self.held(key, 99, TTL).map(Lease::detach);
             let _ = self.locks.revoke(name(key));
             let _ = self.held(key, 99, MS).map(Lease::detach);
@@ -281,7 +283,7 @@ impl Field {
     /// Leases that are entered again, which moves them to queues; and some that others may share, of which one is
     /// upgraded.
     fn share(&self) {
-        for key in [DOOMED_KEY, OWN + 2] {
+        for key in [DOOMED_KEY, PRIVATE_KEYS + 2] {
             let again = |ttl| {
                 let acquire = self.locks.acquire(name(key), 99, ttl).reentrant();
                 acquire.wait_timeout(10 * MS).ok()
@@ -311,7 +313,7 @@ impl Field {
             };
             let of_session = session.acquire(name(DOOMED_KEY)).wait_timeout(10 * MS);
             let _ = of_session.map(Lease::detach);
-            for key in [OWN + 3, OWN + 4] {
+            for key in [PRIVATE_KEYS + 3, PRIVATE_KEYS + 4] {
                 let _ = session.try_acquire(name(key)).map(Lease::detach);
             }
             if ttl < TTL {
@@ -322,7 +324,7 @@ impl Field {
 
     /// Many leases in buckets that have others, so that dead cells pile up; then so many that the table grows,
     /// and none, so that it shrinks.
-    fn crowd(&self) {
+    fn grow_and_shrink(&self) {
         let grant = |key| self.locks.try_acquire(name(key), 99, 20 * TTL).ok();
         let mut leases: Vec<_> = (2_000..2_300).map(grant).collect();
         for _ in 0..5 {
@@ -334,9 +336,9 @@ impl Field {
         leases.extend((3_000..3_000 + MANY).map(grant));
     }
 
-    /// Leases that expire under its hands.
+    /// Reclaims expired leases on this thread.
     fn expire(&self) {
-        for key in OWN + 10..OWN + 30 {
+        for key in PRIVATE_KEYS + 10..PRIVATE_KEYS + 30 {
             let _ = self.locks.try_acquire(name(key), 99, MS).map(Lease::detach);
         }
         let end = Instant::now() + 3 * MS;
@@ -345,9 +347,9 @@ impl Field {
         }
     }
 
-    /// Cells that were ever used, in a table that is not moving.
-    fn used(&self) -> usize {
-        assert!(until(PATIENCE, || {
+    /// The number of cells that were ever used, once no resize is running.
+    fn cells_used(&self) -> usize {
+        assert!(until(TIMEOUT, || {
             self.locks.advance();
             !self.locks.stats().resizing
         }));
@@ -360,11 +362,11 @@ impl Field {
         (words(&self.locks.stats()) - words(&fresh)) / 64
     }
 
-    /// At rest: whether everything is as it was at the start.
+    /// Checks that the idle manager is as it was at the start.
     fn check(&self, point: &str, driver: bool) {
         let locks = &self.locks;
         let turned = |done: &dyn Fn() -> bool| {
-            until(PATIENCE, || {
+            until(TIMEOUT, || {
                 locks.advance();
                 done()
             })
@@ -377,7 +379,7 @@ impl Field {
         assert_eq!(locks.waiting(), 0, "{point}: waiting");
         let keys = || {
             (0..=DOOMED_KEY)
-                .chain(OWN..OWN + 30)
+                .chain(PRIVATE_KEYS..PRIVATE_KEYS + 30)
                 .chain(2_000..2_300)
                 .chain(3_000..3_000 + MANY)
         };
@@ -386,12 +388,12 @@ impl Field {
             assert_eq!(granted, Ok(()), "{point}: key {key}");
         }
         let mut context = Context::from_waker(Waker::noop());
-        for key in (0..=DOOMED_KEY).chain(OWN..OWN + 5) {
-            let first = locks.try_acquire(name(key), 1, PATIENCE).expect("free");
-            let mut waiting = pin!(locks.acquire(name(key), 2, PATIENCE));
+        for key in (0..=DOOMED_KEY).chain(PRIVATE_KEYS..PRIVATE_KEYS + 5) {
+            let first = locks.try_acquire(name(key), 1, TIMEOUT).expect("free");
+            let mut waiting = pin!(locks.acquire(name(key), 2, TIMEOUT));
             assert!(waiting.as_mut().poll(&mut context).is_pending());
             assert!(
-                locks.try_acquire(name(key), 3, PATIENCE).is_err(),
+                locks.try_acquire(name(key), 3, TIMEOUT).is_err(),
                 "{point}: key {key}"
             );
             drop(first);
@@ -414,11 +416,13 @@ impl Field {
             locks.len()
         );
 
-        let used = self.used();
+        let cells_used = self.cells_used();
         let mut leases = vec![];
-        let room = loop {
+        let capacity = loop {
             match locks.try_acquire(name(100_000 + leases.len()), 1, 1_000 * TTL) {
-                Ok(_) if self.options == Options::Plain && self.used() > used => break used,
+                Ok(_) if self.options == Options::Plain && self.cells_used() > cells_used => {
+                    break cells_used;
+                }
                 Ok(lease) => leases.push(lease),
                 Err(full) => {
                     assert_eq!(full, AcquireError::CapacityExceeded { capacity: LIMIT });
@@ -426,25 +430,31 @@ impl Field {
                 }
             }
         };
-        // A thread that lives has up to 224 free ones at hand.
-        assert!(leases.len() <= room, "{point}: more than there is room for");
-        let lost = room - leases.len();
-        let at_hand = if driver && self.options == Options::Plain {
+        // A live thread caches up to 224 free cells.
+        assert!(
+            leases.len() <= capacity,
+            "{point}: more than there is room for"
+        );
+        let lost = capacity - leases.len();
+        let cached = if driver && self.options == Options::Plain {
             224
         } else {
             0
         };
-        assert!(lost <= at_hand, "{point}: {lost} of {room} lost for ever");
+        assert!(
+            lost <= cached,
+            "{point}: {lost} of {capacity} lost for ever"
+        );
     }
 }
 
-/// Has the others end with the test, should it fail.
-struct End<'f>(&'f Field);
+/// Stops the other threads, also if the test fails.
+struct StopOnDrop<'f>(&'f Workload);
 
-impl Drop for End<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.over.store(true, Ordering::Release);
-        self.0.stands.store(true, Ordering::Release);
+        self.0.is_wheel_stopped.store(true, Ordering::Release);
     }
 }
 
@@ -459,56 +469,55 @@ fn spawn<'s>(
 
 /// Makes so many threads panic at a point. Returns how many grants the other threads had meanwhile.
 ///
-/// If the driver panics, it is the same thread each time, since the driver goes on.
+/// If the driver panics, it is the same thread each time, since the driver survives a panic.
 fn die_at(point: &'static str, deaths: usize, options: Options, driver: bool) -> usize {
-    const DOOMED: &str = "doomed";
-    let field = Field::new(options, driver.then_some(DOOMED));
-    let followed = (options == Options::All).then(|| field.locks.events(100));
-    let fuse = Arc::new(AtomicUsize::new(0));
-    kill_at(point, DOOMED, &fuse);
+    let workload = Workload::new(options, driver.then_some(DOOMED));
+    let events = (options == Options::All).then(|| workload.locks.events(100));
+    let countdown = Arc::new(AtomicUsize::new(0));
+    kill_at(point, DOOMED, &countdown);
     thread::scope(|scope| {
-        let field = &field;
-        let mut others = vec![spawn(scope, "mourner", || field.mourn())];
-        others.extend((1..3).map(|me| spawn(scope, "survivor", move || field.survive(me))));
-        let turner = (!driver).then(|| spawn(scope, "turner", || field.turn()));
-        let _end = End(field);
+        let workload = &workload;
+        let mut others = vec![spawn(scope, "mourner", || workload.wait_for_doomed_key())];
+        others.extend((1..3).map(|me| spawn(scope, "survivor", move || workload.survive(me))));
+        let turner = (!driver).then(|| spawn(scope, "turner", || workload.turn()));
+        let _stop = StopOnDrop(workload);
         for to_come in (0..deaths).rev() {
-            fuse.store(fuse_length(point, to_come), Ordering::Release);
+            countdown.store(countdown_start(point, to_come), Ordering::Release);
             let busy = if driver { "busy" } else { DOOMED };
-            let reached = until(PATIENCE, || {
-                let died = spawn(scope, busy, || field.do_everything()).join();
+            let reached = until(TIMEOUT, || {
+                let died = spawn(scope, busy, || workload.do_everything()).join();
                 match died {
                     Err(cause) if !cause.is::<Killed>() => resume_unwind(cause),
-                    _ => fuse.load(Ordering::Acquire) == 0,
+                    _ => countdown.load(Ordering::Acquire) == 0,
                 }
             });
             assert!(reached, "{point} was not reached");
-            let seen = field.grants.load(Ordering::Relaxed);
-            let others_go_on = || field.grants.load(Ordering::Relaxed) > seen + 20;
+            let seen = workload.grants.load(Ordering::Relaxed);
+            let others_progress = || workload.grants.load(Ordering::Relaxed) > seen + 20;
             assert!(
-                until(PATIENCE, others_go_on),
+                until(TIMEOUT, others_progress),
                 "{point}: the others are stuck"
             );
         }
         // The leases of the dead expire.
         thread::sleep(2 * TTL);
-        field.over.store(true, Ordering::Release);
+        workload.over.store(true, Ordering::Release);
         for other in others {
             if let Err(cause) = other.join() {
                 eprintln!("after a panic at {point}:");
                 resume_unwind(cause);
             }
         }
-        field.stands.store(true, Ordering::Release);
-        // The scope would not wait until it has given back what it had at hand.
+        workload.is_wheel_stopped.store(true, Ordering::Release);
+        // The scope would not wait until the thread has returned its cached cells.
         if let Some(turner) = turner {
             turner.join().unwrap();
         }
     });
     fail::remove(point);
-    drop(followed);
-    field.check(point, driver);
-    field.grants.into_inner()
+    drop(events);
+    workload.check(point, driver);
+    workload.grants.into_inner()
 }
 
 fn die_at_each(points: &[&'static str], options: Options, driver: bool) {
@@ -527,7 +536,7 @@ fn die_at_each(points: &[&'static str], options: Options, driver: bool) {
 }
 
 /// Points that the callers of a manager pass.
-fn of_callers() -> Vec<&'static str> {
+fn caller_points() -> Vec<&'static str> {
     let elsewhere =
         |point: &&str| point.starts_with("driver/") || point.starts_with("reservation/");
     POINTS
@@ -539,30 +548,28 @@ fn of_callers() -> Vec<&'static str> {
 
 #[test]
 fn a_thread_that_dies_at_any_point_costs_nothing_but_its_own_leases() {
-    die_at_each(&of_callers(), Options::Plain, false);
+    die_at_each(&caller_points(), Options::Plain, false);
 }
 
 #[test]
-fn the_same_of_a_manager_with_all_options() {
-    die_at_each(&of_callers(), Options::All, false);
+fn a_thread_that_dies_costs_nothing_but_its_own_leases_with_all_options() {
+    die_at_each(&caller_points(), Options::All, false);
 }
 
 #[test]
 fn a_driver_that_panics_goes_on() {
-    die_at_each(&OF_THE_DRIVER, Options::Plain, true);
+    die_at_each(&DRIVER_POINTS, Options::Plain, true);
 }
 
 /// A thread that panicked in a queue leaves no waiter that would hold up others, and no lease that lasts an hour.
 #[test]
-fn the_place_of_a_thread_that_died_in_a_queue_is_passed_over() {
-    const DOOMED: &str = "doomed";
-    const HOUR: Duration = Duration::from_secs(3_600);
+fn the_waiter_of_a_thread_that_died_in_a_queue_is_skipped() {
     let _scenario = FailScenario::setup();
     for point in ["wait/queued", "cancel/leaving"] {
         let builder = LockManager::builder().clock(ManualClock::new());
         let locks = builder.build().unwrap();
-        let fuse = Arc::new(AtomicUsize::new(1));
-        kill_at(point, DOOMED, &fuse);
+        let countdown = Arc::new(AtomicUsize::new(1));
+        kill_at(point, DOOMED, &countdown);
         let held = locks.try_acquire(1, 1, HOUR).unwrap();
         thread::scope(|scope| {
             let waits = || drop(locks.acquire(1, 2, HOUR).wait_timeout(MS));
@@ -579,11 +586,9 @@ fn the_place_of_a_thread_that_died_in_a_queue_is_passed_over() {
     }
 }
 
-/// The holder panics in its release. The key is handed over although no other thread comes by and no time passes.
+/// The holder panics in its release. The key is handed over although no other thread touches it and no time passes.
 #[test]
 fn a_key_is_handed_on_though_its_release_is_cut_off() {
-    const DOOMED: &str = "doomed";
-    const HOUR: Duration = Duration::from_secs(3_600);
     let _scenario = FailScenario::setup();
     // The table holds a permit that was handed over, and the queue any other lease.
     for (mode, point) in [
@@ -614,7 +619,7 @@ fn a_key_is_handed_on_though_its_release_is_cut_off() {
     }
 }
 
-/// An authority with a short term, and few tokens at once.
+/// A backend with a short authority lease.
 #[derive(Default)]
 struct Backend {
     last: u64,
@@ -643,12 +648,12 @@ fn a_keeper_of_a_reservation_that_panics_goes_on() {
         let builder = LockManager::builder().clock(SystemClock::new());
         let builder = builder.block_size(NonZeroU64::new(50).unwrap());
         let locks = builder.reservation(Backend::default()).build().unwrap();
-        let fuse = Arc::new(AtomicUsize::new(0));
-        kill_at(point, "tenure-reservation", &fuse);
+        let countdown = Arc::new(AtomicUsize::new(0));
+        kill_at(point, "tenure-reservation", &countdown);
         let mut last = 0;
         let mut grants = |times| {
             let mut granted = 0;
-            until(PATIENCE, || {
+            until(TIMEOUT, || {
                 // It may be without authority for a while, or without tokens.
                 if let Ok(lease) = locks.try_acquire(1, 1, MS) {
                     let token = lease.token().get();
@@ -659,16 +664,16 @@ fn a_keeper_of_a_reservation_that_panics_goes_on() {
             })
         };
         for _ in 0..crate::times() {
-            fuse.store(1, Ordering::Release);
-            let died = || grants(10) && fuse.load(Ordering::Acquire) == 0;
-            assert!(until(PATIENCE, died), "{point} was not reached");
+            countdown.store(1, Ordering::Release);
+            let died = || grants(10) && countdown.load(Ordering::Acquire) == 0;
+            assert!(until(TIMEOUT, died), "{point} was not reached");
             assert!(grants(100), "{point}: no grants any more");
         }
         fail::remove(point);
     }
 }
 
-/// The sources, and their lines.
+/// Collects the lines of all Rust files in a directory.
 fn sources(of: &Path, into: &mut Vec<String>) {
     for entry in fs::read_dir(of).unwrap() {
         let path = entry.unwrap().path();

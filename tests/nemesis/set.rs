@@ -1,15 +1,15 @@
 //! The set test: under a lease, workers read a set, pause, and write it back with an element more.
 //!
-//! That is Jepsen's test of locks. A worker that is paused for longer than its lease, or whose lease is over
-//! because the clock has jumped, writes back a set that lacks what others have added since. Each nemesis is set
-//! on two resources. One takes every write: it *must* lose elements whose writes were acknowledged, and the
-//! test goes on until it has, and until the nemesis has done what it is there for. (Some nemeses do no harm to
-//! a worker that writes in time. With them, the workers themselves are paused before they write.) The other is
-//! [`Fenced`]: it must lose none, ever, and it must have refused stale writes, or it has proved nothing.
+//! This is Jepsen's test of locks. If a worker's lease expires during a pause or a jump of the
+//! clock, it writes back a set that lacks the elements that others have added since. Each nemesis
+//! runs against two resources. One accepts every write: it *must* lose acknowledged elements, and
+//! the test runs until it has, and until the nemesis has injected each of its faults. (Under a
+//! nemesis that alone makes no write late, the workers also pause before they write.) The other is
+//! [`Fenced`]: it must lose no element, and it must have refused stale writes, or the test has
+//! proved nothing.
 //!
 //! Whatever the nemesis, tokens rise and no two workers hold a key at once by the manager's clock
-//! (`witness.rs`): a manager clamps a clock that goes back, so that its own never does. When the nemesis has
-//! gone, every key is granted again, and no lease and no waiter is left.
+//! (`checker.rs`): a manager clamps a clock that goes back, so that its own never does. After the nemesis has stopped, every key is granted again, and no lease and no waiter is left.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -23,28 +23,28 @@ use std::time::{Duration, Instant};
 use fail::FailScenario;
 use fastrand::Rng;
 use tenure::{Clock, Fenced, FencingToken, Lease, LockManager, StaleToken, Timestamp};
+use tenure_test_support::patience::PATIENCE;
 
-use crate::clock::Warped;
-use crate::witness::Witness;
-use crate::{MS, fail_no_more, until};
+use crate::checker::Checker;
+use crate::clock::FaultyClock;
+use crate::{MS, clear_failpoints, until};
 
 const TTL: Duration = Duration::from_millis(8);
 const WORKERS: u64 = 4;
 const KEYS: usize = 2;
-/// Of one set: it is copied for each element.
+/// How long one set is used. It is copied for each element, so it has to stay small.
 const ROUND: Duration = Duration::from_millis(250);
-const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What disturbs the manager. If workers still write in time under it, they are paused too.
+/// The faults of a run. If they make no write late, the workers are paused too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Nemesis {
-    /// Pauses at the points that begin like that.
+    /// Pauses at the failpoints with these prefixes.
     Pauses(&'static [&'static str]),
-    /// The thread that turns the wheel stands still.
+    /// The driver thread stalls.
     Stall,
     /// The clock jumps ahead, strobes, and stops.
     Clock,
-    /// Futures are dropped at any of their awaits, and threads give up.
+    /// Futures are dropped at any of their awaits, and blocking waits time out.
     Cancel,
     All,
 }
@@ -58,7 +58,7 @@ const QUEUE: &[&str] = &["wait/", "handover/", "cancel/", "queue/"];
 const ANY: &[&str] = &[""];
 
 impl Nemesis {
-    /// Whether it pauses threads at that point; and for how often that is passed it does once.
+    /// `Some(n)` if it pauses one in `n` passes of that point.
     fn pauses(self, point: &str) -> Option<u32> {
         let points = match self {
             Self::Pauses(points) => points,
@@ -67,7 +67,7 @@ impl Nemesis {
             Self::Clock | Self::Cancel => &[],
         };
         let paused = points.iter().any(|start| point.starts_with(start));
-        let rare = match point {
+        let one_in = match point {
             // In each turn of the wheel and each move of a bucket.
             _ if ["wheel/", "resize/", "rebuild/"]
                 .iter()
@@ -78,24 +78,24 @@ impl Nemesis {
             _ if self == Self::All => 60,
             _ => 12,
         };
-        paused.then_some(rare)
+        paused.then_some(one_in)
     }
 
     fn cancels(self) -> bool {
         matches!(self, Self::Cancel | Self::All)
     }
 
-    fn warps(self) -> bool {
+    fn disturbs_clock(self) -> bool {
         matches!(self, Self::Clock | Self::All)
     }
 
-    /// Whether the table has to grow and shrink for it to strike.
-    fn crowds(self) -> bool {
+    /// Whether its faults need a table that grows and shrinks.
+    fn resizes(self) -> bool {
         self == Self::Pauses(GROWTH) || self == Self::All
     }
 
-    /// Whether it comes between a grant and what is written under it, and so has to do harm by itself.
-    fn comes_before_writes(self) -> bool {
+    /// Whether it pauses between a grant and its write, and so has to cause late writes by itself.
+    fn pauses_before_writes(self) -> bool {
         let alone = [Self::Pauses(GRANT), Self::Pauses(RENEW), Self::All];
         alone.contains(&self)
     }
@@ -106,17 +106,17 @@ impl Nemesis {
         points.any(|point| self.pauses(point).is_some())
     }
 
-    /// Pauses of up to two TTLs, which are counted.
+    /// Sets the failpoints: counted pauses of up to two TTLs, or ten for the driver.
     fn set_on(self, pauses: &Arc<AtomicUsize>) {
         for &point in tenure::failpoints::POINTS {
-            let Some(rare) = self.pauses(point) else {
+            let Some(one_in) = self.pauses(point) else {
                 continue;
             };
-            // A stalled driver does not make room, nor hand over.
+            // A stalled driver frees no capacity, and hands no key over.
             let longest = if self == Self::Stall { 10 } else { 2 } * TTL;
             let pauses = Arc::clone(pauses);
             let pause = move || {
-                if !thread::panicking() && fastrand::u32(..rare) == 0 {
+                if !thread::panicking() && fastrand::u32(..one_in) == 0 {
                     pauses.fetch_add(1, Ordering::Relaxed);
                     thread::sleep(longest.mul_f64(fastrand::f64()));
                 }
@@ -160,7 +160,7 @@ impl Resource {
         }
     }
 
-    /// A read that a write will follow from: it presents the token too.
+    /// A read that a write depends on presents the token too.
     fn read(&self, token: FencingToken) -> Result<Set, StaleToken> {
         match self {
             Self::Unfenced(set) => Ok(set.lock().unwrap().clone()),
@@ -186,13 +186,13 @@ impl Resource {
 
 /// A key's set in a round.
 #[derive(Debug)]
-struct Shelf {
+struct StoredSet {
     resource: Resource,
     next: AtomicUsize,
     acknowledged: Mutex<BTreeSet<usize>>,
 }
 
-impl Shelf {
+impl StoredSet {
     fn new(fenced: bool) -> Self {
         Self {
             resource: Resource::new(fenced),
@@ -201,7 +201,7 @@ impl Shelf {
         }
     }
 
-    /// How many were acknowledged, and how many of these are not there.
+    /// The number of acknowledged elements, and of those that are lost.
     fn count(self) -> (usize, usize) {
         let set = self.resource.into_set();
         let acknowledged = self.acknowledged.into_inner().unwrap();
@@ -228,9 +228,9 @@ impl Future for Yield {
     }
 }
 
-/// A lease that is given back with the future that holds it.
+/// A lease that is released when the future that holds it is dropped.
 struct Held<'a> {
-    witness: &'a Witness,
+    checker: &'a Checker,
     key: usize,
     lease: Option<Lease<'a>>,
 }
@@ -238,86 +238,86 @@ struct Held<'a> {
 impl Drop for Held<'_> {
     fn drop(&mut self) {
         if let Some(lease) = self.lease.take() {
-            self.witness.give_back(self.key, lease);
+            self.checker.release(self.key, lease);
         }
     }
 }
 
-/// What comes of one resource under one nemesis.
-struct Arm {
+/// One run of one resource under one nemesis.
+struct Trial {
     nemesis: Nemesis,
     locks: LockManager,
-    witness: Witness,
+    checker: Checker,
     grants: AtomicUsize,
     refused: AtomicUsize,
     cancelled: AtomicUsize,
-    /// What the nemesis has done: threads paused, clocks bent, and the numbers of buckets that there were.
+    /// The injected faults: pauses, clock faults, and the bucket counts that the table had.
     pauses: Arc<AtomicUsize>,
-    warps: AtomicUsize,
+    clock_faults: AtomicUsize,
     sizes: Mutex<BTreeSet<usize>>,
-    /// The latest time that the manager's clock has been seen to say.
+    /// The latest reading of the manager's clock.
     latest: AtomicU64,
 }
 
-impl Arm {
+impl Trial {
     /// Adds an element, and may be dropped at any await.
-    async fn add(&self, shelves: &[Shelf], me: u64, random: &mut Rng) {
+    async fn add(&self, sets: &[StoredSet], me: u64, random: &mut Rng) {
         let key = random.usize(..KEYS);
-        let before = self.witness.before(key);
-        let patience = random.u32(..=2 * 8) * MS;
+        let before = self.checker.before(key);
+        let timeout = random.u32(..=2 * 8) * MS;
         let granted = match random.u8(..3) {
             0 => self.locks.try_acquire(key as u64, me, TTL),
             1 => self
                 .locks
                 .acquire(key as u64, me, TTL)
-                .wait_timeout(patience),
+                .wait_timeout(timeout),
             _ => self.locks.acquire(key as u64, me, TTL).await,
         };
         let Ok(lease) = granted else {
             return;
         };
-        self.witness.granted(&self.locks, key, before, &lease);
+        self.checker.granted(&self.locks, key, before, &lease);
         self.grants.fetch_add(1, Ordering::Relaxed);
         let mut held = Held {
-            witness: &self.witness,
+            checker: &self.checker,
             key,
             lease: Some(lease),
         };
         if let Some(lease) = &held.lease {
-            self.write(&shelves[key], key, lease, random).await;
+            self.write(&sets[key], key, lease, random).await;
         }
         if random.u8(..4) == 0 {
             held.lease.take().map(Lease::detach);
         }
     }
 
-    async fn write(&self, place: &Shelf, key: usize, lease: &Lease<'_>, random: &mut Rng) {
+    async fn write(&self, stored: &StoredSet, key: usize, lease: &Lease<'_>, random: &mut Rng) {
         Yield(false).await;
-        let Ok(mut set) = place.resource.read(lease.token()) else {
+        let Ok(mut set) = stored.resource.read(lease.token()) else {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return;
         };
         if random.bool()
             && let Ok(until) = lease.renew(TTL)
         {
-            self.witness.renewed(key, lease, until);
+            self.checker.renewed(key, lease, until);
         }
         Yield(false).await;
-        // A collection of garbage, a page from a slow disk.
-        if !self.nemesis.comes_before_writes() && random.u8(..4) == 0 {
+        // As for a garbage collection, or a page fault on a slow disk.
+        if !self.nemesis.pauses_before_writes() && random.u8(..4) == 0 {
             thread::sleep((2 * TTL).mul_f64(random.f64()));
         }
-        let element = place.next.fetch_add(1, Ordering::Relaxed);
+        let element = stored.next.fetch_add(1, Ordering::Relaxed);
         set.add(element);
-        match place.resource.write(lease.token(), set) {
-            Ok(()) => _ = place.acknowledged.lock().unwrap().insert(element),
+        match stored.resource.write(lease.token(), set) {
+            Ok(()) => _ = stored.acknowledged.lock().unwrap().insert(element),
             Err(_) => _ = self.refused.fetch_add(1, Ordering::Relaxed),
         }
         Yield(false).await;
     }
 
-    /// Works until the end, and drops what it does not wait for.
-    fn work(&self, shelves: &[Shelf], me: u64, end: Instant) {
+    /// Adds elements until `end`, and cancels some futures if the nemesis does that.
+    fn work(&self, sets: &[StoredSet], me: u64, end: Instant) {
         let mut random = Rng::new();
         while Instant::now() < end {
             let mut polls = if self.nemesis.cancels() {
@@ -325,7 +325,7 @@ impl Arm {
             } else {
                 u32::MAX
             };
-            let mut adding = pin!(self.add(shelves, me, &mut random));
+            let mut adding = pin!(self.add(sets, me, &mut random));
             let mut context = Context::from_waker(Waker::noop());
             while adding.as_mut().poll(&mut context).is_pending() {
                 polls -= 1;
@@ -335,12 +335,12 @@ impl Arm {
                 }
                 thread::sleep(MS / 8);
             }
-            self.look_at_clock();
+            self.check_clock();
         }
     }
 
-    /// It never goes back, whatever the clock below does.
-    fn look_at_clock(&self) {
+    /// The manager's clock never goes back, whatever the underlying clock does.
+    fn check_clock(&self) {
         let before = self.latest.load(Ordering::Acquire);
         let now = self.locks.now().as_nanos();
         assert!(
@@ -350,7 +350,7 @@ impl Arm {
         self.latest.fetch_max(now, Ordering::AcqRel);
     }
 
-    fn warp(&self, clock: &Warped, end: Instant) {
+    fn disturb_clock(&self, clock: &FaultyClock, end: Instant) {
         let mut random = Rng::new();
         while Instant::now() < end {
             match random.u8(..3) {
@@ -358,80 +358,71 @@ impl Arm {
                 1 => clock.strobe((3 * TTL).mul_f64(random.f64())),
                 _ => clock.stop(),
             }
-            self.warps.fetch_add(1, Ordering::Relaxed);
+            self.clock_faults.fetch_add(1, Ordering::Relaxed);
             thread::sleep((2 * TTL).mul_f64(random.f64()));
-            clock.go_on();
+            clock.heal();
             thread::sleep(TTL.mul_f64(random.f64()));
         }
     }
 
-    /// Has the table grow and shrink.
-    fn crowd(&self, end: Instant) {
+    fn grow_and_shrink(&self, end: Instant) {
         while Instant::now() < end {
             let grant = |key: u64| self.locks.try_acquire(1_000 + key, 9, 20 * TTL);
-            let crowd: Vec<_> = (0..3_000).map(grant).collect();
+            let grow_and_shrink: Vec<_> = (0..3_000).map(grant).collect();
             let mut sizes = self.sizes.lock().unwrap();
             sizes.insert(self.locks.stats().buckets);
-            drop(crowd);
+            drop(grow_and_shrink);
             sizes.insert(self.locks.stats().buckets);
             thread::sleep(MS);
         }
     }
 
     /// A round with sets of its own: how many elements were acknowledged, and how many lost.
-    fn round(&self, clock: &Warped, fenced: bool) -> (usize, usize) {
-        let shelves: Vec<_> = (0..KEYS).map(|_| Shelf::new(fenced)).collect();
+    fn round(&self, clock: &FaultyClock, fenced: bool) -> (usize, usize) {
+        let sets: Vec<_> = (0..KEYS).map(|_| StoredSet::new(fenced)).collect();
         let end = Instant::now() + ROUND;
         thread::scope(|scope| {
             for me in 0..WORKERS {
-                let shelves = &shelves;
-                scope.spawn(move || self.work(shelves, me, end));
+                let sets = &sets;
+                scope.spawn(move || self.work(sets, me, end));
             }
-            if self.nemesis.warps() {
-                scope.spawn(|| self.warp(clock, end));
+            if self.nemesis.disturbs_clock() {
+                scope.spawn(|| self.disturb_clock(clock, end));
             }
-            if self.nemesis.crowds() {
-                scope.spawn(|| self.crowd(end));
+            if self.nemesis.resizes() {
+                scope.spawn(|| self.grow_and_shrink(end));
             }
         });
-        let counts = shelves.into_iter().map(Shelf::count);
+        let counts = sets.into_iter().map(StoredSet::count);
         counts.fold((0, 0), |(all, lost), (more, more_lost)| {
             (all + more, lost + more_lost)
         })
     }
 
-    /// Whether the nemesis has done all that it is there for.
-    fn has_struck(&self) -> bool {
+    fn has_injected_all_faults(&self) -> bool {
         let count = |of: &AtomicUsize| of.load(Ordering::Relaxed);
         let nemesis = self.nemesis;
         (!nemesis.pauses_at_all() || count(&self.pauses) > 0)
-            && (!nemesis.warps() || count(&self.warps) > 0)
+            && (!nemesis.disturbs_clock() || count(&self.clock_faults) > 0)
             && (!nemesis.cancels() || count(&self.cancelled) > 0)
-            && (!nemesis.crowds() || self.sizes.lock().unwrap().len() > 1)
+            && (!nemesis.resizes() || self.sizes.lock().unwrap().len() > 1)
     }
 
-    /// Now that the nemesis has gone.
+    /// Checks the manager after the nemesis has stopped.
     fn recover(&self) {
-        let patience = Duration::from_secs(20);
+        let timeout = Duration::from_secs(20);
         for key in 0..KEYS {
-            let granted = self
-                .locks
-                .acquire(key as u64, 9, TTL)
-                .wait_timeout(patience);
+            let granted = self.locks.acquire(key as u64, 9, TTL).wait_timeout(timeout);
             drop(granted.expect("there is nothing in its way"));
         }
-        assert!(
-            until(patience, || self.locks.is_empty()),
-            "{:?}",
-            self.locks
-        );
+        assert!(until(timeout, || self.locks.is_empty()), "{:?}", self.locks);
         assert_eq!(self.locks.waiting(), 0);
     }
 }
 
-/// The clock, to be had by the test as well.
+/// A clock that the manager and the test share.
 #[derive(Clone, Debug)]
-struct Shared(Arc<Warped>);
+struct Shared(Arc<FaultyClock>);
 
 impl Clock for Shared {
     fn now(&self) -> Timestamp {
@@ -445,59 +436,59 @@ impl Clock for Shared {
 
 fn set_on(nemesis: Nemesis, fenced: bool) {
     let _scenario = FailScenario::setup();
-    let clock = Arc::new(Warped::new());
+    let clock = Arc::new(FaultyClock::new());
     let locks = LockManager::builder()
         .clock(Shared(Arc::clone(&clock)))
         .build();
-    let arm = Arm {
+    let trial = Trial {
         nemesis,
         locks: locks.unwrap(),
-        witness: Witness::new(KEYS),
+        checker: Checker::new(KEYS),
         grants: AtomicUsize::new(0),
         refused: AtomicUsize::new(0),
         cancelled: AtomicUsize::new(0),
         pauses: Arc::default(),
-        warps: AtomicUsize::new(0),
+        clock_faults: AtomicUsize::new(0),
         sizes: Mutex::default(),
         latest: AtomicU64::new(0),
     };
-    nemesis.set_on(&arm.pauses);
+    nemesis.set_on(&trial.pauses);
     let (began, mut acknowledged, mut lost) = (Instant::now(), 0, 0);
     let enough = Duration::from_secs(crate::seconds());
     loop {
-        let counts = arm.round(&clock, fenced);
+        let counts = trial.round(&clock, fenced);
         acknowledged += counts.0;
         lost += counts.1;
-        let refused = arm.refused.load(Ordering::Relaxed);
+        let refused = trial.refused.load(Ordering::Relaxed);
         if fenced {
             assert_eq!(lost, 0, "{nemesis:?}: a fenced resource has lost writes");
         }
         let shown = if fenced { refused > 0 } else { lost > 0 };
-        if shown && arm.has_struck() && began.elapsed() >= enough {
+        if shown && trial.has_injected_all_faults() && began.elapsed() >= enough {
             break;
         }
         assert!(
             began.elapsed() < enough + PATIENCE,
             "{nemesis:?} does no harm, or nothing: fenced {fenced}, {} pauses, {} warps, {} sizes",
-            arm.pauses.load(Ordering::Relaxed),
-            arm.warps.load(Ordering::Relaxed),
-            arm.sizes.lock().unwrap().len(),
+            trial.pauses.load(Ordering::Relaxed),
+            trial.clock_faults.load(Ordering::Relaxed),
+            trial.sizes.lock().unwrap().len(),
         );
     }
-    fail_no_more();
-    arm.recover();
+    clear_failpoints();
+    trial.recover();
     let count = |of: &AtomicUsize| of.load(Ordering::Relaxed);
     println!(
         "{nemesis:?}, {}: {} grants, {} expiries, {acknowledged} writes acknowledged, {} stale ones refused, \
          {lost} lost; {} pauses, {} clocks bent, {} sizes of the table, {} operations cancelled, in {:.1?}",
         if fenced { "fenced" } else { "unfenced" },
-        count(&arm.grants),
-        arm.locks.stats().expired,
-        count(&arm.refused),
-        count(&arm.pauses),
-        count(&arm.warps),
-        arm.sizes.lock().unwrap().len(),
-        count(&arm.cancelled),
+        count(&trial.grants),
+        trial.locks.stats().expired,
+        count(&trial.refused),
+        count(&trial.pauses),
+        count(&trial.clock_faults),
+        trial.sizes.lock().unwrap().len(),
+        count(&trial.cancelled),
         began.elapsed(),
     );
 }

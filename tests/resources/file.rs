@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tenure::resources::file::{read, split, write};
 use tenure::{FencingToken, StaleToken};
 
-use crate::story::{Number, Way, a_crowd_of_writers, a_paused_writer, number, stale};
+use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number, stale};
 use crate::token;
 
 struct Writer(Arc<TempDir>);
@@ -22,24 +22,24 @@ impl Writer {
     }
 }
 
-fn begin(_: Way) -> impl Fn() -> Writer {
+fn begin(_: Access) -> impl Fn() -> Writer {
     let directory = Arc::new(tempfile::tempdir().unwrap());
     move || Writer(Arc::clone(&directory))
 }
 
 impl Number for Writer {
-    fn read(&mut self, way: Way, token: FencingToken) -> Result<u64, StaleToken> {
-        match way {
-            Way::Fenced => stale(read(self.path(), token)).map(number),
-            Way::Unfenced => Ok(number(fs::read(self.path()).ok())),
+    fn read(&mut self, access: Access, token: FencingToken) -> Result<u64, StaleToken> {
+        match access {
+            Access::Fenced => stale(read(self.path(), token)).map(number),
+            Access::Unfenced => Ok(number(fs::read(self.path()).ok())),
         }
     }
 
-    fn write(&mut self, way: Way, token: FencingToken, new: u64) -> Result<(), StaleToken> {
-        match way {
-            Way::Fenced => stale(write(self.path(), token, new.to_string().as_bytes())),
-            Way::Unfenced => {
-                // Whole, as a careful writer without tokens would: it is not torn files that get lost here.
+    fn write(&mut self, access: Access, token: FencingToken, new: u64) -> Result<(), StaleToken> {
+        match access {
+            Access::Fenced => stale(write(self.path(), token, new.to_string().as_bytes())),
+            Access::Unfenced => {
+                // Replaces the file atomically: this test is about lost updates, not torn files.
                 let new_file = tempfile::NamedTempFile::new_in(self.0.path()).unwrap();
                 fs::write(new_file.path(), new.to_string()).unwrap();
                 new_file.persist(self.path()).unwrap();
@@ -56,7 +56,7 @@ fn a_paused_writer_loses_anothers_write_only_without_the_check() {
 
 #[test]
 fn a_crowd_of_paused_writers_loses_writes_only_without_the_check() {
-    a_crowd_of_writers(begin);
+    many_writers(begin);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_file_that_holds_no_token_is_left_as_it_is() {
 }
 
 #[test]
-fn what_a_crash_left_behind_is_in_nobodys_way() {
+fn the_files_that_a_crash_left_block_no_call() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("value");
     write(&path, token(34), b"kept").unwrap();
@@ -129,7 +129,7 @@ fn a_directory_that_is_not_there_is_an_error_that_names_the_file() {
 }
 
 #[test]
-fn what_cannot_be_read_is_not_taken_for_nothing() {
+fn an_unreadable_file_is_not_taken_for_a_missing_one() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("value");
     fs::create_dir(&path).unwrap();
@@ -145,7 +145,7 @@ fn what_cannot_be_read_is_not_taken_for_nothing() {
     );
 }
 
-/// The program is one of util-linux, which is on every Linux; what is tested is the lock of the system.
+/// `flock` is part of util-linux, which every Linux has. This tests the operating system's lock.
 #[test]
 #[cfg(target_os = "linux")]
 fn another_process_that_holds_the_lock_keeps_writers_waiting_until_it_is_killed() {
@@ -172,7 +172,7 @@ fn another_process_that_holds_the_lock_keeps_writers_waiting_until_it_is_killed(
     });
 }
 
-/// Files have one name here and another there; all of them are one file to its writers.
+/// Writers that use different names for one file share its fence.
 #[test]
 #[cfg(unix)]
 fn a_symbolic_link_is_the_file_that_it_points_to() {
@@ -207,7 +207,7 @@ fn a_child_that_was_forked_during_a_call_does_not_keep_the_lock() {
         let child = match ::fork::fork().expect("a process can fork") {
             ::fork::Fork::Parent(pid) => pid,
             ::fork::Fork::Child => {
-                // The pipe's end, which the writer waits for, is not to stay open here.
+                // The writer waits for the end of the pipe, so the child must close it.
                 drop(pipe);
                 thread::sleep(Duration::from_secs(30));
                 std::process::exit(0)
@@ -226,7 +226,7 @@ fn a_child_that_was_forked_during_a_call_does_not_keep_the_lock() {
     });
 }
 
-/// A file with secrets in it, or one that several users write, is still so after a write.
+/// A file that is private, or that several users may write, stays so after a write.
 #[cfg(unix)]
 #[test]
 fn a_write_keeps_the_permissions_of_the_file() {

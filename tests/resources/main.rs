@@ -1,7 +1,7 @@
-//! Resources that check tokens, against the real thing: real servers, real files, real time.
+//! Resources that check tokens, on real servers and files. Real time.
 //!
-//! Each is put through the same story and the same crowd, once as it would be without a check, when writes must
-//! get lost, and once with it, when none may (I6).
+//! Each runs the same scenarios twice: without the check, when writes must get lost, and with it,
+//! when none may (I6).
 
 mod file;
 #[cfg(feature = "object-store")]
@@ -16,8 +16,8 @@ mod postgres_ignored;
 mod postgres_trigger;
 #[cfg(feature = "redis")]
 mod redis;
+mod scenarios;
 mod sqlite;
-mod story;
 
 use tenure::FencingToken;
 

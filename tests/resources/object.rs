@@ -16,7 +16,7 @@ use tenure::resources::object::{local, read, write};
 use tenure::{FencingToken, StaleToken};
 use tokio::runtime::Runtime;
 
-use crate::story::{Number, Way, a_crowd_of_writers, a_paused_writer, number, stale};
+use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number, stale};
 use crate::token;
 
 fn location() -> Path {
@@ -34,7 +34,7 @@ enum Store {
     Memory(Arc<InMemory>),
     Local {
         files: Arc<LocalFileSystem>,
-        /// So that it stays until its last writer has gone.
+        /// Keeps the directory until the last writer is dropped.
         _directory: Arc<TempDir>,
     },
 }
@@ -81,7 +81,7 @@ struct Writer {
     runtime: Runtime,
 }
 
-fn begin(store: fn() -> Store) -> impl Fn(Way) -> Box<dyn Fn() -> Writer + Sync> {
+fn begin(store: fn() -> Store) -> impl Fn(Access) -> Box<dyn Fn() -> Writer + Sync> {
     move |_| {
         let store = std::sync::Mutex::new(store());
         Box::new(move || Writer {
@@ -92,11 +92,11 @@ fn begin(store: fn() -> Store) -> impl Fn(Way) -> Box<dyn Fn() -> Writer + Sync>
 }
 
 impl Number for Writer {
-    fn read(&mut self, way: Way, token: FencingToken) -> Result<u64, StaleToken> {
+    fn read(&mut self, access: Access, token: FencingToken) -> Result<u64, StaleToken> {
         self.runtime.block_on(async {
-            match way {
-                Way::Fenced => stale(self.store.read(token).await).map(number),
-                Way::Unfenced => match self.store.plain().get(&location()).await {
+            match access {
+                Access::Fenced => stale(self.store.read(token).await).map(number),
+                Access::Unfenced => match self.store.plain().get(&location()).await {
                     Ok(object) => Ok(number(object.bytes().await.ok())),
                     Err(Error::NotFound { .. }) => Ok(0),
                     Err(error) => panic!("{error}"),
@@ -105,12 +105,12 @@ impl Number for Writer {
         })
     }
 
-    fn write(&mut self, way: Way, token: FencingToken, new: u64) -> Result<(), StaleToken> {
+    fn write(&mut self, access: Access, token: FencingToken, new: u64) -> Result<(), StaleToken> {
         let text = new.to_string();
         self.runtime.block_on(async {
-            match way {
-                Way::Fenced => stale(self.store.write(token, text.as_bytes()).await),
-                Way::Unfenced => {
+            match access {
+                Access::Fenced => stale(self.store.write(token, text.as_bytes()).await),
+                Access::Unfenced => {
                     let payload = PutPayload::from(text);
                     self.store.plain().put(&location(), payload).await.unwrap();
                     Ok(())
@@ -127,7 +127,7 @@ fn a_paused_writer_loses_anothers_write_only_without_the_conditional_put() {
 
 #[test]
 fn a_crowd_of_paused_writers_loses_writes_only_without_the_conditional_put() {
-    a_crowd_of_writers(begin(Store::memory));
+    many_writers(begin(Store::memory));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_paused_writer_loses_anothers_write_on_local_files_only_without_the_lock() {
 
 #[test]
 fn a_crowd_of_paused_writers_loses_writes_on_local_files_only_without_the_lock() {
-    a_crowd_of_writers(begin(Store::local));
+    many_writers(begin(Store::local));
 }
 
 #[test]
@@ -183,9 +183,9 @@ fn an_object_that_holds_no_token_is_left_as_it_is() {
     }
 }
 
-/// The pause that fits in between, if anything does: each put waits before it is done.
+/// Each put is delayed, so that another write fits between the comparison and the put.
 #[test]
-fn what_is_put_between_the_comparison_and_the_put_is_not_overwritten() {
+fn a_write_between_the_comparison_and_the_put_is_not_overwritten() {
     let (early, late) = (token(33), token(34));
     let config = ThrottleConfig {
         wait_put_per_call: Duration::from_millis(300),
@@ -229,7 +229,7 @@ fn what_is_put_between_the_comparison_and_the_put_is_not_overwritten() {
     }
 }
 
-/// What the documentation says about that store, which may change with it.
+/// Checks the documented behaviour of that store, which a new version of it may change.
 #[test]
 fn local_files_have_no_conditional_put_and_their_helpers_are_not_listed() {
     let store = Store::local();
@@ -287,7 +287,7 @@ fn writers_of_one_token_wait_for_each_other_and_never_for_ever() {
     });
 }
 
-/// Browsers and other programs go by them.
+/// Browsers and other programs rely on them.
 #[test]
 fn the_other_attributes_of_an_object_stay() {
     runtime().block_on(async {

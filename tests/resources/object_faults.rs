@@ -16,7 +16,7 @@ use object_store::{
 use tenure::resources::ResourceError;
 use tenure::resources::object::{read, write};
 
-use crate::story::stale;
+use crate::scenarios::stale;
 use crate::token;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ fn location() -> Path {
 
 impl fmt::Debug for Faulty {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // As the stores of the clouds do: what it is, and not what it holds.
+        // Like the cloud stores, it prints its configuration and not its content.
         f.debug_struct("Faulty")
             .field("fault", &self.fault)
             .finish_non_exhaustive()
@@ -95,7 +95,7 @@ impl ObjectStore for Faulty {
         payload: PutPayload,
         mut options: PutOptions,
     ) -> Result<PutResult> {
-        // A call that goes round for ever has to let the test's clock run.
+        // Lets the timeout fire if a call loops for ever.
         tokio::task::yield_now().await;
         let is_account = *at == location();
         let counter = if is_account { &self.puts } else { &self.others };
@@ -178,9 +178,9 @@ fn run<T>(work: impl Future<Output = T>) -> T {
         .enable_time()
         .build()
         .unwrap();
-    let patience = std::time::Duration::from_secs(30);
+    let timeout = std::time::Duration::from_secs(30);
     runtime
-        .block_on(async { tokio::time::timeout(patience, work).await })
+        .block_on(async { tokio::time::timeout(timeout, work).await })
         .expect("an answer; the call goes round for ever")
 }
 
@@ -188,7 +188,7 @@ fn run<T>(work: impl Future<Output = T>) -> T {
 fn a_store_that_ignores_conditions_is_refused_and_its_data_left_alone() {
     for fault in [Fault::IgnoresConditions, Fault::IgnoresIfMatch] {
         run(async {
-            // Another handle of the same data wrote before, and knows nothing of this one.
+            // Another handle of the same data wrote before.
             let inner = Arc::<InMemory>::default();
             write(&*inner, &location(), token(33), b"100")
                 .await
@@ -292,7 +292,7 @@ fn a_store_that_refuses_every_condition_is_an_error_and_not_asked_for_ever() {
     });
 }
 
-/// As tasks of a runtime with many threads need it.
+/// Tasks of a multi-threaded runtime need that.
 #[test]
 fn calls_can_move_between_threads() {
     fn moves(_: impl Future + Send) {}
@@ -303,7 +303,7 @@ fn calls_can_move_between_threads() {
     moves(write(dynamic, &at, token(34), b"125"));
 }
 
-/// Content is as it always was, and attributes are only for the writer itself.
+/// The content has the released format. Only the writer itself needs the attributes.
 #[test]
 fn objects_without_attributes_are_read_and_written_as_ever() {
     run(async {

@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, IsolationLevel, NoTls};
 
-use crate::story::{Number, Way, a_crowd_of_writers, a_paused_writer, number, stale};
+use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number, stale};
 use crate::token;
 
 pub(crate) const KEY: &str = "account/7";
@@ -51,7 +51,7 @@ impl Writer {
     }
 }
 
-/// A table for each telling.
+/// A table for each run.
 pub(crate) fn begin(preparation: &str) -> impl Fn() -> Writer + use<> {
     let server = Postgres::shared();
     let schema = unique("resources");
@@ -64,10 +64,10 @@ pub(crate) fn begin(preparation: &str) -> impl Fn() -> Writer + use<> {
 }
 
 impl Number for Writer {
-    fn read(&mut self, way: Way, token: FencingToken) -> Result<u64, StaleToken> {
-        self.run(async |client| match way {
-            Way::Fenced => stale(read::<String>(client, KEY, token).await).map(number),
-            Way::Unfenced => {
+    fn read(&mut self, access: Access, token: FencingToken) -> Result<u64, StaleToken> {
+        self.run(async |client| match access {
+            Access::Fenced => stale(read::<String>(client, KEY, token).await).map(number),
+            Access::Unfenced => {
                 let plain = "SELECT value FROM fenced_values WHERE key = $1";
                 let row = client.query_opt(plain, &[&KEY]).await.unwrap();
                 Ok(number(row.and_then(|row| row.get::<_, Option<String>>(0))))
@@ -75,10 +75,10 @@ impl Number for Writer {
         })
     }
 
-    fn write(&mut self, way: Way, token: FencingToken, new: u64) -> Result<(), StaleToken> {
-        self.run(async |client| match way {
-            Way::Fenced => stale(write(client, KEY, token, &new.to_string()).await),
-            Way::Unfenced => {
+    fn write(&mut self, access: Access, token: FencingToken, new: u64) -> Result<(), StaleToken> {
+        self.run(async |client| match access {
+            Access::Fenced => stale(write(client, KEY, token, &new.to_string()).await),
+            Access::Unfenced => {
                 let plain = "INSERT INTO fenced_values (key, value, fence) VALUES ($1, $2, $3)
                      ON CONFLICT (key) DO UPDATE SET value = EXCLUDED.value";
                 let text = new.to_string();
@@ -97,7 +97,7 @@ fn a_paused_writer_loses_anothers_write_only_without_the_condition() {
 
 #[test]
 fn a_crowd_of_paused_writers_loses_writes_only_without_the_condition() {
-    a_crowd_of_writers(|_| begin(""));
+    many_writers(|_| begin(""));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn the_statements_say_by_their_rows_what_their_documentation_says() {
     });
 }
 
-/// A transaction that has raised the fence of one row keeps others out of all that it touches until it ends;
+/// A transaction that has raised the fence of one row blocks other writers of that row until it ends;
 /// at the higher levels the other one has to begin again.
 #[test]
 fn a_transaction_holds_the_row_that_it_presented_its_token_to() {
@@ -180,7 +180,7 @@ fn a_transaction_holds_the_row_that_it_presented_its_token_to() {
             transaction.commit().await.unwrap();
             assert_eq!(of_b.await.unwrap().as_deref(), Some("110"));
 
-            // The other way round: the late one is refused, or told that it can't be put in order.
+            // The other way round: the late one is refused, or gets a serialization failure.
             let transaction = a.client.build_transaction().isolation_level(level);
             let transaction = transaction.start().await.unwrap();
             transaction
@@ -202,7 +202,7 @@ fn a_transaction_holds_the_row_that_it_presented_its_token_to() {
 }
 
 #[test]
-fn other_errors_are_told_apart_from_stale_tokens() {
+fn other_errors_are_distinct_from_stale_tokens() {
     begin("DROP TABLE fenced_values")().run(async |client| {
         let error = write(client, KEY, token(34), &"1").await.unwrap_err();
         assert_eq!(error.stale(), None);

@@ -10,16 +10,16 @@ use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Error};
 
 use crate::postgres::{KEY, begin};
-use crate::story::stale;
+use crate::scenarios::stale;
 use crate::token;
 
 const RETURNS_NULL: &str = "
     CREATE FUNCTION drops() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'";
 
-/// Fails the test if the call goes round for ever.
-async fn within<T>(call: impl Future<Output = T>) -> T {
-    let patience = Duration::from_secs(30);
-    let answer = tokio::time::timeout(patience, call).await;
+/// Fails the test if the call loops for ever.
+async fn with_timeout<T>(call: impl Future<Output = T>) -> T {
+    let timeout = Duration::from_secs(30);
+    let answer = tokio::time::timeout(timeout, call).await;
     answer.expect("an answer; the call goes round for ever")
 }
 
@@ -41,14 +41,14 @@ fn a_write_that_a_trigger_drops_is_an_error_that_names_triggers() {
         let trigger = "CREATE TRIGGER drops BEFORE INSERT OR UPDATE ON fenced_values
             FOR EACH ROW EXECUTE FUNCTION drops()";
         client.batch_execute(trigger).await.unwrap();
-        assert_ignored(within(update(client, KEY, token(34), &"2")).await);
-        assert_ignored(within(write(client, KEY, token(34), &"2")).await);
-        assert_ignored(within(read::<String>(client, KEY, token(34))).await);
-        assert_ignored(within(write(client, "new", token(34), &"2")).await);
+        assert_ignored(with_timeout(update(client, KEY, token(34), &"2")).await);
+        assert_ignored(with_timeout(write(client, KEY, token(34), &"2")).await);
+        assert_ignored(with_timeout(read::<String>(client, KEY, token(34))).await);
+        assert_ignored(with_timeout(write(client, "new", token(34), &"2")).await);
         // A stale token is still called stale, and a missing row missing.
-        let late = within(write(client, KEY, token(32), &"2")).await;
+        let late = with_timeout(write(client, KEY, token(32), &"2")).await;
         assert_eq!(stale(late).unwrap_err().highest, token(33));
-        let missing = within(update(client, "new", token(34), &"2")).await;
+        let missing = with_timeout(update(client, "new", token(34), &"2")).await;
         assert!(!missing.unwrap());
     });
 }
@@ -59,7 +59,7 @@ fn an_update_that_a_rule_drops_is_an_error() {
         write(client, KEY, token(33), &"1").await.unwrap();
         let rule = "CREATE RULE closed AS ON UPDATE TO fenced_values DO INSTEAD NOTHING";
         client.batch_execute(rule).await.unwrap();
-        assert_ignored(within(update(client, KEY, token(34), &"2")).await);
+        assert_ignored(with_timeout(update(client, KEY, token(34), &"2")).await);
     });
 }
 
@@ -73,13 +73,15 @@ fn a_trigger_that_writes_the_row_elsewhere_does_so_once() {
         CREATE TRIGGER redirects BEFORE INSERT ON fenced_values
             FOR EACH ROW EXECUTE FUNCTION redirects()";
     begin(partitions)().run(async |client| {
-        within(write(client, KEY, token(34), &"1")).await.unwrap();
+        with_timeout(write(client, KEY, token(34), &"1"))
+            .await
+            .unwrap();
         let rows = client.query("SELECT fence FROM part", &[]).await.unwrap();
         assert_eq!(rows.len(), 1);
     });
 }
 
-/// PostgreSQL has such a trigger itself. What it drops is stored already.
+/// PostgreSQL has such a trigger itself. It drops only writes of the stored value.
 #[test]
 fn a_write_that_changes_nothing_is_done_though_a_trigger_drops_it() {
     for kind in ["text", "json", "jsonb"] {
@@ -93,20 +95,22 @@ fn a_write_that_changes_nothing_is_done_though_a_trigger_drops_it() {
             let set = "INSERT INTO fenced_values (key, value, fence) VALUES ($1, '1', 33)";
             client.execute(set, &[&KEY]).await.unwrap();
             for _ in 0..2 {
-                let seen = within(read::<Raw>(client, KEY, token(34))).await;
+                let seen = with_timeout(read::<Raw>(client, KEY, token(34))).await;
                 let value = seen.unwrap().expect("it was written");
-                within(write(client, KEY, token(34), &value)).await.unwrap();
+                with_timeout(write(client, KEY, token(34), &value))
+                    .await
+                    .unwrap();
                 assert!(
-                    within(update(client, KEY, token(34), &value))
+                    with_timeout(update(client, KEY, token(34), &value))
                         .await
                         .unwrap()
                 );
                 let emptied = None::<Raw>;
-                within(write(client, "new", token(34), &emptied))
+                with_timeout(write(client, "new", token(34), &emptied))
                     .await
                     .unwrap();
             }
-            let late = within(write(client, KEY, token(33), &None::<Raw>)).await;
+            let late = with_timeout(write(client, KEY, token(33), &None::<Raw>)).await;
             assert_eq!(stale(late).unwrap_err().highest, token(34));
         });
     }
@@ -143,7 +147,7 @@ impl ToSql for Raw {
     to_sql_checked!();
 }
 
-/// A role of the test's own: the servers' first user is above all policies.
+/// A role of the test's own: the servers' first user bypasses all policies.
 async fn become_a_plain_role(client: &Client, schema: &str) -> String {
     let role = unique("plain");
     let statements = format!(
@@ -167,6 +171,19 @@ async fn schema(client: &Client) -> String {
     row.await.unwrap().get(0)
 }
 
+/// `write` and `read` insert, so PostgreSQL itself reports the missing privilege.
+async fn assert_upserts_are_denied(client: &Client) {
+    for refused in [
+        with_timeout(write(client, KEY, token(34), &"2")).await,
+        with_timeout(read::<String>(client, KEY, token(34)))
+            .await
+            .map(drop),
+    ] {
+        let text = format!("{:?}", refused.unwrap_err());
+        assert!(text.contains("42501"), "{text}");
+    }
+}
+
 #[test]
 fn a_row_that_a_role_may_see_and_not_change_is_an_error_that_names_row_level_security() {
     let policies = "
@@ -176,18 +193,9 @@ fn a_row_that_a_role_may_see_and_not_change_is_an_error_that_names_row_level_sec
     begin(policies)().run(async |client| {
         write(client, KEY, token(33), &"1").await.unwrap();
         let role = become_a_plain_role(client, &schema(client).await).await;
-        assert_ignored(within(update(client, KEY, token(34), &"2")).await);
-        // These two insert, and then PostgreSQL itself says what is wrong.
-        for refused in [
-            within(write(client, KEY, token(34), &"2")).await,
-            within(read::<String>(client, KEY, token(34)))
-                .await
-                .map(drop),
-        ] {
-            let text = format!("{:?}", refused.unwrap_err());
-            assert!(text.contains("42501"), "{text}");
-        }
-        let late = within(update(client, KEY, token(32), &"2")).await;
+        assert_ignored(with_timeout(update(client, KEY, token(34), &"2")).await);
+        assert_upserts_are_denied(client).await;
+        let late = with_timeout(update(client, KEY, token(32), &"2")).await;
         assert_eq!(stale(late).unwrap_err().highest, token(33));
         write(client, "account/8", token(34), &"1").await.unwrap();
         assert!(update(client, "account/8", token(34), &"2").await.unwrap());
@@ -204,16 +212,12 @@ fn a_row_that_a_role_may_not_see_is_missing_to_an_update_and_an_error_to_a_write
     begin(policies)().run(async |client| {
         write(client, KEY, token(33), &"1").await.unwrap();
         let role = become_a_plain_role(client, &schema(client).await).await;
-        assert!(!within(update(client, KEY, token(34), &"2")).await.unwrap());
-        for refused in [
-            within(write(client, KEY, token(34), &"2")).await,
-            within(read::<String>(client, KEY, token(34)))
+        assert!(
+            !with_timeout(update(client, KEY, token(34), &"2"))
                 .await
-                .map(drop),
-        ] {
-            let text = format!("{:?}", refused.unwrap_err());
-            assert!(text.contains("42501"), "{text}");
-        }
+                .unwrap()
+        );
+        assert_upserts_are_denied(client).await;
         drop_role(client, &role).await;
     });
 }
@@ -242,8 +246,8 @@ fn a_partitioned_table_is_like_any_other() {
         let trigger = "CREATE TRIGGER drops BEFORE INSERT OR UPDATE ON part_1
             FOR EACH ROW EXECUTE FUNCTION drops()";
         client.batch_execute(trigger).await.unwrap();
-        assert_ignored(within(update(client, &key, token(36), &"4")).await);
-        assert_ignored(within(write(client, &key, token(36), &"4")).await);
+        assert_ignored(with_timeout(update(client, &key, token(36), &"4")).await);
+        assert_ignored(with_timeout(write(client, &key, token(36), &"4")).await);
     });
 }
 
@@ -266,7 +270,7 @@ fn a_row_that_is_deleted_between_the_statements_is_written_all_the_same() {
         });
         writer.run(async |client| {
             while !comes_and_goes.is_finished() {
-                let answer = within(write(client, KEY, token(34), &"1")).await;
+                let answer = with_timeout(write(client, KEY, token(34), &"1")).await;
                 if let Err(error) = answer {
                     assert!(error.stale().is_some(), "{error}");
                 }

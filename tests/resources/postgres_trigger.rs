@@ -1,4 +1,4 @@
-//! PostgreSQL: the trigger, for writers that know nothing of the statements.
+//! PostgreSQL: the trigger, for writers that do not use the crate's statements.
 
 use tenure::resources::postgres::{
     CREATE_CHECK, CREATE_TRIGGERS, FENCE_FORGOTTEN, NO_TOKEN, STALE_TOKEN, read, stale, write,
@@ -8,7 +8,7 @@ use tokio_postgres::Error;
 use tokio_postgres::types::ToSql;
 
 use crate::postgres::{KEY, Writer, begin};
-use crate::story::{Number, Way, a_crowd_of_writers, a_paused_writer, number};
+use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number};
 use crate::token;
 
 /// Presents its token, and has no condition in its statements.
@@ -19,9 +19,9 @@ fn refusal(error: &Error) -> StaleToken {
 }
 
 impl Number for Presenting {
-    fn read(&mut self, way: Way, token: FencingToken) -> Result<u64, StaleToken> {
-        if way == Way::Unfenced {
-            return self.0.read(way, token);
+    fn read(&mut self, access: Access, token: FencingToken) -> Result<u64, StaleToken> {
+        if access == Access::Unfenced {
+            return self.0.read(access, token);
         }
         self.0.run(async |client| {
             let raise = "INSERT INTO fenced_values (key, fence) VALUES ($1, $2)
@@ -32,9 +32,9 @@ impl Number for Presenting {
         })
     }
 
-    fn write(&mut self, way: Way, token: FencingToken, new: u64) -> Result<(), StaleToken> {
-        if way == Way::Unfenced {
-            return self.0.write(way, token, new);
+    fn write(&mut self, access: Access, token: FencingToken, new: u64) -> Result<(), StaleToken> {
+        if access == Access::Unfenced {
+            return self.0.write(access, token, new);
         }
         self.0.run(async |client| {
             let plain = "INSERT INTO fenced_values (key, value, fence) VALUES ($1, $2, $3)
@@ -51,8 +51,8 @@ fn triggers() -> String {
     format!("{CREATE_CHECK};{CREATE_TRIGGERS}")
 }
 
-fn begin_presenting(way: Way) -> impl Fn() -> Presenting {
-    let connect = if way == Way::Fenced {
+fn begin_presenting(access: Access) -> impl Fn() -> Presenting {
+    let connect = if access == Access::Fenced {
         begin(&triggers())
     } else {
         begin("")
@@ -67,7 +67,7 @@ fn a_paused_writer_loses_anothers_write_only_without_the_triggers() {
 
 #[test]
 fn a_crowd_of_paused_writers_loses_writes_only_without_the_triggers() {
-    a_crowd_of_writers(begin_presenting);
+    many_writers(begin_presenting);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn the_refusal_names_both_tokens_in_words_and_for_programs() {
     });
 }
 
-/// In a table of one's own, with columns and a key of its own: all that the function knows is the fence.
+/// The trigger function needs only the column `fence`, whatever the other columns and the key are.
 #[test]
 fn the_triggers_fit_any_table_with_the_column() {
     begin(&triggers())().run(async |client| {

@@ -8,7 +8,7 @@ use tenure::resources::redis::{NotDurable, READ, WRITE, read, require_durable, w
 use tenure::{FencingToken, StaleToken};
 use tenure_test_support::servers::{Control, Redis, unique};
 
-use crate::story::{Number, Way, a_crowd_of_writers, a_paused_writer, stale};
+use crate::scenarios::{Access, Number, a_paused_writer, many_writers, stale};
 use crate::token;
 
 struct Writer {
@@ -17,37 +17,34 @@ struct Writer {
     _server: Arc<Redis>,
 }
 
-/// A key for each telling.
+/// A key for each run.
 fn begin() -> impl Fn() -> Writer {
     let server = Redis::shared();
     let key = unique("account");
     move || Writer {
-        connection: Client::open(server.url())
-            .unwrap()
-            .get_connection()
-            .expect("the server of this test"),
+        connection: connect(&server),
         key: key.clone(),
         _server: Arc::clone(&server),
     }
 }
 
 impl Number for Writer {
-    fn read(&mut self, way: Way, token: FencingToken) -> Result<u64, StaleToken> {
-        match way {
-            Way::Fenced => {
+    fn read(&mut self, access: Access, token: FencingToken) -> Result<u64, StaleToken> {
+        match access {
+            Access::Fenced => {
                 stale(read(&mut self.connection, &self.key, token)).map(Option::unwrap_or_default)
             }
-            Way::Unfenced => {
+            Access::Unfenced => {
                 let value = self.connection.hget(&self.key, "value").unwrap();
                 Ok(value.map_or(0, |value| value.parse().unwrap()))
             }
         }
     }
 
-    fn write(&mut self, way: Way, token: FencingToken, new: u64) -> Result<(), StaleToken> {
-        match way {
-            Way::Fenced => stale(write(&mut self.connection, &self.key, token, new)),
-            Way::Unfenced => {
+    fn write(&mut self, access: Access, token: FencingToken, new: u64) -> Result<(), StaleToken> {
+        match access {
+            Access::Fenced => stale(write(&mut self.connection, &self.key, token, new)),
+            Access::Unfenced => {
                 self.connection.hset(&self.key, "value", new).unwrap();
                 Ok(())
             }
@@ -62,7 +59,7 @@ fn a_paused_writer_loses_anothers_write_only_without_the_script() {
 
 #[test]
 fn a_crowd_of_paused_writers_loses_writes_only_without_the_script() {
-    a_crowd_of_writers(|_| begin());
+    many_writers(|_| begin());
 }
 
 /// Where a double has no odd numbers any more, where a digit is added, and at the very end.
@@ -144,7 +141,7 @@ fn the_scripts_say_by_their_answers_what_their_documentation_says() {
         run(READ, &["35"]).unwrap(),
         Value::Array(vec![text("35"), text("x")])
     );
-    // What is no token must not become a fence, nor a text that only looks like a higher one.
+    // A text that is no token must not become a fence, even if it looks like a higher one.
     for nonsense in ["", "0", "035", "-36", "36.0", "4e2", "x"] {
         let error = run(WRITE, &[nonsense, "z"]).unwrap_err();
         assert!(error.to_string().contains("fencing token"), "{error}");
@@ -168,7 +165,7 @@ fn a_server_that_has_forgotten_its_scripts_is_given_them_again() {
 }
 
 #[test]
-fn other_errors_are_told_apart_from_stale_tokens() {
+fn other_errors_are_distinct_from_stale_tokens() {
     let Writer {
         mut connection,
         key,
@@ -223,7 +220,7 @@ fn durable(connection: &mut Connection) -> Result<(), NotDurable> {
 }
 
 #[test]
-fn a_server_that_forgets_tokens_is_refused_with_what_to_set() {
+fn a_server_that_forgets_tokens_is_refused_with_the_setting_to_change() {
     let server = Redis::start();
     let mut connection = connect(&server);
     assert_eq!(durable(&mut connection), Ok(()));

@@ -13,14 +13,14 @@ use tenure::resources::sqlite::{
 };
 use tenure::{FencingToken, StaleToken};
 
-use crate::story::{Number, Way, a_crowd_of_writers, a_paused_writer, number, stale};
+use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number, stale};
 use crate::token;
 
 const KEY: &str = "account/7";
 
 struct Writer {
     database: Connection,
-    /// So that the file stays until its last writer has gone.
+    /// Keeps the file until the last writer is dropped.
     _directory: Arc<TempDir>,
 }
 
@@ -34,7 +34,7 @@ fn open(directory: &Path) -> Connection {
     database
 }
 
-/// A new database for each telling; with the triggers or without.
+/// A new database for each run; with the triggers or without.
 fn begin(triggers: bool) -> impl Fn() -> Writer {
     let directory = Arc::new(tempfile::tempdir().unwrap());
     let database = open(directory.path());
@@ -49,10 +49,10 @@ fn begin(triggers: bool) -> impl Fn() -> Writer {
 }
 
 impl Number for Writer {
-    fn read(&mut self, way: Way, token: FencingToken) -> Result<u64, StaleToken> {
-        match way {
-            Way::Fenced => stale(read::<String>(&self.database, KEY, token)).map(number),
-            Way::Unfenced => {
+    fn read(&mut self, access: Access, token: FencingToken) -> Result<u64, StaleToken> {
+        match access {
+            Access::Fenced => stale(read::<String>(&self.database, KEY, token)).map(number),
+            Access::Unfenced => {
                 let plain = "SELECT max(value) FROM fenced_values WHERE key = ?1";
                 let value = self.database.query_row(plain, [KEY], |row| row.get(0));
                 let value: Option<String> = value.unwrap();
@@ -61,10 +61,10 @@ impl Number for Writer {
         }
     }
 
-    fn write(&mut self, way: Way, token: FencingToken, new: u64) -> Result<(), StaleToken> {
-        match way {
-            Way::Fenced => stale(write(&self.database, KEY, token, &new.to_string())),
-            Way::Unfenced => {
+    fn write(&mut self, access: Access, token: FencingToken, new: u64) -> Result<(), StaleToken> {
+        match access {
+            Access::Fenced => stale(write(&self.database, KEY, token, &new.to_string())),
+            Access::Unfenced => {
                 let plain = "INSERT INTO fenced_values (key, value, fence) VALUES (?1, ?2, ?3)
                      ON CONFLICT (key) DO UPDATE SET value = excluded.value";
                 let row = params![KEY, new.to_string(), token.as_i64()];
@@ -82,24 +82,24 @@ fn a_paused_writer_loses_anothers_write_only_without_the_condition() {
 
 #[test]
 fn a_crowd_of_paused_writers_loses_writes_only_without_the_condition() {
-    a_crowd_of_writers(|_| begin(false));
+    many_writers(|_| begin(false));
 }
 
-/// Writers that know nothing of the condition, and present their token to the triggers.
+/// A writer without the condition, which presents its token to the triggers.
 struct Presenting(Writer);
 
 impl Presenting {
     fn refusal(&self, error: &rusqlite::Error, presented: FencingToken) -> StaleToken {
         assert!(is_stale(error), "{error}");
-        // The types of this crate are made by its own functions.
+        // Only the crate can construct a `StaleToken`.
         stale(write(&self.0.database, KEY, presented, &0)).unwrap_err()
     }
 }
 
 impl Number for Presenting {
-    fn read(&mut self, way: Way, token: FencingToken) -> Result<u64, StaleToken> {
-        if way == Way::Unfenced {
-            return self.0.read(way, token);
+    fn read(&mut self, access: Access, token: FencingToken) -> Result<u64, StaleToken> {
+        if access == Access::Unfenced {
+            return self.0.read(access, token);
         }
         let raise = "INSERT INTO fenced_values (key, fence) VALUES (?1, ?2)
             ON CONFLICT (key) DO UPDATE SET fence = excluded.fence RETURNING value";
@@ -112,9 +112,9 @@ impl Number for Presenting {
             .map_err(|error| self.refusal(&error, token))
     }
 
-    fn write(&mut self, way: Way, token: FencingToken, new: u64) -> Result<(), StaleToken> {
-        if way == Way::Unfenced {
-            return self.0.write(way, token, new);
+    fn write(&mut self, access: Access, token: FencingToken, new: u64) -> Result<(), StaleToken> {
+        if access == Access::Unfenced {
+            return self.0.write(access, token, new);
         }
         let plain = "INSERT INTO fenced_values (key, value, fence) VALUES (?1, ?2, ?3)
              ON CONFLICT (key) DO UPDATE SET value = excluded.value, fence = excluded.fence";
@@ -130,16 +130,16 @@ impl Number for Presenting {
 
 #[test]
 fn a_paused_writer_loses_anothers_write_only_without_the_triggers() {
-    a_paused_writer(|way| {
-        let connect = begin(way == Way::Fenced);
+    a_paused_writer(|access| {
+        let connect = begin(access == Access::Fenced);
         move || Presenting(connect())
     });
 }
 
 #[test]
 fn a_crowd_of_paused_writers_loses_writes_only_without_the_triggers() {
-    a_crowd_of_writers(|way| {
-        let connect = begin(way == Way::Fenced);
+    many_writers(|access| {
+        let connect = begin(access == Access::Fenced);
         move || Presenting(connect())
     });
 }
@@ -231,8 +231,8 @@ fn the_triggers_refuse_every_writer_that_presents_no_token() {
         assert_eq!(is_stale(&error), message == "stale", "{statement}: {error}");
         assert_eq!(read(&database, KEY, token(34)).unwrap(), Some(1));
     }
-    // A row that is passed over keeps the note of the token that was presented to it. That note holds up no
-    // writer, and lets none in with another token.
+    // A skipped row keeps the record of the token that was presented to it. That record blocks no
+    // writer, and admits none with another token.
     write(&database, "taken", token(1), &1).unwrap();
     let passed_over = "UPDATE OR IGNORE fenced_values SET key = 'taken', fence = 35
         WHERE key = 'account/7'";
@@ -246,7 +246,7 @@ fn the_triggers_refuse_every_writer_that_presents_no_token() {
             "DROP TRIGGER fenced_values_delete; DELETE FROM fenced_values WHERE key = 'taken'",
         )
         .unwrap();
-    // A writer that presents a token may write as before, and the earlier notes are gone.
+    // A writer that presents a token may write as before, and the earlier records are gone.
     for statement in [
         "UPDATE fenced_values SET value = 2, fence = 34",
         "UPDATE fenced_values SET value = 3, fence = 35",
@@ -260,15 +260,15 @@ fn the_triggers_refuse_every_writer_that_presents_no_token() {
 }
 
 #[test]
-fn other_errors_are_told_apart_from_stale_tokens() {
+fn other_errors_are_distinct_from_stale_tokens() {
     let database = Connection::open_in_memory().unwrap();
     let error = write(&database, KEY, token(34), &1).unwrap_err();
     assert_eq!(error.stale(), None);
     assert!(error.to_string().contains("no such table"), "{error}");
 }
 
-/// Fails the test if the call goes round for ever.
-fn within<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+/// Fails the test if the call loops for ever.
+fn with_timeout<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
     let (answers, answer) = mpsc::channel();
     thread::spawn(move || answers.send(call()));
     answer
@@ -293,12 +293,12 @@ fn a_write_that_a_trigger_ignores_is_an_error_that_names_it() {
     connect().database.execute_batch(ignoring).unwrap();
     for key in [KEY, "new"] {
         let database = connect().database;
-        assert_ignored(within(move || write(&database, key, token(34), &2)));
+        assert_ignored(with_timeout(move || write(&database, key, token(34), &2)));
         let database = connect().database;
-        assert_ignored(within(move || read::<i64>(&database, key, token(34))));
+        assert_ignored(with_timeout(move || read::<i64>(&database, key, token(34))));
     }
     let database = connect().database;
-    assert_ignored(within(move || update(&database, KEY, token(34), &2)));
+    assert_ignored(with_timeout(move || update(&database, KEY, token(34), &2)));
     // A stale token is still called stale, and a missing row missing.
     let database = connect().database;
     let late = stale(write(&database, KEY, token(32), &2)).unwrap_err();
@@ -313,7 +313,7 @@ fn a_write_that_changes_nothing_is_done_though_a_trigger_ignores_it() {
         WHEN NEW.value IS OLD.value AND NEW.fence = OLD.fence BEGIN SELECT RAISE(IGNORE); END";
     connect().database.execute_batch(ignoring).unwrap();
     let database = connect().database;
-    within(move || {
+    with_timeout(move || {
         for value in [Some(1), None] {
             for _ in 0..2 {
                 write(&database, KEY, token(34), &value).unwrap();
@@ -339,7 +339,7 @@ fn an_update_through_a_view_is_done_and_not_called_ignored() {
         END";
     connect().database.execute_batch(view).unwrap();
     let database = connect().database;
-    within(move || {
+    with_timeout(move || {
         assert!(update(&database, KEY, token(34), &2).unwrap());
         let late = update(&database, KEY, token(33), &3).map(drop);
         assert_eq!(stale(late).unwrap_err().highest, token(34));
@@ -367,7 +367,7 @@ fn accounts_with_owners(recursive: bool) -> Connection {
     database
 }
 
-/// `OR REPLACE` deletes the row that is in the way, by a column that the triggers know nothing of.
+/// `OR REPLACE` deletes a row that conflicts in a column which the triggers do not check.
 #[test]
 fn a_row_that_is_replaced_by_another_column_keeps_its_fence_with_recursive_triggers() {
     for replaces in [
@@ -389,7 +389,8 @@ fn a_row_that_is_replaced_by_another_column_keeps_its_fence_with_recursive_trigg
     }
 }
 
-/// The row in the way has the very key that is written: that the triggers can tell, with the setting or without.
+/// The conflicting row has the key that is written. The triggers detect that, with or without the
+/// setting.
 #[test]
 fn a_row_that_is_replaced_by_its_key_is_compared() {
     for recursive in [false, true] {
@@ -404,7 +405,7 @@ fn a_row_that_is_replaced_by_its_key_is_compared() {
     }
 }
 
-/// What the first version of the triggers was, word for word: databases have them.
+/// The first version of the triggers, verbatim: existing databases have it.
 const FIRST_TRIGGERS: &str = "\
 CREATE TABLE IF NOT EXISTS fenced_values_presented (
     key   TEXT    NOT NULL PRIMARY KEY,

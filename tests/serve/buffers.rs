@@ -1,16 +1,15 @@
 //! Clients whose buffers would take more memory than the server's process may have. Real time.
 //!
-//! Each server has 512 MiB of address space, and the limits that it derives from that.
+//! Each server has 512 MiB of address space, and the limits that it derives from that. Large commands are `encoded`, since a debug build takes long to parse them inline.
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
+use tenure_test_support::secured::Certificates;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
@@ -19,7 +18,8 @@ use super::group::Group;
 use super::options::Launch;
 use super::scripts::eval;
 use super::{
-    Array, Client, Number, PROGRAM, Server, eventually, is_error, metric, own_address, text,
+    Array, Client, Number, PROGRAM, Server, encoded, eventually, is_error, metric, own_address,
+    text,
 };
 
 const CAP: &str = "ulimit -v 524288";
@@ -50,14 +50,14 @@ impl Capped {
         }
     }
 
-    /// So many clients, each of which has sent these bytes, or was disconnected meanwhile.
-    fn crowd(&self, count: usize, bytes: &str) -> Vec<Client> {
-        crowd(&self.server, count, bytes)
+    /// Connects `count` clients, each of which has sent these bytes, or was disconnected meanwhile.
+    fn connect_many(&self, count: usize, bytes: &str) -> Vec<Client> {
+        connect_many(&self.server, count, bytes)
     }
 
     /// The offenders are dropped while a holder renews its lock, and all their memory comes back.
-    fn withstands<T: Send>(&self, offend: impl FnOnce() -> T + Send) {
-        beside_a_holder(self.server.client(), || {
+    fn survives<T: Send>(&self, offend: impl FnOnce() -> T + Send) {
+        while_a_holder_renews(self.server.client(), || {
             let offenders = offend();
             self.wait_for_a_drop();
             drop(offenders);
@@ -70,7 +70,7 @@ impl Capped {
     }
 }
 
-fn crowd(server: &Server, count: usize, bytes: &str) -> Vec<Client> {
+fn connect_many(server: &Server, count: usize, bytes: &str) -> Vec<Client> {
     let connect = |_| {
         let mut client = server.client();
         let _ = client.replies.get_mut().write_all(bytes.as_bytes());
@@ -84,7 +84,7 @@ fn wait_until_free(metrics: &str) {
 }
 
 /// The holder also stores a value of 60 kB, as `large`. Each of its renewals has to succeed.
-fn beside_a_holder(mut holder: Client, work: impl FnOnce() + Send) {
+fn while_a_holder_renews(mut holder: Client, work: impl FnOnce() + Send) {
     // It fails on a server without passwords.
     holder.ask("AUTH secret");
     assert_eq!(holder.ask(&format!("SET large {}", value())), text("OK"));
@@ -103,15 +103,6 @@ fn value() -> String {
     "v".repeat(60_000)
 }
 
-/// A debug build takes long to parse a large inline command.
-fn encoded(command: &str) -> String {
-    let words = command
-        .split(' ')
-        .map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    let words: Vec<_> = words.collect();
-    format!("*{}\r\n{}", words.len(), words.concat())
-}
-
 /// A command with that many arguments of that length, which lacks one more.
 fn unfinished(count: usize, length: usize) -> String {
     let word = format!("${length}\r\n{}\r\n", "a".repeat(length));
@@ -124,10 +115,10 @@ fn the_largest_client_is_dropped_with_an_error_and_a_line_in_the_log() {
     let memory = || metric(&capped.metrics, MEMORY);
     let limit = metric(&capped.metrics, "tenure_client_memory_limit_bytes");
     assert_eq!(limit.to_string(), (48 << 20).to_string());
-    let mut largest = capped.crowd(1, &unfinished(250, 60_000)).remove(0);
+    let mut largest = capped.connect_many(1, &unfinished(250, 60_000)).remove(0);
     eventually(|| (memory() > 15e6).then_some(()));
     // They fit into the budget, but not beside the largest one.
-    let others = capped.crowd(6, &unfinished(100, 60_000));
+    let others = capped.connect_many(6, &unfinished(100, 60_000));
     assert!(is_error(&largest.read(), "OOM the buffers of all clients"));
     assert!(largest.is_closed());
     for mut other in others {
@@ -137,7 +128,9 @@ fn the_largest_client_is_dropped_with_an_error_and_a_line_in_the_log() {
     }
     let address = largest.replies.get_ref().local_addr().expect("connected");
     let log = capped.launch.log();
-    let line = log.lines().find(|line| line.contains(&format!("{address})")));
+    let line = log
+        .lines()
+        .find(|line| line.contains(&format!("{address})")));
     let bytes = line.and_then(|line| line.split("took ").nth(1)?.split(' ').next()?.parse().ok());
     assert!(matches!(bytes, Some(15_000_000..19_000_000)), "{log}");
     assert_eq!(metric(&capped.metrics, DROPS).to_string(), "1");
@@ -147,33 +140,34 @@ fn the_largest_client_is_dropped_with_an_error_and_a_line_in_the_log() {
 #[test]
 fn six_hundred_unfinished_commands_share_the_budget() {
     let capped = Capped::start(&[]);
-    capped.withstands(|| capped.crowd(600, &unfinished(17, 60_000)));
+    capped.survives(|| capped.connect_many(600, &unfinished(17, 60_000)));
 }
 
 #[test]
 fn the_arguments_of_unfinished_commands_count() {
     let capped = Capped::start(&[]);
     // Their bytes alone would fit.
-    capped.withstands(|| capped.crowd(16, &unfinished(300_000, 0)));
+    capped.survives(|| capped.connect_many(16, &unfinished(300_000, 0)));
 }
 
 #[test]
 fn ten_thousand_clients_without_a_password_share_the_budget() {
     let capped = Capped::start(&["--password", "secret"]);
-    capped.withstands(|| capped.crowd(10_000, &unfinished(4, 16_000)));
+    capped.survives(|| capped.connect_many(10_000, &unfinished(4, 16_000)));
 }
 
 #[test]
 fn ten_thousand_names_of_clients_share_the_budget() {
     let capped = Capped::start(&[]);
-    capped.withstands(|| capped.crowd(10_000, &encoded(&format!("CLIENT SETNAME {}", value()))));
+    capped
+        .survives(|| capped.connect_many(10_000, &encoded(&format!("CLIENT SETNAME {}", value()))));
 }
 
 #[test]
 fn open_transactions_share_the_budget() {
     let capped = Capped::start(&[]);
     let queue = encoded(&format!("SET name {}", value())).repeat(120);
-    capped.withstands(|| capped.crowd(80, &format!("MULTI\r\n{queue}")));
+    capped.survives(|| capped.connect_many(80, &format!("MULTI\r\n{queue}")));
 }
 
 #[test]
@@ -181,21 +175,21 @@ fn watches_share_the_budget() {
     let capped = Capped::start(&[]);
     let watches = (0..120).map(|number| encoded(&format!("WATCH {number}{}", value())));
     let watches: String = watches.collect();
-    capped.withstands(|| capped.crowd(80, &watches));
+    capped.survives(|| capped.connect_many(80, &watches));
 }
 
 #[test]
 fn waiting_commands_share_the_budget() {
     let capped = Capped::start(&[]);
     let wait = encoded(&format!("TENURE.LOCK job {} PX 1000 WAIT 600000", value()));
-    capped.withstands(|| capped.crowd(10_000, &wait));
+    capped.survives(|| capped.connect_many(10_000, &wait));
 }
 
 #[test]
 fn a_reply_of_60_mb_is_refused() {
     let capped = Capped::start(&[]);
-    beside_a_holder(capped.server.client(), || {
-        for mut client in capped.crowd(12, &format!("MGET{}\r\n", " large".repeat(1000))) {
+    while_a_holder_renews(capped.server.client(), || {
+        for mut client in capped.connect_many(12, &format!("MGET{}\r\n", " large".repeat(1000))) {
             assert!(is_error(&client.read(), "OOM the reply"));
             assert_eq!(client.ask("EXISTS large"), Number(1));
         }
@@ -205,7 +199,7 @@ fn a_reply_of_60_mb_is_refused() {
 #[test]
 fn unread_replies_share_the_budget() {
     let capped = Capped::start(&[]);
-    capped.withstands(|| capped.crowd(24, &format!("MGET{}\r\n", " large".repeat(350))));
+    capped.survives(|| capped.connect_many(24, &format!("MGET{}\r\n", " large".repeat(350))));
 }
 
 #[test]
@@ -217,15 +211,18 @@ fn unread_replies_of_scripts_share_the_budget() {
         client.send(&eval(script, "0"));
         client
     };
-    capped.withstands(|| (0..12).map(request).collect::<Vec<_>>());
+    capped.survives(|| (0..12).map(request).collect::<Vec<_>>());
 }
 
 /// Together, their replies take twelve times the budget.
 #[test]
 fn clients_that_read_their_long_pipelines_are_slowed_down_and_not_dropped() {
     let capped = Capped::start(&[]);
-    beside_a_holder(capped.server.client(), || {
-        let (clients, value) = (capped.crowd(20, &"GET large\r\n".repeat(500)), value());
+    while_a_holder_renews(capped.server.client(), || {
+        let (clients, value) = (
+            capped.connect_many(20, &"GET large\r\n".repeat(500)),
+            value(),
+        );
         thread::scope(|scope| {
             for mut client in clients {
                 let expected = text(&value);
@@ -238,7 +235,7 @@ fn clients_that_read_their_long_pipelines_are_slowed_down_and_not_dropped() {
 #[test]
 fn subscribers_that_read_nothing_share_the_budget() {
     let capped = Capped::start(&[]);
-    capped.withstands(|| {
+    capped.survives(|| {
         let mut publisher = capped.server.client();
         let flood = |channel| {
             let mut subscriber = capped.server.client();
@@ -255,29 +252,33 @@ fn subscribers_that_read_nothing_share_the_budget() {
 #[test]
 fn one_large_message_reaches_two_thousand_subscribers() {
     let capped = Capped::start(&[]);
-    let mut subscribers = capped.crowd(2000, "SUBSCRIBE news\r\n");
+    let mut subscribers = capped.connect_many(2000, "SUBSCRIBE news\r\n");
     for subscriber in &mut subscribers {
         subscriber.read();
     }
     let publish = format!("PUBLISH news {}", value());
     assert_eq!(capped.server.client().ask(&publish), Number(2000));
     let message = Array(["message", "news", &value()].map(text).into());
-    assert!(subscribers.iter_mut().all(|subscriber| subscriber.read() == message));
+    assert!(
+        subscribers
+            .iter_mut()
+            .all(|subscriber| subscriber.read() == message)
+    );
 }
 
 #[test]
 fn one_script_can_not_fill_the_inboxes_of_all_subscribers() {
     let capped = Capped::start(&["--script-time-limit", "300s"]);
-    let mut subscribers = capped.crowd(600, "SUBSCRIBE news\r\n");
+    let mut subscribers = capped.connect_many(600, "SUBSCRIBE news\r\n");
     for subscriber in &mut subscribers {
         subscriber.read();
     }
     let script = "for i = 1, 8500 do redis.call('publish', 'news', '') end return 1";
     let mut publisher = capped.server.client();
     // A debug build takes long for five million deliveries.
-    let patience = Some(Duration::from_secs(300));
+    let timeout = Some(Duration::from_secs(300));
     let stream = publisher.replies.get_ref();
-    stream.set_read_timeout(patience).expect("not zero");
+    stream.set_read_timeout(timeout).expect("not zero");
     assert_eq!(publisher.ask(&eval(script, "0")), Number(1));
     capped.wait_for_a_drop();
     drop(subscribers);
@@ -286,19 +287,11 @@ fn one_script_can_not_fill_the_inboxes_of_all_subscribers() {
 
 #[test]
 fn clients_with_tls_share_the_budget() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = |name: &str| directory.path().join(name).display().to_string();
-    let (certificate, key) = (path("cert.pem"), path("key.pem"));
-    let made = Command::new("openssl")
-        .args("req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=localhost".split(' '))
-        .args(["-addext", "subjectAltName=DNS:localhost"])
-        .args(["-addext", "basicConstraints=critical,CA:FALSE"])
-        .args(["-keyout", &key, "-out", &certificate])
-        .stderr(Stdio::null())
-        .status();
-    assert!(made.expect("openssl is installed").success());
+    let certificates = Certificates::new();
+    let path = |name: &str| certificates.path().join(name).display().to_string();
+    let (certificate, key) = (path("server.pem"), path("server.key"));
     let mut roots = RootCertStore::empty();
-    let root = CertificateDer::from_pem_slice(&fs::read(&certificate).expect("a file"));
+    let root = CertificateDer::from_pem_slice(certificates.read("ca.pem").as_bytes());
     roots.add(root.expect("PEM")).expect("a certificate");
     #[expect(deprecated, reason = "the server has this provider")]
     let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
@@ -310,7 +303,7 @@ fn clients_with_tls_share_the_budget() {
 
     let capped = Capped::start(&["--tls-cert", &certificate, "--tls-key", &key]);
     let connect = |bytes: &str| {
-        let name = "localhost".try_into().expect("a name");
+        let name = "127.0.0.1".try_into().expect("a name");
         let mut stream = StreamOwned::new(
             ClientConnection::new(Arc::clone(&config), name).expect("a configuration"),
             TcpStream::connect(capped.server.address).expect("it listens"),
@@ -352,9 +345,9 @@ fn forty_clients_of_a_follower_that_read_nothing_stop_no_node() {
     }
     let [leader, follower, _] = group.roles();
     group.wait_until_ready(follower);
-    beside_a_holder(group.client(follower), || {
+    while_a_holder_renews(group.client(follower), || {
         let server = group.nodes[follower].as_ref().expect("it runs");
-        let offenders = crowd(server, 40, &"GET large\r\n".repeat(2000));
+        let offenders = connect_many(server, 40, &"GET large\r\n".repeat(2000));
         for client in &offenders {
             let stream = client.replies.get_ref();
             // It reads nothing, so only a write shows the end of its connection.

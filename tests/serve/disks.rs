@@ -16,7 +16,7 @@ const MIB: u64 = 1 << 20;
 /// A file system in a namespace of its own.
 struct Volume {
     /// It keeps the namespace, and ends with its input.
-    keeper: Child,
+    process: Child,
     path: PathBuf,
 }
 
@@ -25,29 +25,29 @@ impl Volume {
         fs::create_dir_all(path).expect("a directory");
         let script =
             format!("mount -t tmpfs -o size={mebibytes}m tmpfs \"$0\" && echo mounted && exec cat");
-        let mut keeper = Command::new("unshare")
+        let mut process = Command::new("unshare")
             .args(["--map-root-user", "--mount", "sh", "-c", &script])
             .arg(path)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .expect("unshare is there");
-        let output = BufReader::new(keeper.stdout.take().expect("it is piped"));
+        let output = BufReader::new(process.stdout.take().expect("it is piped"));
         assert!(output.lines().next().is_some(), "no volume can be mounted");
         let path = path.to_owned();
-        Self { keeper, path }
+        Self { process, path }
     }
 
-    /// The words that run the program where the volume is.
+    /// The command line that runs the program in the volume's namespace.
     fn enter(&self, program: &str) -> Vec<String> {
-        let keeper = self.keeper.id().to_string();
+        let process = self.process.id().to_string();
         let words = [
             "nsenter",
             "--preserve-credentials",
             "--user",
             "--mount",
             "--target",
-            &keeper,
+            &process,
             program,
         ];
         words.map(String::from).into()
@@ -68,7 +68,7 @@ impl Volume {
     fn file(&self, name: &str) -> PathBuf {
         format!(
             "/proc/{}/root{}/{name}",
-            self.keeper.id(),
+            self.process.id(),
             self.path.display()
         )
         .into()
@@ -98,7 +98,7 @@ impl Volume {
         );
     }
 
-    /// Another program takes all room that is free.
+    /// Another program takes all free space.
     fn fill(&self) {
         let ballast = fs::File::options()
             .create(true)
@@ -111,8 +111,8 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        let _ = self.keeper.kill();
-        let _ = self.keeper.wait();
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 
@@ -130,9 +130,12 @@ fn name(number: usize) -> String {
 fn lock_until_full(client: &mut Client, step: usize) -> usize {
     let mut count = 0;
     loop {
-        let replies =
-            client.pipeline((count..count + step).map(|number| format!("SET {} a NX", name(number))));
-        let granted = replies.iter().take_while(|reply| **reply == text("OK")).count();
+        let replies = client
+            .pipeline((count..count + step).map(|number| format!("SET {} a NX", name(number))));
+        let granted = replies
+            .iter()
+            .take_while(|reply| **reply == text("OK"))
+            .count();
         count += granted;
         if let Some(refusal) = replies.get(granted) {
             assert!(is_error(refusal, "MISCONF"), "{refusal:?}");
@@ -141,26 +144,26 @@ fn lock_until_full(client: &mut Client, step: usize) -> usize {
     }
 }
 
-fn await_room(mut ask: impl FnMut(&str) -> Reply) {
+fn await_space(mut ask: impl FnMut(&str) -> Reply) {
     eventually(|| (ask("SET new a PX 1000") == text("OK")).then_some(()));
 }
 
 #[test]
-fn the_room_of_flushed_locks_comes_back() {
+fn the_space_of_flushed_locks_is_reclaimed() {
     with_volume(48, |volume| {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
         for step in [250, 10] {
             assert!(lock_until_full(&mut client, step) > 2500);
             assert_eq!(client.ask("FLUSHALL"), text("OK"));
-            await_room(|command| client.ask(command));
+            await_space(|command| client.ask(command));
             eventually(|| (volume.used() < 16 * MIB).then_some(()));
         }
     });
 }
 
 #[test]
-fn the_file_shrinks_on_a_disk_with_plenty_of_room_too() {
+fn the_file_shrinks_on_a_disk_with_plenty_of_space_too() {
     with_volume(400, |volume| {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
@@ -178,7 +181,8 @@ fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
         let mut client = server.client();
         let count = lock_until_full(&mut client, 100);
         let for_each = |client: &mut Client, command: &str, numbers: std::ops::Range<usize>| {
-            let replies = client.pipeline(numbers.map(|number| command.replace('@', &name(number))));
+            let replies =
+                client.pipeline(numbers.map(|number| command.replace('@', &name(number))));
             assert_eq!(
                 replies.iter().find(|reply| **reply != Number(1)),
                 None,
@@ -193,7 +197,7 @@ fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
         for_each(&mut client, "TENURE.UNLOCK @ a", 0..count / 2);
-        await_room(|command| client.ask(command));
+        await_space(|command| client.ask(command));
         assert_eq!(
             client.ask(&format!("SET {} b NX", name(count - 1))),
             Nil,
@@ -204,7 +208,7 @@ fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
 }
 
 #[test]
-fn a_program_that_takes_all_free_room_at_once_does_not_drain_the_reserve() {
+fn a_program_that_takes_all_free_space_at_once_does_not_drain_the_reserve() {
     with_volume(16, |volume| {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
@@ -212,14 +216,15 @@ fn a_program_that_takes_all_free_room_at_once_does_not_drain_the_reserve() {
         client.pipeline((0..200).map(|number| command("LOCK", number)));
         for round in 0..3000 {
             volume.fill();
-            let renewed = client.pipeline((0..20).map(|number| command("RENEW", (round + number) % 200)));
+            let renewed =
+                client.pipeline((0..20).map(|number| command("RENEW", (round + number) % 200)));
             assert_eq!(renewed, vec![Number(1); 20], "round {round}");
         }
     });
 }
 
 #[test]
-fn commands_that_a_disk_without_any_room_refuses_are_counted() {
+fn commands_that_a_disk_without_any_space_refuses_are_counted() {
     with_volume(16, |volume| {
         let metrics = own_address();
         let server = Server::start_by(
@@ -234,27 +239,29 @@ fn commands_that_a_disk_without_any_room_refuses_are_counted() {
         eventually(|| (metric(&metrics, "tenure_disk_low") > 0.0).then_some(()));
         assert!(is_error(&server.client().ask("DEL job"), "MISCONF"));
         assert!(metric(&metrics, "tenure_refusals_total{limit=\"disk\"}") > 0.0);
-        // The command that has filled the disk is stored once there is room.
+        // The command that has filled the disk is stored once there is space.
         volume.resize(64);
         assert_eq!(large.read(), text("OK"));
     });
 }
 
 #[test]
-fn the_room_of_expired_locks_comes_back_without_any_command() {
+fn the_space_of_expired_locks_is_reclaimed_without_any_command() {
     with_volume(48, |volume| {
         let server = volume.start(PROGRAM);
         let mut client = server.client();
         let count = lock_until_full(&mut client, 100);
-        client.pipeline((0..count).map(|number| format!("PEXPIRE {} {}", name(number), 1000 + number)));
+        client.pipeline(
+            (0..count).map(|number| format!("PEXPIRE {} {}", name(number), 1000 + number)),
+        );
         eventually(|| (volume.used() < 16 * MIB).then_some(()));
-        await_room(|command| client.ask(command));
+        await_space(|command| client.ask(command));
         assert!(lock_until_full(&mut client, 100) > count / 10 * 8);
     });
 }
 
 #[test]
-fn a_volume_that_the_last_release_has_filled_gets_its_room_back() {
+fn the_space_of_a_volume_that_the_last_release_has_filled_is_reclaimed() {
     for is_flushed in [true, false] {
         with_volume(48, |volume| {
             let old = volume.start(&released());
@@ -272,7 +279,7 @@ fn a_volume_that_the_last_release_has_filled_gets_its_room_back() {
                 );
                 assert_eq!(client.ask("FLUSHALL"), text("OK"));
             }
-            await_room(|command| client.ask(command));
+            await_space(|command| client.ask(command));
             eventually(|| (volume.used() < 16 * MIB).then_some(()));
         });
     }
@@ -298,8 +305,8 @@ fn lock_in_group(group: &Group, count: usize) -> usize {
         .count()
 }
 
-fn await_room_at_all_nodes(group: &Group) {
-    await_room(|command| group.ask(0, command));
+fn await_space_at_all_nodes(group: &Group) {
+    await_space(|command| group.ask(0, command));
     for node in 0..3 {
         eventually(|| (metric(&group.metrics[node], "tenure_disk_low") < 1.0).then_some(()));
         group.wait_until_ready(node);
@@ -307,11 +314,11 @@ fn await_room_at_all_nodes(group: &Group) {
 }
 
 #[test]
-fn the_room_of_a_group_comes_back() {
+fn the_space_of_a_group_is_reclaimed() {
     let (group, _volumes) = group_on([24; 3]);
     assert!(lock_in_group(&group, 1000) < 1000);
     assert_eq!(group.ask(0, "FLUSHALL"), text("OK"));
-    await_room_at_all_nodes(&group);
+    await_space_at_all_nodes(&group);
 }
 
 #[test]
@@ -320,7 +327,7 @@ fn a_follower_whose_disk_was_too_small_for_the_locks_catches_up_when_they_have_e
     group.elect(0);
     assert_eq!(lock_in_group(&group, 400), 400);
     assert_eq!(group.ask(0, "FLUSHALL"), text("OK"));
-    await_room_at_all_nodes(&group);
+    await_space_at_all_nodes(&group);
     assert_eq!(group.ask(0, "SET job a"), text("OK"));
     group.take(0).kill();
     assert_eq!(group.ask(2, "GET job"), text("a"));
@@ -361,6 +368,6 @@ fn an_exhausted_quota_is_a_full_disk_and_does_not_stop_the_server() {
             Number(1)
         );
         fs::remove_file(volume.file("ballast")).expect("removed");
-        await_room(|command| client.ask(command));
+        await_space(|command| client.ask(command));
     });
 }

@@ -9,7 +9,7 @@ use super::group::Group;
 use super::transactions::transact;
 use super::{Array, Client, Nil, Number, Reply, eventually, http_get, is_error, metric, text};
 
-/// Counts to the next number in each of these ways, with reads between. Every reply tells how often the command has run.
+/// Counts to the next number in each of these ways, with reads between. Every reply shows how often the command has run.
 fn count(client: &mut Client, name: &str, way: usize, last: i64) -> Option<i64> {
     let (next, incr, get) = (last + 1, format!("INCR {name}"), format!("GET {name}"));
     let (replies, expected): (Vec<Reply>, _) = match way {
@@ -132,7 +132,7 @@ fn a_waiter_waits_on_when_its_node_has_lost_the_connection_to_the_leader() {
 }
 
 #[test]
-fn the_leader_needs_no_room_for_the_clients_of_other_nodes() {
+fn the_clients_of_other_nodes_do_not_count_against_the_leaders_limit() {
     let mut group = Group::new();
     for node in 0..3 {
         group.start(node, &["--max-clients", "40"]);
@@ -168,9 +168,9 @@ fn a_node_without_a_leader_is_not_ready_and_keeps_no_subscribers() {
     ));
 }
 
-/// No election comes within the test's patience.
+/// No election comes before the test times out.
 #[test]
-fn a_follower_tells_of_a_lost_leader_long_before_it_stands_for_election() {
+fn a_follower_reports_a_lost_leader_long_before_it_stands_for_election() {
     let mut group = Group::new();
     for node in 0..3 {
         group.start(node, &["--election-timeout", "60s"]);

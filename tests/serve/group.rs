@@ -26,7 +26,7 @@ pub(super) struct Group {
     pub(super) addresses: Vec<String>,
     pub(super) metrics: Vec<String>,
     pub(super) nodes: Vec<Option<Server>>,
-    /// For each node, the words that run `tenure`.
+    /// For each node, the command line that runs `tenure`.
     pub(super) programs: Vec<Vec<String>>,
 }
 
@@ -83,7 +83,7 @@ impl Group {
         self.nodes[node] = Some(Server::start_by(program, &self.data(node), &options));
     }
 
-    /// What the node has logged in all its runs.
+    /// The node's log, over all its runs.
     pub(super) fn log(&self, node: usize) -> String {
         fs::read_to_string(self.data(node).with_extension("log")).unwrap_or_default()
     }
@@ -128,7 +128,7 @@ impl Group {
         })
     }
 
-    /// Has the node become the leader, by graceful restarts of the others.
+    /// Makes the node the leader, by graceful restarts of the others.
     pub(super) fn elect(&mut self, node: usize) {
         while self.leader() != node {
             let leader = self.leader();
@@ -212,7 +212,11 @@ fn a_follower_keeps_the_order_and_the_state_of_a_connection() {
         expected[9..11],
         [Array(vec![text("OK"), text("0")]), text("0")]
     );
-    assert!(replies.chunks(commands.len()).all(|chunk| chunk == expected));
+    assert!(
+        replies
+            .chunks(commands.len())
+            .all(|chunk| chunk == expected)
+    );
 
     for (is_changed, is_unwatched, expected) in [
         (true, false, Nil),
@@ -289,7 +293,9 @@ fn a_node_that_has_missed_a_compaction_gets_all_locks_and_no_released_one() {
     group.take(behind).kill();
     client.ask("DEL released");
     while metric(&group.metrics[leader], "tenure_compactions_total") < 2.0 {
-        (0..50).for_each(|number| _ = client.token(&format!("TENURE.LOCK lock{number} {value} PX 600000")));
+        (0..50).for_each(|number| {
+            client.token(&format!("TENURE.LOCK lock{number} {value} PX 600000"));
+        });
     }
     group.start(behind, &[]);
     group.wait_until_ready(behind);
@@ -320,7 +326,7 @@ fn a_node_with_a_wiped_disk_has_no_vote_until_it_is_replaced() {
     fs::remove_dir_all(group.data(wiped)).expect("removed");
     group.start(wiped, &[]);
     group.start(behind, &[]);
-    // These two would be a majority that knows nothing of the lock.
+    // These two would be a majority without the lock.
     assert!(is_error(
         &group.client(behind).ask("SET job b NX"),
         "CLUSTERDOWN"
@@ -379,7 +385,7 @@ fn a_group_grows_to_five_and_loses_its_founders() {
 }
 
 #[test]
-fn a_node_with_another_secret_group_or_setting_is_kept_out() {
+fn a_node_with_another_secret_group_or_setting_is_refused() {
     let mut group = Group::founded();
     let own = group.addresses[3].clone();
     for (options, cause) in [
@@ -590,7 +596,7 @@ fn subscribers_at_all_nodes_are_counted_and_stay_subscribed_through_a_failover()
         );
     }
     assert!(
-        matches!(transact(&mut group.client(one), &["SUBSCRIBE news"]), Array(it) if is_error(&it[0], "ERR"))
+        matches!(transact(&mut group.client(one), &["SUBSCRIBE news"]), Array(replies) if is_error(&replies[0], "ERR"))
     );
 
     group.take(leader).kill();

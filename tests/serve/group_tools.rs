@@ -1,11 +1,11 @@
-//! What operators do with a running group. Real time.
+//! The operator's commands for a running group. Real time.
 
 use super::group::Group;
 use super::scripts::eval;
 use super::transactions::transact;
 use super::{Array, Error, Number, Reply, eventually, is_error, metric, own_address, text};
 
-fn says(reply: &Reply, part: &str) -> bool {
+fn error_contains(reply: &Reply, part: &str) -> bool {
     matches!(reply, Error(why) if why.contains(part))
 }
 
@@ -35,7 +35,7 @@ fn the_leadership_moves_on_request_and_all_clients_stay_connected() {
             other,
             &format!("TENURE.GROUP TRANSFER {}", group.addresses[node]),
         );
-        assert!(says(&reply, cause), "{reply:?}");
+        assert!(error_contains(&reply, cause), "{reply:?}");
     }
     assert_eq!(group.ask(other, "TENURE.GROUP TRANSFER"), text("OK"));
     assert_eq!(group.leader(), other);
@@ -59,10 +59,15 @@ fn only_the_operator_flushes_or_changes_the_group_also_through_a_follower() {
         "TENURE.GROUP TRANSFER",
         &eval("redis.call('flushdb')", "0"),
     ] {
-        assert!(says(&client.ask(command), "no permissions"), "{command}");
+        assert!(
+            error_contains(&client.ask(command), "no permissions"),
+            "{command}"
+        );
     }
-    assert!(matches!(transact(&mut client, &["FLUSHDB"]), Array(it) if is_error(&it[0], "NOPERM")));
-    assert!(says(&client.ask("NEXT 0 1 0"), "unknown command"));
+    assert!(
+        matches!(transact(&mut client, &["FLUSHDB"]), Array(replies) if is_error(&replies[0], "NOPERM"))
+    );
+    assert!(error_contains(&client.ask("NEXT 0 1 0"), "unknown command"));
     assert_eq!(client.ask("DBSIZE"), Number(1));
 
     assert_eq!(client.ask("AUTH operator secret"), text("OK"));
@@ -89,7 +94,10 @@ fn a_follower_with_the_operators_password_protects_a_leader_without_it() {
     group.take(follower).end();
     group.start(follower, &["--operator-password", "secret"]);
     for command in ["FLUSHALL", &eval("redis.call('flushall')", "0")] {
-        assert!(says(&group.ask(follower, command), "no permissions"));
+        assert!(error_contains(
+            &group.ask(follower, command),
+            "no permissions"
+        ));
     }
 }
 
@@ -148,15 +156,21 @@ fn a_new_group_of_one_is_founded_as_its_error_advises() {
     let mut group = Group::new();
     let own = group.addresses[0].clone();
     group.start(0, &["--peers", &own]);
-    assert!(says(
+    assert!(error_contains(
         &group.client(0).ask("SET job a NX"),
         "send TENURE.GROUP FOUND"
     ));
     assert_eq!(group.ask(0, "TENURE.GROUP FOUND"), text("OK"));
     assert_eq!(group.ask(0, "SET job a NX"), text("OK"));
-    assert!(says(&group.ask(0, "TENURE.GROUP FOUND"), "already"));
+    assert!(error_contains(
+        &group.ask(0, "TENURE.GROUP FOUND"),
+        "already"
+    ));
     group.start(1, &["--peers", &own]);
-    assert!(says(&group.ask(1, "TENURE.GROUP FOUND"), "another node"));
+    assert!(error_contains(
+        &group.ask(1, "TENURE.GROUP FOUND"),
+        "another node"
+    ));
 
     // The first node loses its disk after the group has grown. It has heard of the group, so it founds no other.
     assert_eq!(
@@ -172,7 +186,10 @@ fn a_new_group_of_one_is_founded_as_its_error_advises() {
             .contains("not a member")
             .then_some(())
     });
-    assert!(says(&group.ask(0, "TENURE.GROUP FOUND"), "not a member"));
+    assert!(error_contains(
+        &group.ask(0, "TENURE.GROUP FOUND"),
+        "not a member"
+    ));
 }
 
 #[test]
@@ -203,7 +220,9 @@ fn every_node_shows_which_members_are_online_and_a_removed_one_knows_it() {
         }
         eventually(|| (group.status(removed, "role") == "outsider").then_some(()));
         assert!(!lines(&group, removed).concat().contains(&address));
-        eventually(|| says(&group.client(removed).ask("GET job"), "was removed").then_some(()));
+        eventually(|| {
+            error_contains(&group.client(removed).ask("GET job"), "was removed").then_some(())
+        });
     }
     assert_eq!(
         group.ask(leader, &format!("TENURE.GROUP ADD {address}")),

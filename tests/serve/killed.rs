@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use super::Server;
 
-const LIVES: usize = 10;
+const RUNS: usize = 10;
 const CLIENTS: usize = 4;
 const KEYS: usize = 3;
 const TTL: Duration = Duration::from_millis(150);
 
-/// A client had the lock for sure from `end` to `until`.
+/// A client certainly held the lock from `end` to `until`.
 #[derive(Debug)]
 struct Grant {
     key: usize,
@@ -25,7 +25,7 @@ struct Grant {
     until: Instant,
 }
 
-/// The reply to a command, if the server lives so long.
+/// The reply to a command. Fails if the server is killed first.
 fn ask(stream: &mut BufReader<TcpStream>, command: &str) -> io::Result<String> {
     stream.get_mut().write_all(command.as_bytes())?;
     let mut line = String::new();
@@ -75,7 +75,7 @@ fn a_killed_server_forgets_no_token_and_grants_no_lock_twice() {
     let start = || Server::start(data.path(), &[]);
     let (grants, is_over) = (Mutex::new(vec![]), AtomicBool::new(false));
     let address = Mutex::new(None);
-    let mut of_lives = vec![];
+    let mut per_run = vec![];
     thread::scope(|scope| {
         for _ in 0..CLIENTS {
             let (grants, is_over, address) = (&grants, &is_over, &address);
@@ -88,7 +88,7 @@ fn a_killed_server_forgets_no_token_and_grants_no_lock_twice() {
                 }
             });
         }
-        for life in 0..LIVES {
+        for run in 0..RUNS {
             let server = start();
             *address.lock().expect("no panic") = Some(server.address);
             let before = grants.lock().expect("no panic").len();
@@ -98,8 +98,8 @@ fn a_killed_server_forgets_no_token_and_grants_no_lock_twice() {
             }
             thread::sleep(Duration::from_millis(fastrand::u64(..200)));
             server.kill();
-            of_lives.push(grants.lock().expect("no panic").len() - before);
-            is_over.store(life + 1 == LIVES, Ordering::Relaxed);
+            per_run.push(grants.lock().expect("no panic").len() - before);
+            is_over.store(run + 1 == RUNS, Ordering::Relaxed);
         }
     });
     let grants = grants.into_inner().expect("no panic");
@@ -122,5 +122,5 @@ fn a_killed_server_forgets_no_token_and_grants_no_lock_twice() {
             }
         }
     }
-    println!("{LIVES} lives: {of_lives:?} grants");
+    println!("{RUNS} lives: {per_run:?} grants");
 }

@@ -41,7 +41,8 @@ impl Pod {
             (format!("0.0.0.0:{port}"), addresses[number].clone()),
             (format!("0.0.0.0:{}", after(", port: ")), metrics.clone()),
         ];
-        let names = (0..).map(|ordinal| format!("{set}-{ordinal}.{service}.{namespace}.svc:{port}"));
+        let names =
+            (0..).map(|ordinal| format!("{set}-{ordinal}.{service}.{namespace}.svc:{port}"));
         stand_ins.extend(names.zip(addresses.iter().cloned()));
         for mount in all_after("mountPath: ") {
             fs::create_dir(launch.path(&mount[1..])).expect("a directory");
@@ -111,7 +112,9 @@ fn the_recipe_founds_a_group_that_keeps_its_locks_through_a_rolling_update() {
     pods.iter().for_each(Pod::wait_until_ready);
 
     let ask = |pod: &Pod, command| {
-        eventually(|| Some(pod.client().ask(command)).filter(|reply| !is_error(reply, "CLUSTERDOWN")))
+        eventually(|| {
+            Some(pod.client().ask(command)).filter(|reply| !is_error(reply, "CLUSTERDOWN"))
+        })
     };
     assert_eq!(ask(&pods[0], "SET job mine NX"), text("OK"));
     let token = ask(&pods[0], "TENURE.TOKEN job mine");

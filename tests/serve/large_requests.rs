@@ -13,7 +13,7 @@ use super::{
 };
 
 /// For tests of other limits, since a debug build is slow.
-const PATIENT: [&str; 2] = ["--script-time-limit", "60s"];
+const SLOW_SCRIPTS: [&str; 2] = ["--script-time-limit", "60s"];
 
 /// As long as the names by which Redisson tells threads apart.
 fn holders(count: usize) -> Vec<String> {
@@ -23,7 +23,11 @@ fn holders(count: usize) -> Vec<String> {
 /// Gives each reader a key with a TTL of ten minutes, and renews all of them for an hour, in one script.
 fn take_and_renew(client: &mut Client, readers: usize) {
     let readers = holders(readers);
-    let taken = client.pipeline(readers.iter().map(|reader| format!("SET {reader} 1 EX 600")));
+    let taken = client.pipeline(
+        readers
+            .iter()
+            .map(|reader| format!("SET {reader} 1 EX 600")),
+    );
     assert!(taken.iter().all(|reply| *reply == text("OK")));
     let renew = "local n = 0 for _, it in ipairs(KEYS) do n = n + redis.call('expire', it, 3600) end return n";
     let keys = format!("{} {}", readers.len(), readers.join(" "));
@@ -105,7 +109,7 @@ fn a_long_script_causes_no_election_and_fails_no_client() {
 /// The renewal writes more than the 4 MiB that the new locks of one script may take here.
 #[test]
 fn locks_that_were_taken_one_by_one_are_renewed_at_once_with_little_memory() {
-    let options = [&["--max-memory", "16m"][..], &PATIENT].concat();
+    let options = [&["--max-memory", "16m"][..], &SLOW_SCRIPTS].concat();
     with_server(&options, |server| {
         take_and_renew(&mut server.client(), 38_000);
     });
@@ -114,7 +118,7 @@ fn locks_that_were_taken_one_by_one_are_renewed_at_once_with_little_memory() {
 #[test]
 fn one_lock_of_fifty_thousand_values_is_taken_survives_a_crash_and_is_released() {
     let data = tempfile::tempdir().expect("a directory");
-    let options = [&["--max-memory", "1g"][..], &PATIENT].concat();
+    let options = [&["--max-memory", "1g"][..], &SLOW_SCRIPTS].concat();
     let each = |command: &str| {
         let script = format!(
             "local n = 0 for _, it in ipairs(ARGV) do n = n + redis.call({command}) end return n"
@@ -133,7 +137,7 @@ fn one_lock_of_fifty_thousand_values_is_taken_survives_a_crash_and_is_released()
 /// The first command fills the open batch, and the others arrive before it has been written.
 #[test]
 fn a_command_behind_a_full_batch_waits_and_is_not_refused() {
-    let options = [&["--max-memory", "16m"][..], &PATIENT].concat();
+    let options = [&["--max-memory", "16m"][..], &SLOW_SCRIPTS].concat();
     with_server(&options, |server| {
         let mut clients: Vec<_> = (0..6).map(|_| server.client()).collect();
         clients[0].ask(&format!("SET lock {}", "v".repeat(60_000)));
@@ -173,7 +177,12 @@ fn unfinished_requests_share_a_budget_and_small_ones_go_on() {
         }
         let mut other = server.client();
         let refusals = |client: &mut Client| client.field("INFO", "tenure_refusals");
-        eventually(|| refusals(&mut other).parse().ok().filter(|count: &u8| *count >= 2));
+        eventually(|| {
+            refusals(&mut other)
+                .parse()
+                .ok()
+                .filter(|count: &u8| *count >= 2)
+        });
         assert_eq!(
             other.ask(&format!("EXISTS{}", " a".repeat(9000))),
             Number(0)

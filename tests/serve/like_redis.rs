@@ -149,7 +149,9 @@ impl Both {
         }
         match (words[0], &*replies[0].head) {
             ("MULTI", "+OK") => self.queue.clear(),
-            (_, "+QUEUED") => self.queue.push(words.iter().map(|&word| word.into()).collect()),
+            (_, "+QUEUED") => self
+                .queue
+                .push(words.iter().map(|&word| word.into()).collect()),
             _ => {}
         }
         replies

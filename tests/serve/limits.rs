@@ -11,10 +11,18 @@ use super::{
 fn at_the_memory_limit_new_locks_are_refused_and_renewals_and_releases_go_on() {
     with_server(&["--max-memory", "1m"], |server| {
         let (mut client, value) = (server.client(), "v".repeat(1000));
-        let replies = client.pipeline((0..2000).map(|number| format!("SET lock{number} {value} NX")));
-        let granted = replies.iter().take_while(|reply| **reply == text("OK")).count();
+        let replies =
+            client.pipeline((0..2000).map(|number| format!("SET lock{number} {value} NX")));
+        let granted = replies
+            .iter()
+            .take_while(|reply| **reply == text("OK"))
+            .count();
         assert!((800..1000).contains(&granted), "{granted}");
-        assert!(replies[granted..].iter().all(|reply| is_error(reply, "OOM")));
+        assert!(
+            replies[granted..]
+                .iter()
+                .all(|reply| is_error(reply, "OOM"))
+        );
         assert!(is_error(&client.ask(&format!("SADD set {value}")), "OOM"));
         assert_eq!(client.ask("SET lock0 other NX"), Nil);
         assert_eq!(
@@ -80,18 +88,20 @@ fn a_client_that_reads_no_replies_is_disconnected() {
 fn forty_thousand_readers_share_one_name() {
     with_server(&[], |server| {
         let (mut client, readers) = (server.client(), 40_000);
-        let tokens = client
-            .pipeline((0..readers).map(|reader| format!("TENURE.LOCK table {reader} PX 600000 SHARED")));
+        let tokens = client.pipeline(
+            (0..readers).map(|reader| format!("TENURE.LOCK table {reader} PX 600000 SHARED")),
+        );
         assert!(tokens.into_iter().eq((1..=readers).map(Number)));
         assert_eq!(client.ask("KEYS *"), Array(vec![text("table")]));
-        let released = client.pipeline((0..readers).map(|reader| format!("TENURE.UNLOCK table {reader}")));
+        let released =
+            client.pipeline((0..readers).map(|reader| format!("TENURE.UNLOCK table {reader}")));
         assert!(released.iter().all(|reply| *reply == Number(1)));
         assert_eq!(client.ask("DBSIZE"), Number(0));
     });
 }
 
 #[test]
-fn the_probes_tell_a_live_server_from_a_ready_one() {
+fn the_probes_distinguish_a_live_server_from_a_ready_one() {
     let (data, metrics) = (tempfile::tempdir().expect("a directory"), own_address());
     let launch = || {
         flags(&[

@@ -1,4 +1,4 @@
-//! `tenure serve` as its clients see it: over the network, and over its end.
+//! `tenure serve` as its clients see it: over the network, and across restarts.
 
 #[cfg(target_os = "linux")]
 mod buffers;
@@ -48,7 +48,6 @@ use std::time::{Duration, Instant};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_tenure");
 
-/// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Reply {
     Nil,
@@ -81,6 +80,16 @@ fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
     }
 }
 
+/// A command, whose words are separated by spaces, as an array of the protocol.
+fn encoded(command: &str) -> String {
+    let words: Vec<&str> = command.split(' ').collect();
+    let mut bytes = format!("*{}\r\n", words.len());
+    for word in words {
+        bytes.extend(["$", &word.len().to_string(), "\r\n", word, "\r\n"]);
+    }
+    bytes
+}
+
 struct Client {
     replies: BufReader<TcpStream>,
 }
@@ -96,13 +105,10 @@ impl Client {
     }
 
     fn send(&mut self, command: &str) {
-        let words: Vec<&str> = command.split(' ').collect();
-        let mut bytes = format!("*{}\r\n", words.len());
-        for word in words {
-            bytes.extend(["$", &word.len().to_string(), "\r\n", word, "\r\n"]);
-        }
         let stream = self.replies.get_mut();
-        stream.write_all(bytes.as_bytes()).expect("it is connected");
+        stream
+            .write_all(encoded(command).as_bytes())
+            .expect("it is connected");
     }
 
     fn read(&mut self) -> Reply {
@@ -270,7 +276,7 @@ fn with_server(options: &[&str], test: impl FnOnce(&Server)) {
 
 /// The recipe of most clients: `SET … NX PX`, and a script that deletes.
 #[test]
-fn a_lock_is_taken_kept_and_given_back_by_its_value() {
+fn a_lock_is_taken_and_released_by_its_value() {
     with_server(&["--in-memory"], |server| {
         let (mut a, mut b) = (server.client(), server.client());
         assert_eq!(a.ask("SET lock mine NX PX 60000"), text("OK"));
@@ -292,7 +298,7 @@ fn a_lock_is_taken_kept_and_given_back_by_its_value() {
     });
 }
 
-/// A token rises with each holder, and stays with one who prolongs the lock.
+/// A token rises with each holder, and stays the same when the holder renews the lock.
 #[test]
 fn a_client_that_knows_of_tokens_can_ask_for_its_own() {
     with_server(&["--in-memory"], |server| {
@@ -353,7 +359,7 @@ fn the_body_of_an_http_request_is_not_executed() {
     });
 }
 
-/// A waiting client gets the lock when it is given back, when its holder shortens it, and when it expires.
+/// A waiting client gets the lock when it is released, when its holder shortens it, and when it expires.
 #[test]
 fn waiting_clients_are_granted_in_order() {
     with_server(&["--in-memory"], |server| {
@@ -395,7 +401,8 @@ fn waiting_clients_are_granted_in_order() {
 fn locks_can_be_shared() {
     with_server(&["--in-memory"], |server| {
         let mut client = server.client();
-        let readers = ["a", "b"].map(|reader| format!("TENURE.LOCK table {reader} PX 60000 SHARED"));
+        let readers =
+            ["a", "b"].map(|reader| format!("TENURE.LOCK table {reader} PX 60000 SHARED"));
         for reader in &readers {
             client.token(reader);
         }
@@ -471,7 +478,7 @@ fn a_server_starts_again_whatever_was_about_to_expire() {
 }
 
 #[test]
-fn a_server_that_is_told_to_end_takes_its_locks_along() {
+fn a_graceful_shutdown_keeps_all_locks() {
     let directory = tempfile::tempdir().expect("a directory");
     let server = Server::start(directory.path(), &[]);
     let mut client = server.client();
@@ -500,7 +507,7 @@ fn a_server_that_is_told_to_end_takes_its_locks_along() {
 }
 
 #[test]
-fn a_client_has_to_say_who_it_is_if_there_are_passwords() {
+fn a_client_has_to_authenticate_if_there_are_passwords() {
     let options = ["--in-memory", "--password", "secret", "--user", "ann:other"];
     with_server(&options, |server| {
         let mut client = server.client();
@@ -569,7 +576,7 @@ fn input_beyond_the_limits_is_refused() {
     });
 }
 
-/// `redis-cli` through TLS, and what Prometheus reads.
+/// `redis-cli` through TLS, and the metrics for Prometheus.
 #[test]
 fn clients_can_connect_with_tls_and_the_metrics_count_them() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -600,18 +607,14 @@ fn clients_can_connect_with_tls_and_the_metrics_count_them() {
         .status()
         .expect("openssl is installed");
     assert!(made.success());
-    // Free at the moment.
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let metrics = listener.local_addr().expect("it is bound");
-    drop(listener);
-    let address = metrics.to_string();
+    let metrics = own_address();
     let tls = [
         "--tls-cert",
         &certificate,
         "--tls-key",
         &key,
         "--metrics",
-        &address,
+        &metrics,
     ];
     let server = Server::start(&directory.path().join("data"), &tls);
     let said = Command::new("redis-cli")
@@ -630,12 +633,7 @@ fn clients_can_connect_with_tls_and_the_metrics_count_them() {
         "OK",
         "{said:?}"
     );
-    let mut stream = TcpStream::connect(metrics).expect("it listens");
-    stream
-        .write_all(b"GET /metrics HTTP/1.1\r\n\r\n")
-        .expect("it is connected");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).expect("text");
+    let text = http_get(&metrics, "/metrics");
     assert!(
         text.starts_with("HTTP/1.1 200 OK\r\n") && text.contains("\ntenure_locks 1\n"),
         "{text}"

@@ -1,4 +1,5 @@
-//! What operators see: names, holders, waiters and clients. And what only they may do. Real time.
+//! The operator's view of names, holders, waiters and clients, and the commands that only the
+//! operator may run. Real time.
 
 use std::collections::BTreeSet;
 

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use super::certificates::issue;
-use super::{Error, Server, eventually, text};
+use super::{Error, PROGRAM, Server, eventually, text};
 
 const SECRET: &str = "hunter2";
 
@@ -33,7 +33,7 @@ impl Launch {
                 "-c",
                 &format!("{prelude}\nexec \"$@\""),
                 "sh",
-                env!("CARGO_BIN_EXE_tenure"),
+                PROGRAM,
                 "serve",
             ])
             .env_clear()
@@ -141,7 +141,7 @@ fn a_user_in_a_variable_exists() {
 }
 
 #[test]
-fn users_come_from_the_first_place_that_has_any() {
+fn users_come_from_the_first_source_that_has_any() {
     for name in ["TENURE_USERS", "TENURE_USER"] {
         let both = || file("user = ['a:1', 'd:4']").variable(name, "b:2");
         both().admits(&["b 2"], &["a 1", "d 4"]);
@@ -380,9 +380,7 @@ fn the_other_commands_show_no_secret() {
         "crash|--reservation|etcd|--server|http://ann:hunter2@127.0.0.1:0",
         "stress|--seconds|1|--json|--server|redis://:hunter2@127.0.0.1:0,127.0.0.1:0",
     ] {
-        let output = Command::new(env!("CARGO_BIN_EXE_tenure"))
-            .args(line.split('|'))
-            .output();
+        let output = Command::new(PROGRAM).args(line.split('|')).output();
         let output = output.expect("the program is there");
         assert!(
             !output.status.success() && !format!("{output:?}").contains(SECRET),

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use redis::aio::{ConnectionManager, ConnectionManagerConfig};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tenure::recipes::{Quorum, QuorumError, Server as Node};
 use tokio::runtime::{Builder, Runtime};
 
@@ -129,7 +129,7 @@ impl Three {
     }
 
     fn signal(&self, number: usize, signal: Signal) {
-        kill_process(Pid::from_child(&self.servers[number].process), signal).expect("it runs");
+        self.servers[number].signal(signal);
     }
 
     fn run<T>(&self, future: impl Future<Output = T>) -> T {

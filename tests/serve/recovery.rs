@@ -1,4 +1,5 @@
-//! What a server takes over from its data directory: after a crash, with damaged files, and from a release. In real time.
+//! Recovery from the data directory: after a crash, with damaged files, and from a release. In real
+//! time.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -12,15 +13,23 @@ use tempfile::TempDir;
 
 use super::scripts::eval;
 use super::transactions::transact;
-use super::{Array, Client, Nil, Number, Server, eventually, is_error, metric, own_address, text};
+use super::{
+    Array, Client, Nil, Number, PROGRAM, Server, eventually, is_error, metric, own_address, text,
+};
 
-/// Also those of its folders.
+/// The files of a directory, recursively.
 fn files(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path)
         .expect("a directory")
         .map(|entry| entry.expect("an entry").path());
     entries
-        .flat_map(|entry| if entry.is_dir() { files(&entry) } else { vec![entry] })
+        .flat_map(|entry| {
+            if entry.is_dir() {
+                files(&entry)
+            } else {
+                vec![entry]
+            }
+        })
         .collect()
 }
 
@@ -53,7 +62,7 @@ fn released(name: &str) -> TempDir {
 
 /// Runs a command that has to end by itself. The error is its message.
 fn run(data: &Path, options: &[&str]) -> Result<(), String> {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_tenure"))
+    let mut process = Command::new(PROGRAM)
         .args(["serve", "--listen", "127.0.0.1:0", "--data"])
         .arg(data)
         .args(options)
@@ -84,7 +93,7 @@ fn await_service(client: &mut Client) -> i64 {
     ))
 }
 
-/// The client `a` is told nothing that sounds like a lock, and no other client gets the name.
+/// No reply confirms a lock to the client `a`, and no other client gets the name.
 fn assert_unconfirmed(client: &mut Client, name: &str) {
     for (command, expected) in [
         ("MGET @ @:token", Array(vec![Nil, Nil])),
@@ -208,16 +217,17 @@ fn a_log_is_compacted_while_clients_go_on_and_survives_a_kill_at_that_time() {
         own_address(),
         "v".repeat(2000),
     );
-    for life in 0..3 {
+    for run_number in 0..3 {
         let server = Server::start(data.path(), &["--metrics", &metrics]);
         let mut client = server.client();
         assert_eq!(
             client.ask("DBSIZE"),
-            Number(if life == 0 { 0 } else { 500 })
+            Number(if run_number == 0 { 0 } else { 500 })
         );
         while metric(&metrics, "tenure_compactions_total") < 2.0 {
-            let tokens = client
-                .pipeline((0..500).map(|number| format!("TENURE.LOCK lock{number} {value} PX 600000")));
+            let tokens = client.pipeline(
+                (0..500).map(|number| format!("TENURE.LOCK lock{number} {value} PX 600000")),
+            );
             assert!(tokens.into_iter().eq((1..=500).map(Number)));
         }
         server.kill();
@@ -250,7 +260,7 @@ fn flip(file: &Path, at: impl FnOnce(&[u8]) -> usize) {
 }
 
 #[test]
-fn one_bad_bit_stops_the_start_with_its_place_and_the_repair_keeps_the_other_locks_blocked() {
+fn one_bad_bit_stops_the_start_with_its_offset_and_the_repair_keeps_the_other_locks_blocked() {
     for (stop, name, kept) in [
         (Server::kill as fn(_), "log/entries.db-wal", 10),
         (Server::end, "log/entries.db", 100),
@@ -314,7 +324,7 @@ fn one_bad_bit_stops_the_start_with_its_place_and_the_repair_keeps_the_other_loc
 #[test]
 fn a_log_that_is_missing_cut_off_or_old_stops_the_start_until_it_is_repaired() {
     let (used, token) = used_directory(Server::kill);
-    let harms: [fn(&Path); 3] = [
+    let damages: [fn(&Path); 3] = [
         |file| fs::remove_file(file).expect("removed"),
         |file| fs::write(file, "").expect("written"),
         |file| {
@@ -323,16 +333,16 @@ fn a_log_that_is_missing_cut_off_or_old_stops_the_start_until_it_is_repaired() {
         },
     ];
     let cases = [
-        ("entries.db", &harms[..2]),
-        ("entries.db-wal", &harms),
-        ("synced", &harms),
+        ("entries.db", &damages[..2]),
+        ("entries.db-wal", &damages),
+        ("synced", &damages),
     ];
-    for (name, harm) in cases
+    for (name, damage) in cases
         .into_iter()
-        .flat_map(|(name, harms)| harms.iter().map(move |harm| (name, harm)))
+        .flat_map(|(name, damages)| damages.iter().map(move |damage| (name, damage)))
     {
         let data = copy(used.path());
-        harm(&data.path().join("log").join(name));
+        damage(&data.path().join("log").join(name));
         for _ in 0..2 {
             let why = run(data.path(), &[]).expect_err(name);
             assert!(
@@ -383,7 +393,7 @@ fn a_flipped_bit_anywhere_is_refused_or_costs_no_lock() {
     }
 }
 
-/// What a loss of power leaves of a write that was not synced.
+/// A power failure can tear a write that was not synced.
 #[test]
 fn a_torn_end_is_no_damage() {
     let (data, token) = used_directory(Server::kill);
@@ -595,10 +605,12 @@ fn the_advised_repair_runs_in_a_shell() {
     Server::start(&data, &[]).end();
     fs::remove_file(data.join("log/entries.db")).expect("it is there");
     let advice = run(&data, &[]).expect_err("a file is missing");
-    let command = advice.lines().find_map(|line| line.strip_prefix("  tenure "));
+    let command = advice
+        .lines()
+        .find_map(|line| line.strip_prefix("  tenure "));
     let command = command.expect("a command").replace("LONGEST_TTL", "1s");
     let script = format!("\"$0\" {command}");
-    let arguments = ["-c", &script, env!("CARGO_BIN_EXE_tenure")];
+    let arguments = ["-c", &script, PROGRAM];
     let output = Command::new("sh").args(arguments).output();
     assert!(output.expect("a shell").status.success());
     Server::start(&data, &[]).end();

@@ -9,8 +9,8 @@ use tenure_test_support::secured::{self, Certificates, PASSWORD};
 use tenure_test_support::servers::{Etcd, Postgres};
 use tokio::runtime::Runtime;
 
+use super::cluster::postgres_url;
 use super::secured_stores::tls_flags;
-use super::stores::sql;
 use super::{Array, Nil, Number, Server, Text, text};
 
 /// Flags may follow the URL in `store`. `tokens` has the name, value and last token of each lock.
@@ -30,7 +30,7 @@ fn serves_the_old_locks(store: &str, tokens: &str) {
     assert_eq!(client.ask("PTTL forever"), Number(-1));
     assert!(matches!(client.ask("TTL lock-0"), Number(1_800..=3_600)));
 
-    // There is room for another reader, and for one more of three permits.
+    // Another reader is admitted, and one more of three permits.
     client.token("TENURE.LOCK shared c PX 600000 SHARED");
     client.token("TENURE.LOCK permits c PX 600000 PERMITS 3");
     assert_eq!(client.ask("TENURE.LOCK permits d PX 600000 PERMITS 3"), Nil);
@@ -78,7 +78,7 @@ fn load_into_etcd(server: &Etcd, options: Option<etcd_client::ConnectOptions>) {
 
 #[test]
 fn a_node_serves_the_locks_that_a_released_node_left_in_etcd() {
-    // One of its own: the keys have to keep their names.
+    // A separate server: the keys have to keep their names.
     let server = Etcd::start();
     load_into_etcd(&server, None);
     serves_the_old_locks(
@@ -103,14 +103,9 @@ fn a_node_serves_those_locks_from_an_etcd_that_has_since_got_tls_and_passwords()
 #[test]
 fn a_node_serves_the_locks_that_a_released_node_left_in_postgres() {
     let server = Postgres::start();
-    let config: tokio_postgres::Config = server.config().parse().expect("an address");
-    sql(
-        &server,
-        include_str!("../data/e1a60a7/cluster-postgres.sql"),
-    );
-    let port = config.get_ports()[0];
+    server.psql(&[include_str!("../data/e1a60a7/cluster-postgres.sql")]);
     serves_the_old_locks(
-        &format!("postgres://postgres@127.0.0.1:{port}/postgres"),
+        &postgres_url(&server),
         include_str!("../data/e1a60a7/cluster-postgres.tokens.json"),
     );
 }
@@ -119,10 +114,7 @@ fn a_node_serves_the_locks_that_a_released_node_left_in_postgres() {
 fn a_node_serves_those_locks_from_a_postgres_that_has_since_got_tls() {
     let certificates = Certificates::new();
     let server = secured::postgres(&certificates);
-    sql(
-        &server,
-        include_str!("../data/e1a60a7/cluster-postgres.sql"),
-    );
+    server.psql(&[include_str!("../data/e1a60a7/cluster-postgres.sql")]);
     server.psql(&[
         "GRANT CREATE ON SCHEMA public TO app",
         "GRANT ALL ON ALL TABLES IN SCHEMA public TO app",

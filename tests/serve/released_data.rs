@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::{Array, Client, Nil, Number, Server, eventually, text};
 
-/// That of the stored locks, in milliseconds: twenty years.
+/// The TTL of the stored locks, in milliseconds: twenty years.
 const TTL: i64 = 630_720_000_000;
 
 fn fixture(name: &str) -> PathBuf {
@@ -94,7 +94,7 @@ impl Locks {
 
     /// The holders renew and release their locks, and the next holders get higher tokens.
     fn pass_on(&self, client: &mut Client) {
-        // There is room for another reader, and for one more of three permits.
+        // Another reader is admitted, and one more of three permits.
         client.token("TENURE.LOCK readers c PX 600000 SHARED");
         client.token("TENURE.LOCK permits c PX 600000 PERMITS 3");
         assert_eq!(client.ask("TENURE.LOCK permits d PX 600000 PERMITS 3"), Nil);
@@ -151,7 +151,7 @@ fn a_server_has_the_locks_and_tokens_of_a_released_one_that_was_killed() {
     let data = directory.path().join("server");
     let first = Server::start(&data, &[]);
     locks.assert_held(&mut first.client());
-    // What the first start has written, or migrated, is read again.
+    // The second start reads the files that the first one has written or migrated.
     first.kill();
     let second = Server::start(&data, &[]);
     assert_script_and_other_database(&mut second.client());
@@ -225,7 +225,7 @@ fn a_node_serves_the_locks(name: &str, store: &str) {
 #[cfg(feature = "cluster")]
 #[test]
 fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_etcd() {
-    // One of its own: the keys have to keep their names.
+    // A separate server: the keys have to keep their names.
     let server = tenure_test_support::servers::Etcd::start();
     let dump = include_str!("../data/475c954/cluster-etcd.json");
     server.load(dump);
@@ -239,19 +239,8 @@ fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_etcd() {
 #[test]
 fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_postgres() {
     let server = tenure_test_support::servers::Postgres::start();
-    super::stores::sql(
-        &server,
-        include_str!("../data/475c954/cluster-postgres.sql"),
-    );
+    server.psql(&[include_str!("../data/475c954/cluster-postgres.sql")]);
     // As if the old node had died just now, whatever the date is.
-    super::stores::sql(
-        &server,
-        "UPDATE tenure_cluster_sessions SET renewed = clock_timestamp()",
-    );
-    let config: tokio_postgres::Config = server.config().parse().expect("an address");
-    let port = config.get_ports()[0];
-    a_node_serves_the_locks(
-        "cluster-postgres",
-        &format!("postgres://postgres@127.0.0.1:{port}/postgres"),
-    );
+    server.psql(&["UPDATE tenure_cluster_sessions SET renewed = clock_timestamp()"]);
+    a_node_serves_the_locks("cluster-postgres", &super::cluster::postgres_url(&server));
 }

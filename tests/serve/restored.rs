@@ -64,7 +64,7 @@ fn restore(group: &Group, node: usize, backup: &Path, kind: Backup) {
     }
 }
 
-/// Waits until the nodes have all entries, and heartbeats have told that to the others.
+/// Waits until the nodes have all entries, and heartbeats have reported that to the others.
 fn settle(group: &Group, nodes: &[usize]) {
     let leader = group.leader();
     for _ in 0..5 {
@@ -147,7 +147,7 @@ fn a_restored_and_a_lagging_node_elect_no_leader(
     assert!(group.log(restored).contains("It has no vote"));
     assert!(group.status(restored, "waiting").contains("copy"));
 
-    // The node does not forget its doubt.
+    // The node stays without a vote after a restart.
     group.take(lagging).kill();
     group.take(restored).kill();
     group.start(restored, &[]);

@@ -134,7 +134,7 @@ fn a_script_that_is_stopped_leaves_no_effect_in_the_table_in_the_log_or_with_oth
 }
 
 #[test]
-fn neither_a_pipeline_nor_a_transaction_of_slow_scripts_keeps_other_clients_out() {
+fn neither_a_pipeline_nor_a_transaction_of_slow_scripts_blocks_other_clients() {
     with_server(
         &[
             "--in-memory",
@@ -226,10 +226,13 @@ fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
     with_server(&["--in-memory", "--max-memory", "1m"], |server| {
         let mut client = server.client();
         let acquire = "redis.pcall('hincrby', KEYS[1], 'me', 1); return redis.call('pexpire', KEYS[1], 60000)";
-        let mut acquire = (0..).map(|number| client.ask(&eval(acquire, &format!("1 lock{number}"))));
+        let mut acquire =
+            (0..).map(|number| client.ask(&eval(acquire, &format!("1 lock{number}"))));
         assert!(
             is_error(
-                &acquire.find(|reply| *reply != Number(1)).expect("it is endless"),
+                &acquire
+                    .find(|reply| *reply != Number(1))
+                    .expect("it is endless"),
                 "OOM"
             ),
             "`pcall` does not hide it"
@@ -256,8 +259,8 @@ fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
         assert_eq!(client.ask("HINCRBY lock0 me 1000"), Number(1001));
         let release =
             "redis.call('hincrby', KEYS[1], 'me', -1); return redis.call('set', KEYS[2], ARGV[1])";
-        let mut replies =
-            (0..).map(|number| client.ask(&eval(release, &format!("2 lock0 latch{number} {value}"))));
+        let mut replies = (0..)
+            .map(|number| client.ask(&eval(release, &format!("2 lock0 latch{number} {value}"))));
         let released = replies
             .position(|reply| reply != text("OK"))
             .expect("it is endless");

@@ -60,7 +60,7 @@ fn settled(group: &Group) -> [usize; 3] {
     for node in 0..3 {
         eventually(|| {
             let reply = group.client(node).ask("SENTINEL CKQUORUM test");
-            matches!(reply, Text(it) if it.starts_with("OK 3 usable")).then_some(())
+            matches!(reply, Text(status) if status.starts_with("OK 3 usable")).then_some(())
         });
     }
     group.roles()
@@ -108,7 +108,10 @@ fn each_node_names_the_leader_the_replicas_and_the_other_sentinels() {
         assert!(replicas.keys().eq(&[one.min(other), one.max(other)]));
         let names = ["flags", "master-link-status", "master-host", "master-port"];
         for replica in replicas.values() {
-            assert_eq!(names.map(|name| &*replica[name]), ["slave", "ok", host, port]);
+            assert_eq!(
+                names.map(|name| &*replica[name]),
+                ["slave", "ok", host, port]
+            );
         }
         let sentinels = listed(&group, node, "SENTINELS");
         assert!(
@@ -195,7 +198,7 @@ fn only_a_leader_with_a_majority_says_that_it_is_the_master() {
     group.take(one).kill();
     let event = format!("master test {}", words(&group, leader));
     expect_event(&mut events, "+sdown", &event);
-    // From then on, it tells no client that the other sentinels are down.
+    // From then on, it reports to no client that the other sentinels are down.
     for command in ["SENTINEL SENTINELS test", "SENTINEL MASTER test", ADDRESS] {
         assert!(is_error(&master.ask(command), "CLUSTERDOWN"), "{command}");
     }

@@ -13,10 +13,10 @@ use std::time::Instant;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 use serde_json::{Value, json};
 
+use super::certificates::issue;
 use super::group::Group;
-use super::{Client, Number, Server, eventually, own_address, with_server};
+use super::{Client, Number, PROGRAM, Server, eventually, own_address, with_server};
 
-const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
 const INVALID: i32 = 2;
 const UNAVAILABLE: i32 = 69;
 const BUSY: i32 = 75;
@@ -27,9 +27,9 @@ const HOLD: &str = "echo $TENURE_TOKEN; cat";
 const STUBBORN: &str = r#"(setsid sh -c 'trap "" TERM; echo $$; exec sleep 100' &); sleep 100"#;
 
 fn tenure(server: &impl ToString, words: &str) -> Command {
-    let mut command = Command::new(TENURE);
+    let mut command = Command::new(PROGRAM);
     command.env("TENURE_SERVER", server.to_string());
-    command.env("TENURE_TEST_PROGRAM", TENURE);
+    command.env("TENURE_TEST_PROGRAM", PROGRAM);
     command.args(words.split_whitespace());
     command
 }
@@ -314,7 +314,7 @@ fn a_signal_that_nohup_ignores_stays_ignored() {
     in_memory(|server, _| {
         let mut nohup = Command::new("nohup");
         nohup.args([
-            TENURE,
+            PROGRAM,
             "run",
             "job",
             "--server",
@@ -334,7 +334,7 @@ fn the_command_reads_the_terminal_and_ctrl_c_is_not_forwarded() {
         let mut terminal = Command::new("script");
         terminal.args(["-qec", run, "/dev/null"]).envs([
             ("SHELL", "/bin/sh"),
-            ("PROGRAM", TENURE),
+            ("PROGRAM", PROGRAM),
             ("TENURE_SERVER", &server.address.to_string()),
             ("OUTER", outer),
             ("INNER", inner),
@@ -538,29 +538,27 @@ fn passwords_tls_and_unix_sockets_work() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
     for name in ["own", "other"] {
-        let request = format!(
-            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=test \
-             -addext subjectAltName=IP:127.0.0.1 -keyout {name}.key -out {name}.pem"
-        );
-        let mut openssl = Command::new("openssl");
-        expect(openssl.args(request.split(' ')).current_dir(&directory), 0);
+        issue(&directory.path().join(name));
     }
     fs::write(path("password"), "second\r\n").expect("written");
-    let (certificate, key, socket) = (path("own.pem"), path("own.key"), path("socket"));
+    let (certificate, key, socket) = (path("own/cert.pem"), path("own/key.pem"), path("socket"));
     let tls = ["--tls-cert", &certificate, "--tls-key", &key];
     let users = ["--password", "first", "--user", "ann:second"];
     let options = [&tls[..], &users, &["--in-memory", "--unix-socket", &socket]].concat();
     with_server(&options, |server| {
         let other_name = format!(
-            "--ca-file own.pem --server localhost:{}",
+            "--ca-file own/cert.pem --server localhost:{}",
             server.address.port()
         );
         for (options, code) in [
-            ("--ca-file own.pem", 0),
-            ("--ca-file own.pem --user ann --password-file password", 0),
+            ("--ca-file own/cert.pem", 0),
+            (
+                "--ca-file own/cert.pem --user ann --password-file password",
+                0,
+            ),
             ("--server ./socket --user ann:second", 0),
             ("--server ./socket --user ann", UNAVAILABLE),
-            ("--ca-file other.pem", UNAVAILABLE),
+            ("--ca-file other/cert.pem", UNAVAILABLE),
             (&other_name, UNAVAILABLE),
         ] {
             let mut run = script(&server.address, &format!("-n {options}"), "true");
@@ -671,8 +669,8 @@ fn list(server: &impl ToString, pattern: &str) -> Value {
 fn locks_are_listed_by_name_with_holders_and_waiters() {
     in_memory(|server, client| {
         assert_eq!(list(&server.address, ""), json!([]));
-        let readers =
-            ["x", "y"].map(|reader| client.token(&format!("TENURE.LOCK b {reader} PX 7230000 SHARED")));
+        let readers = ["x", "y"]
+            .map(|reader| client.token(&format!("TENURE.LOCK b {reader} PX 7230000 SHARED")));
         client.ask("SET a me");
         client.token("TENURE.LOCK c me PX 60000");
         let token = client.token("TENURE.TOKEN a me");
@@ -701,7 +699,7 @@ fn locks_are_listed_by_name_with_holders_and_waiters() {
 #[test]
 fn a_token_above_two_to_the_53_is_exact() {
     let (directory, high) = (tempfile::tempdir().expect("a directory"), 1_i64 << 60);
-    let mut repair = Command::new(TENURE);
+    let mut repair = Command::new(PROGRAM);
     repair.args([
         "serve",
         "--repair",
@@ -734,7 +732,9 @@ fn names_and_arguments_are_bytes_and_no_control_character_is_printed() {
             run.arg(bytes).args(["--", "sh", "-c", compares]).arg(bytes),
             0,
         );
-        let is_unsafe = |character: char| character != '\n' && character.is_control() || character == '\u{202e}';
+        let is_unsafe = |character: char| {
+            character != '\n' && character.is_control() || character == '\u{202e}'
+        };
         assert!(!format!("{out}{error}").contains(is_unsafe), "{out:?}");
         let (table, json) = out.split_at(out.find("\n[\n").expect("both forms"));
         assert_eq!(table.lines().count(), 3);
@@ -751,7 +751,9 @@ fn names_and_arguments_are_bytes_and_no_control_character_is_printed() {
 #[test]
 fn a_list_of_many_pages_is_complete_and_may_be_cut_short() {
     in_memory(|server, client| {
-        let names: Vec<String> = (0..4000).map(|number| format!("lock:{number:04}")).collect();
+        let names: Vec<String> = (0..4000)
+            .map(|number| format!("lock:{number:04}"))
+            .collect();
         client.pipeline(names.iter().map(|name| format!("SET {name} holder")));
         let listed = list(&server.address, "");
         let listed = listed.as_array().expect("an array").iter();

@@ -40,28 +40,6 @@ fn revision(etcd: &Etcd) -> i64 {
     })
 }
 
-/// Returns the first column of the last row.
-pub(super) fn sql(server: &Postgres, statements: &str) -> Option<String> {
-    let config: tokio_postgres::Config = server.config().parse().expect("an address");
-    Runtime::new().expect("a runtime").block_on(async {
-        let (client, connection) = config
-            .connect(tokio_postgres::NoTls)
-            .await
-            .expect("it runs");
-        tokio::spawn(connection);
-        client
-            .simple_query(statements)
-            .await
-            .expect("valid")
-            .iter()
-            .rev()
-            .find_map(|message| match message {
-                tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
-                _ => None,
-            })
-    })
-}
-
 #[test]
 fn a_node_starts_if_the_first_etcd_is_down_and_writes_nothing_for_idle_or_short_locks() {
     let etcd = Etcd::start();
@@ -140,11 +118,8 @@ fn a_node_grants_nothing_once_its_store_has_come_back_empty() {
 fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections() {
     let primary = Postgres::start();
     node(&postgres_url(&primary)).start().end();
-    sql(
-        &primary,
-        "CREATE ROLE locks LOGIN; GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO locks",
-    );
-    sql(&primary, "REVOKE CREATE ON SCHEMA public FROM PUBLIC");
+    primary.psql(&["CREATE ROLE locks LOGIN; GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO locks"]);
+    primary.psql(&["REVOKE CREATE ON SCHEMA public FROM PUBLIC"]);
     let standby = primary.standby();
     let [first, second] = [&standby, &primary].map(|server| {
         postgres_url(server)
@@ -156,7 +131,7 @@ fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections
     let server = node(&format!("postgres://locks@{first},{second}/postgres")).start();
     take(&server);
     let connections = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'locks'";
-    eventually(|| (sql(&primary, connections).as_deref() == Some("3")).then_some(()));
+    eventually(|| (primary.psql(&[connections]) == "3").then_some(()));
 }
 
 /// A node with that many shards, when all of them are served. Its term outlasts the pauses of a busy machine.
@@ -245,23 +220,18 @@ fn slow_answers_of_etcd_fail_no_lock_of_many_shards() {
 #[test]
 fn a_node_does_not_join_while_one_of_format_1_is_running() {
     let server = Postgres::start();
-    sql(
-        &server,
-        "CREATE TABLE tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)",
-    );
-    sql(
-        &server,
+    server.psql(&["CREATE TABLE tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)"]);
+    server.psql(&[
         "INSERT INTO tenure_cluster VALUES ('test/shards', '4'), ('test/nodes/old:1/', '')",
-    );
+    ]);
     thread::scope(|scope| {
         let joining = scope.spawn(|| {
             node(&postgres_url(&server)).exits(1, "a node of an earlier version is running");
         });
         while !joining.is_finished() {
-            sql(
-                &server,
+            server.psql(&[
                 "UPDATE tenure_cluster SET value = value || 'x' WHERE name = 'test/nodes/old:1/'",
-            );
+            ]);
             thread::sleep(Duration::from_millis(100));
         }
     });

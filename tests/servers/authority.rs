@@ -1,6 +1,6 @@
-//! What every backend with authority and a server is put through, whichever it is.
+//! The scenarios for every backend that has an authority lease and a server.
 //!
-//! A test file brings a [`Backend`], and calls the scenarios.
+//! A test file implements [`Backend`], and calls `backend_tests!`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,7 +19,7 @@ use tenure_test_support::servers::Control;
 pub(crate) trait Backend: Sync {
     type Client: Reservation + Debug;
 
-    /// Opens a client, which others know by that name.
+    /// Opens a client with that name.
     fn open(&self, name: &str) -> Result<Self::Client, ReservationError>;
 
     /// How long its clients' authority lasts.
@@ -32,11 +32,71 @@ pub(crate) trait Backend: Sync {
 }
 
 /// The backend's own error, of an attempt to connect that can fail for no other reason.
-pub(crate) fn of_the_backend(error: ConnectError) -> ReservationError {
+pub(crate) fn backend_error(error: ConnectError) -> ReservationError {
     match error {
         ConnectError::Reservation(error) => error,
         other => panic!("{other}"),
     }
+}
+
+/// Defines the tests that are the same for every backend. The calling module imports `authority`,
+/// and has the functions `own`, `shared` and `through`.
+macro_rules! backend_tests {
+    () => {
+        #[test]
+        fn blocks_rise_over_restarts_of_server_and_client() {
+            authority::blocks_rise_over_restarts(&own());
+        }
+
+        #[test]
+        fn a_server_that_does_not_answer_is_unavailable_until_it_does() {
+            authority::a_server_that_does_not_answer_is_unavailable(&own());
+        }
+
+        #[test]
+        fn a_contender_waits_for_a_resignation_and_no_longer() {
+            authority::a_contender_waits_for_a_resignation(&shared());
+        }
+
+        #[test]
+        fn a_silent_holder_keeps_the_shard_for_its_term() {
+            authority::a_silent_holder_keeps_the_shard_for_its_term(&shared());
+        }
+
+        #[test]
+        fn a_lost_answer_skips_tokens_and_hands_none_out_twice() {
+            let shard = shared();
+            authority::a_lost_answer_skips_tokens(shard.port(), through(&shard));
+        }
+
+        #[test]
+        fn a_connection_that_falls_silent_is_replaced() {
+            let shard = shared();
+            authority::a_silent_connection_is_replaced(shard.port(), through(&shard));
+        }
+
+        #[test]
+        fn a_lost_resignation_is_repeated() {
+            let shard = own();
+            let open = || through(&shard)(shard.port());
+            authority::a_lost_resignation_is_repeated(shard.server(), open);
+        }
+
+        #[test]
+        fn it_works_from_inside_a_runtime() {
+            authority::it_works_from_inside_a_runtime(&shared());
+        }
+
+        #[test]
+        fn blocks_of_four_contending_candidates_are_disjoint_and_rise() {
+            authority::stress(&own(), Duration::from_secs(8));
+        }
+    };
+}
+pub(crate) use backend_tests;
+
+pub(crate) fn is_corrupt<T>(answer: &Result<T, ReservationError>) -> bool {
+    matches!(answer, Err(ReservationError::Corrupt { .. }))
 }
 
 /// A busy machine may be that late.
@@ -97,7 +157,7 @@ pub(crate) fn a_server_that_does_not_answer_is_unavailable<B: Backend>(backend: 
         } else {
             backend.server().resume();
         }
-        // It may have lost its authority meanwhile, which is what it has to be told then.
+        // It may have lost its authority meanwhile, and then has to get `Lost`.
         let block = client.reserve(tokens(1)).or_else(|error| {
             assert_eq!(error, ReservationError::Lost);
             client.campaign(backend.term() + SLACK)?;
@@ -138,9 +198,9 @@ pub(crate) fn a_contender_waits_for_a_resignation<B: Backend>(backend: &B) {
     assert_eq!(contender.reserve(tokens(1)), Err(ReservationError::Lost));
     assert_eq!(contender.keep_alive(), Err(ReservationError::Lost));
     let began = Instant::now();
-    let patience = Duration::from_millis(200);
-    assert_eq!(contender.campaign(patience), Err(held));
-    assert!(began.elapsed() >= patience);
+    let timeout = Duration::from_millis(200);
+    assert_eq!(contender.campaign(timeout), Err(held));
+    assert!(began.elapsed() >= timeout);
 
     let mut waits = vec![];
     for _ in 0..3 {
@@ -148,7 +208,7 @@ pub(crate) fn a_contender_waits_for_a_resignation<B: Backend>(backend: &B) {
         std::mem::swap(&mut holder, &mut contender);
     }
     holder.resign();
-    // They are told, and don't find out by looking: once a second, and so 0.7 s after it.
+    // Contenders are notified. Polling once a second would take 0.7 s.
     let soonest = waits.iter().min().unwrap();
     assert!(*soonest < Duration::from_millis(500), "{waits:?}");
 }
@@ -176,19 +236,23 @@ fn hand_over<R: Reservation>(holder: &mut R, contender: &mut R) -> Duration {
 /// A client that waits for the shard is notified when the holder's term ends. It does not ask again and again.
 ///
 /// `open` opens a client that reaches the server through that port.
-pub(crate) fn who_waits_asks_rarely<R: Reservation + Debug>(server: u16, open: impl Fn(u16) -> R) {
-    // One that was just resigned by another: news of that is none of this one's.
+pub(crate) fn a_waiting_candidate_sends_few_requests<R: Reservation + Debug>(
+    server: u16,
+    open: impl Fn(u16) -> R,
+) {
+    // Another client has just resigned the shard. That notification must not make the contender ask
+    // again.
     let mut first = open(server);
     let mut holder = open(server);
     first.campaign(SLACK).unwrap();
     first.resign();
     holder.campaign(SLACK).unwrap();
-    let wire = Wire::to(server);
-    let mut contender = open(wire.port);
-    let patience = Duration::from_millis(1500);
-    contender.campaign(patience).unwrap_err();
-    let asked = wire.asked.load(Ordering::SeqCst);
-    assert!(asked < 40, "{asked} times in {patience:?}");
+    let proxy = Proxy::to(server);
+    let mut contender = open(proxy.port);
+    let timeout = Duration::from_millis(1500);
+    contender.campaign(timeout).unwrap_err();
+    let asked = proxy.asked.load(Ordering::SeqCst);
+    assert!(asked < 40, "{asked} times in {timeout:?}");
     holder.resign();
 }
 
@@ -199,12 +263,12 @@ pub(crate) fn a_silent_connection_is_replaced<R: Reservation + Debug>(
     server: u16,
     open: impl Fn(u16) -> R,
 ) {
-    let wire = Wire::to(server);
-    let mut client = open(wire.port);
+    let proxy = Proxy::to(server);
+    let mut client = open(proxy.port);
     client.campaign(SLACK).unwrap();
     let before = client.reserve(tokens(10)).unwrap();
     // For good, though connections that are made from now on work.
-    wire.silence();
+    proxy.silence();
     let mut answer = client.reserve(tokens(10));
     if answer.is_err() {
         unavailable(&answer);
@@ -215,10 +279,10 @@ pub(crate) fn a_silent_connection_is_replaced<R: Reservation + Debug>(
     client.resign();
 }
 
-/// A resignation that the server has not heard is made up for before the next campaign.
+/// A resignation that the server has not received is repeated before the next campaign.
 ///
 /// `open` opens clients whose term is not over meanwhile.
-pub(crate) fn a_resignation_is_made_up_for<R: Reservation + Debug>(
+pub(crate) fn a_lost_resignation_is_repeated<R: Reservation + Debug>(
     server: &dyn Control,
     open: impl Fn() -> R,
 ) {
@@ -245,7 +309,7 @@ pub(crate) fn a_silent_holder_keeps_the_shard_for_its_term<B: Backend>(backend: 
     let waited = kept.elapsed();
     assert!(waited >= term, "after {waited:?} of {term:?}");
     assert!(waited <= term + SLACK, "after {waited:?}");
-    // It is told, by whichever it calls first.
+    // The old holder gets `Lost` from either call.
     assert_eq!(holder.reserve(tokens(1)), Err(ReservationError::Lost));
     assert_eq!(holder.keep_alive(), Err(ReservationError::Lost));
     contender.reserve(tokens(1)).unwrap();
@@ -259,25 +323,25 @@ pub(crate) fn a_lost_answer_skips_tokens<R: Reservation + Debug>(
     server: u16,
     open: impl Fn(u16) -> R,
 ) {
-    let wire = Wire::to(server);
-    let mut client = open(wire.port);
+    let proxy = Proxy::to(server);
+    let mut client = open(proxy.port);
     client.campaign(SLACK).unwrap();
     let before = client.reserve(tokens(10)).unwrap();
-    wire.deaf.store(true, Ordering::SeqCst);
+    proxy.drops_replies.store(true, Ordering::SeqCst);
     unavailable(&client.reserve(tokens(10)));
-    wire.deaf.store(false, Ordering::SeqCst);
-    wire.cut();
+    proxy.drops_replies.store(false, Ordering::SeqCst);
+    proxy.cut();
     let after = client.reserve(tokens(10)).unwrap();
     assert!(
         after.first().get() > before.last().get() + 10,
         "the request whose answer was lost took no tokens: {before:?}, {after:?}"
     );
     client.resign();
-    // A campaign that was won without the candidate's being told is its own at the next try.
-    wire.deaf.store(true, Ordering::SeqCst);
+    // If the reply to a won campaign is lost, the next attempt wins at once.
+    proxy.drops_replies.store(true, Ordering::SeqCst);
     unavailable(&client.campaign(Duration::ZERO));
-    wire.deaf.store(false, Ordering::SeqCst);
-    wire.cut();
+    proxy.drops_replies.store(false, Ordering::SeqCst);
+    proxy.cut();
     let began = Instant::now();
     client.campaign(Duration::ZERO).unwrap();
     assert!(client.reserve(tokens(1)).unwrap().first() > after.last());
@@ -307,14 +371,14 @@ pub(crate) fn it_works_from_inside_a_runtime<B: Backend>(backend: &B) {
 
 /// Runs candidates that resign, crash and fall silent at random, for at least that time. Meanwhile the server
 /// is killed, restarted and paused. Blocks are disjoint and rise (I2). No candidate gets a block while another
-/// has been told of a term.
-pub(crate) fn hammered<B: Backend>(backend: &B, time: Duration) {
-    let witness = Witness::default();
+/// holds a confirmed term.
+pub(crate) fn stress<B: Backend>(backend: &B, time: Duration) {
+    let checker = Checker::default();
     let end = Instant::now() + time;
     thread::scope(|scope| {
-        let witness = &witness;
+        let checker = &checker;
         for number in 1..=4 {
-            scope.spawn(move || contend(backend, witness, number, end));
+            scope.spawn(move || contend(backend, checker, number, end));
         }
         thread::sleep(time / 3);
         backend.server().kill();
@@ -324,29 +388,30 @@ pub(crate) fn hammered<B: Backend>(backend: &B, time: Duration) {
         thread::sleep(backend.timeout());
         backend.server().resume();
     });
-    let (wins, blocks) = witness.counts();
+    let (wins, blocks) = checker.counts();
     println!("{blocks} blocks, {wins} terms");
-    assert!(witness.has_seen_enough(), "{blocks} blocks, {wins} terms");
+    assert!(checker.has_seen_enough(), "{blocks} blocks, {wins} terms");
 }
 
-/// What all candidates were told.
+/// The replies to all candidates.
 #[derive(Default)]
-struct Witness {
-    told: Mutex<Told>,
+struct Checker {
+    history: Mutex<History>,
     wins: AtomicU64,
 }
 
 #[derive(Default)]
-struct Told {
+struct History {
     blocks: BTreeMap<u64, u64>,
-    /// Of the last term that was told: whose, its number, and its end. Counted from before the call.
+    /// The last confirmed term: its candidate, its number, and its end, counted from before the
+    /// call.
     term: Option<(u64, u64, Instant)>,
 }
 
-impl Witness {
+impl Checker {
     /// Wins and blocks so far.
     fn counts(&self) -> (u64, usize) {
-        let blocks = self.told.lock().unwrap().blocks.len();
+        let blocks = self.history.lock().unwrap().blocks.len();
         (self.wins.load(Ordering::Relaxed), blocks)
     }
 
@@ -362,47 +427,50 @@ impl Witness {
     }
 }
 
-impl Told {
+impl History {
     fn rival(&self, number: u64) -> Option<(u64, u64, Instant)> {
         self.term
             .filter(|(other, _, until)| *other != number && Instant::now() < *until)
     }
 }
 
-fn contend<B: Backend>(backend: &B, witness: &Witness, number: u64, end: Instant) {
-    let mut random = random_from(number);
+fn contend<B: Backend>(backend: &B, checker: &Checker, number: u64, end: Instant) {
+    let mut random = fastrand::Rng::with_seed(number);
     let mut client = None;
-    while witness.wants_more(end) {
+    while checker.wants_more(end) {
         let Some(open) = &mut client else {
             client = backend.open(&format!("number {number}")).ok();
             continue;
         };
-        if open.campaign(Duration::from_millis(random(300))).is_err() {
+        if open
+            .campaign(Duration::from_millis(random.u64(..300)))
+            .is_err()
+        {
             continue;
         }
-        let win = witness.wins.fetch_add(1, Ordering::Relaxed);
-        for _ in 0..=random(8) {
-            if random(3) == 0 && !keep(open, witness, number, win) {
+        let win = checker.wins.fetch_add(1, Ordering::Relaxed);
+        for _ in 0..=random.u64(..8) {
+            if random.u64(..3) == 0 && !keep_alive_and_check(open, checker, number, win) {
                 break;
             }
-            if !take(open, witness, number, 1 + random(1000)) {
+            if !reserve_and_check(open, checker, number, random.u64(1..=1000)) {
                 break;
             }
         }
-        match random(12) {
-            // Silent, for longer than its term; what it reserves then is looked at like all else.
+        match random.u64(..12) {
+            // Silent, for longer than its term; its next block is checked like any other.
             0 => {
-                thread::sleep(backend.term() + Duration::from_millis(random(1000)));
-                take(open, witness, number, 1);
+                thread::sleep(backend.term() + Duration::from_millis(random.u64(..1000)));
+                reserve_and_check(open, checker, number, 1);
             }
             // Like a crash: the client goes without resigning.
             1 => client = None,
             _ => {
-                let mut told = witness.told.lock().unwrap();
-                if told.term.is_some_and(|(other, ..)| other == number) {
-                    told.term = None;
+                let mut history = checker.history.lock().unwrap();
+                if history.term.is_some_and(|(other, ..)| other == number) {
+                    history.term = None;
                 }
-                drop(told);
+                drop(history);
                 open.resign();
             }
         }
@@ -412,41 +480,51 @@ fn contend<B: Backend>(backend: &B, witness: &Witness, number: u64, end: Instant
     }
 }
 
-fn keep(client: &mut impl Reservation, witness: &Witness, number: u64, win: u64) -> bool {
+fn keep_alive_and_check(
+    client: &mut impl Reservation,
+    checker: &Checker,
+    number: u64,
+    win: u64,
+) -> bool {
     let began = Instant::now();
     let Ok(term) = client.keep_alive() else {
         return false;
     };
     let until = began + term.unwrap();
-    let mut told = witness.told.lock().unwrap();
+    let mut history = checker.history.lock().unwrap();
     if Instant::now() < until {
-        let rival = told.rival(number);
+        let rival = history.rival(number);
         assert_eq!(rival, None, "number {number} was told of a term as well");
-        told.term = Some((number, win, until));
+        history.term = Some((number, win, until));
     }
     true
 }
 
-fn take(client: &mut impl Reservation, witness: &Witness, number: u64, count: u64) -> bool {
+fn reserve_and_check(
+    client: &mut impl Reservation,
+    checker: &Checker,
+    number: u64,
+    count: u64,
+) -> bool {
     let (highest, before) = {
-        let told = witness.told.lock().unwrap();
-        let highest = told.blocks.last_key_value().map_or(0, |(_, last)| *last);
-        (highest, told.rival(number))
+        let history = checker.history.lock().unwrap();
+        let highest = history.blocks.last_key_value().map_or(0, |(_, last)| *last);
+        (highest, history.rival(number))
     };
     let Ok(block) = client.reserve(tokens(count)) else {
         return false;
     };
     let (first, last) = (block.first().get(), block.last().get());
-    let mut told = witness.told.lock().unwrap();
+    let mut history = checker.history.lock().unwrap();
     assert_eq!(last - first + 1, count);
     assert!(first > highest, "{block:?} came after {highest}");
-    let below = told.blocks.range(..=last).next_back();
+    let below = history.blocks.range(..=last).next_back();
     assert!(
         below.is_none_or(|(_, end)| *end < first),
         "{block:?} and {below:?}"
     );
-    told.blocks.insert(first, last);
-    let after = told.rival(number);
+    history.blocks.insert(first, last);
+    let after = history.rival(number);
     if let (Some((other, win, _)), Some((same, still, _))) = (before, after) {
         assert!(
             other != same || win != still,
@@ -456,22 +534,11 @@ fn take(client: &mut impl Reservation, witness: &Witness, number: u64, count: u6
     true
 }
 
-/// Numbers below a bound, from a seed.
-fn random_from(seed: u64) -> impl FnMut(u64) -> u64 {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    move |bound| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state % bound
-    }
-}
-
-/// A wire to a server: what clients send always arrives, and answers only while it is not deaf.
-pub(crate) struct Wire {
+/// A TCP proxy. Requests always arrive, and replies unless `drops_replies` is set.
+pub(crate) struct Proxy {
     pub(crate) port: u16,
-    pub(crate) deaf: Arc<AtomicBool>,
-    /// How often something came from clients, requests that come together counted once.
+    pub(crate) drops_replies: Arc<AtomicBool>,
+    /// The number of reads from clients. Requests that arrive together count once.
     asked: Arc<AtomicU64>,
     open: Arc<Mutex<Vec<Connection>>>,
 }
@@ -479,21 +546,21 @@ pub(crate) struct Wire {
 struct Connection {
     /// The client's end.
     client: TcpStream,
-    /// Answers are kept from it.
+    /// Its replies are dropped.
     silent: Arc<AtomicBool>,
 }
 
-impl Wire {
+impl Proxy {
     pub(crate) fn to(server: u16) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let wire = Self {
+        let proxy = Self {
             port: listener.local_addr().unwrap().port(),
-            deaf: Arc::default(),
+            drops_replies: Arc::default(),
             asked: Arc::default(),
             open: Arc::default(),
         };
-        let (deaf, open) = (Arc::clone(&wire.deaf), Arc::clone(&wire.open));
-        let asked = Arc::clone(&wire.asked);
+        let (drops_replies, open) = (Arc::clone(&proxy.drops_replies), Arc::clone(&proxy.open));
+        let asked = Arc::clone(&proxy.asked);
         // Ends with the test's process.
         thread::spawn(move || {
             while let Ok((client, _)) = listener.accept() {
@@ -507,12 +574,12 @@ impl Wire {
                 });
                 let (from, to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
                 let asked = Arc::clone(&asked);
-                thread::spawn(move || questions(from, to, &asked));
-                let deaf = Arc::clone(&deaf);
-                thread::spawn(move || answers(server, client, [&deaf, &silent]));
+                thread::spawn(move || copy_requests(from, to, &asked));
+                let drops_replies = Arc::clone(&drops_replies);
+                thread::spawn(move || copy_replies(server, client, [&drops_replies, &silent]));
             }
         });
-        wire
+        proxy
     }
 
     /// Ends all connections.
@@ -531,7 +598,7 @@ impl Wire {
     }
 }
 
-fn questions(mut client: TcpStream, mut server: TcpStream, asked: &AtomicU64) {
+fn copy_requests(mut client: TcpStream, mut server: TcpStream, asked: &AtomicU64) {
     let mut buffer = [0; 4096];
     while let Ok(read @ 1..) = client.read(&mut buffer) {
         asked.fetch_add(1, Ordering::SeqCst);
@@ -542,7 +609,7 @@ fn questions(mut client: TcpStream, mut server: TcpStream, asked: &AtomicU64) {
     let _ = server.shutdown(Shutdown::Write);
 }
 
-fn answers(mut server: TcpStream, mut client: TcpStream, lost: [&AtomicBool; 2]) {
+fn copy_replies(mut server: TcpStream, mut client: TcpStream, lost: [&AtomicBool; 2]) {
     let mut buffer = [0; 4096];
     while let Ok(read @ 1..) = server.read(&mut buffer) {
         let lost = lost.iter().any(|lost| lost.load(Ordering::SeqCst));

@@ -1,10 +1,10 @@
-//! What the tests that need a server rely on: that one can be started, killed, stopped and had again. Real time.
+//! The control of servers that other tests rely on: start, kill, pause and restart. Real time.
 
 /// The first bytes that a server answers with; an error if it does not within the time.
-fn ask(port: u16, question: &[u8], patience: std::time::Duration) -> std::io::Result<[u8; 5]> {
+fn ask(port: u16, question: &[u8], timeout: std::time::Duration) -> std::io::Result<[u8; 5]> {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(timeout))?;
     stream.write_all(question)?;
     let mut answer = [0; 5];
     stream.read_exact(&mut answer)?;
@@ -32,7 +32,7 @@ mod redis {
     }
 
     #[test]
-    fn what_was_written_is_there_after_a_kill_and_a_restart() {
+    fn a_write_survives_a_kill_and_a_restart() {
         let server = Redis::start();
         let port = port(&server);
         assert_eq!(ask(port, b"SET key value\r\n", LONG).unwrap(), *b"+OK\r\n");
@@ -76,27 +76,13 @@ mod postgres {
 
     use tenure_test_support::servers::{Control as _, Postgres};
 
-    fn run<T>(future: impl Future<Output = T>) -> T {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap()
-            .block_on(future)
-    }
-
-    async fn connect(server: &Postgres) -> tokio_postgres::Client {
-        let (client, connection) = tokio_postgres::connect(&server.config(), tokio_postgres::NoTls)
-            .await
-            .unwrap();
-        tokio::spawn(connection);
-        client
-    }
+    use crate::{block_on, connect};
 
     #[test]
-    fn what_was_committed_is_there_after_a_kill_and_a_restart() {
-        run(async {
+    fn a_commit_survives_a_kill_and_a_restart() {
+        block_on(async {
             let server = Postgres::start();
-            let client = connect(&server).await;
+            let client = connect(&server.config()).await;
             client
                 .batch_execute("CREATE TABLE kept (x int); INSERT INTO kept VALUES (7)")
                 .await
@@ -104,7 +90,7 @@ mod postgres {
             server.kill();
             assert!(client.query("SELECT x FROM kept", &[]).await.is_err());
             server.restart();
-            let client = connect(&server).await;
+            let client = connect(&server.config()).await;
             let row = client.query_one("SELECT x FROM kept", &[]).await.unwrap();
             assert_eq!(row.get::<_, i32>(0), 7);
         });
@@ -112,9 +98,9 @@ mod postgres {
 
     #[test]
     fn a_session_is_stopped_with_its_server() {
-        run(async {
+        block_on(async {
             let server = Postgres::start();
-            let client = connect(&server).await;
+            let client = connect(&server.config()).await;
             server.pause();
             // The process that serves this session is a child of the server's.
             let asked = client.query_one("SELECT 1", &[]);
@@ -134,7 +120,7 @@ mod etcd {
     use tenure_test_support::servers::{Control as _, Etcd};
 
     #[test]
-    fn a_killed_node_answers_again_at_the_same_place() {
+    fn a_killed_node_answers_again_at_the_same_address() {
         let server = Etcd::start();
         let endpoint = server.endpoint();
         let port = endpoint.rsplit_once(':').unwrap().1.parse().unwrap();

@@ -10,7 +10,7 @@ use tenure::reservation::{Block, ConnectError, Etcd, EtcdOptions, Reservation, R
 use tenure_test_support::servers::{self, Control};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::authority::{self, Backend, SLACK, of_the_backend, tokens, winner};
+use crate::authority::{self, Backend, SLACK, backend_error, is_corrupt, tokens, winner};
 
 const TERM: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_millis(1200);
@@ -33,7 +33,7 @@ impl Shard {
             .timeout(TIMEOUT)
     }
 
-    /// The key with that end, as a client of etcd's own sees it.
+    /// The full name of the shard's key with that suffix.
     fn key(&self, end: &str) -> String {
         format!("tenure/{}/{end}", self.name)
     }
@@ -44,7 +44,7 @@ impl Shard {
     }
 }
 
-/// One that no test harms.
+/// A shard on the shared server, which no test kills or pauses.
 fn shared() -> Shard {
     Shard::of(servers::Etcd::shared())
 }
@@ -57,7 +57,7 @@ impl Backend for Shard {
     type Client = Etcd;
 
     fn open(&self, name: &str) -> Result<Etcd, ReservationError> {
-        self.options().name(name).connect().map_err(of_the_backend)
+        self.options().name(name).connect().map_err(backend_error)
     }
 
     fn term(&self) -> Duration {
@@ -73,13 +73,13 @@ impl Backend for Shard {
     }
 }
 
-/// Another client, behind the backend's back.
-struct Intruder {
+/// A client that bypasses the backend.
+struct RawClient {
     runtime: Runtime,
     client: Client,
 }
 
-impl Intruder {
+impl RawClient {
     fn at(endpoint: String) -> Self {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
@@ -107,7 +107,7 @@ impl Intruder {
             .unwrap();
     }
 
-    /// Revokes the lease that the key hangs on.
+    /// Revokes the etcd lease that the key is attached to.
     fn revoke(&mut self, key: &str) {
         self.runtime.block_on(async {
             let got = self.client.get(key, None).await.unwrap();
@@ -118,37 +118,19 @@ impl Intruder {
     }
 }
 
-fn intruder(shard: &Shard) -> Intruder {
-    Intruder::at(shard.server.endpoint())
+fn raw_client(shard: &Shard) -> RawClient {
+    RawClient::at(shard.server.endpoint())
 }
+
+authority::backend_tests!();
 
 #[test]
 fn all_that_every_reservation_promises_is_kept() -> Result<(), Failure> {
     let shard = shared();
-    // etcd looks for leases that are over twice a second.
+    // etcd checks for expired leases twice a second.
     conformance::run(&Options::elected(TERM).slack(SLACK).rounds(8), || {
-        shard.options().connect().map_err(of_the_backend)
+        shard.options().connect().map_err(backend_error)
     })
-}
-
-#[test]
-fn blocks_rise_over_restarts_of_server_and_client() {
-    authority::blocks_rise_over_restarts(&own());
-}
-
-#[test]
-fn a_server_that_does_not_answer_is_unavailable_until_it_does() {
-    authority::a_server_that_does_not_answer_is_unavailable(&own());
-}
-
-#[test]
-fn a_contender_waits_for_a_resignation_and_no_longer() {
-    authority::a_contender_waits_for_a_resignation(&shared());
-}
-
-#[test]
-fn a_silent_holder_keeps_the_shard_for_its_term() {
-    authority::a_silent_holder_keeps_the_shard_for_its_term(&shared());
 }
 
 /// Opens clients of a shard through any port, with a term that is not over before the test.
@@ -163,42 +145,23 @@ fn through(shard: &Shard) -> impl Fn(u16) -> Etcd {
 }
 
 #[test]
-fn a_lost_answer_skips_tokens_and_hands_none_out_twice() {
-    let shard = shared();
-    authority::a_lost_answer_skips_tokens(shard.port(), through(&shard));
-}
-
-#[test]
-fn who_waits_asks_rarely() {
-    // Of its own, so that nothing else counts its revision up.
+fn a_waiting_candidate_sends_few_requests() {
+    // A separate server, so that no other test raises its revision.
     let shard = own();
-    authority::who_waits_asks_rarely(shard.port(), through(&shard));
+    authority::a_waiting_candidate_sends_few_requests(shard.port(), through(&shard));
 }
 
-#[test]
-fn a_connection_that_falls_silent_is_replaced() {
-    let shard = shared();
-    authority::a_silent_connection_is_replaced(shard.port(), through(&shard));
-}
-
-#[test]
-fn a_resignation_that_is_not_heard_is_made_up_for() {
-    let shard = own();
-    let open = || through(&shard)(shard.port());
-    authority::a_resignation_is_made_up_for(shard.server(), open);
-}
-
-/// The lease of a candidate may end before it has put its key there, if it stands still meanwhile.
+/// The lease of a candidate may end before it has put its key there, if it is paused meanwhile.
 #[test]
 fn a_lease_that_ends_before_its_use_is_replaced() {
     let shard = own();
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let Intruder {
+            let RawClient {
                 runtime,
                 mut client,
-            } = intruder(&shard);
+            } = raw_client(&shard);
             runtime.block_on(async {
                 while !over.load(Ordering::SeqCst) {
                     for lease in client.leases().await.unwrap().leases() {
@@ -219,32 +182,22 @@ fn a_lease_that_ends_before_its_use_is_replaced() {
 }
 
 #[test]
-fn it_works_from_inside_a_runtime() {
-    authority::it_works_from_inside_a_runtime(&shared());
-}
-
-#[test]
-fn hammered_by_four_candidates_blocks_are_disjoint_and_rise() {
-    authority::hammered(&own(), Duration::from_secs(8));
-}
-
-#[test]
-fn who_has_lost_its_lease_or_its_key_is_told() {
+fn a_holder_that_has_lost_its_lease_or_its_key_gets_an_error() {
     let shard = shared();
-    let mut intruder = intruder(&shard);
+    let mut raw_client = raw_client(&shard);
     let leader = shard.key("leader");
     for call in 0..2 {
-        for rob in [Intruder::revoke, Intruder::delete] {
+        for remove in [RawClient::revoke, RawClient::delete] {
             let mut holder = winner(&shard, "holder");
             holder.reserve(tokens(1)).unwrap();
-            rob(&mut intruder, &leader);
+            remove(&mut raw_client, &leader);
             let mut next = winner(&shard, "next");
             next.reserve(tokens(1)).unwrap();
-            let told = match call {
+            let result = match call {
                 0 => holder.keep_alive().map(drop),
                 _ => holder.reserve(tokens(1)).map(drop),
             };
-            assert_eq!(told, Err(ReservationError::Lost));
+            assert_eq!(result, Err(ReservationError::Lost));
             // Neither does its resignation harm the next.
             holder.resign();
             next.reserve(tokens(1)).unwrap();
@@ -254,10 +207,10 @@ fn who_has_lost_its_lease_or_its_key_is_told() {
 }
 
 #[test]
-fn a_lease_that_ends_between_two_calls_is_told_even_if_nobody_took_the_shard() {
+fn a_lease_that_ends_between_two_calls_is_reported_even_if_nobody_took_the_shard() {
     let shard = shared();
     let mut holder = winner(&shard, "holder");
-    intruder(&shard).revoke(&shard.key("leader"));
+    raw_client(&shard).revoke(&shard.key("leader"));
     assert_eq!(holder.reserve(tokens(1)), Err(ReservationError::Lost));
     assert_eq!(holder.keep_alive(), Err(ReservationError::Lost));
     holder.campaign(Duration::ZERO).unwrap();
@@ -271,53 +224,49 @@ fn a_mark_outlives_the_lease_under_which_it_was_set() {
     let mut holder = winner(&shard, "holder");
     let last = holder.reserve(tokens(7)).unwrap().last();
     holder.resign();
-    let mut intruder = intruder(&shard);
-    assert_eq!(intruder.get(&shard.key("leader")), None);
-    assert_eq!(intruder.get(&shard.key("mark")), Some(last.to_string()));
+    let mut raw_client = raw_client(&shard);
+    assert_eq!(raw_client.get(&shard.key("leader")), None);
+    assert_eq!(raw_client.get(&shard.key("mark")), Some(last.to_string()));
 }
 
 #[test]
 fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
     let shard = shared();
-    let mut intruder = intruder(&shard);
+    let mut raw_client = raw_client(&shard);
     let mark = shard.key("mark");
     let mut holder = winner(&shard, "holder");
     let last = holder.reserve(tokens(100)).unwrap().last();
     for foreign in ["", "one", "-1", "+7", "007", "9223372036854775808"] {
-        intruder.put(&mark, foreign);
+        raw_client.put(&mark, foreign);
         let answer = holder.reserve(tokens(1));
         assert!(is_corrupt(&answer), "{foreign:?}: {answer:?}");
-        // A new client does not begin anew on it.
-        let opened = shard.options().connect().map_err(of_the_backend);
+        // A new client does not start from zero.
+        let opened = shard.options().connect().map_err(backend_error);
         assert!(is_corrupt(&opened), "{foreign:?}: {opened:?}");
-        assert_eq!(intruder.get(&mark).as_deref(), Some(foreign));
+        assert_eq!(raw_client.get(&mark).as_deref(), Some(foreign));
     }
-    // It fell, or went away: a client that has seen it says so.
-    intruder.put(&mark, "99");
+    // It fell, or went away: a client that has seen it reports that.
+    raw_client.put(&mark, "99");
     let answer = holder.reserve(tokens(1));
     assert!(is_corrupt(&answer), "{answer:?}");
-    let says = |answer: Result<Block, ReservationError>, words: &str| {
+    let assert_mentions = |answer: Result<Block, ReservationError>, words: &str| {
         let text = answer.map(drop).unwrap_err().to_string();
         assert!(text.contains(words), "{text}");
     };
-    says(answer, &format!("is 99, and was {last}"));
-    intruder.delete(&mark);
+    assert_mentions(answer, &format!("is 99, and was {last}"));
+    raw_client.delete(&mark);
     let answer = holder.reserve(tokens(1));
     assert!(is_corrupt(&answer), "{answer:?}");
-    says(answer, &format!("is missing, and was {last}"));
-    assert_eq!(intruder.get(&mark), None);
-    // Put right by hand, above all that were handed out, it goes on.
-    intruder.put(&mark, "200");
+    assert_mentions(answer, &format!("is missing, and was {last}"));
+    assert_eq!(raw_client.get(&mark), None);
+    // The holder continues once the mark is repaired by hand, above all tokens so far.
+    raw_client.put(&mark, "200");
     assert!(holder.reserve(tokens(1)).unwrap().first() > last);
     holder.resign();
 }
 
-fn is_corrupt<T>(answer: &Result<T, ReservationError>) -> bool {
-    matches!(answer, Err(ReservationError::Corrupt { .. }))
-}
-
 #[test]
-fn the_term_that_is_told_is_the_servers() {
+fn the_reported_term_is_the_servers() {
     let shard = shared();
     let mut holder = shard
         .options()
@@ -340,10 +289,10 @@ fn nothing_but_the_mark_stays_behind() {
     holder.reserve(tokens(1)).unwrap();
     contender.resign();
     holder.resign();
-    let Intruder {
+    let RawClient {
         runtime,
         mut client,
-    } = intruder(&shard);
+    } = raw_client(&shard);
     let all = client.get(
         format!("tenure/{}/", shard.name),
         Some(GetOptions::new().with_prefix()),
@@ -360,7 +309,7 @@ fn nothing_but_the_mark_stays_behind() {
 #[test]
 fn another_server_is_asked_if_one_is_silent() {
     let shard = shared();
-    // It takes connections, and never says a word.
+    // It accepts connections, and never replies.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = format!("http://{}", silent.local_addr().unwrap());
     // And no server listens there.
@@ -403,17 +352,17 @@ fn options_that_cannot_work_are_refused_before_anything_is_asked() {
         );
     }
     let nobody = options().timeout(Duration::from_millis(200)).connect();
-    let nobody = nobody.map_err(of_the_backend);
+    let nobody = nobody.map_err(backend_error);
     assert!(matches!(nobody, Err(ReservationError::Unavailable { .. })));
 }
 
 #[test]
-fn a_server_that_may_end_renewed_leases_is_told_of_and_refused_only_if_that_is_wanted() {
+fn a_server_that_may_end_renewed_leases_is_reported_and_refused_only_on_request() {
     let shard = shared();
-    let Intruder {
+    let RawClient {
         runtime,
         mut client,
-    } = intruder(&shard);
+    } = raw_client(&shard);
     let status = runtime.block_on(client.status()).unwrap();
     let opened = shard.options().connect().unwrap();
     let refused = shard.options().refuse_old_servers(true).connect().map(drop);
@@ -474,10 +423,10 @@ fn a_change_of_users_is_no_end_of_the_authority() {
     let kind = format!("jwt,sign-method=HS256,priv-key={}", key.display());
     let server = servers::Etcd::start_with(&["--auth-token", &kind, "--bcrypt-cost", "4"]);
     let shard = Shard::of(Arc::new(server));
-    let Intruder {
+    let RawClient {
         runtime,
         mut client,
-    } = intruder(&shard);
+    } = raw_client(&shard);
     runtime.block_on(async {
         client.user_add("root", "secret", None).await.unwrap();
         client.role_add("root").await.unwrap();

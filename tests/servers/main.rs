@@ -11,3 +11,16 @@ mod registry;
 mod rivals;
 #[cfg(all(feature = "etcd-tls", feature = "postgres-tls"))]
 mod secured;
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build().unwrap().block_on(future)
+}
+
+/// Connects to `PostgreSQL`. The current runtime drives the connection.
+async fn connect(config: &str) -> tokio_postgres::Client {
+    let connected = tokio_postgres::connect(config, tokio_postgres::NoTls).await;
+    let (client, connection) = connected.unwrap();
+    tokio::spawn(connection);
+    client
+}

@@ -5,16 +5,12 @@ use std::time::Duration;
 use tenure::LockManager;
 use tenure::recipes::{Once, OnceError, once};
 use tenure_test_support::servers::{Postgres, unique};
-use tokio_postgres::{Client, Error, NoTls};
+use tokio_postgres::{Client, Error};
+
+use crate::connect;
 
 const ORDERS: i64 = 30;
 const TTL: Duration = Duration::from_secs(60);
-
-async fn connect(config: &str) -> Client {
-    let (client, connection) = tokio_postgres::connect(config, NoTls).await.unwrap();
-    tokio::spawn(connection);
-    client
-}
 
 /// Two processes, each with a lock manager of its own, whose sessions are at the highest level of isolation.
 #[test]

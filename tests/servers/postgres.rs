@@ -9,7 +9,7 @@ use tenure_test_support::servers::{self, Control};
 use tokio::runtime::{Builder, Runtime};
 use tokio_postgres::{Client, Config, NoTls};
 
-use crate::authority::{self, Backend, SLACK, of_the_backend, tokens, winner};
+use crate::authority::{self, Backend, SLACK, backend_error, is_corrupt, tokens, winner};
 
 const TERM: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_millis(1200);
@@ -45,25 +45,25 @@ impl Shard {
         self.config().get_ports()[0]
     }
 
-    fn intruder(&self) -> Intruder {
-        Intruder::at(&self.config())
+    fn raw_client(&self) -> RawClient {
+        RawClient::at(&self.config())
     }
 
-    /// Does that to the row, behind the backend's back.
+    /// Updates the row, bypassing the backend.
     fn set(&self, what: &str) {
         let statement = format!("UPDATE \"{}\" SET {what}", self.table);
-        self.intruder().run(&statement);
+        self.raw_client().run(&statement);
     }
 
     fn mark(&self) -> i64 {
         let statement = format!("SELECT mark FROM \"{}\"", self.table);
-        let Intruder { runtime, client } = self.intruder();
+        let RawClient { runtime, client } = self.raw_client();
         let row = runtime.block_on(client.query_one(&statement, &[])).unwrap();
         row.get(0)
     }
 }
 
-/// One that no test harms.
+/// A shard on the shared server, which no test kills or pauses.
 fn shared() -> Shard {
     Shard::of(servers::Postgres::shared())
 }
@@ -76,7 +76,7 @@ impl Backend for Shard {
     type Client = Postgres;
 
     fn open(&self, name: &str) -> Result<Postgres, ReservationError> {
-        self.options().name(name).connect().map_err(of_the_backend)
+        self.options().name(name).connect().map_err(backend_error)
     }
 
     fn term(&self) -> Duration {
@@ -92,13 +92,13 @@ impl Backend for Shard {
     }
 }
 
-/// Another client, behind the backend's back.
-struct Intruder {
+/// A client that bypasses the backend.
+struct RawClient {
     runtime: Runtime,
     client: Client,
 }
 
-impl Intruder {
+impl RawClient {
     fn at(config: &Config) -> Self {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
@@ -113,7 +113,7 @@ impl Intruder {
         Self { runtime, client }
     }
 
-    /// The text that a query brings.
+    /// The text that a query returns.
     fn ask(&self, query: &str) -> String {
         let row = self.runtime.block_on(self.client.query_one(query, &[]));
         row.unwrap().get(0)
@@ -126,34 +126,16 @@ impl Intruder {
     }
 }
 
+authority::backend_tests!();
+
 #[test]
 fn all_that_every_reservation_promises_is_kept() -> Result<(), Failure> {
     let shard = shared();
     let term = Duration::from_millis(1500);
     conformance::run(&Options::elected(term).slack(SLACK).rounds(8), || {
         let options = shard.options().term(term);
-        options.connect().map_err(of_the_backend)
+        options.connect().map_err(backend_error)
     })
-}
-
-#[test]
-fn blocks_rise_over_restarts_of_server_and_client() {
-    authority::blocks_rise_over_restarts(&own());
-}
-
-#[test]
-fn a_server_that_does_not_answer_is_unavailable_until_it_does() {
-    authority::a_server_that_does_not_answer_is_unavailable(&own());
-}
-
-#[test]
-fn a_contender_waits_for_a_resignation_and_no_longer() {
-    authority::a_contender_waits_for_a_resignation(&shared());
-}
-
-#[test]
-fn a_silent_holder_keeps_the_shard_for_its_term() {
-    authority::a_silent_holder_keeps_the_shard_for_its_term(&shared());
 }
 
 /// Opens clients of a shard through any port, with a term that is not over before the test.
@@ -169,36 +151,17 @@ fn through(shard: &Shard) -> impl Fn(u16) -> Postgres {
 }
 
 #[test]
-fn a_lost_answer_skips_tokens_and_hands_none_out_twice() {
+fn a_waiting_candidate_sends_few_requests() {
     let shard = shared();
-    authority::a_lost_answer_skips_tokens(shard.port(), through(&shard));
+    authority::a_waiting_candidate_sends_few_requests(shard.port(), through(&shard));
 }
 
 #[test]
-fn who_waits_asks_rarely() {
-    let shard = shared();
-    authority::who_waits_asks_rarely(shard.port(), through(&shard));
-}
-
-#[test]
-fn a_connection_that_falls_silent_is_replaced() {
-    let shard = shared();
-    authority::a_silent_connection_is_replaced(shard.port(), through(&shard));
-}
-
-#[test]
-fn a_resignation_that_is_not_heard_is_made_up_for() {
-    let shard = own();
-    let open = || through(&shard)(shard.port());
-    authority::a_resignation_is_made_up_for(shard.server(), open);
-}
-
-#[test]
-fn a_row_that_looks_free_and_cannot_be_taken_is_told() {
+fn a_row_that_looks_free_and_cannot_be_taken_is_reported() {
     let shard = shared();
     winner(&shard, "first").resign();
     let table = &shard.table;
-    shard.intruder().run(&format!(
+    shard.raw_client().run(&format!(
         "CREATE FUNCTION \"{table}_f\"() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$; \
          CREATE TRIGGER t BEFORE UPDATE ON \"{table}\" FOR EACH ROW EXECUTE FUNCTION \"{table}_f\"()"
     ));
@@ -212,40 +175,30 @@ fn a_row_that_looks_free_and_cannot_be_taken_is_told() {
 }
 
 #[test]
-fn it_works_from_inside_a_runtime() {
-    authority::it_works_from_inside_a_runtime(&shared());
-}
-
-#[test]
-fn hammered_by_four_candidates_blocks_are_disjoint_and_rise() {
-    authority::hammered(&own(), Duration::from_secs(8));
-}
-
-#[test]
-fn who_has_lost_its_row_is_told() {
+fn a_holder_that_has_lost_its_row_gets_an_error() {
     let shard = shared();
-    let robberies = [
+    let takeovers = [
         // Another candidate took it over, or the time is over and none did.
         "incarnation = 'robber', expires = clock_timestamp() + interval '1 minute'",
         "expires = clock_timestamp()",
     ];
     for call in 0..2 {
-        for robbery in robberies {
+        for takeover in takeovers {
             let mut holder = winner(&shard, "holder");
             holder.reserve(tokens(1)).unwrap();
             let mark = shard.mark();
-            shard.set(robbery);
-            let told = match call {
+            shard.set(takeover);
+            let result = match call {
                 0 => holder.keep_alive().map(drop),
                 _ => holder.reserve(tokens(1)).map(drop),
             };
-            assert_eq!(told, Err(ReservationError::Lost), "{robbery}");
+            assert_eq!(result, Err(ReservationError::Lost), "{takeover}");
             assert_eq!(shard.mark(), mark);
-            // It resigns nothing that is another's.
+            // Its resignation does not affect another holder.
             holder.resign();
-            let patience = Duration::ZERO;
-            let next = shard.open("next").unwrap().campaign(patience);
-            assert_eq!(next.is_err(), robbery.contains("robber"), "{next:?}");
+            let timeout = Duration::ZERO;
+            let next = shard.open("next").unwrap().campaign(timeout);
+            assert_eq!(next.is_err(), takeover.contains("robber"), "{next:?}");
             shard.set("expires = clock_timestamp()");
         }
     }
@@ -256,7 +209,7 @@ fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
     let shard = shared();
     let mut holder = winner(&shard, "holder");
     let last = holder.reserve(tokens(100)).unwrap().last();
-    // It fell: a client that has seen it says so.
+    // It fell: a client that has seen it reports that.
     shard.set("mark = 99");
     let answer = holder.reserve(tokens(1));
     assert!(is_corrupt(&answer), "{answer:?}");
@@ -267,29 +220,25 @@ fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
 
     let table = &shard.table;
     let unchecked = format!("ALTER TABLE \"{table}\" DROP CONSTRAINT \"{table}_mark_check\"");
-    shard.intruder().run(&unchecked);
+    shard.raw_client().run(&unchecked);
     shard.set("mark = -5");
     let opened = shard.open("another");
     assert!(is_corrupt(&opened), "{opened:?}");
     assert_eq!(shard.mark(), -5);
 
-    // Put right by hand, above all that were handed out, it goes on.
+    // The holder continues once the mark is repaired by hand, above all tokens so far.
     shard.set("mark = 200");
     holder.campaign(Duration::ZERO).unwrap();
     assert!(holder.reserve(tokens(1)).unwrap().first() > last);
-    // A client that has seen a row does not begin it anew when it is gone.
-    shard.intruder().run(&format!("DELETE FROM \"{table}\""));
+    // A client that has seen a row does not create it again when it is gone.
+    shard.raw_client().run(&format!("DELETE FROM \"{table}\""));
     assert_eq!(holder.reserve(tokens(1)), Err(ReservationError::Lost));
     let answer = holder.campaign(Duration::ZERO);
     assert!(is_corrupt(&answer), "{answer:?}");
-    let Intruder { runtime, client } = shard.intruder();
+    let RawClient { runtime, client } = shard.raw_client();
     let statement = format!("SELECT 1 FROM \"{table}\"");
     let rows = runtime.block_on(client.query(&statement, &[])).unwrap();
     assert!(rows.is_empty());
-}
-
-fn is_corrupt<T>(answer: &Result<T, ReservationError>) -> bool {
-    matches!(answer, Err(ReservationError::Corrupt { .. }))
 }
 
 #[test]
@@ -302,7 +251,7 @@ fn a_table_of_somebody_elses_is_corrupt() {
     ] {
         let shard = shared();
         shard
-            .intruder()
+            .raw_client()
             .run(&format!("CREATE TABLE \"{}\" ({columns})", shard.table));
         let mut opened = shard.open("holder");
         // The last lacks only what is needed for making a row.
@@ -320,7 +269,7 @@ fn the_statement_to_run_by_hand_makes_a_table_that_will_do() {
     let shard = shared();
     let by_hand =
         Postgres::CREATE_TABLE.replace("tenure_reservations", &format!("\"{}\"", shard.table));
-    shard.intruder().run(&by_hand);
+    shard.raw_client().run(&by_hand);
     let mut holder = winner(&shard, "holder");
     assert_eq!(holder.reserve(tokens(2)).unwrap().first().get(), 1);
     holder.resign();
@@ -350,7 +299,7 @@ fn commits_are_durable_even_where_the_default_is_otherwise() {
         config.options(format!("-c synchronous_commit={default}"));
         let mut holder = shard.options_through(config).connect().unwrap();
         let table = &shard.table;
-        shard.intruder().run(&format!(
+        shard.raw_client().run(&format!(
             "CREATE FUNCTION \"{table}_f\"() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
              NEW.holder := current_setting('synchronous_commit'); RETURN NEW; END $$; \
              CREATE TRIGGER t BEFORE UPDATE ON \"{table}\" FOR EACH ROW EXECUTE FUNCTION \"{table}_f\"()"
@@ -392,14 +341,16 @@ fn the_server_that_can_be_written_to_is_found_behind_a_standby_and_after_a_failo
     let mut first = open().unwrap();
     first.campaign(Duration::ZERO).unwrap();
     let last = first.reserve(tokens(10)).unwrap().last();
-    // The standby follows at its leisure.
+    // Replication is asynchronous.
     let copy = Shard {
         server: Arc::new(standby),
         table: primary.table.clone(),
     };
     let began = Instant::now();
-    let written = primary.intruder().ask("SELECT pg_current_wal_lsn()::text");
-    let follower = copy.intruder();
+    let written = primary
+        .raw_client()
+        .ask("SELECT pg_current_wal_lsn()::text");
+    let follower = copy.raw_client();
     while follower.ask("SELECT pg_last_wal_replay_lsn()::text") < written {
         assert!(began.elapsed() < SLACK, "the standby does not follow");
         std::thread::sleep(Duration::from_millis(5));
@@ -422,13 +373,13 @@ fn the_server_that_can_be_written_to_is_found_behind_a_standby_and_after_a_failo
 }
 
 #[test]
-fn a_role_that_may_not_use_the_table_is_told_what_it_needs() {
+fn the_error_of_a_role_that_may_not_use_the_table_names_the_grant() {
     let shard = shared();
     winner(&shard, "first").resign();
     let role = servers::unique("role").to_lowercase();
     let table = &shard.table;
-    let intruder = shard.intruder();
-    intruder.run(&format!(
+    let raw_client = shard.raw_client();
+    raw_client.run(&format!(
         "CREATE ROLE {role} LOGIN; GRANT SELECT ON \"{table}\" TO {role}"
     ));
     let mut config = shard.config();
@@ -439,7 +390,7 @@ fn a_role_that_may_not_use_the_table_is_told_what_it_needs() {
         other => panic!("{other:?}"),
     }
     // It needs no more than that, and may not create tables.
-    intruder.run(&format!("GRANT INSERT, UPDATE ON \"{table}\" TO {role}"));
+    raw_client.run(&format!("GRANT INSERT, UPDATE ON \"{table}\" TO {role}"));
     client.campaign(Duration::ZERO).unwrap();
     client.reserve(tokens(1)).unwrap();
     client.resign();
@@ -450,7 +401,7 @@ fn a_row_that_is_locked_does_not_keep_a_call_for_longer_than_its_limit() {
     let shard = shared();
     let mut holder = shard.open("holder").unwrap();
     holder.campaign(Duration::ZERO).unwrap();
-    let Intruder { runtime, client } = shard.intruder();
+    let RawClient { runtime, client } = shard.raw_client();
     let lock = format!("BEGIN; SELECT 1 FROM \"{}\" FOR UPDATE", shard.table);
     runtime.block_on(client.batch_execute(&lock)).unwrap();
     let began = Instant::now();
@@ -494,7 +445,7 @@ fn options_that_cannot_work_are_refused_before_anything_is_asked() {
         );
     }
     let nobody = options().timeout(Duration::from_millis(200)).connect();
-    let nobody = nobody.map_err(of_the_backend);
+    let nobody = nobody.map_err(backend_error);
     assert!(matches!(nobody, Err(ReservationError::Unavailable { .. })));
 }
 

@@ -1,6 +1,6 @@
 //! Two processes want one shard, and the one that has it is stopped past its authority.
 //!
-//! Both say readings of the system's monotonic clock, which all processes share. A thread may be stopped between any two
+//! Both print readings of the system's monotonic clock, which all processes share. A thread may be stopped between any two
 //! instructions, so a lease is only claimed for what the readings around its calls imply: it lived from when its
 //! grant had returned until its deadline at the earliest, or until its release began.
 
@@ -19,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 use tenure::reservation::{Etcd, Postgres};
 use tenure::{AcquireError, LockManager, SystemClock};
-use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::patience::{PATIENCE, eventually};
 use tenure_test_support::servers;
 
 const KEYS: u64 = 2;
@@ -35,7 +35,7 @@ const TERM: Duration = Duration::from_secs(2);
 
 #[test]
 fn of_two_managers_on_postgres_one_that_was_stopped_past_its_authority_grants_nothing() {
-    if !fights_as_child() {
+    if !runs_as_child() {
         let server = servers::Postgres::start();
         stop_in_turns(&server.config(), 4);
     }
@@ -43,7 +43,7 @@ fn of_two_managers_on_postgres_one_that_was_stopped_past_its_authority_grants_no
 
 #[test]
 fn of_two_managers_on_etcd_one_that_was_stopped_past_its_authority_grants_nothing() {
-    if !fights_as_child() {
+    if !runs_as_child() {
         let server = servers::Etcd::start();
         stop_in_turns(&server.endpoint(), 4);
     }
@@ -73,21 +73,21 @@ fn now() -> u64 {
     u64::try_from(time.tv_sec).unwrap() * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap()
 }
 
-fn say(line: &str) {
+fn report(line: &str) {
     let mut out = io::stdout().lock();
-    // The parent is gone, or has heard enough.
+    // The parent is gone, or has closed the pipe.
     if out.write_all(line.as_bytes()).is_err() {
         std::process::exit(0);
     }
 }
 
 /// Grants until it is killed, if it is a child.
-fn fights_as_child() -> bool {
+fn runs_as_child() -> bool {
     let Ok(server) = env::var(SERVER) else {
         return false;
     };
     // The test harness has not ended its line.
-    say("\n");
+    report("\n");
     let started = Instant::now();
     let locks = loop {
         match manager(&server) {
@@ -105,19 +105,19 @@ fn fights_as_child() -> bool {
         });
         for key in 0..KEYS {
             let (locks, fence) = (&locks, Path::new(&fences).join(key.to_string()));
-            scope.spawn(move || fight(locks, key, &fence));
+            scope.spawn(move || contend(locks, key, &fence));
         }
     });
     true
 }
 
-fn fight(locks: &LockManager, key: u64, fence: &Path) {
+fn contend(locks: &LockManager, key: u64, fence: &Path) {
     loop {
         let asked = now();
         let lease = match locks.try_acquire(key, 1, TTL) {
             Ok(lease) => lease,
             Err(AcquireError::AuthorityLost) => {
-                say(&format!("lost {key}\n"));
+                report(&format!("lost {key}\n"));
                 thread::sleep(Duration::from_millis(5));
                 continue;
             }
@@ -129,16 +129,16 @@ fn fight(locks: &LockManager, key: u64, fence: &Path) {
         };
         let granted = now();
         let token = lease.token().get();
-        // Read before what it is added to: too early, if anything.
+        // Read before the remaining time, so the deadline errs on the early side.
         let read = now();
         let deadline = read + u64::try_from(lease.remaining().as_nanos()).unwrap();
-        say(&format!(
+        report(&format!(
             "held {key} {token} {asked} {granted} {deadline}\n"
         ));
         thread::sleep(HELD);
         let wrote = write_fenced(fence, token).unwrap();
-        say(&format!("wrote {key} {token} {}\n", u8::from(wrote)));
-        say(&format!("freed {key} {token} {}\n", now()));
+        report(&format!("wrote {key} {token} {}\n", u8::from(wrote)));
+        report(&format!("freed {key} {token} {}\n", now()));
         let _ = lease.release();
     }
 }
@@ -171,7 +171,7 @@ fn write_fenced(path: &Path, token: u64) -> io::Result<bool> {
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     #[expect(dead_code, reason = "a failure prints it")]
-    who: usize,
+    process: usize,
     key: u64,
     token: u64,
     asked: u64,
@@ -179,21 +179,21 @@ struct Lease {
     ends: u64,
 }
 
-/// What one of them has said.
+/// The reports of one child.
 #[derive(Debug, Default)]
-struct Said {
+struct Reports {
     leases: Vec<Lease>,
     losses: usize,
     refused_writes: usize,
 }
 
-struct Fighter {
+struct Rival {
     child: Child,
-    said: Arc<Mutex<Said>>,
+    reports: Arc<Mutex<Reports>>,
 }
 
-impl Fighter {
-    fn start(who: usize, server: &str, fences: &Path) -> Self {
+impl Rival {
+    fn start(process: usize, server: &str, fences: &Path) -> Self {
         let mut child = Command::new(env::current_exe().unwrap())
             .args([thread::current().name().unwrap(), "--exact", "--nocapture"])
             .env(SERVER, server)
@@ -202,15 +202,15 @@ impl Fighter {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let said = Arc::new(Mutex::new(Said::default()));
+        let reports = Arc::new(Mutex::new(Reports::default()));
         let out = child.stdout.take().unwrap();
-        let heard = Arc::clone(&said);
+        let collected = Arc::clone(&reports);
         thread::spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
-                heard.lock().unwrap().hear(who, &line);
+                collected.lock().unwrap().parse(process, &line);
             }
         });
-        Self { child, said }
+        Self { child, reports }
     }
 
     fn signal(&self, signal: Signal) {
@@ -218,24 +218,24 @@ impl Fighter {
         kill_process(pid, signal).unwrap();
     }
 
-    fn count<T>(&self, of: impl Fn(&Said) -> T) -> T {
-        of(&self.said.lock().unwrap())
+    fn count<T>(&self, of: impl Fn(&Reports) -> T) -> T {
+        of(&self.reports.lock().unwrap())
     }
 
     fn leases(&self) -> usize {
-        self.count(|said| said.leases.len())
+        self.count(|reports| reports.leases.len())
     }
 }
 
-impl Drop for Fighter {
+impl Drop for Rival {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Said {
-    fn hear(&mut self, who: usize, line: &str) {
+impl Reports {
+    fn parse(&mut self, process: usize, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let numbers: Vec<u64> = words[1..]
             .iter()
@@ -243,7 +243,7 @@ impl Said {
             .collect();
         match (words[0], &numbers[..]) {
             ("held", &[key, token, asked, granted, ends]) => self.leases.push(Lease {
-                who,
+                process,
                 key,
                 token,
                 asked,
@@ -263,60 +263,52 @@ impl Said {
     }
 }
 
-#[track_caller]
-fn wait_until(what: &str, mut happened: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !happened() {
-        assert!(
-            started.elapsed() < PATIENCE,
-            "{what}: not within {PATIENCE:?}"
-        );
-        thread::sleep(Duration::from_millis(1));
-    }
-}
-
-/// Stops the process that has the shard until the other one has it, and then lets it go on. Repeats that `turns` times.
+/// Stops the process that has the shard until the other one has it, and then resumes it. Repeats that `turns` times.
 fn stop_in_turns(server: &str, turns: usize) {
     let directory = tempfile::tempdir().unwrap();
     let fences = directory.path();
-    let mut fighters = [0, 1].map(|who| Fighter::start(who, server, fences));
+    let mut rivals = [0, 1].map(|process| Rival::start(process, server, fences));
     for turn in 0..turns {
-        let before = [0, 1].map(|who: usize| fighters[who].leases());
-        wait_until("nobody is granted anything", || {
-            fighters[0].leases() > before[0] + 5 || fighters[1].leases() > before[1] + 5
+        let before = [0, 1].map(|process: usize| rivals[process].leases());
+        eventually("grants", || {
+            rivals[0].leases() > before[0] + 5 || rivals[1].leases() > before[1] + 5
         });
-        let owner = usize::from(fighters[1].leases() > before[1] + 5);
-        let (stopped, other) = (&fighters[owner], &fighters[1 - owner]);
+        let owner = usize::from(rivals[1].leases() > before[1] + 5);
+        let (stopped, other) = (&rivals[owner], &rivals[1 - owner]);
         stopped.signal(Signal::STOP);
         let others = other.leases();
-        wait_until("the other one does not get the shard", || {
+        eventually("the other process to get the shard", || {
             other.leases() > others + 20
         });
-        let losses = stopped.count(|said| said.losses);
+        let losses = stopped.count(|reports| reports.losses);
         stopped.signal(Signal::CONT);
-        wait_until("the one that was stopped does not say that it lost", || {
-            stopped.count(|said| said.losses) > losses
+        eventually("the stopped process to report its loss", || {
+            stopped.count(|reports| reports.losses) > losses
         });
         assert!(
-            fighters
+            rivals
                 .iter_mut()
-                .all(|fighter| fighter.child.try_wait().unwrap().is_none()),
+                .all(|rival| rival.child.try_wait().unwrap().is_none()),
             "one of them ended in turn {turn}"
         );
     }
-    let said = fighters
+    let reports = rivals
         .each_ref()
-        .map(|fighter| fighter.count(|said| said.leases.clone()));
-    let refused: usize = fighters
+        .map(|rival| rival.count(|reports| reports.leases.clone()));
+    let refused: usize = rivals
         .iter()
-        .map(|fighter| fighter.count(|said| said.refused_writes))
+        .map(|rival| rival.count(|reports| reports.refused_writes))
         .sum();
-    drop(fighters);
-    assert!(said.iter().all(|leases| !leases.is_empty()));
-    let leases = said.concat();
+    drop(rivals);
+    assert!(reports.iter().all(|leases| !leases.is_empty()));
+    let leases = reports.concat();
     assert_tokens_are_disjoint(&leases);
     for key in 0..KEYS {
-        let of_key: Vec<Lease> = leases.iter().copied().filter(|lease| lease.key == key).collect();
+        let of_key: Vec<Lease> = leases
+            .iter()
+            .copied()
+            .filter(|lease| lease.key == key)
+            .collect();
         assert_no_two_live_at_once(of_key.clone());
         assert_tokens_rise(&of_key);
         assert_never_backwards(&fences.join(key.to_string()));

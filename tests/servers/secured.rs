@@ -7,11 +7,6 @@ use tenure::reservation::Tls;
 use tenure_test_support::secured::Certificates;
 use tokio_postgres::Config;
 
-fn run<T>(future: impl Future<Output = T>) -> T {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_all().build().unwrap().block_on(future)
-}
-
 /// Trusts the authority of these certificates, and shows none.
 fn anonymous(trusted: &Certificates) -> Tls {
     Tls::new(trusted.read("ca.pem")).unwrap()
@@ -34,7 +29,7 @@ fn config(ports: &[u16], password: &str) -> Config {
 }
 
 /// Asserts that the error has these words, and no password.
-fn says(error: &dyn std::error::Error, words: &str) {
+fn assert_mentions(error: &dyn std::error::Error, words: &str) {
     let text = format!("{error} {error:?}");
     assert!(text.contains(words), "{text}");
     assert!(!text.contains("sesame"), "{text}");

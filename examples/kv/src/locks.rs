@@ -137,7 +137,7 @@ impl StateMachine for Group {
             Entry::Change(key, _) if state.shard_of(&key).is_none() => Err(Refusal::Elsewhere),
             Entry::Change(key, change) => match change.apply(key, &mut state.rows) {
                 Ok(row) => Ok(row.map_or(Answer::Done, Answer::Row)),
-                Err(stale) => Err(Refusal::Over(stale)),
+                Err(reason) => Err(Refusal::Over(reason)),
             },
             Entry::Split(key) => self.split(state, term, key),
             Entry::Give(key) => self.give(state, term, key),

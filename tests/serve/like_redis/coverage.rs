@@ -45,7 +45,10 @@ fn every_command_is_compared_or_is_an_exception() {
         cases::CONNECTIONS,
         scripts::CACHE,
     ];
-    let lists = grammar::FAMILIES.map(|family| family.1).into_iter().chain(others);
+    let lists = grammar::FAMILIES
+        .map(|family| family.1)
+        .into_iter()
+        .chain(others);
     let mut compared = BTreeSet::new();
     for command in lists.flatten().flat_map(|commands| commands.split("; ")) {
         let command = command.to_lowercase();

@@ -36,7 +36,8 @@ fn compare_sequences(first_seed: u64, command: impl Fn(&mut Grammar) -> Vec<Stri
         let (mut grammar, mut history) = (Grammar::new(seed), vec![]);
         (0..STEPS).find_map(|_| {
             let (client, words) = (grammar.random.usize(..2), command(&mut grammar));
-            let replies = clients[client].ask(&words.iter().map(|word| &**word).collect::<Vec<_>>());
+            let replies =
+                clients[client].ask(&words.iter().map(|word| &**word).collect::<Vec<_>>());
             history.push((client, words));
             let (step, last) = (history.len(), &history[history.len() - 1]);
             difference(&replies, format_args!("seed {seed}, step {step}: {last:?}"))

@@ -53,8 +53,8 @@ fn values_of_lua_become_the_replies_that_they_do_in_redis() {
         "cjson.encode({1, 'a', {b = cjson.decode('[1.5, null]')}})",
         "{bit.band(12, 10), bit.tohex(255), bit.lshift(1, 31)}",
     ];
-    let scripts =
-        [2, 3].map(|protocol| values.map(|value| format!("redis.setresp({protocol}) return {value}")));
+    let scripts = [2, 3]
+        .map(|protocol| values.map(|value| format!("redis.setresp({protocol}) return {value}")));
     compare_scripts(scripts.as_flattened());
 }
 
@@ -160,7 +160,7 @@ fn scripts_are_cached_as_by_redis() {
     compare(&cases.collect::<Vec<_>>());
 }
 
-/// What most lock clients send, in some of the forms that they have.
+/// The scripts of most lock clients, in some of their forms.
 const SCRIPTS: [&str; 4] = [
     r#"if redis.call("get",KEYS[1]) == ARGV[1] then return redis.call("del",KEYS[1]) else return 0 end"#,
     "-- mine?\nif redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) end return 0",

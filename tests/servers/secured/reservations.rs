@@ -7,7 +7,7 @@ use tenure::reservation::{Etcd, Postgres, Reservation, Tls, TlsError};
 use tenure_test_support::secured::{self, Certificates, PASSWORD};
 use tenure_test_support::servers;
 
-use super::{anonymous, client, config, says};
+use super::{anonymous, assert_mentions, client, config};
 use crate::authority::tokens;
 
 const TERM: Duration = Duration::from_secs(30);
@@ -67,22 +67,22 @@ fn a_failed_login_to_etcd_says_why_and_shows_no_password() {
             .unwrap_err()
     };
     let (endpoint, good) = (server.tls_endpoint(), client(&certificates, &certificates));
-    says(
+    assert_mentions(
         &refused(&endpoint, &good, "closesesame"),
         "invalid user ID or password",
     );
     let distrustful = client(&certificates, &Certificates::new());
-    says(
+    assert_mentions(
         &refused(&endpoint, &distrustful, PASSWORD),
         "invalid peer certificate",
     );
     let other_name = endpoint.replace("127.0.0.1", "localhost");
-    says(&refused(&other_name, &good, PASSWORD), "not valid for name");
-    says(
+    assert_mentions(&refused(&other_name, &good, PASSWORD), "not valid for name");
+    assert_mentions(
         &refused(&endpoint, &anonymous(&certificates), PASSWORD),
         &endpoint,
     );
-    says(
+    assert_mentions(
         &refused(&server.endpoint(), &good, PASSWORD),
         "only supported with HTTPS",
     );
@@ -99,7 +99,7 @@ fn postgres_is_used_over_tls_behind_dead_hosts_by_a_role_that_may_create_nothing
         options.tls(tls).term(TERM).timeout(timeout).connect()
     };
     let good = client(&certificates, &certificates);
-    says(
+    assert_mentions(
         &open(&[port], &good, PASSWORD, TIMEOUT).unwrap_err(),
         "have the table created",
     );
@@ -111,12 +111,12 @@ fn postgres_is_used_over_tls_behind_dead_hosts_by_a_role_that_may_create_nothing
     holder.reserve(tokens(1)).unwrap();
 
     let refused = open(&[port, closed.1], &good, "closesesame", TIMEOUT).unwrap_err();
-    says(&refused, "password authentication failed");
+    assert_mentions(&refused, "password authentication failed");
     let refused = open(&[port], &anonymous(&certificates), PASSWORD, TIMEOUT).unwrap_err();
-    says(&refused, "requires a valid client certificate");
+    assert_mentions(&refused, "requires a valid client certificate");
     let distrustful = client(&certificates, &Certificates::new());
     let refused = open(&[port, closed.1], &distrustful, PASSWORD, SHORT).unwrap_err();
-    says(&refused, "invalid peer certificate");
+    assert_mentions(&refused, "invalid peer certificate");
 }
 
 #[test]
@@ -124,5 +124,5 @@ fn postgres_with_tls_never_falls_back_to_plain_text() {
     let server = servers::Postgres::shared();
     let options = Postgres::options(server.config().parse().unwrap(), "orders").timeout(SHORT);
     let refused = options.tls(&anonymous(&Certificates::new())).connect();
-    says(&refused.unwrap_err(), "does not support TLS");
+    assert_mentions(&refused.unwrap_err(), "does not support TLS");
 }

@@ -1,15 +1,16 @@
 //! The stores of a cluster on such servers, and when the servers fail. `tests/cluster_stores` has the rules of all stores.
 
-use std::thread::{scope, sleep};
-use std::time::{Duration, Instant};
+use std::thread::scope;
+use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
 use tenure::node::cluster::{Etcd, MAX_VALUE, Postgres, SessionId, Store, StoreError};
+use tenure_test_support::patience::eventually;
 use tenure_test_support::secured::{self, Certificates, PASSWORD};
 use tenure_test_support::servers::{self, Control, unique};
-use tokio_postgres::NoTls;
 
-use super::{client, config, run, says};
+use super::{assert_mentions, client, config};
+use crate::{block_on, connect};
 
 const TERM: Duration = Duration::from_secs(30);
 /// For calls that are tried again until their time is over.
@@ -32,7 +33,7 @@ fn works(store: &impl Store, index: u64) {
 fn is_refused(store: &impl Store, words: &str) {
     let error = store.read(0).unwrap_err();
     assert!(matches!(error, StoreError::Refused(_)), "{error}");
-    says(&error, words);
+    assert_mentions(&error, words);
 }
 
 /// One call of each kind for streams. The stream has `number - 1` records.
@@ -56,21 +57,7 @@ fn rest(store: &impl Store, last: u64, rounds: u32) {
 }
 
 fn number(server: &servers::Postgres, query: &str) -> i64 {
-    run(async {
-        let (client, connection) = tokio_postgres::connect(&server.config(), NoTls)
-            .await
-            .unwrap();
-        tokio::spawn(connection);
-        client.query_one(query, &[]).await.unwrap().get(0)
-    })
-}
-
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !holds() {
-        assert!(begin.elapsed() < TERM, "{what}");
-        sleep(Duration::from_millis(10));
-    }
+    server.psql(&[query]).parse().unwrap()
 }
 
 #[test]
@@ -88,7 +75,7 @@ fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
     journals(&store, 1);
 
     let revision = || {
-        run(async {
+        block_on(async {
             let root = ConnectOptions::new().with_user("root", "root");
             let mut root = Client::connect([server.endpoint()], Some(root))
                 .await
@@ -155,7 +142,7 @@ fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
 
     let written = number(&primary, "SELECT (pg_current_wal_lsn() - '0/0')::bigint");
     let replayed = "SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint";
-    eventually("the standby follows", || {
+    eventually("the standby to follow", || {
         number(&standby, replayed) >= written
     });
     primary.kill();
@@ -191,7 +178,7 @@ fn tables_without_the_one_for_records_get_it_at_the_first_record() {
     member.remove_stream(ME).unwrap();
     let error = member.append_record(ME, 1, b"record", 0).unwrap_err();
     assert!(matches!(error, StoreError::Refused(_)), "{error}");
-    says(&error, "CREATE_TABLES");
+    assert_mentions(&error, "CREATE_TABLES");
 
     journals(
         &Postgres::new(server.config().parse().unwrap(), "orders").unwrap(),
@@ -220,7 +207,7 @@ fn postgres_lists_a_session_until_its_last_record_has_committed() {
     scope(|scope| {
         let append = scope.spawn(|| store.append_record(ME, 1, b"record", 0));
         let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-        eventually("the append waits", || number(&server, sleeping) == 1);
+        eventually("the append to block", || number(&server, sleeping) == 1);
         // It holds up no other call.
         store.keep_alive(ME, TERM).unwrap();
         server.psql(&["UPDATE tenure_cluster_sessions SET term = '0 s'"]);
@@ -293,11 +280,8 @@ fn a_keep_alive_does_not_wait_behind_a_slow_call() {
         .timeout(TERM);
     store.open_session(ME, TERM).unwrap();
     store.append(1, b"entry", 0).unwrap();
-    run(async {
-        let (client, connection) = tokio_postgres::connect(&server.config(), NoTls)
-            .await
-            .unwrap();
-        tokio::spawn(connection);
+    block_on(async {
+        let client = connect(&server.config()).await;
         let lock =
             format!("BEGIN; SELECT FROM tenure_clusters WHERE cluster = '{cluster}' FOR UPDATE");
         client.batch_execute(&lock).await.unwrap();
@@ -313,7 +297,7 @@ fn a_keep_alive_does_not_wait_behind_a_slow_call() {
         scope(|scope| {
             let append = scope.spawn(|| store.append(2, b"entry", 0));
             let alive = scope.spawn(|| {
-                eventually("the append waits", || number(&server, &waiting) == 1);
+                eventually("the append to block", || number(&server, &waiting) == 1);
                 store.keep_alive(ME, TERM)
             });
             alive.join().unwrap().unwrap();
@@ -329,7 +313,7 @@ fn a_keep_alive_does_not_wait_behind_a_slow_call() {
 fn a_store_can_be_made_used_and_dropped_inside_a_runtime() {
     let (etcd, postgres) = (servers::Etcd::shared(), servers::Postgres::shared());
     let cluster = unique("cluster");
-    run(async {
+    block_on(async {
         let store = Etcd::new([etcd.endpoint()], &cluster).unwrap();
         assert_eq!(store.read(0).unwrap().last, 0);
         let store = Postgres::new(postgres.config().parse().unwrap(), &cluster).unwrap();
@@ -346,7 +330,7 @@ fn etcd_answers_with_a_log_of_many_megabytes_and_refuses_foreign_keys() {
     }
     assert_eq!(store.read(0).unwrap().entries.len(), 5);
     let key = format!("tenure-cluster/{cluster}/last");
-    run(async {
+    block_on(async {
         let mut client = Client::connect([server.endpoint()], None).await.unwrap();
         client.put(key.as_str(), "five", None).await.unwrap();
     });

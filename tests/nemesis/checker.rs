@@ -1,4 +1,4 @@
-//! Sees to it that no two hold a key at once, and that tokens rise.
+//! Checks that no key has two holders at once, and that tokens rise.
 
 use std::sync::Mutex;
 
@@ -8,26 +8,26 @@ use tenure::{Lease, LockManager, Timestamp};
 struct Seen {
     /// The greatest token that was granted.
     token: u64,
-    /// Until when the lease of that token lasts at the least; `None` once its holder gives it back.
+    /// The lease of that token lasts at least until then. `None` once it is released.
     until: Option<Timestamp>,
 }
 
-/// What is known of some keys.
+/// The last grant of each key.
 #[derive(Debug)]
-pub(crate) struct Witness(Vec<Mutex<Seen>>);
+pub(crate) struct Checker(Vec<Mutex<Seen>>);
 
-impl Witness {
+impl Checker {
     pub(crate) fn new(keys: usize) -> Self {
         Self((0..keys).map(|_| Mutex::default()).collect())
     }
 
-    /// To be asked before an acquisition begins.
+    /// The highest token so far. Call it before an acquisition begins.
     pub(crate) fn before(&self, key: usize) -> u64 {
         self.0[key].lock().unwrap().token
     }
 
-    /// A grant: its token is greater than all that were seen before it began, and whatever lease was seen
-    /// is over. (Its holder says when it gives it back, before it does.)
+    /// Checks a grant: its token is above all that were seen before it began, and the previous
+    /// lease has ended. A holder records its release before it releases.
     pub(crate) fn granted(&self, locks: &LockManager, key: usize, before: u64, lease: &Lease<'_>) {
         let mut seen = self.0[key].lock().unwrap();
         let (token, now) = (lease.token().get(), locks.now());
@@ -40,7 +40,6 @@ impl Witness {
         }
     }
 
-    /// A renewal.
     pub(crate) fn renewed(&self, key: usize, lease: &Lease<'_>, until: Timestamp) {
         let mut seen = self.0[key].lock().unwrap();
         if seen.token == lease.token().get() {
@@ -49,8 +48,7 @@ impl Witness {
         }
     }
 
-    /// Gives a lease back.
-    pub(crate) fn give_back(&self, key: usize, lease: Lease<'_>) {
+    pub(crate) fn release(&self, key: usize, lease: Lease<'_>) {
         let mut seen = self.0[key].lock().unwrap();
         if seen.token == lease.token().get() {
             seen.until = None;

@@ -1,4 +1,4 @@
-//! What is done to every resource: one paused writer, and a crowd of them.
+//! The scenarios for every resource: one paused writer, and many of them.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,20 +15,20 @@ const OPENING_BALANCE: u64 = 100;
 
 /// How writers use a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// As the recipe says.
+pub(crate) enum Access {
+    /// With the token check.
     Fenced,
-    /// As one would without a recipe: read, then write. Whatever the token is, it is not looked at.
+    /// A plain read and a plain write, which ignore the token.
     Unfenced,
 }
 
 /// One writer's connection to a number that is stored somewhere.
 pub(crate) trait Number {
-    fn read(&mut self, way: Way, token: FencingToken) -> Result<u64, StaleToken>;
-    fn write(&mut self, way: Way, token: FencingToken, new: u64) -> Result<(), StaleToken>;
+    fn read(&mut self, access: Access, token: FencingToken) -> Result<u64, StaleToken>;
+    fn write(&mut self, access: Access, token: FencingToken, new: u64) -> Result<(), StaleToken>;
 }
 
-/// The refusal in an answer of this crate's functions; everything else fails the test.
+/// The refusal in an answer of this crate's functions; any other error fails the test.
 pub(crate) fn stale<T, E: Debug>(answer: Result<T, ResourceError<E>>) -> Result<T, StaleToken> {
     answer.map_err(|error| {
         error
@@ -45,11 +45,11 @@ pub(crate) fn number(text: Option<impl AsRef<[u8]>>) -> u64 {
     })
 }
 
-/// A reads, is paused past its lease, and writes what it computed before; B was there meanwhile.
+/// A reads, is paused past its lease, and writes what it computed before; B has written meanwhile.
 ///
-/// `begin` makes a new number for each telling and says how writers connect to it.
-pub(crate) fn a_paused_writer<N: Number, C: Fn() -> N>(begin: impl Fn(Way) -> C) {
-    let (kept, late) = tell(Way::Unfenced, &begin(Way::Unfenced));
+/// `begin` makes a new number for each run, and returns a function that connects a writer to it.
+pub(crate) fn a_paused_writer<N: Number, C: Fn() -> N>(begin: impl Fn(Access) -> C) {
+    let (kept, late) = pause_a_writer(Access::Unfenced, &begin(Access::Unfenced));
     assert_eq!(late, Ok(()), "without a check the late write is accepted");
     assert_eq!(
         kept,
@@ -57,95 +57,98 @@ pub(crate) fn a_paused_writer<N: Number, C: Fn() -> N>(begin: impl Fn(Way) -> C)
         "without a check B's 25 should have been lost: this shows nothing"
     );
 
-    let (kept, late) = tell(Way::Fenced, &begin(Way::Fenced));
+    let (kept, late) = pause_a_writer(Access::Fenced, &begin(Access::Fenced));
     let refusal = late.expect_err("A's late write was accepted (I6)");
     assert!(refusal.presented < refusal.highest, "{refusal:?}");
     assert_eq!(kept, OPENING_BALANCE + 25, "B's write was lost (I6)");
 }
 
-fn tell<N: Number>(way: Way, connect: &impl Fn() -> N) -> (u64, Result<(), StaleToken>) {
+fn pause_a_writer<N: Number>(
+    access: Access,
+    connect: &impl Fn() -> N,
+) -> (u64, Result<(), StaleToken>) {
     let ttl = Duration::from_millis(40);
     let manager = LockManager::new();
     let (mut a, mut b) = (connect(), connect());
 
-    // B is connected before: so that it finds its way to the resource within its lease, below.
+    // B connects and reads first, so that its set-up takes no time out of its lease below.
     let lease = manager
         .try_acquire(KEY, A, Duration::from_secs(10))
         .unwrap();
-    a.write(way, lease.token(), OPENING_BALANCE).unwrap();
-    b.read(way, lease.token()).unwrap();
+    a.write(access, lease.token(), OPENING_BALANCE).unwrap();
+    b.read(access, lease.token()).unwrap();
     lease.release().unwrap();
 
     let lease_of_a = manager.try_acquire(KEY, A, ttl).unwrap();
-    let seen_by_a = a.read(way, lease_of_a.token()).unwrap();
+    let seen_by_a = a.read(access, lease_of_a.token()).unwrap();
     let mut pause = Duration::ZERO;
     while lease_of_a.is_live() {
         pause += Duration::from_millis(10);
         thread::sleep(Duration::from_millis(10));
     }
 
-    // Long: whether B itself is in time is not what this is about.
+    // A long TTL: only the lease of A is to expire.
     let lease_of_b = manager
         .try_acquire(KEY, B, Duration::from_secs(10))
         .unwrap();
     assert!(lease_of_b.token() > lease_of_a.token(), "I2");
-    let seen_by_b = b.read(way, lease_of_b.token()).unwrap();
+    let seen_by_b = b.read(access, lease_of_b.token()).unwrap();
     assert_eq!(seen_by_b, OPENING_BALANCE);
     // Once in between, when B has read and not yet written: its read must have raised the fence.
-    let early = a.write(way, lease_of_a.token(), seen_by_a + 10);
-    assert_eq!(early.is_err(), way == Way::Fenced, "after {pause:?}");
-    b.write(way, lease_of_b.token(), seen_by_b + 25).unwrap();
-    let late = a.write(way, lease_of_a.token(), seen_by_a + 10);
-    // The same holder may come back.
-    if way == Way::Fenced {
-        b.write(way, lease_of_b.token(), seen_by_b + 25).unwrap();
+    let early = a.write(access, lease_of_a.token(), seen_by_a + 10);
+    assert_eq!(early.is_err(), access == Access::Fenced, "after {pause:?}");
+    b.write(access, lease_of_b.token(), seen_by_b + 25).unwrap();
+    let late = a.write(access, lease_of_a.token(), seen_by_a + 10);
+    // The same token may write again.
+    if access == Access::Fenced {
+        b.write(access, lease_of_b.token(), seen_by_b + 25).unwrap();
     }
-    (b.read(way, lease_of_b.token()).unwrap(), late)
+    (b.read(access, lease_of_b.token()).unwrap(), late)
 }
 
-/// Pauses of many lengths, short leases, and one counter: what comes of it.
+/// The writes to one counter, under short leases and pauses of many lengths.
 #[derive(Debug)]
-pub(crate) struct Crowd {
+pub(crate) struct Counts {
     pub(crate) accepted: u64,
     pub(crate) rejected: u64,
     pub(crate) kept: u64,
 }
 
 const WRITERS: u64 = 4;
-/// The shortest lease of a crowd. On a slow disk or a slow machine it is longer: if leases were over before
-/// their holders could do anything, no writer could write.
+/// The shortest TTL of the writers. It is longer on a slow disk or machine: if each lease expired
+/// before its holder could act, no write would succeed.
 const SHORTEST: Duration = Duration::from_millis(4);
 const LONGEST: Duration = Duration::from_millis(100);
-/// So many times what one holder's work takes when it is alone.
+/// The TTL, as a multiple of the time of one uncontended update.
 const LEASE_PER_WORK: u32 = 4;
-/// No crowd takes that long, on any machine.
+/// No run takes that long, on any machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Writers add one, again and again, and are often paused for longer than their leases.
-pub(crate) fn a_crowd_of_writers<N: Number, C: Fn() -> N + Sync>(begin: impl Fn(Way) -> C) {
+pub(crate) fn many_writers<N: Number, C: Fn() -> N + Sync>(begin: impl Fn(Access) -> C) {
     // Until enough has happened, however fast the resource is.
-    let crowd = run(Way::Unfenced, &begin(Way::Unfenced), |crowd| {
-        crowd.accepted >= 50
+    let counts = run(Access::Unfenced, &begin(Access::Unfenced), |counts| {
+        counts.accepted >= 50
     });
     assert!(
-        crowd.kept < crowd.accepted,
-        "without a check writes should have been lost: {crowd:?}"
+        counts.kept < counts.accepted,
+        "without a check writes should have been lost: {counts:?}"
     );
 
-    let crowd = run(Way::Fenced, &begin(Way::Fenced), |crowd| {
-        crowd.accepted >= 100 && crowd.rejected >= 25
+    let counts = run(Access::Fenced, &begin(Access::Fenced), |counts| {
+        counts.accepted >= 100 && counts.rejected >= 25
     });
     assert_eq!(
-        crowd.kept, crowd.accepted,
-        "lost or repeated (I6): {crowd:?}"
+        counts.kept, counts.accepted,
+        "lost or repeated (I6): {counts:?}"
     );
 }
 
 fn run<N: Number>(
-    way: Way,
+    access: Access,
     connect: &(impl Fn() -> N + Sync),
-    enough: impl Fn(&Crowd) -> bool,
-) -> Crowd {
+    enough: impl Fn(&Counts) -> bool,
+) -> Counts {
     let manager = LockManager::new();
     let (accepted, rejected) = (AtomicU64::new(0), AtomicU64::new(0));
     let stop = AtomicBool::new(false);
@@ -155,14 +158,14 @@ fn run<N: Number>(
         let mut works = [Duration::ZERO; 5];
         for work in &mut works {
             let begin = Instant::now();
-            add_one(&mut number, way, lease.token(), || ()).unwrap();
+            add_one(&mut number, access, lease.token(), || ()).unwrap();
             *work = begin.elapsed();
             accepted.fetch_add(1, Ordering::SeqCst);
         }
         works.sort_unstable();
         (works[2] * LEASE_PER_WORK).clamp(SHORTEST, LONGEST)
     };
-    let count = |kept| Crowd {
+    let count = |kept| Counts {
         accepted: accepted.load(Ordering::SeqCst),
         rejected: rejected.load(Ordering::SeqCst),
         kept,
@@ -173,20 +176,20 @@ fn run<N: Number>(
             let (accepted, rejected) = (&accepted, &rejected);
             scope.spawn(move || {
                 let mut number = connect();
-                let mut dice = Dice(writer + 1);
+                let mut random = fastrand::Rng::with_seed(writer);
                 while !stop.load(Ordering::SeqCst) {
                     let Ok(lease) = manager.try_acquire(KEY, OwnerId(writer), ttl) else {
-                        thread::sleep(Duration::from_micros(200 + dice.below(400)));
+                        thread::sleep(Duration::from_micros(random.u64(200..600)));
                         continue;
                     };
                     let pause = || {
                         // Every third may outlast the lease, and some by far.
-                        if dice.below(3) == 0 {
+                        if random.u64(..3) == 0 {
                             let longest = u64::try_from(3 * ttl.as_micros()).unwrap();
-                            thread::sleep(Duration::from_micros(dice.below(longest)));
+                            thread::sleep(Duration::from_micros(random.u64(..longest)));
                         }
                     };
-                    match add_one(&mut number, way, lease.token(), pause) {
+                    match add_one(&mut number, access, lease.token(), pause) {
                         Ok(()) => accepted.fetch_add(1, Ordering::SeqCst),
                         Err(_) => rejected.fetch_add(1, Ordering::SeqCst),
                     };
@@ -195,12 +198,12 @@ fn run<N: Number>(
         };
         let writers: Vec<_> = (0..WRITERS).map(spawn).collect();
         let begin = Instant::now();
-        // A writer that has ended has failed, and the scope says so.
+        // A writer that has ended has failed, and the scope reports its panic.
         while !enough(&count(0)) && !writers.iter().any(ScopedJoinHandle::is_finished) {
             thread::sleep(Duration::from_millis(5));
             if begin.elapsed() > PATIENCE {
                 stop.store(true, Ordering::SeqCst);
-                panic!("{way:?}: {:?} after {PATIENCE:?}", count(0));
+                panic!("{access:?}: {:?} after {PATIENCE:?}", count(0));
             }
         }
         stop.store(true, Ordering::SeqCst);
@@ -208,35 +211,23 @@ fn run<N: Number>(
     // The last token of all: the read is not stale, and no writer comes after it.
     let last = manager.try_acquire(KEY, A, Duration::from_secs(60));
     let last = last.unwrap_or_else(|_| {
-        // Left over by a writer that was paused as everything ended.
+        // A writer that was paused at the end still holds the key.
         thread::sleep(3 * ttl);
         manager
             .try_acquire(KEY, A, Duration::from_secs(60))
             .unwrap()
     });
-    count(connect().read(way, last.token()).unwrap())
+    count(connect().read(access, last.token()).unwrap())
 }
 
 fn add_one(
     number: &mut impl Number,
-    way: Way,
+    access: Access,
     token: FencingToken,
     mut pause: impl FnMut(),
 ) -> Result<(), StaleToken> {
     pause();
-    let seen = number.read(way, token)?;
+    let seen = number.read(access, token)?;
     pause();
-    number.write(way, token, seen + 1)
-}
-
-/// Xorshift: the pauses need not be good random numbers, only many different ones.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, sides: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % sides
-    }
+    number.write(access, token, seen + 1)
 }
