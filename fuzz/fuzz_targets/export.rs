@@ -1,4 +1,4 @@
-//! Any bytes, as the export of a shard: what is read is written as it was, and is imported or refused with a reason. A
+//! Any bytes, as the export of a shard: an export that parses is written back unchanged, and is imported or refused with a reason. A
 //! refused export changes nothing. An imported one has its leases, can move again, and leaves other shards alone.
 //!
 //! The first byte of an input chooses the node. The rest is an export, which gets that node's fingerprint and a checksum.
@@ -99,13 +99,13 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
     for lease in node.iter().collect::<Vec<_>>() {
         node.validate(lease.key, lease.token).expect("it is live");
     }
-    let leases: Vec<_> = node.iter().filter(|it| *it != other).collect();
+    let leases: Vec<_> = node.iter().filter(|lease| *lease != other).collect();
     assert_eq!(leases.len(), export.len());
-    let highest = leases.iter().map(|it| it.token).max();
+    let highest = leases.iter().map(|lease| lease.token).max();
     let (ranges, _transactions) = spaces::resume_each(node);
     for (number, lease) in leases.iter().enumerate() {
         assert_eq!(node.validate(lease.key, lease.token).as_ref(), Ok(lease));
-        let rivals = leases.iter().filter(|it| it.key == lease.key).count();
+        let rivals = leases.iter().filter(|rival| rival.key == lease.key).count();
         let is_range = ranges.contains(&lease.key);
         // Parts of ranges with the same bounds may lie side by side.
         assert!(
@@ -118,7 +118,7 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
         }
     }
     if options & 16 != 0 {
-        let mut keys: Vec<Key> = leases.iter().map(|it| it.key).collect();
+        let mut keys: Vec<Key> = leases.iter().map(|lease| lease.key).collect();
         keys.sort_unstable();
         keys.dedup();
         keys.retain(|key| !ranges.contains(key));
@@ -145,7 +145,7 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
     move_on(node, export, options);
 }
 
-/// What a node exports, the next one imports. Nothing is left behind.
+/// The next node imports the node's export. Nothing is left behind.
 fn move_on(node: &Node, first: &Export, options: u8) {
     let (span, epoch) = (first.span(), first.epoch() + 1);
     node.freeze(span).expect("it is open");

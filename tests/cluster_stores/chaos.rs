@@ -17,7 +17,7 @@ use tenure_test_support::stores::{
     LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take,
 };
 
-use crate::relay::{Fate, Relay};
+use crate::relay::{Outcome, Relay};
 
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 const KEYS: u64 = 48;
@@ -30,23 +30,23 @@ fn seeds() -> Vec<u64> {
 }
 
 /// One call in six goes wrong.
-fn unsettle(relay: &Relay, seed: u64) {
+fn inject_faults(relay: &Relay, seed: u64) {
     let random = Mutex::new(Rng::with_seed(seed));
     relay.rule(move |_| match random.lock().unwrap().u8(..18) {
-        0 => Fate::Fails,
-        1 => Fate::Unanswered,
-        2 => Fate::Late,
-        _ => Fate::Works,
+        0 => Outcome::Fails,
+        1 => Outcome::Unanswered,
+        2 => Outcome::Late,
+        _ => Outcome::Works,
     });
 }
 
 fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Relay; 3]) {
     let store = Memory::new();
     let relays = ADDRESSES.map(|_| Relay::new(&store));
-    let members = [0, 1, 2].map(|it| {
-        unsettle(&relays[it], random.u64(..));
+    let members = [0, 1, 2].map(|position| {
+        inject_faults(&relays[position], random.u64(..));
         done(
-            member(relays[it].clone(), ADDRESSES[it])
+            member(relays[position].clone(), ADDRESSES[position])
                 .term(term)
                 .shards(6)
                 .join(),
@@ -57,7 +57,7 @@ fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Relay; 3]) {
 
 fn change(members: &[Cluster], random: &mut Rng) -> Pending<()> {
     let member = &members[random.usize(..members.len())];
-    let spans: Vec<_> = member.routes().shards().map(|it| it.span).collect();
+    let spans: Vec<_> = member.routes().shards().map(|route| route.span).collect();
     let position = random.usize(..spans.len());
     let span = &spans[position];
     let halves = span.split_at_slot(random.u32(span.as_slots().unwrap()));
@@ -79,12 +79,12 @@ fn assert_recovery(members: &[Cluster], relays: &[Relay]) {
         for member in members {
             done(member.served());
         }
-        let shards = members.iter().flat_map(|it| it.node().shards());
-        let mut slots: Vec<_> = shards.map(|it| it.span.as_slots().unwrap()).collect();
-        slots.sort_by_key(|it| it.start);
+        let shards = members.iter().flat_map(|member| member.node().shards());
+        let mut slots: Vec<_> = shards.map(|shard| shard.span.as_slots().unwrap()).collect();
+        slots.sort_by_key(|range| range.start);
         let end = slots
             .iter()
-            .try_fold(0, |end, it| (it.start == end).then_some(it.end));
+            .try_fold(0, |end, range| (range.start == end).then_some(range.end));
         (end == Some(SLOTS)).then_some(())
     });
 }
@@ -103,7 +103,7 @@ fn no_lease_is_lost_while_calls_fail_and_all_members_keep_their_terms() {
             relays[random.usize(..3)].deliver();
             changed += calls
                 .into_iter()
-                .filter_map(|it| match it.wait_timeout(PATIENCE) {
+                .filter_map(|call| match call.wait_timeout(PATIENCE) {
                     Err(ClusterError::TimedOut) => panic!("a change never ended"),
                     answer => answer.ok(),
                 })
@@ -175,13 +175,13 @@ fn a_key_has_one_holder_and_rising_tokens_while_members_lose_their_terms() {
                 let partition = random.u32(..25);
                 for step in 0..25 {
                     if step == partition {
-                        victim.rule(|_| Fate::Fails);
+                        victim.rule(|_| Outcome::Fails);
                     }
                     drop(change(&members, &mut random));
                     relays[random.usize(..3)].deliver();
                     thread::sleep(term / 16);
                 }
-                unsettle(victim, random.u64(..));
+                inject_faults(victim, random.u64(..));
             }
             assert_recovery(&members, &relays);
             drop(ending);
@@ -198,7 +198,7 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
         let (store, mut random) = (Memory::new(), Rng::with_seed(seed));
         let relays = ADDRESSES.map(|_| Relay::new(&store));
         let join = |position: usize, seed| {
-            unsettle(&relays[position], seed);
+            inject_faults(&relays[position], seed);
             let builder = journaled(relays[position].clone(), ADDRESSES[position]);
             done(builder.term(term).join())
         };
@@ -223,8 +223,10 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
                 for step in 0..40 {
                     match fault {
                         _ if step != moment => {}
-                        0 => relays[victim].rule(|_| Fate::Fails),
-                        1 => relays.iter().for_each(|relay| relay.rule(|_| Fate::Fails)),
+                        0 => relays[victim].rule(|_| Outcome::Fails),
+                        1 => relays
+                            .iter()
+                            .for_each(|relay| relay.rule(|_| Outcome::Fails)),
                         _ => {
                             members[victim] = join(victim, random.u64(..));
                             *nodes.lock().unwrap() = nodes_of(&members);
@@ -235,7 +237,7 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
                     thread::sleep(term / 16);
                 }
                 for relay in &relays {
-                    unsettle(relay, random.u64(..));
+                    inject_faults(relay, random.u64(..));
                 }
             }
             assert_recovery(&members, &relays);

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use super::certificates::issue;
-use super::{Error, Server, eventually, text};
+use super::{Error, PROGRAM, Server, eventually, text};
 
 const SECRET: &str = "hunter2";
 
@@ -33,7 +33,7 @@ impl Launch {
                 "-c",
                 &format!("{prelude}\nexec \"$@\""),
                 "sh",
-                env!("CARGO_BIN_EXE_tenure"),
+                PROGRAM,
                 "serve",
             ])
             .env_clear()
@@ -141,7 +141,7 @@ fn a_user_in_a_variable_exists() {
 }
 
 #[test]
-fn users_come_from_the_first_place_that_has_any() {
+fn users_come_from_the_first_source_that_has_any() {
     for name in ["TENURE_USERS", "TENURE_USER"] {
         let both = || file("user = ['a:1', 'd:4']").variable(name, "b:2");
         both().admits(&["b 2"], &["a 1", "d 4"]);
@@ -380,9 +380,7 @@ fn the_other_commands_show_no_secret() {
         "crash|--reservation|etcd|--server|http://ann:hunter2@127.0.0.1:0",
         "stress|--seconds|1|--json|--server|redis://:hunter2@127.0.0.1:0,127.0.0.1:0",
     ] {
-        let output = Command::new(env!("CARGO_BIN_EXE_tenure"))
-            .args(line.split('|'))
-            .output();
+        let output = Command::new(PROGRAM).args(line.split('|')).output();
         let output = output.expect("the program is there");
         assert!(
             !output.status.success() && !format!("{output:?}").contains(SECRET),
@@ -569,7 +567,7 @@ fn passwords_are_read_from_files_as_editors_and_shells_write_them() {
 #[test]
 fn a_doubt_about_a_file_of_secrets_stops_the_start_and_shows_no_secret() {
     let options = ["password", "users", "operator-password", "group-secret"];
-    for flag in options.map(|it| format!("--{it}-file")) {
+    for flag in options.map(|option| format!("--{option}-file")) {
         for (content, code, expected) in [
             (&b""[..], 2, "the file is empty"),
             (b"\xef\xbb\xbf \r\n", 2, "the file is empty"),
@@ -628,7 +626,7 @@ fn a_check_fails_as_a_start_does() {
     let (address, long) = (super::own_address(), "s".repeat(200));
     let (group, sample) = (GROUP.join("|"), "16 or more random characters");
     let pairs = tempfile::tempdir().expect("a directory");
-    let [one, other] = ["one", "other"].map(|it| pairs.path().join(it));
+    let [one, other] = ["one", "other"].map(|name| pairs.path().join(name));
     issue(&one);
     issue(&other);
     let (one, other) = (one.display(), other.display());

@@ -37,7 +37,7 @@ fn back_up(group: &Group, node: usize) -> PathBuf {
         group.data(node).with_extension("backup"),
         &group.nodes[node],
     );
-    let signal = |signal| server.as_ref().map(|it| it.signal(signal));
+    let signal = |signal| server.as_ref().map(|server| server.signal(signal));
     signal(Signal::STOP);
     // A write that is under way ends first.
     sleep(Duration::from_millis(100));
@@ -64,7 +64,7 @@ fn restore(group: &Group, node: usize, backup: &Path, kind: Backup) {
     }
 }
 
-/// Waits until the nodes have all entries, and heartbeats have told that to the others.
+/// Waits until the nodes have all entries, and heartbeats have reported that to the others.
 fn settle(group: &Group, nodes: &[usize]) {
     let leader = group.leader();
     for _ in 0..5 {
@@ -147,7 +147,7 @@ fn a_restored_and_a_lagging_node_elect_no_leader(
     assert!(group.log(restored).contains("It has no vote"));
     assert!(group.status(restored, "waiting").contains("copy"));
 
-    // The node does not forget its doubt.
+    // The node stays without a vote after a restart.
     group.take(lagging).kill();
     group.take(restored).kill();
     group.start(restored, &[]);
@@ -280,7 +280,7 @@ fn a_follower_that_is_found_behind_is_logged_counted_and_refilled() {
             group.elect((restored + 1) % 3);
         }
         let leader = group.leader();
-        (0..50).for_each(|it| _ = group.ask(leader, &format!("SET lock{it} a")));
+        (0..50).for_each(|number| _ = group.ask(leader, &format!("SET lock{number} a")));
         settle(&group, &[restored]);
         let before = http_get(&group.metrics[leader], "/metrics");
         group.take(restored).kill();
