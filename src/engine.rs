@@ -443,10 +443,10 @@ impl<L: Layout> StateOwner for Engine<L> {
         wake::wake_all(std::mem::take(&mut thread.wakes));
         report::deliver(std::mem::take(&mut thread.reports));
         wake::discard(std::mem::take(&mut thread.waiters));
-        let hands_on = self.capacity.account(thread);
+        let has_freed_slots = self.capacity.account(thread);
         self.capacity.close(thread);
         // A thread that dies of a panic may have been about to wake the driver.
-        if hands_on || self.table.wants_resize() || std::thread::panicking() {
+        if has_freed_slots || self.table.wants_resize() || std::thread::panicking() {
             self.timers.wake_driver();
         }
         self.threads.remove(&thread.counters);

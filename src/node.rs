@@ -299,11 +299,11 @@ impl Node {
             None => shards.check(key),
         };
         loop {
-            let before = self.handler().routes.openings();
+            let before = self.handler().routes.generation();
             check()?;
             let found = read();
             check()?;
-            if self.handler().routes.openings() == before {
+            if self.handler().routes.generation() == before {
                 return Ok(found);
             }
         }

@@ -659,8 +659,8 @@ impl Queues {
         if counted.is_err() {
             return full(self.max);
         }
-        let place = waiter.request.work.as_ref().and_then(|work| work.place);
-        let number = place.unwrap_or_else(|| self.take_number());
+        let position = waiter.request.work.as_ref().and_then(|work| work.position);
+        let number = position.unwrap_or_else(|| self.take_number());
         waiter.number.store(number, Ordering::Relaxed);
         Ok(())
     }

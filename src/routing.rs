@@ -148,7 +148,7 @@ pub(crate) struct Routes {
     /// The number of leases that a shard may have.
     pub(crate) limit: Option<usize>,
     /// Rises before any gate changes.
-    openings: AtomicU64,
+    generation: AtomicU64,
 }
 
 impl Routes {
@@ -173,7 +173,7 @@ impl Routes {
             calls: ShardedLock::default(),
             index: SharedIndex::default(),
             limit,
-            openings: AtomicU64::new(0),
+            generation: AtomicU64::new(0),
         })
     }
 
@@ -245,8 +245,8 @@ impl Routes {
 
     /// A number that is the same only as long as no gate has changed.
     #[inline]
-    pub(crate) fn openings(&self) -> u64 {
-        self.openings.load(Ordering::SeqCst)
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
     }
 
     pub(crate) fn map(&self) -> ShardedLockReadGuard<'_, ShardMap> {
@@ -265,7 +265,7 @@ impl Routes {
 
     /// Called under the write lock of the map, before a gate changes.
     fn invalidate(&self) {
-        self.openings.fetch_add(1, Ordering::SeqCst);
+        self.generation.fetch_add(1, Ordering::SeqCst);
         self.index.invalidate();
     }
 

@@ -173,7 +173,7 @@ const WALK_CHECK: usize = 32;
 /// The cell and the state in which a lease was last seen. It is a hint: each use checks that the
 /// cell still holds that lease.
 ///
-/// | lease | upper half of `place` | lower half | `state` |
+/// | lease | upper half of `location` | lower half | `state` |
 /// |---|---|---|---|
 /// | in the table | hash | head | the cell's state |
 /// | a permit in the table | number of permits, hash | head | the cell's state |
@@ -183,7 +183,7 @@ const WALK_CHECK: usize = 32;
 pub(crate) struct Handle {
     /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`. The [`Head`] names the cell, and has the hint
     /// that a release expects in the bucket (rule G). Whole words keep results that carry a handle in registers.
-    pub(crate) place: u64,
+    pub(crate) location: u64,
     /// See the table above.
     pub(crate) state: u64,
 }
@@ -193,7 +193,7 @@ impl Handle {
     pub(crate) fn new<L: Layout>(hash: u64, head: Head, state: State<L>) -> Self {
         debug_assert!(head.has_hint(), "a release relies on it");
         Self {
-            place: hash << 32 | u64::from(head.0),
+            location: hash << 32 | u64::from(head.0),
             state: state.0,
         }
     }
@@ -203,7 +203,7 @@ impl Handle {
     #[inline(always)]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
         if let Mode::Permit { .. } = mode {
-            self.place = self.place & ((1 << cell::PERMITS_SHIFT) - 1) | cell::permits(mode);
+            self.location = self.location & ((1 << cell::PERMITS_SHIFT) - 1) | cell::permits(mode);
         }
         self
     }
@@ -213,7 +213,7 @@ impl Handle {
         match self.queued_code() {
             Some(code) => Mode::from_code(code),
             None if self.is_in_session() => self.session_mode(),
-            None => self.state::<L>().mode(self.place).get(),
+            None => self.state::<L>().mode(self.location).get(),
         }
     }
 
@@ -221,7 +221,7 @@ impl Handle {
     /// one's.
     pub(crate) fn queued(code: u64, entry: u64) -> Self {
         Self {
-            place: code << 32,
+            location: code << 32,
             state: u64::MAX - entry,
         }
     }
@@ -229,7 +229,7 @@ impl Handle {
     /// The same for a lease that is no permit, in that seat of a lane (`queue/lanes.rs`). No seat is 0.
     #[inline(always)]
     pub(crate) fn with_seat(mut self, seat: u32) -> Self {
-        self.place |= u64::from(seat) << SEAT_SHIFT;
+        self.location |= u64::from(seat) << SEAT_SHIFT;
         self
     }
 
@@ -237,14 +237,14 @@ impl Handle {
     #[inline(always)]
     pub(crate) fn seat(self) -> Option<u32> {
         let is_permit = matches!(Mode::from_code(self.queued_code()?), Mode::Permit { .. });
-        Some((self.place >> SEAT_SHIFT) as u32).filter(|&seat| seat != 0 && !is_permit)
+        Some((self.location >> SEAT_SHIFT) as u32).filter(|&seat| seat != 0 && !is_permit)
     }
 
     /// The number of the entry that this handle's guard belongs to. A plain lease has only the first one.
     pub(crate) fn entry(self) -> u64 {
         match self.cell() {
-            // A guard stores `place` and `state` one after the other. While one thread records that
-            // a plain lease has moved to its queue, another may read the new `place` with the old
+            // A guard stores `location` and `state` one after the other. While one thread records that
+            // a plain lease has moved to its queue, another may read the new `location` with the old
             // state, that of a cell. Such a lease has only its first entry.
             0 => match u64::MAX - self.state {
                 entry if entry < MAX_ENTRIES => entry,
@@ -256,7 +256,7 @@ impl Handle {
 
     /// The code, if the key's queue holds the lease.
     pub(crate) fn queued_code(self) -> Option<u64> {
-        (self.cell() == 0).then_some(self.place >> 32)
+        (self.cell() == 0).then_some(self.location >> 32)
     }
 
     #[inline]
@@ -266,7 +266,7 @@ impl Handle {
 
     #[inline]
     fn head(self) -> Head {
-        Head(self.place as u32)
+        Head(self.location as u32)
     }
 
     /// Whether no cell was behind that of the lease.
@@ -276,7 +276,7 @@ impl Handle {
 
     #[inline]
     pub(crate) fn hash(self) -> u64 {
-        self.place >> 32
+        self.location >> 32
     }
 
     #[inline]

@@ -166,7 +166,9 @@ impl Content {
                 if let SavedMode::Permit { of } = &mut lease.mode {
                     *of = 1 + *of % ((1 << 30) - 1);
                 }
-                lease.terms = lease.terms.filter(|terms| *terms != SavedOptions::default());
+                lease.terms = lease
+                    .terms
+                    .filter(|terms| *terms != SavedOptions::default());
                 if let Some(terms) = &mut lease.terms {
                     if let Some(renewal) = &mut terms.renewal {
                         renewal.ttl = renewal.ttl.clamp(1, LONGEST);
@@ -184,8 +186,10 @@ impl Content {
             }
         }
         if self.repair.order {
-            self.leases.sort_by_key(|lease| (lease.key.raw(), lease.token));
-            self.leases.dedup_by_key(|lease| (lease.key.raw(), lease.token));
+            self.leases
+                .sort_by_key(|lease| (lease.key.raw(), lease.token));
+            self.leases
+                .dedup_by_key(|lease| (lease.key.raw(), lease.token));
             // Keeps the leases of each key that are compatible with its first one.
             let mut first: Option<Saved> = None;
             self.leases.retain(|lease| match first {
@@ -229,11 +233,14 @@ fn read(input: Input) {
         Input::Raw(bytes) => {
             let options = UNCHANGED;
             let _ = Checkpoint::from_bytes(&bytes).map(|checkpoint| restore(&checkpoint, options));
-            let _ = postcard::from_bytes::<Checkpoint>(&bytes).map(|checkpoint| restore(&checkpoint, options));
-            let _ = serde_json::from_slice::<Checkpoint>(&bytes).map(|checkpoint| restore(&checkpoint, options));
+            let _ = postcard::from_bytes::<Checkpoint>(&bytes)
+                .map(|checkpoint| restore(&checkpoint, options));
+            let _ = serde_json::from_slice::<Checkpoint>(&bytes)
+                .map(|checkpoint| restore(&checkpoint, options));
         }
         Input::Sealed(content, options) => {
-            let _ = Checkpoint::from_bytes(&sealed(&content)).map(|checkpoint| restore(&checkpoint, options));
+            let _ = Checkpoint::from_bytes(&sealed(&content))
+                .map(|checkpoint| restore(&checkpoint, options));
         }
         Input::Generated(content, changes, options) => {
             let content = content.repaired();
@@ -299,13 +306,19 @@ const ALWAYS_IN_RANGE: Duration = Duration::from_nanos(1 << 60);
 /// The tick of the restored manager.
 fn tick_of(checkpoint: &Checkpoint, options: RestoreOptions) -> Duration {
     let default = Duration::from_millis(1);
-    if options.same_tick { checkpoint.tick() } else { default }
+    if options.same_tick {
+        checkpoint.tick()
+    } else {
+        default
+    }
 }
 
 fn as_manager(checkpoint: &Checkpoint, options: RestoreOptions) {
     let clock = ManualClock::new();
     // Capped, so that the clock can still advance.
-    let now = options.now.map_or(checkpoint.now().as_nanos(), |now| now >> 1);
+    let now = options
+        .now
+        .map_or(checkpoint.now().as_nanos(), |now| now >> 1);
     clock.set(Timestamp::from_nanos(now.min(u64::MAX >> 1)));
     let mut builder = LockManager::builder().clock(clock.clone()).driver(false);
     if options.same_tick {
@@ -320,9 +333,14 @@ fn as_manager(checkpoint: &Checkpoint, options: RestoreOptions) {
         Ok(locks) => locks,
         Err(RestoreError::TooLong { .. }) => {
             // A manager can represent about 2^42 ticks and 2^64 ns from its creation.
-            let in_range = tick_of(checkpoint, options).saturating_mul(1 << 30).min(ALWAYS_IN_RANGE);
+            let in_range = tick_of(checkpoint, options)
+                .saturating_mul(1 << 30)
+                .min(ALWAYS_IN_RANGE);
             let mut left = checkpoint.leases().map(|saved| saved.remaining);
-            assert!(left.any(|left| left.saturating_add(grace) > in_range), "not too long");
+            assert!(
+                left.any(|left| left.saturating_add(grace) > in_range),
+                "not too long"
+            );
             return;
         }
         Err(RestoreError::Build(error)) => {
@@ -340,10 +358,16 @@ fn as_manager(checkpoint: &Checkpoint, options: RestoreOptions) {
         let least = saved.remaining.saturating_add(grace);
         // I3: rounded up to a tick, and no more.
         let rounded = least..least.saturating_add(tick);
-        assert!(rounded.contains(&holder.remaining), "{holder:?}, not {least:?}");
+        assert!(
+            rounded.contains(&holder.remaining),
+            "{holder:?}, not {least:?}"
+        );
     }
     if options.same_tick && grace.is_zero() {
-        let mut saved: Vec<_> = checkpoint.leases().map(|lease| (lease.key, lease.token)).collect();
+        let mut saved: Vec<_> = checkpoint
+            .leases()
+            .map(|lease| (lease.key, lease.token))
+            .collect();
         let mut again: Vec<_> = locks.iter().map(|lease| (lease.key, lease.token)).collect();
         saved.sort_unstable();
         again.sort_unstable();
@@ -426,5 +450,8 @@ fn as_replica(checkpoint: &Checkpoint, mut replica: Replica) {
             other.apply(command, now, index)
         );
     }
-    assert_eq!(replica.checkpoint().to_bytes(), other.checkpoint().to_bytes());
+    assert_eq!(
+        replica.checkpoint().to_bytes(),
+        other.checkpoint().to_bytes()
+    );
 }

@@ -28,7 +28,9 @@ mod stress;
 
 // One argument a line, of any bytes.
 fuzz_target!(|data: &[u8]| {
-    let lines = data.split(|&byte| byte == b'\n').filter(|_| !data.is_empty());
+    let lines = data
+        .split(|&byte| byte == b'\n')
+        .filter(|_| !data.is_empty());
     let arguments = lines.map(|line| OsString::from_vec(line.to_vec()));
     let program = OsString::from("tenure");
     match cli::read([program].into_iter().chain(arguments)) {
@@ -65,7 +67,10 @@ fn check(command: &cli::Command) {
             assert!((1..=1_000_000).contains(&args.rounds));
             assert!(args.seconds.is_none_or(|most| (1..=86_400).contains(&most)));
             check_shard(&args.shard);
-            assert_eq!(args.shard.reservation.needs_server(), args.shard.server.is_some());
+            assert_eq!(
+                args.shard.reservation.needs_server(),
+                args.shard.server.is_some()
+            );
         }
         cli::Command::CrashChild(shard) => check_shard(shard),
     }

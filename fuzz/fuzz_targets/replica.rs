@@ -114,7 +114,11 @@ impl Pair {
         self.index += 1;
         let now = Timestamp::from_nanos(self.time);
         let result = self.original.apply(command, now, self.index);
-        assert_eq!(result, self.restored.apply(command, now, self.index), "{command:?}");
+        assert_eq!(
+            result,
+            self.restored.apply(command, now, self.index),
+            "{command:?}"
+        );
         let result = result.expect("there is memory, and the index is the next");
         assert_round_trip(&result);
         if let Outcome::Granted { token, .. } = result {
@@ -211,7 +215,9 @@ impl Pair {
             Step::Repeat(back) => {
                 let index = self.original.last_applied().saturating_sub(u64::from(back));
                 let before = self.original.checkpoint();
-                let result = self.original.apply(&Command::Advance, Timestamp::MAX, index);
+                let result = self
+                    .original
+                    .apply(&Command::Advance, Timestamp::MAX, index);
                 let refused = ReplicaError::Applied {
                     log_index: index,
                     last_applied: before.last_applied().unwrap_or(0),

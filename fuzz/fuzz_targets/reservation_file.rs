@@ -174,7 +174,10 @@ impl World {
         let opened = options.open(&self.path);
         if self.file.is_some() {
             if !self.unlocked {
-                assert!(matches!(opened, Err(ReservationError::Held { .. })), "{opened:?}");
+                assert!(
+                    matches!(opened, Err(ReservationError::Held { .. })),
+                    "{opened:?}"
+                );
                 assert_eq!(self.stored(), before);
             }
             return;
@@ -186,7 +189,11 @@ impl World {
         match (opened, mark) {
             (Ok(file), Some(mark)) => {
                 let mark = mark.max(above);
-                assert_eq!(self.stored(), Some(line(mark)), "durable before it is relied on");
+                assert_eq!(
+                    self.stored(),
+                    Some(line(mark)),
+                    "durable before it is relied on"
+                );
                 self.file = Some((file, mark));
             }
             (Err(error @ ReservationError::Corrupt { .. }), None) => {
@@ -212,7 +219,11 @@ impl World {
             (Ok(block), Some(last)) if ours => {
                 assert_eq!((block.first().get(), block.last().get()), (*mark + 1, last));
                 *mark = last;
-                assert_eq!(self.stored(), Some(line(last)), "durable before it is handed out");
+                assert_eq!(
+                    self.stored(),
+                    Some(line(last)),
+                    "durable before it is handed out"
+                );
             }
             (Err(ReservationError::Exhausted { mark: said }), None) if ours => {
                 assert_eq!(said, *mark);

@@ -33,7 +33,10 @@ pub(crate) fn resume_each(locks: &LockManager) -> (Vec<Key>, Vec<Transaction<'_>
         }
         transactions.push(transaction);
     }
-    (all.iter().map(|snapshot| snapshot.key).collect(), transactions)
+    (
+        all.iter().map(|snapshot| snapshot.key).collect(),
+        transactions,
+    )
 }
 
 /// Releases all locks of spaces. A new lock on the same bounds then has a token above `highest` (I2).

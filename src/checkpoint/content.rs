@@ -136,11 +136,11 @@ impl Saved {
 
     /// Returns `true` if both are entries of the same lease.
     pub(crate) fn is_of(&self, other: &Self) -> bool {
-        self.place() == other.place()
+        self.name() == other.name()
     }
 
     /// Returns the key and the token, by which leases are sorted.
-    pub(crate) fn place(&self) -> (Key, u64) {
+    pub(crate) fn name(&self) -> (Key, u64) {
         (self.key, self.token)
     }
 }
@@ -190,7 +190,7 @@ impl Content {
             WITH_RANGES
         } else if !leases.iter().all(|lease| first(lease.mode)) {
             3
-        } else if leases.is_sorted_by(|one, next| one.place() < next.place()) {
+        } else if leases.is_sorted_by(|one, next| one.name() < next.name()) {
             FIRST_FORMAT
         } else {
             2
@@ -232,7 +232,7 @@ impl Content {
         }
         for pair in self.leases.windows(2) {
             let (lease, next) = (&pair[0], &pair[1]);
-            if lease.place() > next.place() || self.format == FIRST_FORMAT && lease.is_of(next) {
+            if lease.name() > next.name() || self.format == FIRST_FORMAT && lease.is_of(next) {
                 return Err(RestoreError::Order { key: next.key });
             }
             if lease.is_of(next) && (lease.owner != next.owner || next.entries != 1) {

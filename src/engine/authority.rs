@@ -6,7 +6,7 @@
 //! of it is granted. So a process that starts later gets a block above all tokens that were ever granted. The
 //! functions of this path, in order:
 //!
-//! 1. An engine with a reservation starts closed ([`AuthorityHandler::close_at_birth`]): it grants nothing.
+//! 1. An engine with a reservation starts closed ([`AuthorityHandler::start_closed`]): it grants nothing.
 //! 2. The keeper (`keeper.rs`) wins the *authority*, the right to grant the keys, and reserves a block.
 //! 3. [`AuthorityHandler::open_to_grants`] raises the table's tokens to that block, and begins the term.
 //! 4. When half of the block is granted, an operation calls `want_block` (`after_op.rs`). The keeper reserves

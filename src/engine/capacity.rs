@@ -152,11 +152,11 @@ impl Capacity {
         let leases = thread.counters.leases();
         let change = leases - thread.accounted.replace(leases);
         let reserved = std::mem::take(&mut thread.reserved);
-        thread.hands_on |= self.change(change - reserved);
+        thread.has_freed_slots |= self.change(change - reserved);
         if !thread.counters.loan.is_of_use() {
             self.lend(&thread.counters);
         }
-        thread.hands_on
+        thread.has_freed_slots
     }
 
     /// Gives the thread a new loan in place of its old one, if there are free slots and no waiters.

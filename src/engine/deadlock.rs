@@ -235,7 +235,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     #[inline]
     pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
         // No cycle leads to a waiter at the end of a queue, unless it has a lease.
-        let has_nothing = |work: &Work| work.core.is_none() && work.place.is_none();
+        let has_nothing = |work: &Work| work.core.is_none() && work.position.is_none();
         if !self.engine.detector.is_on() && waiter.request.work.as_ref().is_none_or(has_nothing) {
             return Ok(Entered::Waiting(waiter));
         }
@@ -304,7 +304,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         // If a transaction is at the end of a queue, other waiters can wait only for its locks.
         // With `deadlock_detection`, its owner's other leases count too.
         let work = waiter.request.work.as_ref();
-        let work = work.filter(|work| work.place.is_none() && !self.engine.detector.is_on());
+        let work = work.filter(|work| work.position.is_none() && !self.engine.detector.is_on());
         let is_awaited = || {
             let mut locks = waiter
                 .request

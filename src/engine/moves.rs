@@ -427,7 +427,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         let (transactions, sessions) = (engine.transactions(), engine.sessions());
         let leases = export.content.leases.iter();
         let permits = leases.filter(|lease| matches!(lease.mode, Mode::Permit { .. }));
-        let permits: Vec<_> = permits.map(Saved::place).collect();
+        let permits: Vec<_> = permits.map(Saved::name).collect();
         let join = |saved| {
             if journal.is_some() {
                 transactions.forget_uncommitted(saved, export);
@@ -531,7 +531,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         }
         // A lock that is missing or was transferred is lost.
         let may_have = |owner: u64, lock: &(Key, u64)| {
-            let lease = leases.binary_search_by_key(lock, Saved::place).ok();
+            let lease = leases.binary_search_by_key(lock, Saved::name).ok();
             let range = ranges.binary_search_by_key(lock, SavedRange::name).ok();
             lease.is_none_or(|at| {
                 leases[at].owner == owner || export.transferred.binary_search(lock).is_ok()
@@ -543,7 +543,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 .iter()
                 .all(|(lock, _)| may_have(saved.id.owner().0, lock))
         };
-        let is_leased = |lease| leases.binary_search_by_key(lease, Saved::place).is_ok();
+        let is_leased = |lease| leases.binary_search_by_key(lease, Saved::name).is_ok();
         if !export.holders.transactions.iter().all(is_held)
             || !export
                 .holders
@@ -557,12 +557,12 @@ impl<L: Layout> NodeHandler<'_, L> {
             ));
         }
         let is_numbered = |(lease, numbering): &(LockName, Numbering)| {
-            let first = leases.partition_point(|entry| entry.place() < *lease);
+            let first = leases.partition_point(|entry| entry.name() < *lease);
             numbering.fits(
                 lease.1,
                 leases[first..]
                     .iter()
-                    .take_while(|entry| entry.place() == *lease)
+                    .take_while(|entry| entry.name() == *lease)
                     .count(),
             )
         };

@@ -230,19 +230,19 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// A number that is the same only as long as no shard has changed.
     #[inline]
-    pub(crate) fn openings(self) -> u64 {
-        self.routes().map_or(0, |routes| routes.openings())
+    pub(crate) fn generation(self) -> u64 {
+        self.routes().map_or(0, |routes| routes.generation())
     }
 
     /// Runs a holder's operation, which may be repeated. `None` if the key's shard is exported: then only its copy has changed.
     #[inline]
     pub(crate) fn for_holder<T>(self, key: Key, operation: impl Fn() -> T) -> Option<T> {
         loop {
-            let (before, result) = (self.openings(), operation());
+            let (before, result) = (self.generation(), operation());
             if self.is_exported(key) {
                 return None;
             }
-            if self.openings() == before {
+            if self.generation() == before {
                 return Some(result);
             }
         }
@@ -287,14 +287,14 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         operation: impl Fn() -> Result<T, E>,
     ) -> Result<T, E> {
         loop {
-            let (before, result) = (self.openings(), operation());
+            let (before, result) = (self.generation(), operation());
             // A lease that was found keeps its name.
             let _pin = result
                 .is_err()
                 .then(|| self.pin_or_refuse(key, named))
                 .transpose()?;
             self.refusal(key).map_or(Ok(()), Err)?;
-            if self.openings() == before {
+            if self.generation() == before {
                 return result;
             }
         }

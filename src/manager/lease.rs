@@ -80,7 +80,7 @@ pub struct Lease<'m> {
     // The lease as this guard last saw it. These three values may be out of date, and two renewals
     // at the same time may leave values of both. That is harmless: a deadline is at worst too
     // early, and an old state only costs a second lookup.
-    place: AtomicU64,
+    location: AtomicU64,
     state: AtomicU64,
     /// In ticks.
     deadline: AtomicU64,
@@ -118,7 +118,7 @@ impl<'m> Lease<'m> {
             key: [key.as_raw() as u64, (key.as_raw() >> 64) as u64],
             token: acquired.token,
             owner,
-            place: AtomicU64::new(acquired.handle.place),
+            location: AtomicU64::new(acquired.handle.location),
             state: AtomicU64::new(acquired.handle.state),
             deadline: AtomicU64::new(acquired.deadline),
         }
@@ -263,7 +263,7 @@ impl<'m> Lease<'m> {
     #[inline]
     fn handle(&self) -> Handle {
         Handle {
-            place: self.place.load(Ordering::Acquire),
+            location: self.location.load(Ordering::Acquire),
             state: self.state.load(Ordering::Relaxed),
         }
     }
@@ -273,7 +273,7 @@ impl<'m> Lease<'m> {
     fn note(&self, (deadline, handle): (u64, Handle)) -> u64 {
         // Release pairs with the acquire in `handle`: the memory of the cell may be new to the
         // thread that reads it next.
-        self.place.store(handle.place, Ordering::Release);
+        self.location.store(handle.location, Ordering::Release);
         self.state.store(handle.state, Ordering::Relaxed);
         self.deadline.store(deadline, Ordering::Relaxed);
         deadline
@@ -393,7 +393,7 @@ impl<'m> Lease<'m> {
     #[inline(always)]
     fn end(&mut self) -> Result<(), ReleaseError> {
         let handle = Handle {
-            place: *self.place.get_mut(),
+            location: *self.location.get_mut(),
             state: *self.state.get_mut(),
         };
         let deadline = *self.deadline.get_mut();
@@ -555,7 +555,7 @@ impl<'m> Lease<'m> {
             key: self.key,
             token: self.token,
             owner: self.owner,
-            place: AtomicU64::new(*self.place.get_mut()),
+            location: AtomicU64::new(*self.location.get_mut()),
             state: AtomicU64::new(*self.state.get_mut()),
             deadline: AtomicU64::new(*self.deadline.get_mut()),
         };

@@ -81,7 +81,7 @@ impl LockManager {
     /// Installs the reservation. The manager is built even if another one has the authority; every
     /// other error is returned.
     pub(crate) fn keep(&self, keeper: Keeper) -> Result<(), BuildError> {
-        if !self.engine.authority().close_at_birth() {
+        if !self.engine.authority().start_closed() {
             return Err(BuildError::OutOfMemory);
         }
         self.engine.authority.install(keeper);

@@ -122,7 +122,7 @@ impl Export {
         out.number(epochs.0);
         out.number(epochs.1);
         out.list(&content.leases, |out, entry| {
-            out.entry(entry, transferred.binary_search(&entry.place()).is_ok());
+            out.entry(entry, transferred.binary_search(&entry.name()).is_ok());
         });
         out.list(&content.kept, |out, kept| {
             out.key(kept.key);
@@ -322,9 +322,9 @@ impl Reader<'_> {
             let (entry, was_transferred) = self.entry()?;
             if leases.last().is_some_and(|last| last.is_of(&entry)) {
                 // All entries of a lease have to agree.
-                (was_transferred == (transferred.last() == Some(&entry.place()))).then_some(())?;
+                (was_transferred == (transferred.last() == Some(&entry.name()))).then_some(())?;
             } else if was_transferred {
-                transferred.push(entry.place());
+                transferred.push(entry.name());
             }
             leases.push(entry);
         }

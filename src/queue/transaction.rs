@@ -135,7 +135,7 @@ pub(crate) struct Work {
     pub(crate) locks: usize,
     /// The number of its last waiter, if it has given up that wait for the same lock. The new
     /// waiter gets that position in the queue.
-    pub(crate) place: Option<u64>,
+    pub(crate) position: Option<u64>,
     /// The lock is a position or a range of a space.
     pub(crate) is_in_space: bool,
 }

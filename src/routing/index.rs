@@ -1,7 +1,7 @@
 //! The gates of ranges, in a form that a grant reads without a lock.
 //!
 //! An *index* is a copy of the map's bounds and gates that never changes. It has the number of
-//! [`openings`](Routes::openings) that it was made at. Each thread keeps the index that it used last.
+//! [`generation`](Routes::generation) that it was made at. Each thread keeps the index that it used last.
 //!
 //! A change of the map raises that number *first*, under the write lock. An index is made under the read lock. A grant
 //! loads the number where it would load the gate of a slot (rule N). Both accesses are sequentially consistent:
@@ -24,7 +24,7 @@ const WORD: usize = size_of::<u64>();
 /// The bounds of all spans in their order, and the gates between them.
 #[derive(Debug)]
 struct Index {
-    openings: u64,
+    generation: u64,
     /// The fast path of a grant may use it: there are no common words, and the grant has no key to note.
     is_fast: bool,
     /// The first words, as far as all bounds have the same.
@@ -64,7 +64,7 @@ fn word(bytes: &[u8], number: usize) -> u64 {
 }
 
 impl Index {
-    fn new(map: &ShardMap, openings: u64, notes_keys: bool) -> Self {
+    fn new(map: &ShardMap, generation: u64, notes_keys: bool) -> Self {
         let (mut bounds, mut gates) = (Vec::<Box<[u8]>>::new(), vec![Gate::UNKNOWN]);
         for record in map.iter() {
             let (start, end) = (record.span.start(), record.span.end());
@@ -94,7 +94,7 @@ impl Index {
             Some(leaves.get(rank - 1)?.0)
         };
         Self {
-            openings,
+            generation,
             is_fast: common.is_empty() && !notes_keys,
             common,
             tree: (0..size)
@@ -159,7 +159,7 @@ impl Routes {
     pub(crate) fn indexed_gate_fast(&self, last: &LastIndex, key: Key) -> Option<Gate> {
         let (number, last) = (u64::try_from(key.as_raw()).ok()?, last.0.try_borrow().ok()?);
         let index = last.as_ref()?;
-        if index.openings != self.openings() || !index.is_fast {
+        if index.generation != self.generation() || !index.is_fast {
             return None;
         }
         index.gate_fast(number)
@@ -169,7 +169,7 @@ impl Routes {
     #[inline(always)]
     pub(crate) fn gate_at(&self, last: &LastIndex, position: &[u8]) -> Gate {
         if let Some(index) = &*last.0.borrow()
-            && index.openings == self.openings()
+            && index.generation == self.generation()
         {
             return index.gate(position);
         }
@@ -183,7 +183,7 @@ impl Routes {
     fn renew_index(&self, last: &LastIndex) {
         let (map, shared) = (self.map(), &self.index);
         if shared.searches.fetch_add(1, Ordering::Relaxed) == map.len() / 2 {
-            let index = Arc::new(Index::new(&map, self.openings(), self.indexes_shards));
+            let index = Arc::new(Index::new(&map, self.generation(), self.indexes_shards));
             *shared.newest.lock() = Some(index);
         }
         let newest = shared.newest.lock().clone();

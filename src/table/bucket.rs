@@ -54,7 +54,7 @@ pub(crate) const NORMAL: u32 = 4 << FLAG_SHIFT;
 const CLEAR: u32 = 5 << FLAG_SHIFT;
 const ALONE: u32 = 6 << FLAG_SHIFT;
 
-/// The beginning of a chain: the lower half of a bucket's word, of a cell's link, and of a handle's `place`.
+/// The beginning of a chain: the lower half of a bucket's word, of a cell's link, and of a handle's `location`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head(pub(super) u32);
 

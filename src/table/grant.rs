@@ -547,7 +547,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The live lease that conflicts with `ask`, if there is one. Ends those that are over.
-    pub(crate) fn in_the_way(&self, local: &mut Local, ask: &Ask) -> Option<Contents> {
+    pub(crate) fn conflicting_lease(&self, local: &mut Local, ask: &Ask) -> Option<Contents> {
         match self.find_opening(local, ask) {
             Err(Refused::Held(held)) => Some(held),
             _ => None,

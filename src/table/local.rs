@@ -266,7 +266,7 @@ pub(crate) struct LeaseEnd {
     /// When it was granted, if that is reported.
     pub(crate) granted: u64,
     /// The observers of the manager have been notified.
-    pub(crate) told: bool,
+    pub(crate) is_emitted: bool,
 }
 
 impl LeaseEnd {
@@ -288,7 +288,7 @@ impl LeaseEnd {
             mode,
             loss,
             granted: UNKNOWN_TIME,
-            told: false,
+            is_emitted: false,
         }
     }
 
@@ -345,7 +345,7 @@ pub(crate) struct Local {
     /// queue, so its next waiters get them.
     pub(crate) vacated: i64,
     /// Capacity slots have become free, and have to go to the acquisitions that wait for one.
-    pub(crate) hands_on: bool,
+    pub(crate) has_freed_slots: bool,
     /// Cells went back to the table, which may have to shrink.
     pub(crate) spilled: bool,
     /// This thread has started a resize.
@@ -417,7 +417,7 @@ impl Local {
             accounted: Cell::new(0),
             reserved: 0,
             vacated: 0,
-            hands_on: false,
+            has_freed_slots: false,
             spilled: false,
             resized: false,
             wants_block: false,

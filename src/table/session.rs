@@ -30,7 +30,7 @@ use crate::types::{Key, Mode, ModeBits};
 /// The cell's owner word is
 /// `[number of the session : 40 | index in its list : 21 | kind of the mode : 3]`.
 const KIND_BITS: u32 = 3;
-const PLACE_BITS: u32 = 21;
+const SLOT_BITS: u32 = 21;
 
 /// The session that a lease belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,27 +38,27 @@ pub(crate) struct InSession {
     /// The number of the session.
     pub(crate) session: u64,
     /// The lease's index in the session's list of leases.
-    pub(crate) place: u32,
+    pub(crate) slot: u32,
 }
 
 impl InSession {
     /// `None` if the numbers are too high for a cell.
     #[inline]
-    pub(crate) fn new(session: u64, place: u32) -> Option<Self> {
-        let fits = session < 1 << (u64::BITS - PLACE_BITS - KIND_BITS) && place < 1 << PLACE_BITS;
-        fits.then_some(Self { session, place })
+    pub(crate) fn new(session: u64, slot: u32) -> Option<Self> {
+        let fits = session < 1 << (u64::BITS - SLOT_BITS - KIND_BITS) && slot < 1 << SLOT_BITS;
+        fits.then_some(Self { session, slot })
     }
 
     #[inline]
     fn word(self, mode: Mode) -> u64 {
-        (self.session << PLACE_BITS | u64::from(self.place)) << KIND_BITS | mode.kind()
+        (self.session << SLOT_BITS | u64::from(self.slot)) << KIND_BITS | mode.kind()
     }
 
     #[inline]
     fn of_word(word: u64) -> Self {
         Self {
-            session: word >> (PLACE_BITS + KIND_BITS),
-            place: (word >> KIND_BITS) as u32 & ((1 << PLACE_BITS) - 1),
+            session: word >> (SLOT_BITS + KIND_BITS),
+            slot: (word >> KIND_BITS) as u32 & ((1 << SLOT_BITS) - 1),
         }
     }
 }
@@ -78,9 +78,9 @@ pub(crate) struct SessionLease<L: Layout> {
 impl Handle {
     /// The same, of a lease in that mode that lasts as long as a session.
     fn in_session<L: Layout>(self, mode: Mode) -> Self {
-        let place = self.place & ((1 << PERMITS_SHIFT) - 1) | mode.kind() << PERMITS_SHIFT;
+        let location = self.location & ((1 << PERMITS_SHIFT) - 1) | mode.kind() << PERMITS_SHIFT;
         let state = self.state::<L>().with_tag(GUARDED_SESSION).0;
-        Self { place, state }
+        Self { location, state }
     }
 
     /// Whether the table may hold the lease for a session. (A guard stores its two words one after the other, so this is
@@ -91,7 +91,7 @@ impl Handle {
     }
 
     pub(super) fn session_mode(self) -> Mode {
-        ModeBits::new(self.place >> PERMITS_SHIFT, 0).get()
+        ModeBits::new(self.slot >> PERMITS_SHIFT, 0).get()
     }
 }
 

@@ -131,7 +131,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Shuts a table that no thread has seen yet. False if there is no memory for it.
-    pub(crate) fn shut_at_birth(&self) -> bool {
+    pub(crate) fn start_shut(&self) -> bool {
         self.token_limit.set(0, 0);
         let newest = self.newest();
         let shut = Array::first::<L>(newest.len(), newest.base, (0, true));

@@ -28,9 +28,9 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
 
     /// Closes an engine that no other thread has seen yet: it grants nothing until it opens. False if there
     /// is no memory for that.
-    pub(crate) fn close_at_birth(self) -> bool {
+    pub(crate) fn start_closed(self) -> bool {
         self.engine.time.begin_term(0);
-        self.engine.table.shut_at_birth()
+        self.engine.table.start_shut()
     }
 
     /// Stops all grants until the engine opens again. False if there was no memory to shut the table: then a

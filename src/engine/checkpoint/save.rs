@@ -158,7 +158,7 @@ impl<'e, L: Layout> Saver<'e, L> {
 
     pub(in crate::engine) fn finish(mut self) -> Content {
         // A stable sort, which keeps the entries of a lease in their order.
-        self.leases.sort_by_key(Saved::place);
+        self.leases.sort_by_key(Saved::name);
         self.kept.sort_unstable_by_key(|kept| kept.key);
         Content::of_leases(self.leases, self.kept, self.ranges)
     }

@@ -52,7 +52,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         let is_back = request
             .work
             .as_ref()
-            .is_some_and(|work| work.place.is_some());
+            .is_some_and(|work| work.position.is_some());
         if is_back || request.upgrade.is_some() {
             let behind = if request.is_in_space() {
                 self.engine.spaces().behind(waiter)

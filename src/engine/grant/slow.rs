@@ -154,7 +154,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 .map_err(Denied::Other)?;
             // Ends the key's own leases if they have expired, which frees slots.
             let held = self.engine.with(now, |thread| {
-                let held = self.engine.table.in_the_way(thread, ask);
+                let held = self.engine.table.conflicting_lease(thread, ask);
                 let marked = held.is_none()
                     && (self.engine.table.has_mark(thread, ask.key, ask.hash)
                         || self.engine.table.check_admissible(thread, ask)

@@ -60,7 +60,7 @@ impl<L: Layout> Engine<L> {
         ttl: Duration,
     ) -> Option<u64> {
         let (routes, time) = (self.table.routes.as_ref()?, &self.time);
-        let (now, openings) = (time.now(), routes.openings());
+        let (now, generation) = (time.now(), routes.generation());
         if !time.grants_all(now) || time.has_shard_terms() {
             return None;
         }
@@ -81,7 +81,7 @@ impl<L: Layout> Engine<L> {
             },
         )?;
         // An export raises this number, and then reads the leases. So it has the new deadline, or the caller renews again.
-        (routes.openings() == openings).then_some(deadline.min(safe))
+        (routes.generation() == generation).then_some(deadline.min(safe))
     }
 
     /// Releases by token, if that is simple. If this returns false, `release_by_key`

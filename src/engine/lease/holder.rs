@@ -74,7 +74,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     ) -> Result<(), ReleaseFailure> {
         let (engine, shards) = (self.engine, self.engine.shards());
         loop {
-            let before = shards.openings();
+            let before = shards.generation();
             if shards.is_exported(key) {
                 // Without a courier, the holder can't try again after a thaw.
                 if !engine.forward().is_on() {
@@ -85,7 +85,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
             let has_lapsed = engine.terms().has_lapsed(key);
             match release() {
                 Ok(()) if has_lapsed => return Err(ReleaseFailure::Lapsed),
-                Err(_) if shards.openings() != before => {}
+                Err(_) if shards.generation() != before => {}
                 released => return released.map_err(ReleaseFailure::Ended),
             }
         }

@@ -183,7 +183,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
 
     /// Emits the end of a plain lease, unless that was done before.
     pub(in crate::engine) fn emit_end(self, thread: &mut ThreadState, end: &mut LeaseEnd) {
-        if thread.observed && !end.told {
+        if thread.observed && !end.is_emitted {
             let contents = Contents {
                 key: end.key,
                 token: end.token,
@@ -197,7 +197,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
             };
             self.emit_slow(thread, &change);
         }
-        end.told = true;
+        end.is_emitted = true;
     }
 
     /// Emits the ends of the plain leases that this operation has ended so far.
@@ -212,7 +212,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         let mut lease_ends = std::mem::take(&mut thread.lease_ends);
         // Ends that were emitted already come first. The search starts behind them: when many leases are due at
         // once, there are many ends, and this is called for each.
-        let emitted = lease_ends.iter().rposition(|end| end.told);
+        let emitted = lease_ends.iter().rposition(|end| end.is_emitted);
         for end in &mut lease_ends[emitted.map_or(0, |last| last + 1)..] {
             self.emit_end(thread, end);
         }

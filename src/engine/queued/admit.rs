@@ -125,7 +125,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             // Now, because a lease that is granted must not fail later because there is no timer.
             if let Err(cause) = self.need_timer() {
                 // A caller that would not get the key anyway gets that refusal, or waits.
-                let is_held = base.table.in_the_way(self.thread, &ask).is_some();
+                let is_held = base.table.conflicting_lease(self.thread, &ask).is_some();
                 return Err(if is_held {
                     self.busy(request, now)
                 } else {
@@ -188,11 +188,14 @@ impl<L: Layout> LockedQueue<'_, L> {
             if base.capacity.take_for_new(thread) {
                 return Ok(false);
             }
-            return Err(base.table.in_the_way(thread, ask).map_or(no_slot, held));
+            return Err(base
+                .table
+                .conflicting_lease(thread, ask)
+                .map_or(no_slot, held));
         };
         // While the key is held, its next waiter waits for the end of that lease, and does not join
         // the capacity queue.
-        if let Some(lease) = base.table.in_the_way(thread, ask) {
+        if let Some(lease) = base.table.conflicting_lease(thread, ask) {
             return Err(held(lease));
         }
         let (key, hash) = (self.key, self.hash);

@@ -291,7 +291,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let is_back = request
             .work
             .as_ref()
-            .is_some_and(|work| work.place.is_some());
+            .is_some_and(|work| work.position.is_some());
         if wants || is_back || marked == Marked::Ended {
             self.serve();
         }

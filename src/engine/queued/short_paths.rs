@@ -202,7 +202,11 @@ impl<L: Layout> LockedKey<'_, L> {
             ..plain.ask(self.hash, 0, first)
         };
         !matches!(first, Mode::Permit { .. })
-            && self.base.table.in_the_way(self.thread, &ask).is_some()
+            && self
+                .base
+                .table
+                .conflicting_lease(self.thread, &ask)
+                .is_some()
     }
 
     /// [`QueueHandler::release_light`] within another operation.

@@ -54,7 +54,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return;
         }
         // Set until this is done: if a panic comes, the thread goes on with it while it unwinds.
-        thread.hands_on = true;
+        thread.has_freed_slots = true;
         let mut served = None;
         while let Some((number, WantedKey { key, hash })) = capacity.next() {
             let mut locked = self.lock(thread, key, hash);
@@ -82,7 +82,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             capacity.account(thread);
         }
-        thread.hands_on = false;
+        thread.has_freed_slots = false;
     }
 
     /// Serves the queues that wait for the authority or for tokens, in the order in which their waiters arrived.

@@ -338,7 +338,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let slot = list.take_slot()?;
         let name = InSession {
             session: number,
-            place: slot,
+            slot,
         };
         let record = &mut list.records[slot as usize];
         (record.kind, record.due, record.owner) = (Kind::Unfinished, due, plain.owner);
@@ -346,7 +346,10 @@ impl<L: Layout> SessionHandler<'_, L> {
             let (key, hash) = (*key, engine.table.hash(*key));
             // Before the grant: if a panic interrupts that, the timer finds its cell.
             let at = record.leases.len();
-            let handle = Handle { place: 0, state: 0 };
+            let handle = Handle {
+                location: 0,
+                state: 0,
+            };
             record.leases.push(InTable {
                 key,
                 hash,
@@ -429,7 +432,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                 },
             leases,
             ..
-        }) = list.records.get(name.place as usize)
+        }) = list.records.get(name.slot as usize)
         else {
             return false;
         };
@@ -439,7 +442,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             && (options.lock_delay.is_zero() || !std::thread::panicking());
         if releases {
             self.end_unread(thread, &leases[0]);
-            list.free_slot(name.place);
+            list.free_slot(name.slot);
         }
         releases
     }
@@ -451,14 +454,14 @@ impl<L: Layout> SessionHandler<'_, L> {
             return false;
         };
         let mut list = engine.sessions.deferred.lock(set.session);
-        let record = &mut list.records[set.place as usize];
+        let record = &mut list.records[set.slot as usize];
         let is_live = |deadline| engine.time.is_before(now, deadline);
         let releases = record.deadline().is_some_and(is_live) && engine.time.vouches_for_all(now);
         if releases {
             for lease in &record.leases {
                 self.end_unread(&mut state, lease);
             }
-            list.free_slot(set.place);
+            list.free_slot(set.slot);
         }
         drop(list);
         engine.finish(state, now);
@@ -468,20 +471,20 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Frees the record of a set whose session has ended.
     pub(crate) fn forget_set(self, set: InSession) {
         let mut list = self.engine.sessions.deferred.lock(set.session);
-        list.free_slot(set.place);
+        list.free_slot(set.slot);
     }
 
     /// The deadline of a set that has no session.
     pub(crate) fn deadline_of_set(self, set: InSession) -> Option<u64> {
         let list = self.engine.sessions.deferred.lock(set.session);
-        list.records[set.place as usize].deadline()
+        list.records[set.slot as usize].deadline()
     }
 
     /// The deadline of a lease with options. It counts only if the lease is still in its cell
     /// afterwards.
     pub(super) fn deadline_with_options(self, name: InSession, lease: (Key, u64)) -> Option<u64> {
         let mut list = self.engine.sessions.deferred.lock(name.session);
-        list.find(name.place, lease)?.0.deadline()
+        list.find(name.slot, lease)?.0.deadline()
     }
 
     /// The session of a set, which the caller has not ended.
@@ -490,7 +493,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let session = self
             .engine
             .sessions
-            .session_of(self.engine, &mut list.records[set.place as usize]);
+            .session_of(self.engine, &mut list.records[set.slot as usize]);
         session.expect("only its guard frees the record of a set")
     }
 
@@ -523,10 +526,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             if leases.iter().all(is_timed) {
                 let session = number;
                 self.engine.sessions.forget_options(
-                    InSession {
-                        session,
-                        place: slot,
-                    },
+                    InSession { session, slot },
                     (leases[0].key, leases[0].token),
                 );
             }
@@ -556,7 +556,7 @@ impl Sessions {
         (key, token): (Key, u64),
     ) -> Option<Recorded> {
         let mut list = self.deferred.lock(name.session);
-        let (record, at) = list.find(name.place, (key, token))?;
+        let (record, at) = list.find(name.slot, (key, token))?;
         if let Kind::WithOptions {
             ttl,
             deadline,
@@ -581,9 +581,9 @@ impl Sessions {
     /// Frees the record of a lease that a queue with a timer has taken over, or that has ended.
     pub(in crate::engine) fn forget_options(&self, name: InSession, lease: (Key, u64)) {
         let mut list = self.deferred.lock(name.session);
-        let found = list.find(name.place, lease);
+        let found = list.find(name.slot, lease);
         if found.is_some_and(|found| !matches!(found.0.kind, Kind::Set { .. })) {
-            list.free_slot(name.place);
+            list.free_slot(name.slot);
         }
     }
 

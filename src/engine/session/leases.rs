@@ -189,7 +189,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             let live = self.engine.time.is_before(now, session.until_if_whole());
             let ended = live && self.engine.table.end_by_handle(local, handle, key, hash);
             if ended {
-                session.book.lock().in_table.remove(holder.place, token);
+                session.book.lock().in_table.remove(holder.slot, token);
             }
             ended
         });
@@ -216,7 +216,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             self.remember(thread, holder.session);
             let mut book = thread.session.as_ref()?.book.lock();
             book.in_table
-                .unguard(holder.place, (key, token))
+                .unguard(holder.slot, (key, token))
                 .then_some(())
         });
         noted.is_some()
@@ -284,10 +284,7 @@ impl Sessions {
         key: Key,
         lease: &SessionLease<L>,
     ) -> Option<(Backing, Holder)> {
-        let InSession {
-            session,
-            place: slot,
-        } = lease.holder;
+        let InSession { session, slot } = lease.holder;
         let (session, slot) = if is_list(session) {
             match self.recorded(base, lease.holder, (key, lease.token))? {
                 Recorded::WithOptions(holder) => return Some((Backing::Record, *holder)),

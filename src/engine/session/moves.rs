@@ -64,12 +64,12 @@ impl SessionCore {
             let is_exported = |lease: &LockName| {
                 content
                     .leases
-                    .binary_search_by_key(lease, Saved::place)
+                    .binary_search_by_key(lease, Saved::name)
                     .is_ok()
             };
             return moved.iter().copied().filter(is_exported).collect();
         }
-        let exported = content.by_lease().map(|entries| entries[0].place());
+        let exported = content.by_lease().map(|entries| entries[0].name());
         exported.filter(|lease| moved.contains(lease)).collect()
     }
 

@@ -161,7 +161,7 @@ fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
         let held = world.locks.try_acquire(KEY, 1, LONG).expect("free");
         let held = held.into_owned();
         let mut first = Box::pin(world.locks.acquire(OTHER, 2, LONG).into_owned());
-        assert!(poll(&mut first).is_none(), "there is no place");
+        assert!(poll(&mut first).is_none(), "there is no slot");
         let served = Arc::new(PlainBool::new(false));
         let waiter = world.spawn({
             let served = Arc::clone(&served);

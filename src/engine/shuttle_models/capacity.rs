@@ -15,7 +15,7 @@ fn wait_for_slot(world: &World, key: u64) {
     let lease = world.locks.acquire(key, key, LONG).wait();
     world
         .visits
-        .work_beside(lease.expect("every waiter is given a place"));
+        .work_beside(lease.expect("every waiter is given a slot"));
 }
 
 /// Holders of one key that share it take a slot each, beside that of another key.
@@ -30,7 +30,7 @@ fn shuttle_sharers_take_a_slot_each() {
         let out = Arc::new(Plain::new(1));
         let permits = toss();
         let work = |acquire: Acquire<'_>, out: &Plain| {
-            let lease = acquire.wait().expect("every waiter is given a place");
+            let lease = acquire.wait().expect("every waiter is given a slot");
             let others = out.fetch_add(1, PlainOrdering::SeqCst);
             assert!(others < 2, "I9: {others} other leases are out");
             assert!(lease.is_live(), "I3");
@@ -75,7 +75,7 @@ fn shuttle_a_lease_keeps_its_slot_on_its_way_to_the_queue() {
         let lease = poll(&mut first).expect("its turn").expect("granted");
         let enters = world.spawn(|world| {
             let again = world.locks.acquire(KEY, 10, LONG).reentrant();
-            let again = again.try_now().expect("it needs no place");
+            let again = again.try_now().expect("it needs no slot");
             assert_eq!(again.release(), Ok(()));
         });
         let [second, third] = [world.neighbour(), OTHER];
@@ -117,7 +117,7 @@ fn shuttle_a_waiter_that_leaves_the_capacity_queue_passes_its_slot_on() {
     check(|| {
         let (world, held) = full();
         let mut leaver = Box::pin(world.locks.acquire(OTHER, 2, LONG).into_owned());
-        assert!(poll(&mut leaver).is_none(), "there is no place");
+        assert!(poll(&mut leaver).is_none(), "there is no slot");
         let leaver = thread::spawn(|| drop(leaver));
         let waiter = world.spawn(|world| wait_for_slot(world, OTHER + 1));
         let passer = world.spawn(|world| match world.locks.try_acquire(OTHER + 2, 4, LONG) {
@@ -145,7 +145,7 @@ fn shuttle_the_capacity_queue_is_served_in_order() {
         let waiters: [_; 2] = std::array::from_fn(|index| {
             let key = OTHER + index as u64;
             let mut acquire = Box::pin(world.locks.acquire(key, key, LONG).into_owned());
-            assert!(poll(&mut acquire).is_none(), "there is no place");
+            assert!(poll(&mut acquire).is_none(), "there is no slot");
             let served = Arc::clone(&served);
             world.spawn(move |world| {
                 let lease = shuttle::future::block_on(acquire).expect("its turn");

@@ -111,8 +111,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.enter_shard(&ask.interval)?;
         let (table, mut ask) = (&self.state.table, ask.clone());
         ask.passes = table.has_to_pass(&ask, own.clone());
-        let place = request.work.as_ref().and_then(|work| work.place);
-        if table.admits(&ask, place.unwrap_or(u64::MAX)) {
+        let position = request.work.as_ref().and_then(|work| work.position);
+        if table.admits(&ask, position.unwrap_or(u64::MAX)) {
             match self.grant(request, &ask) {
                 Err(AcquireError::AuthorityLost) if waits_for_authority => self.stall(),
                 Err(AcquireError::TokensNotReserved { .. }) if *may_wait => self.stall(),

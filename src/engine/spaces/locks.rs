@@ -329,9 +329,9 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         loop {
             // A shard opens without the lock of the space. Gates and marks from before and after that make a lock look lost.
-            let before = self.base.shards().openings();
+            let before = self.base.shards().generation();
             let owned = self.owned_now(name, in_part);
-            if owned.is_ok() || self.base.shards().openings() == before {
+            if owned.is_ok() || self.base.shards().generation() == before {
                 return owned;
             }
         }

@@ -73,7 +73,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     ) -> Vec<SavedTransaction> {
         let mut by_owner = BTreeMap::<u64, Vec<LockName>>::new();
         for lease in content.by_lease().map(|entries| &entries[0]) {
-            by_owner.entry(lease.owner).or_default().push(lease.place());
+            by_owner.entry(lease.owner).or_default().push(lease.name());
         }
         let parts = self.engine.transactions.parts.touching(span).into_values();
         let mut cores: BTreeMap<u64, _> = parts.map(|core| (core.id, (core, true))).collect();

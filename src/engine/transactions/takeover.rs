@@ -30,7 +30,7 @@ use crate::types::OwnerId;
 impl Exported {
     fn has(&self, lock: LockName) -> bool {
         let (leases, ranges) = (&self.content.leases, &self.content.ranges);
-        leases.binary_search_by_key(&lock, Saved::place).is_ok()
+        leases.binary_search_by_key(&lock, Saved::name).is_ok()
             || ranges.binary_search_by_key(&lock, SavedRange::name).is_ok()
     }
 }

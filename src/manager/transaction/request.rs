@@ -602,7 +602,7 @@ impl<'t> LockRequest<'t> {
             },
             age: state.rare.as_ref().map(|rare| rare.age).unwrap_or_default(),
             locks,
-            place: given_up
+            position: given_up
                 .filter(|&(waited_for, _)| waited_for == key)
                 .map(|(_, number)| number),
             is_in_space,

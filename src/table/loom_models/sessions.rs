@@ -6,7 +6,7 @@ use crate::table::InSession;
 
 const HOLDER: InSession = InSession {
     session: 5,
-    place: 3,
+    slot: 3,
 };
 
 impl Worker {
