@@ -91,7 +91,7 @@ impl Handle {
     }
 
     pub(super) fn session_mode(self) -> Mode {
-        ModeBits::new(self.slot >> PERMITS_SHIFT, 0).get()
+        ModeBits::new(self.location >> PERMITS_SHIFT, 0).get()
     }
 }
 
