@@ -366,7 +366,7 @@ fn a_handle_does_not_release_the_lease_of_another_bucket_in_place() {
     let mut bench = Bench::new(64);
     let Granted { handle, token, .. } = bench.grant(1, 10);
     let elsewhere = Handle {
-        place: handle.place ^ 1 << 32,
+        location: handle.location ^ 1 << 32,
         ..handle
     };
     let Bench { table, local } = &mut bench;
