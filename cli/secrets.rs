@@ -48,7 +48,7 @@ pub(crate) fn redact_error(mut error: clap::Error, arguments: &[OsString]) -> cl
 
 /// The first word of an unknown argument. A flag and its value may have been passed as one.
 fn redact_argument(text: &str) -> String {
-    let mut parts = text.split_inclusive(|it: char| !it.is_alphanumeric() && !"-_".contains(it));
+    let mut parts = text.split_inclusive(|character: char| !character.is_alphanumeric() && !"-_".contains(character));
     let first = parts.next().unwrap_or_default();
     format!("{first}{}", parts.next().map_or("", |_| HIDDEN))
 }
@@ -74,7 +74,7 @@ pub(crate) fn read(path: &std::path::Path) -> std::io::Result<String> {
     const MAX_BYTES: u64 = 16 << 20;
     let mut bytes = vec![];
     let file = std::fs::File::open(path);
-    let read = file.and_then(|it| it.take(MAX_BYTES).read_to_end(&mut bytes));
+    let read = file.and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes));
     match read.map_err(|error| Error::other(format!("can't read the file: {error}")))? as u64 {
         MAX_BYTES => Err(Error::other(
             "the file is too large: name that of the secret",

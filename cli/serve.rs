@@ -43,7 +43,7 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
         let text = options.explain(&error);
         if error
             .option()
-            .is_some_and(|it| CHECKED_BY_SERVER.contains(&it))
+            .is_some_and(|option| CHECKED_BY_SERVER.contains(&option))
         {
             exit_as_invalid(&text);
         }
@@ -108,7 +108,7 @@ fn raise_descriptor_limit() {
         let _ = setrlimit(
             Resource::Nofile,
             Rlimit {
-                current: maximum.or(current.map(|it| it.max(10_240))),
+                current: maximum.or(current.map(|current| current.max(10_240))),
                 maximum,
             },
         );

@@ -172,7 +172,7 @@ impl Client {
 
     /// Returns the index of the endpoint.
     fn learn(&mut self, endpoint: Endpoint) -> usize {
-        let known = self.endpoints.iter().position(|it| *it == endpoint);
+        let known = self.endpoints.iter().position(|known| *known == endpoint);
         known.unwrap_or_else(|| {
             self.endpoints.push(endpoint);
             self.endpoints.len() - 1

@@ -53,7 +53,7 @@ fn check_socket(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::FileTypeExt;
 
     socket2::SockAddr::unix(path)?;
-    if fs::symlink_metadata(path).is_ok_and(|it| !it.file_type().is_socket()) {
+    if fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.file_type().is_socket()) {
         return Err(io::Error::other("it exists, and is no socket"));
     }
     let path = std::path::absolute(path)?;
@@ -63,7 +63,7 @@ fn check_socket(path: &Path) -> io::Result<()> {
 /// A start creates the directories that are missing.
 fn check_data(path: &Path) -> Result<(), ServerError> {
     let path = std::path::absolute(path)?;
-    let exists = |it: &&Path| fs::symlink_metadata(it).is_ok();
+    let exists = |ancestor: &&Path| fs::symlink_metadata(ancestor).is_ok();
     let nearest = path.ancestors().find(exists).unwrap_or(&path);
     check_writable(nearest).map_err(|error| {
         let cause = format!(

@@ -27,7 +27,7 @@ impl Clients {
         self.0
             .lock()
             .values()
-            .filter(|it| !it.inbox.is_closed())
+            .filter(|profile| !profile.inbox.is_closed())
             .cloned()
             .collect()
     }
@@ -139,7 +139,7 @@ impl Display for Profile {
             (activity.queued.is_some(), 'x'),
             (activity.is_waiting, 'b'),
         ];
-        let flags: String = flags.iter().filter(|it| it.0).map(|it| it.1).collect();
+        let flags: String = flags.iter().filter(|(is_set, _)| is_set).map(|(_, letter)| letter).collect();
         writeln!(
             f,
             "id={} addr={remote} laddr={local} fd=0 name={name} age={} idle={} flags={} db={} sub={channels} psub={patterns} \

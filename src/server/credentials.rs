@@ -62,9 +62,9 @@ impl Credentials {
             return Ok(());
         };
         check_password(operator)?;
-        let cause = if self.of_applications().any(|it| it.0 == OPERATOR) {
+        let cause = if self.of_applications().any(|(name, _)| name == OPERATOR) {
             "the list of users has one named `operator`: rename it"
-        } else if self.of_applications().any(|it| it.1 == operator) {
+        } else if self.of_applications().any(|&(_, password)| password == operator) {
             "an application has the same password: choose another one"
         } else {
             return Ok(());
@@ -74,12 +74,12 @@ impl Credentials {
 
     /// Names and passwords.
     fn of_applications(&self) -> impl Iterator<Item = (&str, &String)> {
-        let named = self.users.iter().flatten().map(|it| (&*it.0, &it.1));
-        named.chain(self.password.iter().map(|it| (DEFAULT_USER, it)))
+        let named = self.users.iter().flatten().map(|(name, password)| (&**name, password));
+        named.chain(self.password.iter().map(|password| (DEFAULT_USER, password)))
     }
 
     fn all(&self) -> impl Iterator<Item = (&str, &String)> {
-        let operator = self.operator.iter().map(|it| (OPERATOR, it));
+        let operator = self.operator.iter().map(|password| (OPERATOR, password));
         self.of_applications().chain(operator)
     }
 
@@ -93,7 +93,7 @@ impl Credentials {
     }
 
     pub(super) fn has_user(&self, user: &[u8]) -> bool {
-        user == DEFAULT_USER.as_bytes() || self.all().any(|it| it.0.as_bytes() == user)
+        user == DEFAULT_USER.as_bytes() || self.all().any(|(name, _)| name.as_bytes() == user)
     }
 
     /// Whether a user that was [accepted](Self::accept) has sent the operator's password.

@@ -18,7 +18,7 @@ pub(super) struct Frame {
 impl Frame {
     /// Takes the first frame off the bytes, if it is complete.
     pub(super) fn take(bytes: &mut BytesMut) -> Option<Self> {
-        let size = frame_size(bytes).filter(|it| *it <= bytes.len())?;
+        let size = frame_size(bytes).filter(|size| *size <= bytes.len())?;
         let mut reply = bytes.split_to(size);
         reply.advance(4);
         Some(Self {

@@ -36,7 +36,7 @@ pub fn requests(data: &[u8]) {
             Ok(Parsed::Command(length)) => {
                 assert_eq!((end, &resumed.arguments), (length, &whole.arguments));
                 let mut ranges = whole.arguments;
-                let bytes = ranges.last().map_or(0, |it| it.end);
+                let bytes = ranges.last().map_or(0, |range| range.end);
                 assert!(bytes + ranges.len() * ARGUMENT_OVERHEAD <= LIMITS.command);
                 assert!(
                     ranges
@@ -83,10 +83,10 @@ pub fn files(stripes: u8, data: &[u8]) {
     for batch in table.to_batches() {
         copy.apply(&batch).expect("a rewrite can be read");
     }
-    let summary = |it: &Table| {
+    let summary = |table: &Table| {
         (
-            it.held_and_blocked(),
-            it.earliest().map(|(_, record)| record.deadline()),
+            table.held_and_blocked(),
+            table.earliest().map(|(_, record)| record.deadline()),
         )
     };
     assert_eq!(summary(&copy), summary(&table));

@@ -39,7 +39,7 @@ const COMPILATION_FAILED: &str = "ERR Error compiling script (new function): ";
 /// Whether an error of [`Interpreter::load`] comes from a limit. It then quotes no part of the script.
 pub(super) fn is_limit(error: &str) -> bool {
     let reason = error.strip_prefix(COMPILATION_FAILED);
-    reason.is_some_and(|it| it.starts_with(budget::COMPILATION_STOPPED))
+    reason.is_some_and(|reason| reason.starts_with(budget::COMPILATION_STOPPED))
 }
 
 struct Script {
@@ -109,10 +109,10 @@ impl Interpreter {
         work: impl FnOnce(&mut State) -> Result<T, String>,
     ) -> Result<T, String> {
         STATES.with_borrow_mut(|states| {
-            if let Some(state) = states.iter_mut().find(|it| self.owns(it)) {
+            if let Some(state) = states.iter_mut().find(|state| self.owns(state)) {
                 return work(state);
             }
-            states.retain(|it| it.owner.strong_count() > 0);
+            states.retain(|state| state.owner.strong_count() > 0);
             let sandbox = Sandbox::new(self.limits)
                 .map_err(|error| format!("ERR Lua could not start: {error}"))?;
             let at = states.len();
@@ -155,13 +155,13 @@ impl Interpreter {
     #[cold]
     fn evict(&mut self) {
         let scripts = self.scripts.iter();
-        let mut by_age: Vec<_> = scripts.map(|(sha, it)| (it.last_use, *sha)).collect();
+        let mut by_age: Vec<_> = scripts.map(|(sha, script)| (script.last_use, *sha)).collect();
         by_age.sort_unstable();
         for (_, sha) in by_age {
             if self.bytes <= self.limits.cache / 4 * 3 {
                 break;
             }
-            self.bytes -= self.scripts.remove(&sha).map_or(0, |it| it.size);
+            self.bytes -= self.scripts.remove(&sha).map_or(0, |script| script.size);
         }
         self.identity = Arc::default();
     }
@@ -186,8 +186,8 @@ impl Interpreter {
         STATES.with_borrow(|states| {
             states
                 .iter()
-                .filter(|it| self.owns(it))
-                .map(|it| it.sandbox.live_memory())
+                .filter(|state| self.owns(state))
+                .map(|state| state.sandbox.live_memory())
                 .sum()
         })
     }

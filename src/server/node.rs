@@ -61,7 +61,7 @@ pub(super) struct Census {
 
 impl Census {
     fn add(&mut self, databases: impl IntoIterator<Item = Usage>) {
-        for usage in databases.into_iter().filter(|it| it.db < BLOCKED) {
+        for usage in databases.into_iter().filter(|usage| usage.db < BLOCKED) {
             let sum = self.databases.entry(usage.db).or_default();
             *sum = (sum.0 + usage.names, sum.1 + usage.expiring);
         }
@@ -99,11 +99,11 @@ impl Node {
 
     pub(super) fn census(&self, access: &Access<'_>) -> Census {
         let group = self.router.group();
-        let (held, memory, databases) = group.map(|it| it.held()).unwrap_or_default();
+        let (held, memory, databases) = group.map(|group| group.held()).unwrap_or_default();
         let mut census = Census {
             held,
             memory: self.stats.memory.get() + memory as u64,
-            is_low_on_disk: group.is_some_and(|it| it.is_low_on_disk()),
+            is_low_on_disk: group.is_some_and(|group| group.is_low_on_disk()),
             is_durable: !matches!(self.router.placement, Placement::Standalone),
             ..Census::default()
         };

@@ -71,7 +71,7 @@ struct Damage {
 impl Damage {
     fn of_old(contents: &Contents) -> Self {
         Self {
-            faults: contents.damage.iter().map(|it| it.text.clone()).collect(),
+            faults: contents.damage.iter().map(|damage| damage.text.clone()).collect(),
             has_lost_locks: contents.has_lost(Lost::Locks),
             has_lost_tokens: contents.has_lost(Lost::Tokens),
             is_of_group: false,
@@ -79,15 +79,15 @@ impl Damage {
     }
 
     fn of_log(found: &Found) -> Self {
-        let is_of_group = found.state.as_ref().is_some_and(|it| it.group.is_some());
-        let is_wiped = is_of_group && found.database.as_ref().is_some_and(|it| it.last.is_none());
+        let is_of_group = found.state.as_ref().is_some_and(|state| state.group.is_some());
+        let is_wiped = is_of_group && found.database.as_ref().is_some_and(|database| database.last.is_none());
         let wiped = is_wiped.then(|| "the log has no entry of its group".to_owned());
         Self {
             faults: found.damage.iter().cloned().chain(wiped).collect(),
             // A node may have been behind the others.
             has_lost_locks: !found.damage.is_empty() || is_of_group,
             has_lost_tokens: is_wiped
-                || !found.damage.is_empty() && found.mark.is_none_or(|it| it == Mark::default()),
+                || !found.damage.is_empty() && found.mark.is_none_or(|mark| mark == Mark::default()),
             is_of_group,
         }
     }
@@ -136,7 +136,7 @@ impl Damage {
 
 /// The text as one word of a shell.
 fn quoted(text: &str) -> String {
-    let is_plain = |it: char| it.is_alphanumeric() || "/._-".contains(it);
+    let is_plain = |character: char| character.is_alphanumeric() || "/._-".contains(character);
     if text.chars().all(is_plain) {
         text.to_owned()
     } else if cfg!(windows) {
@@ -220,11 +220,11 @@ pub fn repair(
         .collect();
     report.extend(
         entries(&table, BLOCKED)
-            .filter(|(_, it)| it.deadline() == NEVER)
-            .map(|(db, it)| {
+            .filter(|(_, entry)| entry.deadline() == NEVER)
+            .map(|(db, entry)| {
                 format!(
                     "blocked until it is released or deleted: \"{}\" in database {}",
-                    it.name().escape_ascii(),
+                    entry.name().escape_ascii(),
                     db % BLOCKED
                 )
             }),
@@ -255,7 +255,7 @@ pub fn repair(
 fn entries(table: &Table, first: u64) -> impl Iterator<Item = (u64, &Holders)> {
     let mut cursor = Cursor::at(first);
     let stripes = std::iter::from_fn(move || table.step(&mut cursor));
-    stripes.flat_map(|(db, stripe)| stripe.iter().map(move |it| (db, it)))
+    stripes.flat_map(|(db, stripe)| stripe.iter().map(move |entry| (db, entry)))
 }
 
 /// Reads what can be read. If a part of the log is lost, any lock may have ended since, so all are blocked.
@@ -276,7 +276,7 @@ fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
     }
     let known = [
         table.header.last_token,
-        found.mark.map_or(0, |it| it.last_token),
+        found.mark.map_or(0, |mark| mark.last_token),
         legacy::reserved(&directory.path)?.unwrap_or(0),
     ];
     blocked.header = table.header;

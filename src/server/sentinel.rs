@@ -57,7 +57,7 @@ impl Roles {
     }
 
     pub(super) fn online(&self) -> usize {
-        self.members.values().filter(|it| **it).count()
+        self.members.values().filter(|is_online| **is_online).count()
     }
 
     /// The leader, if a majority is online. A leader that was just cut off sees all others as down. If it said so, clients
@@ -78,7 +78,7 @@ impl Roles {
     }
 
     fn all_but(&self, excluded: Option<&String>) -> impl Iterator<Item = (&str, bool)> {
-        let others = self.members.iter().filter(move |it| Some(it.0) != excluded);
+        let others = self.members.iter().filter(move |(address, _)| Some(address) != excluded);
         others.map(|(address, is_online)| (&**address, *is_online))
     }
 }
@@ -105,7 +105,7 @@ impl Announcer {
     }
 
     pub(super) async fn run(&mut self) -> Infallible {
-        let Some(mut leader) = self.group.as_ref().map(|it| it.leader.subscribe()) else {
+        let Some(mut leader) = self.group.as_ref().map(|group| group.leader.subscribe()) else {
             return pending().await;
         };
         loop {

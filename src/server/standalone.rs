@@ -69,7 +69,7 @@ pub(super) async fn open(
             return Err(ServerError::invalid("data", cause));
         }
         table.header.time = table.header.time.max(database.time_now().unwrap_or(0));
-        let next = database.last.map_or(0, |it| it.index + 1);
+        let next = database.last.map_or(0, |last| last.index + 1);
         let log = Log::start(directory, database, Some(table.room_to_rewrite()), stats)?;
         if log.origin.is_copy() {
             tracing::warn!("{COPIED}");

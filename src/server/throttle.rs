@@ -48,7 +48,7 @@ impl Throttle {
 
     /// Takes note of a client's scripts. If they were slow, it returns when the client may go on.
     pub(super) fn charge(&self, start: Instant, now: Instant) -> Option<Instant> {
-        let spent = Some(now - start).filter(|it| *it >= SLOW)?;
+        let spent = Some(now - start).filter(|spent| *spent >= SLOW)?;
         let pause_end = (now + PAUSE - self.origin).as_micros() as u64;
         self.pause_end.store(pause_end, Ordering::Relaxed);
         let mut turns_end = self.turns_end.lock();
@@ -76,11 +76,11 @@ mod tests {
         );
         assert_eq!(throttle.charge(at(0), at(200)), Some(at(400)));
         assert_eq!(
-            [210, 220].map(|it| throttle.pause(at(it), 30)),
+            [210, 220].map(|millis| throttle.pause(at(millis), 30)),
             [Some(at(220)), None]
         );
         assert_eq!(
-            [220, 240].map(|it| throttle.pause(at(it), 100_000)),
+            [220, 240].map(|millis| throttle.pause(at(millis), 100_000)),
             [Some(at(240)), None]
         );
         assert_eq!(throttle.charge(at(220), at(420)), Some(at(800)));

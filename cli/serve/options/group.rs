@@ -46,7 +46,7 @@ pub(super) fn peers<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D
     let addresses = texts
         .iter()
         .flat_map(|text| text.split([',', ' ']))
-        .filter(|it| !it.is_empty());
+        .filter(|address| !address.is_empty());
     let parse = |(text, number)| {
         syntax::parse_peer(text)
             .map_err(|cause| de::Error::custom(format!("peer {number}: {cause}")))

@@ -13,7 +13,7 @@ use crate::secrets;
 
 /// Leaves each secret to the last layer that sets it in either way.
 pub(super) fn choose(declared: &[Arg], layers: &mut [Layer]) -> Result<(), Error> {
-    for file in declared.iter().map(|it| it.get_id().as_str()) {
+    for file in declared.iter().map(|option| option.get_id().as_str()) {
         let Some(field) = file.strip_suffix(FILE_SUFFIX) else {
             continue;
         };
@@ -39,7 +39,7 @@ pub(super) fn layer(declared: &[Arg], options: &Options, layers: &[Layer]) -> Re
     for option in declared {
         let field = option.get_id().as_str();
         let file = format!("{field}{FILE_SUFFIX}");
-        let origin = layers.iter().find_map(|it| it.origin(&file));
+        let origin = layers.iter().find_map(|layer| layer.origin(&file));
         let (Some(origin), Some(path)) = (origin, options.secret_file(field)) else {
             continue;
         };
@@ -55,10 +55,10 @@ pub(super) fn layer(declared: &[Arg], options: &Options, layers: &[Layer]) -> Re
 
 /// The content of a file as flags would give it.
 fn texts(field: &str, text: &str) -> Result<Vec<String>, &'static str> {
-    let lines: Vec<_> = text.lines().filter(|it| !it.trim().is_empty()).collect();
+    let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     match (field, &lines[..]) {
         (_, []) => Err("the file is empty: fill it, or leave the option out"),
-        ("users", _) if lines.iter().any(|it| reads_as_list(it)) => Err(
+        ("users", _) if lines.iter().any(|line| reads_as_list(line)) => Err(
             "a line may be one user or several: write one on each line, and one with such a password in --config",
         ),
         ("users", _) | (_, [_]) => Ok(lines.into_iter().map(str::to_owned).collect()),

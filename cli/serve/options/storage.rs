@@ -30,7 +30,7 @@ pub(super) fn check(
     layers: &[Layer],
     environment: &[(OsString, OsString)],
 ) -> Result<Option<String>, Error> {
-    let rank = |field| layers.iter().rposition(|it| it.origin(field).is_some());
+    let rank = |field| layers.iter().rposition(|layer| layer.origin(field).is_some());
     let names_data = rank("data") > Some(0);
     let uses_data = !options.in_memory && !options.is_node();
     for (is_unset, names, meant) in [
@@ -41,7 +41,7 @@ pub(super) fn check(
             "TENURE_CLUSTER and TENURE_STORE",
         ),
     ] {
-        let is_set = |name: &&&str| environment.iter().any(|it| it.0 == **name);
+        let is_set = |name: &&&str| environment.iter().any(|(set, _)| set == **name);
         if is_unset && let Some(name) = names.iter().find(is_set) {
             let cause = format!("there is no such option: unset it, or set {meant}");
             return Err(Error::invalid(*name, cause));

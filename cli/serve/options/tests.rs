@@ -71,7 +71,7 @@ fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
         let is_bare = value.parse::<bool>().is_ok()
             || value
                 .parse::<i64>()
-                .is_ok_and(|it| it.to_string() == *value);
+                .is_ok_and(|number| number.to_string() == *value);
         match way {
             Way::Flag => arguments.push(format!("--{name}={value}")),
             Way::Variable => variables.push((variable.into(), value.into())),
@@ -79,7 +79,7 @@ fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
             Way::File => lines.push(format!("{name} = {value:?}")),
         }
     }
-    let required = match given.first().map(|it| it.1.trim_end_matches("-file")) {
+    let required = match given.first().map(|(_, name, _)| name.trim_end_matches("-file")) {
         Some("group") => Some("--group-secret=0123456789abcdef"),
         Some("group-secret") => Some("--group=name"),
         Some("peers" | "election-timeout" | "leader-timeout" | "commit-timeout") => {
@@ -123,11 +123,11 @@ fn gives(given: &[(Way, &str, &str)], field: &str) -> bool {
     let admits = [&options.password, &options.operator_password]
         .into_iter()
         .flatten()
-        .any(|it| it.reveal() == "007")
+        .any(|password| password.reveal() == "007")
         || options
             .group_secret
             .as_ref()
-            .is_some_and(|it| it.reveal().starts_with("007"));
+            .is_some_and(|secret| secret.reveal().starts_with("007"));
     #[cfg(feature = "cluster")]
     let admits = admits
         || (options.store_password.as_ref()).is_some_and(|password| password.reveal() == "007");
@@ -158,7 +158,7 @@ fn every_option_has_a_case_and_a_variable_of_its_name() {
         assert!(
             option
                 .get_env()
-                .is_none_or(|it| *it == *format!("TENURE_{name}")),
+                .is_none_or(|variable| *variable == *format!("TENURE_{name}")),
             "{name}"
         );
     }
@@ -206,7 +206,7 @@ fn secrets()
         name == "store"
             || ["password", "secret", "user"]
                 .iter()
-                .any(|it| name.ends_with(it))
+                .any(|suffix| name.ends_with(suffix))
     };
     CASES.iter().filter(move |case| is_secret(case.0))
 }

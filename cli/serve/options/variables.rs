@@ -57,7 +57,7 @@ pub(super) fn layer(
     for (name, value) in environment {
         let name = name.to_string_lossy();
         // A file of variables may leave a byte order mark or spaces around a name.
-        let normal = name.trim_matches(|it: char| !it.is_alphanumeric());
+        let normal = name.trim_matches(|character: char| !character.is_alphanumeric());
         let normal = normal.to_uppercase().replace(['-', '.'], "_");
         let rest = normal.strip_prefix(PREFIX);
         let option = rest.and_then(|rest| find(declared, &rest.to_lowercase()));
@@ -96,7 +96,7 @@ fn texts<'a>(name: &str, value: &'a OsStr) -> Result<Vec<&'a OsStr>, Error> {
 
 /// Whether the variable belongs to tests or to `tenure run`, or is one that Kubernetes sets for a service such as `tenure` or `tenure-tls`.
 fn is_foreign(name: &str, value: &OsStr) -> bool {
-    let is_numbered = |(_, port): (&str, &str)| port.starts_with(|it: char| it.is_ascii_digit());
+    let is_numbered = |(_, port): (&str, &str)| port.starts_with(|character: char| character.is_ascii_digit());
     let of_run = [
         "TENURE_SERVER",
         "TENURE_DB",

@@ -84,7 +84,7 @@ pub(super) struct Connection {
 impl Connection {
     /// Sends a request, and reads its reply. After an error or a cancellation, the connection must be dropped.
     pub(super) async fn call(&mut self, request: &[&[u8]]) -> io::Result<Frame> {
-        let words = request.iter().map(|it| Frame::BulkString(it.to_vec()));
+        let words = request.iter().map(|word| Frame::BulkString(word.to_vec()));
         let request = Frame::Array(words.collect());
         let mut bytes = vec![0; request.encode_len(false)];
         encode(&mut bytes, &request, false).map_err(io::Error::other)?;

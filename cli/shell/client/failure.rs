@@ -53,7 +53,7 @@ impl Failure {
         };
         Self {
             text,
-            is_transient: TRANSIENT.iter().any(|it| error.starts_with(it)),
+            is_transient: TRANSIENT.iter().any(|prefix| error.starts_with(prefix)),
         }
     }
 }

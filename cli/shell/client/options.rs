@@ -57,26 +57,26 @@ pub(crate) struct Options {
 impl Options {
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         let lists = self.server.iter();
-        lists.flat_map(|it| it.endpoints.clone()).collect()
+        lists.flat_map(|servers| servers.endpoints.clone()).collect()
     }
 
     /// TLS is for all nodes or none: a failover must not send the password in the clear.
     pub(super) fn uses_tls(&self) -> bool {
-        self.tls || self.ca_file.is_some() || self.server.iter().any(|it| it.uses_tls)
+        self.tls || self.ca_file.is_some() || self.server.iter().any(|servers| servers.uses_tls)
     }
 
     /// The user and the password, if there are any.
     pub(super) fn credentials(&self) -> io::Result<Option<(String, String)>> {
         // A script passes an empty value for a setting that it does not have.
-        let given = self.user.as_deref().filter(|it| !it.is_empty());
+        let given = self.user.as_deref().filter(|user| !user.is_empty());
         let (user, attached) = match given {
             Some(user) => user
                 .split_once(':')
                 .map_or((user, None), |(user, password)| (user, Some(password))),
             None => ("default", None),
         };
-        let direct = attached.or(self.password.as_deref().filter(|it| !it.is_empty()));
-        let variable = env::var_os(PASSWORD_FILE).filter(|it| !it.is_empty());
+        let direct = attached.or(self.password.as_deref().filter(|password| !password.is_empty()));
+        let variable = env::var_os(PASSWORD_FILE).filter(|path| !path.is_empty());
         let password = match (&self.password_file, direct, variable) {
             (Some(path), ..) => first_line("--password-file", path)?,
             (None, None, Some(path)) => first_line(PASSWORD_FILE, path.as_ref())?,
@@ -96,7 +96,7 @@ impl Options {
 fn first_line(origin: &str, path: &Path) -> io::Result<Option<String>> {
     let text =
         secrets::read(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))?;
-    let line = text.lines().next().filter(|it| !it.is_empty());
+    let line = text.lines().next().filter(|line| !line.is_empty());
     Ok(line.map(str::to_owned))
 }
 
@@ -157,13 +157,13 @@ fn parse_servers(list: &str) -> Result<Servers, String> {
         if list.contains('@') {
             return Err("give the user and the password with --user and TENURE_PASSWORD".into());
         }
-        let url_path = text.split_once("://").and_then(|it| it.1.split_once('/'));
-        if url_path.is_some_and(|(_, path)| path.starts_with(|it: char| it.is_ascii_digit())) {
+        let url_path = text.split_once("://").and_then(|(_, rest)| rest.split_once('/'));
+        if url_path.is_some_and(|(_, path)| path.starts_with(|character: char| character.is_ascii_digit())) {
             return Err("give the database with --db or TENURE_DB, not in the URL".into());
         }
         let secure = text.strip_prefix("rediss://");
         servers.uses_tls |= secure.is_some();
-        let address: Address = secure.map_or(text, |it| it.trim_end_matches('/')).parse()?;
+        let address: Address = secure.map_or(text, |rest| rest.trim_end_matches('/')).parse()?;
         let host = match &address.host {
             Host::Named(host) => host,
             Host::Omitted | Host::All => "127.0.0.1",

@@ -172,7 +172,7 @@ impl<'a> Lock<'a> {
         // A grant after a wait is always confirmed by another request.
         let hold = wait.map_or(self.args.min_hold, |_| Duration::ZERO);
         let ttl = millis(self.schedule.ttl.max(hold));
-        let permits = self.args.permits.map(|it| it.to_string());
+        let permits = self.args.permits.map(|permits| permits.to_string());
         let holder = self.holder.as_bytes();
         let mut request: Vec<&[u8]> = vec![b"TENURE.LOCK", self.name, holder, b"PX", &ttl];
         if self.args.shared {
@@ -265,7 +265,7 @@ impl<'a> Lock<'a> {
         let retries = async {
             loop {
                 let rest = used.map(|lease| (lease, lease.rest_of_hold()));
-                let reply = if let Some((lease, rest)) = rest.filter(|it| !it.1.is_zero()) {
+                let reply = if let Some((lease, rest)) = rest.filter(|(_, rest)| !rest.is_zero()) {
                     self.renew(lease, rest, limit / 2).await
                 } else {
                     let request = [b"TENURE.UNLOCK", self.name, self.holder.as_bytes()];

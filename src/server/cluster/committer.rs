@@ -96,7 +96,7 @@ async fn run(
 
 /// The swaps of the next request.
 fn gather(first: Queued, queue: &mut mpsc::UnboundedReceiver<Queued>) -> Vec<Queued> {
-    let size = |(write, _): &Queued| write.part.as_ref().map_or(0, |it| it.1.len());
+    let size = |(write, _): &Queued| write.part.as_ref().map_or(0, |(_, bytes)| bytes.len());
     let (mut bytes, mut all) = (size(&first), vec![first]);
     while all.len() < MAX_SWAPS
         && bytes < MAX_BYTES
@@ -116,7 +116,7 @@ async fn commit(registry: &Registry, all: Vec<Queued>) -> Result<(), Arc<StoreEr
         name: &write.name,
         old: write.old.as_deref(),
         new: &write.new,
-        other: write.part.as_ref().map(|it| (&*it.0, &*it.1)),
+        other: write.part.as_ref().map(|(name, bytes)| (&**name, &**bytes)),
     });
     let swaps: Vec<_> = swaps.collect();
     let swapped = registry.swap_all(&swaps).await.map_err(Arc::new);

@@ -137,7 +137,7 @@ async fn layout(
         .trim_end_matches(FORMAT)
         .parse()
         .ok()
-        .filter(|it| (1..=SLOTS as u32).contains(it));
+        .filter(|count| (1..=SLOTS as u32).contains(count));
     let count = count.ok_or_else(|| {
         refused(
             "store",
@@ -286,7 +286,7 @@ impl<'m> Openings<'m> {
             if let Some(error) = member
                 .cluster
                 .last_error()
-                .filter(|it| !reported.as_ref().is_some_and(|old| Arc::ptr_eq(it, old)))
+                .filter(|error| !reported.as_ref().is_some_and(|old| Arc::ptr_eq(error, old)))
             {
                 member.shards.stats.fail(Task::Store, &error);
                 reported = Some(error);
@@ -302,14 +302,14 @@ impl<'m> Openings<'m> {
 
     fn open_shards(&mut self) {
         let node = self.member.cluster.node();
-        if self.member.has_stopped() || node.term_left().is_none_or(|it| it.is_zero()) {
+        if self.member.has_stopped() || node.term_left().is_none_or(|left| left.is_zero()) {
             return;
         }
         let open = node
             .shards()
             .into_iter()
-            .filter(|it| it.state == ShardState::Open);
-        for number in open.filter_map(|it| Some(it.span.as_slots()?.start as usize)) {
+            .filter(|shard| shard.state == ShardState::Open);
+        for number in open.filter_map(|shard| Some(shard.span.as_slots()?.start as usize)) {
             let Some(mut journal) = self.journals[number].take() else {
                 continue;
             };

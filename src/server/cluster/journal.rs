@@ -101,9 +101,9 @@ impl Journal {
         let name = format!("{}head", self.prefix);
         let bytes = self.committer.registry.get(&name).await?;
         let head: Option<Head> = bytes
-            .map(|it| postcard::from_bytes(&it).map_err(|_| damaged(&name)))
+            .map(|bytes| postcard::from_bytes(&bytes).map_err(|_| damaged(&name)))
             .transpose()?;
-        if head.map(|it| it.next) < self.committed {
+        if head.map(|head| head.next) < self.committed {
             return Err(JournalError::RolledBack);
         }
         Ok(head)
@@ -243,7 +243,7 @@ impl Journal {
     pub(super) fn remove_garbage(&self) -> impl Future<Output = Result<(), StoreError>> + use<> {
         let (committer, range) = (
             Arc::clone(&self.committer),
-            [0, self.head.and_then(|it| it.base).unwrap_or(0)].map(|it| self.name(it)),
+            [0, self.head.and_then(|head| head.base).unwrap_or(0)].map(|number| self.name(number)),
         );
         async move { committer.remove(&range[0]..&range[1]).await }
     }

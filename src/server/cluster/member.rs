@@ -70,7 +70,7 @@ impl router::Cluster for Member {
             .cluster
             .routes()
             .find(shard as u32)
-            .and_then(|it| it.address);
+            .and_then(|route| route.address);
         match (owner, self.outage()) {
             // A node that has left still knows who has its shards.
             (Some(owner), _) if owner != self.cluster.address() && self.refusal.get().is_none() => {
@@ -90,8 +90,8 @@ impl router::Cluster for Member {
         let mut others: Vec<_> = routes
             .members()
             .into_iter()
-            .map(|it| it.address)
-            .filter(|it| it != own)
+            .map(|member| member.address)
+            .filter(|address| address != own)
             .collect();
         // After a restart, a node is listed twice for a term.
         others.sort();
@@ -120,7 +120,7 @@ impl router::Cluster for Member {
         };
         let members = [member(own.to_owned(), true)]
             .into_iter()
-            .chain(others.into_iter().map(|it| member(it, false)));
+            .chain(others.into_iter().map(|address| member(address, false)));
         Topology {
             members: members.collect(),
             shards: self.serving.len(),

@@ -60,7 +60,7 @@ pub(super) async fn run(
     }
     let Ok((end, token)) = shard
         .try_acquire(LEASE, writer, member.config.term)
-        .map(|it| (it.deadline(), it.detach()))
+        .map(|lease| (lease.deadline(), lease.detach()))
     else {
         return Ok(());
     };
@@ -112,21 +112,21 @@ async fn load(
     let former = loop {
         let head = journal.read_head().await?;
         let holder = node.shard(number as u32).holder(LEASE).ok();
-        let Some(holder) = holder.filter(|_| node.term_left().is_some_and(|it| !it.is_zero()))
+        let Some(holder) = holder.filter(|_| node.term_left().is_some_and(|left| !left.is_zero()))
         else {
             return Ok(None);
         };
-        if head.is_sealed || holder.is_none_or(|it| it.owner.0 != head.writer) {
+        if head.is_sealed || holder.is_none_or(|holder| holder.owner.0 != head.writer) {
             match journal.fence(writer).await {
                 Err(JournalError::Replaced) => {}
-                fenced => break fenced.map(|()| holder.map(|it| it.token))?,
+                fenced => break fenced.map(|()| holder.map(|holder| holder.token))?,
             }
         }
         sleep(pause).await;
         pause = POLL_INTERVALS.1.min(2 * pause);
     };
     let mut table = Table::new((STRIPES / member.serving.len()).max(16));
-    if journal.head.is_some_and(|it| it.base.is_some()) {
+    if journal.head.is_some_and(|head| head.base.is_some()) {
         journal.load(&mut table).await?;
     } else {
         upgrade::load(member, number, &mut table).await?;
@@ -150,8 +150,8 @@ async fn keep_lease(member: &Member, number: usize, token: FencingToken) {
         .ok()
         .filter(|_| !member.has_stopped())
     {
-        member.shards.with(number, |it| {
-            it.set_horizon(Duration::from_nanos(end.as_nanos()));
+        member.shards.with(number, |keyspace| {
+            keyspace.set_horizon(Duration::from_nanos(end.as_nanos()));
         });
         let _ = timeout(term / 8, changes.changed()).await;
     }

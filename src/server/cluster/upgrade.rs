@@ -56,7 +56,7 @@ pub(super) async fn load(
             .then(|| manager.standing()?.block)
             .flatten();
         manager.resign();
-        block.map(|it| it.first().get()).ok_or_else(|| {
+        block.map(|block| block.first().get()).ok_or_else(|| {
             io::Error::other(format!(
                 "a node of an earlier version still serves {name}: stop it"
             ))

@@ -73,7 +73,7 @@ pub(super) fn integer(word: &[u8]) -> Result<i64, CommandError> {
 
 /// A number of elements.
 pub(super) fn count(word: &[u8]) -> Result<usize, CommandError> {
-    let count = resp::integer(word).and_then(|it| u64::try_from(it).ok());
+    let count = resp::integer(word).and_then(|count| u64::try_from(count).ok());
     Ok(
         usize::try_from(count.ok_or("ERR value is out of range, must be positive")?)
             .unwrap_or(usize::MAX),
@@ -83,9 +83,9 @@ pub(super) fn count(word: &[u8]) -> Result<usize, CommandError> {
 /// A score. It may be infinite, but not by overflow.
 pub(super) fn float(word: &[u8]) -> Option<f64> {
     let number = lenient_float(word)?;
-    let mut digits = word.iter().take_while(|it| !it.eq_ignore_ascii_case(&b'e'));
+    let mut digits = word.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
     let is_out_of_range =
-        (number.is_infinite() || number == 0.0) && digits.any(|it| matches!(it, b'1'..=b'9'));
+        (number.is_infinite() || number == 0.0) && digits.any(|byte| matches!(byte, b'1'..=b'9'));
     (!is_out_of_range).then_some(number)
 }
 

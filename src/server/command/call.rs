@@ -249,7 +249,7 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn check_deadline(&self) -> CommandResult {
-        if self.deadline.is_some_and(|it| Instant::now() > it) {
+        if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
             return Err(CommandError::at_limit(
                 self.node,
                 Limit::Script,
@@ -281,7 +281,7 @@ impl<'a> Call<'a> {
         if self.node.stats.waiting.get() >= self.node.config.max_waiting as u64 {
             return Err(LockError::Waiters.report(&self.node.stats.refusals).into());
         }
-        let memory = names.iter().map(|it| QUEUE_MEMORY + 3 * it.len());
+        let memory = names.iter().map(|name| QUEUE_MEMORY + 3 * name.len());
         if names.len() > 1 && memory.sum::<usize>() > max_changes(self.node.config.max_memory) {
             let text = "OOM the command waits for too many names: split it";
             return Err(CommandError::at_limit(self.node, Limit::Waiting, text));
@@ -355,7 +355,7 @@ impl Client {
     pub(crate) fn report(&self, is_resp3: bool, is_waiting: bool) {
         *self.profile.activity.lock() = Activity {
             at: Some(Instant::now()),
-            command: self.last_command.map(|it| it.name),
+            command: self.last_command.map(|command| command.name),
             db: self.db,
             is_resp3,
             is_waiting,

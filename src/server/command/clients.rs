@@ -104,12 +104,12 @@ pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
         [] => {}
         [option, kind] if option.eq_ignore_ascii_case(b"TYPE") => {
             let filter = Filter::of_type(kind)?;
-            clients.retain(|it| filter.matches(it));
+            clients.retain(|client| filter.matches(client));
         }
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
-            let ids: Result<HashSet<_>, _> = ids.iter().map(|it| integer(it)).collect();
+            let ids: Result<HashSet<_>, _> = ids.iter().map(|id| integer(id)).collect();
             let ids = ids.map_err(|_| "ERR Invalid client ID")?;
-            clients.retain(|it| ids.contains(&it.id.cast_signed()));
+            clients.retain(|client| ids.contains(&client.id.cast_signed()));
         }
         _ => return Err(SYNTAX.into()),
     }
@@ -131,7 +131,7 @@ pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
             for [option, value] in pairs {
                 match (&*upper(option), &*upper(value)) {
                     (b"ID", _) => {
-                        let id = integer(value).ok().filter(|it| *it > 0);
+                        let id = integer(value).ok().filter(|id| *id > 0);
                         filters.push(Filter::Id(
                             id.ok_or("ERR client-id should be greater than 0")?
                                 .unsigned_abs(),
@@ -155,7 +155,7 @@ pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
     }
     let (mut clients, own) = (call.node.clients.all(), call.client.profile.id);
     clients.retain(|client| {
-        (client.id != own || !skips_me) && filters.iter().all(|it| it.matches(client))
+        (client.id != own || !skips_me) && filters.iter().all(|filter| filter.matches(client))
     });
     for client in &clients {
         if client.id == own {

@@ -34,9 +34,9 @@ pub(super) fn keyslot(call: &mut Call<'_>) -> CommandResult {
 
 pub(super) fn myid(call: &mut Call<'_>) -> CommandResult {
     let topology = topology(call)?;
-    let myself = topology.members.iter().find(|it| it.is_myself);
+    let myself = topology.members.iter().find(|member| member.is_myself);
     call.replies
-        .text(&node_id(myself.map_or("", |it| &it.address)));
+        .text(&node_id(myself.map_or("", |member| &member.address)));
     Ok(())
 }
 
@@ -49,7 +49,7 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
         .sum();
     let state = if served == SLOTS { "ok" } else { "fail" };
     let members = &topology.members;
-    let size = members.iter().filter(|it| !it.shards.is_empty()).count();
+    let size = members.iter().filter(|member| !member.shards.is_empty()).count();
     call.replies.verbatim(&format!(
         "cluster_enabled:1\r\ncluster_state:{state}\r\ncluster_slots_assigned:{served}\r\n\
          cluster_slots_ok:{served}\r\ncluster_known_nodes:{}\r\ncluster_size:{size}\r\n",
@@ -63,8 +63,8 @@ fn replicas(topology: &Topology) -> Vec<&str> {
     topology
         .members
         .iter()
-        .filter(|it| it.is_replica && !it.is_offline)
-        .map(|it| &*it.address)
+        .filter(|member| member.is_replica && !member.is_offline)
+        .map(|member| &*member.address)
         .collect()
 }
 
@@ -93,7 +93,7 @@ pub(super) fn shards(call: &mut Call<'_>) -> CommandResult {
     let masters: Vec<_> = topology
         .members
         .iter()
-        .filter(|it| !it.is_replica)
+        .filter(|member| !member.is_replica)
         .collect();
     replies.array(masters.len());
     for member in masters {

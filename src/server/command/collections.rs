@@ -50,8 +50,8 @@ pub(super) fn sadd(call: &mut Call<'_>) -> CommandResult {
     let set = view.collection(call.args[0], Kind::Member)?;
     let new = call.args[1..]
         .iter()
-        .filter(|member| set.is_none_or(|it| it.with_member(member).is_none()));
-    let new: Vec<_> = new.map(|it| Element::Member(it)).collect();
+        .filter(|member| set.is_none_or(|set| set.with_member(member).is_none()));
+    let new: Vec<_> = new.map(|member| Element::Member(member)).collect();
     call.replies.count(view.store(call.args[0], &new)?);
     Ok(())
 }
@@ -76,14 +76,14 @@ pub(super) fn slice(
         return vec![];
     };
     let count = collection.count();
-    let index = |it: i64| {
-        if it < 0 {
-            it.saturating_add_unsigned(count as u64)
+    let index = |index: i64| {
+        if index < 0 {
+            index.saturating_add_unsigned(count as u64)
         } else {
-            it
+            index
         }
     };
-    let bound = |it: i64| usize::try_from(it.max(0)).map_or(count, |it| it.min(count));
+    let bound = |index: i64| usize::try_from(index.max(0)).map_or(count, |index| index.min(count));
     let (start, end) = (bound(index(start)), bound(index(stop).saturating_add(1)));
     let length = end.saturating_sub(start);
     // From the nearer end.
@@ -104,5 +104,5 @@ pub(super) fn slice(
 }
 
 pub(super) fn tokens(elements: &[&Record]) -> Vec<u64> {
-    elements.iter().map(|it| it.token()).collect()
+    elements.iter().map(|element| element.token()).collect()
 }

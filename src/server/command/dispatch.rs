@@ -24,7 +24,7 @@ pub(crate) fn dispatch(
     if client.is_forwarding {
         let Some(command) = Command::find(COMMANDS, words)
             .ok()
-            .filter(|it| it.uses_locks())
+            .filter(|command| command.uses_locks())
         else {
             return Next::Retry;
         };
@@ -40,7 +40,7 @@ pub(crate) fn dispatch(
         // A web page can make a browser send a request to this port. The lines of its body would be commands.
         let is_host = name
             .get(..5)
-            .is_some_and(|it| it.eq_ignore_ascii_case(b"Host:"));
+            .is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"Host:"));
         if is_host || name.eq_ignore_ascii_case(b"POST") {
             tracing::warn!(
                 client = client.profile.id,

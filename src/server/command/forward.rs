@@ -35,8 +35,8 @@ pub(crate) fn command(client: &mut Client, is_resp3: bool, words: &[&[u8]]) -> N
     let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
     let may_wait = ["BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH"]
         .iter()
-        .any(|it| is(words[0], it))
-        || is(words[0], "TENURE.LOCK") && words[3..].iter().any(|it| is(it, "WAIT"));
+        .any(|name| is(words[0], name))
+        || is(words[0], "TENURE.LOCK") && words[3..].iter().any(|word| is(word, "WAIT"));
     let mut request = if is(words[0], "WATCH")
         && !std::mem::replace(&mut client.transaction.is_watching_remotely, true)
     {

@@ -44,7 +44,7 @@ pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
     );
     let old = view
         .element(name, Kind::Field, field)?
-        .map_or(Some(0), |it| resp::integer(it.field_and_value().1));
+        .map_or(Some(0), |element| resp::integer(element.field_and_value().1));
     let new = old
         .ok_or("ERR hash value is not an integer")?
         .checked_add(step)
@@ -64,7 +64,7 @@ pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
         call.check_reply(start)?;
         let element = view.element(call.args[0], Kind::Field, field)?;
         call.replies
-            .bulk_or_nil(element.map(|it| it.field_and_value().1));
+            .bulk_or_nil(element.map(|element| element.field_and_value().1));
     }
     Ok(())
 }

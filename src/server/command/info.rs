@@ -33,15 +33,15 @@ const UNKNOWN: (&str, u16) = ("?", 0);
 
 impl Replication {
     pub(super) fn of(node: &Node) -> Self {
-        let Some(roles) = node.router.group().map(|it| Roles::of(it)) else {
+        let Some(roles) = node.router.group().map(|group| Roles::of(group)) else {
             return Self::Master(vec![]);
         };
         if !roles.is_leader() {
-            return Self::Replica(roles.leader.filter(|it| roles.members[it]));
+            return Self::Replica(roles.leader.filter(|leader| roles.members[leader]));
         }
         // While a group of one grows, `WAIT` replies 0. Redisson would fail each lock if it saw a replica then.
-        let online = roles.replicas().filter(|it| it.1 && roles.quorum > 1);
-        Self::Master(online.map(|it| it.0.to_owned()).collect())
+        let online = roles.replicas().filter(|&(_, is_online)| is_online && roles.quorum > 1);
+        Self::Master(online.map(|(address, _)| address.to_owned()).collect())
     }
 
     fn add_to(&self, sections: &mut Sections<'_>) {
@@ -89,7 +89,7 @@ impl Sections<'_> {
         let is_named = |title: &str| {
             self.requested
                 .iter()
-                .any(|it| it.eq_ignore_ascii_case(title.as_bytes()))
+                .any(|section| section.eq_ignore_ascii_case(title.as_bytes()))
         };
         if !self.requested.is_empty()
             && !["all", "default", "everything", title]
@@ -112,7 +112,7 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     let (node, stats, census) = (call.node, &call.node.stats, call.node.census(call.access));
     let (uptime, channels) = (node.started.elapsed().as_secs(), node.shards.channels.sizes());
     // A script that asks has the interpreter.
-    let (scripts, script_memory) = node.interpreter.try_lock().map_or((0, 0), |it| (it.cached(), it.memory()));
+    let (scripts, script_memory) = node.interpreter.try_lock().map_or((0, 0), |lua| (lua.cached(), lua.memory()));
     let mut sections = Sections { requested: call.args, text: String::new() };
     sections.add("Server", &[
         ("redis_version", &REDIS_VERSION),
@@ -188,15 +188,15 @@ pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
     settings.retain(|(name, _)| {
         patterns
             .iter()
-            .any(|it| glob::matches(&it.to_ascii_lowercase(), name.as_bytes()))
+            .any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
     });
     call.replies.map(settings.len());
     for (name, value) in settings {
         // A client finds a setting under its own spelling.
         let spelling = patterns
             .iter()
-            .find(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-        call.replies.bulk(spelling.map_or(name.as_bytes(), |it| it));
+            .find(|pattern| pattern.eq_ignore_ascii_case(name.as_bytes()));
+        call.replies.bulk(spelling.map_or(name.as_bytes(), |word| word));
         call.replies.text(&value.to_string());
     }
     Ok(())
@@ -246,6 +246,6 @@ pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
         return Err("ERR timeout is negative".into());
     }
     call.replies
-        .count(call.node.router.group().map_or(0, |it| it.voters() / 2));
+        .count(call.node.router.group().map_or(0, |group| group.voters() / 2));
     Ok(())
 }

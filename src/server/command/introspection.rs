@@ -12,7 +12,7 @@ pub(super) fn help(call: &mut Call<'_>) -> CommandResult {
         call.command
             .subcommands
             .iter()
-            .map(|it| it.name.replace('|', " ")),
+            .map(|subcommand| subcommand.name.replace('|', " ")),
     );
     Ok(())
 }
@@ -118,11 +118,11 @@ fn describe(command: &Command, replies: &mut Replies) {
             "movablekeys",
         ),
     ];
-    replies.set(flags.iter().filter(|it| it.0).count());
+    replies.set(flags.iter().filter(|(is_set, _)| is_set).count());
     flags
         .iter()
-        .filter(|it| it.0)
-        .for_each(|it| replies.simple(it.1));
+        .filter(|(is_set, _)| is_set)
+        .for_each(|(_, name)| replies.simple(name));
     let first_last_step = match command.keys {
         // Any node runs it, but a client has to send it where it has subscribed.
         Keys::None if command.name == "SUNSUBSCRIBE" => [1, -1, 1],

@@ -88,7 +88,7 @@ pub(super) fn shift(call: &mut Call<'_>) -> CommandResult {
         .args
         .last()
         .filter(|_| call.command.has(BLOCKING))
-        .map(|it| seconds(it))
+        .map(|word| seconds(word))
         .transpose()?;
     let (mut view, source, destination) = (call.view(), call.args[0], call.args[1]);
     view.collection(source, Kind::Item)?;
@@ -109,7 +109,7 @@ pub(super) fn index(call: &mut Call<'_>) -> CommandResult {
         list => integer(call.args[1]).map(|index| slice(list, (index, index), false))?,
     };
     call.replies
-        .bulk_or_nil(found.first().map(|it| it.member()));
+        .bulk_or_nil(found.first().map(|item| item.member()));
     Ok(())
 }
 
@@ -119,7 +119,7 @@ pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
         (integer(call.args[1])?, integer(call.args[2])?),
     );
     let found = slice(view.collection(call.args[0], Kind::Item)?, range, false);
-    call.replies.bulks(found.iter().map(|it| it.member()));
+    call.replies.bulks(found.iter().map(|item| item.member()));
     Ok(())
 }
 
@@ -132,11 +132,11 @@ pub(super) fn trim(call: &mut Call<'_>) -> CommandResult {
     );
     if let Some(list) = view.collection(name, Kind::Item)? {
         let length = list.count() as u64;
-        let index = |it: i64| {
-            if it < 0 {
-                it.saturating_add_unsigned(length)
+        let index = |index: i64| {
+            if index < 0 {
+                index.saturating_add_unsigned(length)
             } else {
-                it
+                index
             }
         };
         let (start, stop) = (index(start).max(0), index(stop));
@@ -162,7 +162,7 @@ pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
         .into_iter()
         .flat_map(Entry::ordered);
     let equal = all
-        .filter(|it| it.member() == call.args[2])
+        .filter(|item| item.member() == call.args[2])
         .map(Record::token);
     let limit = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let found: Vec<_> = match count {

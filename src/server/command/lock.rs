@@ -41,7 +41,7 @@ pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
     }
     let mut view = call.view();
     // The client may be retrying after a lost reply.
-    if let Some((token, held)) = view.holder(name, value)?.map(|it| (it.token(), it.kind())) {
+    if let Some((token, held)) = view.holder(name, value)?.map(|holder| (holder.token(), holder.kind())) {
         if !held.covers(mode) {
             return Err("ERR the client shares this lock: release it first".into());
         }
@@ -91,7 +91,7 @@ pub(super) fn renew(call: &mut Call<'_>) -> CommandResult {
             let (token, mut view) = (arguments::token(token)?.get(), call.view());
             let has_token = view
                 .holder(name, value)
-                .is_ok_and(|it| it.is_some_and(|it| it.token() == token));
+                .is_ok_and(|holder| holder.is_some_and(|holder| holder.token() == token));
             has_token && view.set_ttl(name, value, Some(ttl))
         }
         [first, token, second, minimum]
@@ -114,7 +114,7 @@ pub(super) fn token(call: &mut Call<'_>) -> CommandResult {
     let mut view = call.view();
     match view
         .entry(call.args[0])
-        .and_then(|it| it.with_member(call.args[1]))
+        .and_then(|entry| entry.with_member(call.args[1]))
     {
         Some(held) => call.replies.number(held.token().cast_signed()),
         None => call.replies.nil(),

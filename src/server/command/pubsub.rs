@@ -49,14 +49,14 @@ fn confirm(call: &mut Call<'_>, name: Option<&[u8]>) {
 
 pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
     check_local(call)?;
-    if let Some(error) = call.node.router.group().and_then(|it| it.isolation()) {
+    if let Some(error) = call.node.router.group().and_then(|group| group.isolation()) {
         return Err(CommandError(error));
     }
     let (space, limit) = (space(call), call.node.config.max_memory);
     if call.is_queued && space == Space::ShardChannels {
         return Err("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client".into());
     }
-    let memory: u64 = call.args.iter().map(|it| Subscriptions::memory(it)).sum();
+    let memory: u64 = call.args.iter().map(|name| Subscriptions::memory(name)).sum();
     // With a reserve: a client that waits for a lock at the limit has to hear of its release.
     if call.node.stats.memory.get() + memory > limit.saturating_add(max_batch(limit)) as u64 {
         return Err(LockError::Memory.report(&call.node.stats.refusals).into());
@@ -73,7 +73,7 @@ pub(super) fn unsubscribe(call: &mut Call<'_>) -> CommandResult {
     let space = space(call);
     let names = match call.args {
         [] => call.client.subscriptions.names(space),
-        names => names.iter().map(|it| it.to_vec()).collect(),
+        names => names.iter().map(|name| name.to_vec()).collect(),
     };
     if names.is_empty() {
         confirm(call, None);
@@ -182,7 +182,7 @@ pub(super) fn numsub(call: &mut Call<'_>) -> CommandResult {
     if space(call) == Space::Channels && call.node.router.is_cluster() {
         return Err(NO_COUNT.into());
     }
-    let names: Vec<_> = call.args[1..].iter().map(|it| it.to_vec()).collect();
+    let names: Vec<_> = call.args[1..].iter().map(|name| name.to_vec()).collect();
     ask(
         call,
         Query::Named(space(call), names.clone()),
@@ -191,7 +191,7 @@ pub(super) fn numsub(call: &mut Call<'_>) -> CommandResult {
             replies.array(2 * names.len());
             for name in names {
                 replies.bulk(&name);
-                replies.count(counts.get(&name).map_or(0, |it| *it));
+                replies.count(counts.get(&name).map_or(0, |count| *count));
             }
         },
     )

@@ -41,7 +41,7 @@ impl Search {
     }
 
     fn matches(&mut self, name: &[u8]) -> bool {
-        if self.deadline.is_some_and(|it| Instant::now() > it) {
+        if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
             self.error = Some((Limit::Script, SCRIPT_TIMEOUT));
         }
         self.error.is_none()
@@ -120,8 +120,8 @@ async fn walk(
                 let keyspace = access
                     .keyspace(number)
                     .ok()
-                    .filter(|it| it.writer == writer);
-                let Some(has_more) = keyspace.map(|it| search.add_next_names(&it, &mut cursor))
+                    .filter(|keyspace| keyspace.writer == writer);
+                let Some(has_more) = keyspace.map(|keyspace| search.add_next_names(&keyspace, &mut cursor))
                 else {
                     replies.error(CLOSED);
                     return (replies, Tickets::new());
@@ -146,9 +146,9 @@ fn cursor(word: &[u8]) -> Result<u64, CommandError> {
     }
     let number = str::from_utf8(word)
         .ok()
-        .and_then(|it| it.parse::<i128>().ok());
+        .and_then(|text| text.parse::<i128>().ok());
     let number = number
-        .filter(|it| it.unsigned_abs() <= u64::MAX.into())
+        .filter(|number| number.unsigned_abs() <= u64::MAX.into())
         .ok_or("ERR invalid cursor")?;
     Ok(u64::try_from(number).unwrap_or(u64::MAX))
 }
@@ -171,7 +171,7 @@ impl<'w> Options<'w> {
             match (&*upper(pair[0]), pair.get(1)) {
                 (b"MATCH", Some(pattern)) => options.pattern = Some(pattern),
                 (b"COUNT", Some(count)) => {
-                    let count = usize::try_from(integer(count)?).ok().filter(|it| *it > 0);
+                    let count = usize::try_from(integer(count)?).ok().filter(|count| *count > 0);
                     options.count = count.ok_or(SYNTAX)?.min(MAX_COUNT);
                 }
                 (b"TYPE", Some(kind)) if takes_type => options.kind = Some(kind),
@@ -194,7 +194,7 @@ fn page(
 ) -> u64 {
     let position = |shard: usize, writer: u64| (writer & 0xf_ffff) << 30 | (shard as u64) << 16;
     let first = (cursor >> 16 & 0x3fff) as usize;
-    for (shard, writer) in call.access.served().filter(|it| it.0 >= first) {
+    for (shard, writer) in call.access.served().filter(|&(shard, _)| shard >= first) {
         let (mut walk, start) = (Cursor::at(call.client.db.into()), position(shard, writer));
         if cursor & !0xffff == start {
             walk.stripe = (cursor & 0xffff) as usize;
@@ -262,7 +262,7 @@ pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
         }
         let holders: Vec<_> = entry
             .into_iter()
-            .flat_map(|it| keyspace.living(it))
+            .flat_map(|entry| keyspace.living(entry))
             .collect();
         search.count += 1;
         let found = &mut search.found;

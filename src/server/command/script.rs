@@ -34,7 +34,7 @@ pub(super) fn evalsha(call: &mut Call<'_>) -> CommandResult {
     let sha = sha_of(call.args[0]).ok_or(UNKNOWN)?;
     let (count, mut interpreter) = (key_count(call)?, call.node.interpreter.lock());
     if interpreter.flags(&sha).is_none() {
-        let source = with_store(call, |it| it.script(&sha).map(<[u8]>::to_vec));
+        let source = with_store(call, |keyspace| keyspace.script(&sha).map(<[u8]>::to_vec));
         compile(
             call.node,
             &mut interpreter,
@@ -62,7 +62,7 @@ fn sha_of(word: &[u8]) -> Option<Sha> {
 /// Works on the keyspace that stores scripts. A cluster has none: its clients load them at each node.
 fn with_store<T>(call: &Call<'_>, work: impl FnOnce(&mut Keyspace) -> T) -> Option<T> {
     let keyspace = (!call.node.router.is_cluster()).then(|| call.access.keyspace(0).ok());
-    keyspace.flatten().map(|mut it| work(&mut it))
+    keyspace.flatten().map(|mut keyspace| work(&mut keyspace))
 }
 
 fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
@@ -117,8 +117,8 @@ fn run(
     access.end_script(!is_stopped);
     call.node.stats.stopped_scripts.add(is_stopped.into());
     (call.client.db, *call.replies) = (db, replies);
-    refusal.map_or(Ok(()), |it| {
-        Err(it.report(&call.node.stats.refusals).into())
+    refusal.map_or(Ok(()), |error| {
+        Err(error.report(&call.node.stats.refusals).into())
     })
 }
 
@@ -145,7 +145,7 @@ impl Host for Script<'_, '_> {
                 .map(LockError::reply)
                 .into_iter()
                 .chain([SCRIPT_TIMEOUT, TOO_LARGE]);
-            if let Some(stop) = stops.find(|it| *it == text) {
+            if let Some(stop) = stops.find(|stop| *stop == text) {
                 self.is_refused = true;
                 return Err(stop);
             }
@@ -169,7 +169,7 @@ impl Script<'_, '_> {
             && keyspace.has_blocked()
         {
             let mut view = View::new(keyspace, self.call.client.db);
-            self.has_seen_blocked |= command.keys(args).any(|it| view.is_blocked(it));
+            self.has_seen_blocked |= command.keys(args).any(|key| view.is_blocked(key));
         }
         if command.name.ends_with("PUBLISH") {
             access
@@ -218,7 +218,7 @@ impl Script<'_, '_> {
             Err("ERR This Redis command is not allowed from script".into())
         } else if self.is_read_only && (command.has(WRITE) || command.name.ends_with("PUBLISH")) {
             Err("ERR Write commands are not allowed from read-only scripts.".into())
-        } else if words.iter().any(|it| it.len() > max) {
+        } else if words.iter().any(|word| word.len() > max) {
             let text = format!(
                 "ERR an argument has more than {max} bytes: shorten it, or raise max-argument"
             );
@@ -252,7 +252,7 @@ impl Script<'_, '_> {
 
 pub(super) fn load(call: &mut Call<'_>) -> CommandResult {
     let sha = compile(call.node, &mut call.node.interpreter.lock(), call.args[1])?;
-    with_store(call, |it| it.store_script(&sha, call.args[1]));
+    with_store(call, |keyspace| keyspace.store_script(&sha, call.args[1]));
     call.replies.bulk(&sha);
     Ok(())
 }
@@ -262,7 +262,7 @@ pub(super) fn exists(call: &mut Call<'_>) -> CommandResult {
     for word in &call.args[1..] {
         let exists = sha_of(word).is_some_and(|sha| {
             call.node.interpreter.lock().flags(&sha).is_some()
-                || with_store(call, |it| it.script(&sha).is_some()) == Some(true)
+                || with_store(call, |keyspace| keyspace.script(&sha).is_some()) == Some(true)
         });
         call.replies.number(exists.into());
     }

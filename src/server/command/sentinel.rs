@@ -28,7 +28,7 @@ fn group<'a>(call: &Call<'a>) -> Result<&'a Arc<Group>, CommandError> {
 
 /// The group, if the argument is its name.
 fn named<'a>(call: &Call<'a>) -> Result<&'a Arc<Group>, CommandError> {
-    let group = Some(group(call)?).filter(|it| it.name.as_bytes() == call.args[1]);
+    let group = Some(group(call)?).filter(|group| group.name.as_bytes() == call.args[1]);
     group.ok_or_else(|| "ERR No such master with that name".into())
 }
 
@@ -100,7 +100,7 @@ fn describe(
 }
 
 fn describe_master(group: &Group, roles: &Roles, master: &str, replies: &mut Replies) {
-    let term = group.leader.borrow().as_ref().map_or(0, |it| it.term);
+    let term = group.leader.borrow().as_ref().map_or(0, |leader| leader.term);
     let more: [(&str, &dyn Display); 5] = [
         ("role-reported", &"master"),
         ("config-epoch", &term),

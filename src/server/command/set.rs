@@ -108,7 +108,7 @@ impl<'w> SetOptions<'w> {
             options.if_exists,
             options.if_value.is_some(),
         ];
-        if conditions.into_iter().filter(|it| *it).count() > 1
+        if conditions.into_iter().filter(|is_given| *is_given).count() > 1
             || options.keeps_ttl && expiry.is_some()
         {
             return Err(SYNTAX.into());

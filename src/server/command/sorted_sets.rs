@@ -134,9 +134,9 @@ pub(super) fn rank(call: &mut Call<'_>) -> CommandResult {
     let mut view = call.view();
     let set = view
         .collection(call.args[0], Kind::Scored)?
-        .filter(|it| it.with_member(call.args[1]).is_some());
-    let (mut all, is_it) = (set.into_iter().flat_map(Entry::ordered), |it: &Record| {
-        it.member() == call.args[1]
+        .filter(|set| set.with_member(call.args[1]).is_some());
+    let (mut all, is_it) = (set.into_iter().flat_map(Entry::ordered), |element: &Record| {
+        element.member() == call.args[1]
     });
     let rank = match call.command.name {
         "ZRANK" => all.position(is_it),
@@ -170,7 +170,7 @@ fn within(
     set: Option<&Entry>,
     ranks: RangeInclusive<u64>,
 ) -> impl DoubleEndedIterator<Item = &Record> {
-    set.map(|it| it.ranked(ranks)).into_iter().flatten()
+    set.map(|set| set.ranked(ranks)).into_iter().flatten()
 }
 
 pub(super) fn count_scores(call: &mut Call<'_>) -> CommandResult {
@@ -207,7 +207,7 @@ fn limited<'e>(
     limit: [i64; 2],
     is_reversed: bool,
 ) -> Vec<&'e Record> {
-    let [offset, count] = limit.map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+    let [offset, count] = limit.map(|number| usize::try_from(number).unwrap_or(usize::MAX));
     if is_reversed {
         all.rev().skip(offset).take(count).collect()
     } else {
@@ -264,7 +264,7 @@ pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
             let is_below = member_bound(max, Ordering::Less)?;
             let all = within(view.collection(name, Kind::Scored)?, 0..=u64::MAX);
             limited(
-                all.filter(|it| is_above(it) && is_below(it)),
+                all.filter(|element| is_above(element) && is_below(element)),
                 limit,
                 is_reversed,
             )
@@ -273,7 +273,7 @@ pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
     if has_scores {
         reply_with_scores(&found, call.replies.is_resp3, call.replies);
     } else {
-        call.replies.bulks(found.iter().map(|it| it.member()));
+        call.replies.bulks(found.iter().map(|element| element.member()));
     }
     Ok(())
 }
@@ -339,18 +339,18 @@ pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
     let (mut view, destination) = (call.view(), call.args[0]);
     let count = usize::try_from(integer(call.args[1])?)
         .ok()
-        .filter(|it| *it > 0);
+        .filter(|count| *count > 0);
     let count = count.ok_or("ERR at least 1 input key is needed for 'zinterstore' command")?;
     let (names, options) = call.args[2..].split_at_checked(count).ok_or(SYNTAX)?;
     if names
         .iter()
-        .any(|it| !matches!(view.kind(it), None | Some(Kind::Scored | Kind::Member)))
+        .any(|name| !matches!(view.kind(name), None | Some(Kind::Scored | Kind::Member)))
     {
         return Err(WRONG_TYPE.into());
     }
     let (weights, aggregate) = intersection_options(options, count)?;
-    let weighted = |it: &Record, weight| match it.kind() {
-        Kind::Scored => it.score() * weight,
+    let weighted = |element: &Record, weight| match element.kind() {
+        Kind::Scored => element.score() * weight,
         _ => weight,
     };
     // The smallest first, as in Redis: the order decides how a sum is rounded.
@@ -361,10 +361,10 @@ pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
         .into_iter()
         .flat_map(Entry::holders);
     let mut found: Vec<_> = first
-        .map(|it| {
+        .map(|element| {
             (
-                it.member().to_vec(),
-                zero_if_nan(weighted(it, sources[0].1)),
+                element.member().to_vec(),
+                zero_if_nan(weighted(element, sources[0].1)),
             )
         })
         .collect();
@@ -372,9 +372,9 @@ pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
         call.check_deadline()?;
         let set = view.entry(name);
         found.retain_mut(|(member, score)| {
-            let element = set.and_then(|it| it.with_member(member));
+            let element = set.and_then(|set| set.with_member(member));
             element
-                .map(|it| *score = zero_if_nan(aggregate(*score, weighted(it, weight))))
+                .map(|element| *score = zero_if_nan(aggregate(*score, weighted(element, weight))))
                 .is_some()
         });
     }
@@ -405,7 +405,7 @@ fn intersection_options(
                     .split_off(..count)
                     .ok_or(SYNTAX)?
                     .iter()
-                    .map(|it| float(it))
+                    .map(|word| float(word))
                     .collect();
                 weights = given.ok_or("ERR weight value is not a float")?;
             }

@@ -99,7 +99,7 @@ pub(super) fn strlen(call: &mut Call<'_>) -> CommandResult {
     let length = call
         .view()
         .first(call.args[0])?
-        .map_or(0, |it| it.value().len());
+        .map_or(0, |string| string.value().len());
     call.replies.count(length);
     Ok(())
 }
@@ -107,9 +107,9 @@ pub(super) fn strlen(call: &mut Call<'_>) -> CommandResult {
 pub(super) fn getrange(call: &mut Call<'_>) -> CommandResult {
     let (mut view, start, stop) = (call.view(), integer(call.args[1])?, integer(call.args[2])?);
     let value = view.first(call.args[0])?.map_or(&[][..], Record::value);
-    let index = |it: i64| {
-        let distance = usize::try_from(it.unsigned_abs()).unwrap_or(usize::MAX);
-        if it < 0 {
+    let index = |index: i64| {
+        let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
+        if index < 0 {
             value.len().saturating_sub(distance)
         } else {
             distance
@@ -125,14 +125,14 @@ pub(super) fn getrange(call: &mut Call<'_>) -> CommandResult {
 
 /// `INCR`, `DECR`, `INCRBY` and `DECRBY`.
 pub(super) fn incr(call: &mut Call<'_>) -> CommandResult {
-    let mut step = call.args.get(1).map_or(Ok(1), |it| integer(it))?;
+    let mut step = call.args.get(1).map_or(Ok(1), |word| integer(word))?;
     if call.command.name.starts_with("DECR") {
         step = step.checked_neg().ok_or("ERR decrement would overflow")?;
     }
     let (mut view, name) = (call.view(), call.args[0]);
     let old = view
         .first(name)?
-        .map_or(Some(0), |it| resp::integer(it.value()));
+        .map_or(Some(0), |string| resp::integer(string.value()));
     let new = old
         .ok_or(NOT_AN_INTEGER)?
         .checked_add(step)

@@ -142,11 +142,11 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         .iter()
         .flat_map(|(command, words)| command.keys(&words[1..]));
     let route = node.router.route(keys)?;
-    let is_served = match route.map(|it| {
+    let is_served = match route.map(|route| {
         access
-            .keyspace(it.shard)
+            .keyspace(route.shard)
             .map(drop)
-            .map_err(|cause| unserved(node, cause, it))
+            .map_err(|cause| unserved(node, cause, route))
     }) {
         Some(Err(Some(error))) if error.0 == LOG_BEHIND => {
             (client.transaction, call.next) = (transaction, Next::Pause);
@@ -176,7 +176,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         let refusal = if replies.bytes.len() > limit {
             Some(REPLY_TOO_LARGE)
         } else if route
-            .is_some_and(|it| access.keyspace(it.shard).is_ok_and(|it| it.is_overloaded()))
+            .is_some_and(|route| access.keyspace(route.shard).is_ok_and(|keyspace| keyspace.is_overloaded()))
         {
             Some("OOM the transaction changes too much: split it")
         } else {
@@ -188,7 +188,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
             continue;
         }
         let args: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();
-        let shard = route.map_or(0, |it| it.shard);
+        let shard = route.map_or(0, |route| route.shard);
         Call {
             node,
             access,

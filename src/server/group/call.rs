@@ -55,9 +55,9 @@ impl Ballot {
     ) -> VoteRequest<Types> {
         let term = self.vote.leader_id.term;
         VoteRequest {
-            leadership_transfer_from: own.filter(|it| {
+            leadership_transfer_from: own.filter(|vote| {
                 (self.is_transfer || misses_leader)
-                    && term.checked_sub(1) == Some(it.leader_id.term)
+                    && term.checked_sub(1) == Some(vote.leader_id.term)
             }),
             ..VoteRequest::new(self.vote, self.last_log_id)
         }

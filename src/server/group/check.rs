@@ -15,7 +15,7 @@ impl GroupConfig {
     /// Only a node that has run with the sample secret may start with it, and that has a used directory.
     pub(crate) fn check_secrets(&self) -> Result<(), ServerError> {
         let is_new = !self.directory.join(TOKENS).exists();
-        if is_new && self.secrets.iter().any(|it| it == SAMPLE_SECRET) {
+        if is_new && self.secrets.iter().any(|secret| secret == SAMPLE_SECRET) {
             return Err(ServerError::invalid("group-secret", PUBLIC_SECRET));
         }
         Ok(())

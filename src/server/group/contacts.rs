@@ -48,7 +48,7 @@ impl Contact {
         sorted.sort();
         Some(Delays {
             round_trip: *sorted.get(sorted.len().checked_sub(1)? / 2)?,
-            sync: self.report.as_ref().map_or(Duration::ZERO, |it| it.sync),
+            sync: self.report.as_ref().map_or(Duration::ZERO, |report| report.sync),
         })
     }
 }
@@ -69,12 +69,12 @@ impl Contacts {
             opened: Some(Instant::now()),
             ..Contact::default()
         };
-        self.online.send_modify(|it| _ = it.insert(node, contact));
+        self.online.send_modify(|online| _ = online.insert(node, contact));
     }
 
     pub(super) fn remove(&self, node: u64) {
         self.lost.lock().insert(node, Instant::now());
-        self.online.send_modify(|it| _ = it.remove(&node));
+        self.online.send_modify(|online| _ = online.remove(&node));
     }
 
     pub(super) fn offline_for(&self, node: u64) -> Duration {
@@ -111,7 +111,7 @@ impl Contacts {
         let _ = self
             .online
             .subscribe()
-            .wait_for(|it| it.contains_key(&node) == is_online)
+            .wait_for(|online| online.contains_key(&node) == is_online)
             .await;
     }
 
@@ -128,7 +128,7 @@ impl Contacts {
     /// The latest entry that has removed this node, by the word of the others.
     pub(super) fn removal(&self) -> Option<LogEnd> {
         let contacts = self.online.borrow();
-        let reports = contacts.values().filter_map(|it| it.report.as_ref());
-        reports.filter_map(|it| it.removal).max()
+        let reports = contacts.values().filter_map(|report| report.report.as_ref());
+        reports.filter_map(|report| report.removal).max()
     }
 }

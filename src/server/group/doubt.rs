@@ -24,7 +24,7 @@ use crate::server::log::{Known, Members, Position, Runs, Vote};
 pub(super) type LogEnd = Option<(u64, u64)>;
 
 pub(super) fn log_end(last: Option<Position>) -> LogEnd {
-    last.map(|it| (it.term, it.index))
+    last.map(|last| (last.term, last.index))
 }
 
 /// What is known of a node's directory.
@@ -49,7 +49,7 @@ pub(super) struct Account {
 
 impl Account {
     fn term(&self) -> u64 {
-        self.vote.map_or(0, |it| it.term)
+        self.vote.map_or(0, |vote| vote.term)
     }
 }
 
@@ -80,15 +80,15 @@ impl Doubt {
     }
 
     fn accounts(&self) -> impl Iterator<Item = &Account> {
-        self.answers.values().map(|it| &it.account)
+        self.answers.values().map(|answer| &answer.account)
     }
 
     /// `None` if the node has not answered. It may be behind and not have met yet the peer that knows.
     fn standing_of(&self, node: u64) -> Option<Standing> {
         let Answer { account, runs, .. } = self.answers.get(&node)?;
-        let mut known = self.answers.values().filter_map(|it| it.known.get(&node));
+        let mut known = self.answers.values().filter_map(|answer| answer.known.get(&node));
         // Its present run may have gone on since its answer.
-        let is_whole = known.all(|it| runs.include(it) || it.is_of_same_run(&runs.present()));
+        let is_whole = known.all(|progress| runs.include(progress) || progress.is_of_same_run(&runs.present()));
         Some(if is_whole {
             account.standing
         } else {
@@ -102,7 +102,7 @@ impl Doubt {
 
     /// The latest members that are known. The node's own may be as old as its directory.
     pub(super) fn members<'a>(&'a self, own: &'a Account) -> &'a Members {
-        let all = self.accounts().map(|it| &it.members);
+        let all = self.accounts().map(|account| &account.members);
         let latest = all.fold(&own.members, |a, b| if b.0 > a.0 { b } else { a });
         &latest.1
     }
@@ -114,18 +114,18 @@ impl Doubt {
             let others = || {
                 voters
                     .iter()
-                    .filter(|it| **it != node)
-                    .map(|it| self.standing_of(*it))
+                    .filter(|voter| **voter != node)
+                    .map(|voter| self.standing_of(*voter))
             };
-            let sure = others().filter(|it| *it == Some(Standing::Sure)).count();
+            let sure = others().filter(|standing| *standing == Some(Standing::Sure)).count();
             let mut all = others().chain([Some(own.standing)]);
-            2 * sure >= voters.len() || all.all(|it| it.is_some_and(|it| it != Standing::Behind))
+            2 * sure >= voters.len() || all.all(|standing| standing.is_some_and(|standing| standing != Standing::Behind))
         });
         // A copy from before the node has joined knows no members.
         if is_enough && (!sets.is_empty() || own.standing != Standing::Behind) {
             let floor = Floor {
                 term: self.accounts().map(Account::term).max().unwrap_or(0),
-                last: self.accounts().filter_map(|it| it.last).max(),
+                last: self.accounts().filter_map(|account| account.last).max(),
             };
             self.floor.get_or_insert(floor);
         }
@@ -158,7 +158,7 @@ impl Doubt {
 
     /// Whether Raft's own rules refuse all that the floor does. A node that follows a leader votes no more in that term.
     pub(super) fn is_over(&self, own: &Account) -> bool {
-        let is_decided = own.vote.is_none_or(|it| it.is_committed);
+        let is_decided = own.vote.is_none_or(|vote| vote.is_committed);
         let has_term = |floor: Floor| (own.term(), is_decided) > (floor.term, false);
         self.may_stand(own) && self.floor.is_some_and(has_term)
     }

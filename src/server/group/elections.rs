@@ -55,7 +55,7 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
         // A leader whose hand-over has failed sends no heartbeats. Only the timer of `openraft` ends that state.
         let is_stuck = metrics
             .last_quorum_acked
-            .is_some_and(|it| it.elapsed() > timing.hand_over());
+            .is_some_and(|acked| acked.elapsed() > timing.hand_over());
         group
             .raft
             .runtime_config()
@@ -67,7 +67,7 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
             .due(&group, &metrics)
             .saturating_duration_since(Instant::now());
         if may_stand && !is_leader && rest.is_zero() && !group.is_removed() {
-            let is_first = timer.elections == 0 && timer.tried.is_none_or(|it| it < timer.heard);
+            let is_first = timer.elections == 0 && timer.tried.is_none_or(|tried| tried < timer.heard);
             let needs_pre_vote = !is_first || !would_win(&group, &metrics);
             let _ = group.raft.trigger().elect(needs_pre_vote).await;
             (timer.tried, timer.supported, timer.jitter) = (Some(Instant::now()), None, jitter());
@@ -86,10 +86,10 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
 fn would_win(group: &Group, metrics: &RaftMetrics<Types>) -> bool {
     let last = log_end(group.store.last());
     let would_vote = |node: &&u64| {
-        let report = group.contacts.get(**node).and_then(|it| it.report);
+        let report = group.contacts.get(**node).and_then(|contact| contact.report);
         **node == group.node
             || report
-                .is_some_and(|it| it.leaderless == Some(metrics.current_term) && it.last <= last)
+                .is_some_and(|report| report.leaderless == Some(metrics.current_term) && report.last <= last)
     };
     let sets = metrics.membership_config.get_joint_config();
     sets.iter()
@@ -116,27 +116,27 @@ impl Timer {
         let heard = if is_leader {
             Some(now)
         } else {
-            group.heard.lock().map(|it| it.1)
+            group.heard.lock().map(|(_, at)| at)
         };
-        if let Some(heard) = heard.filter(|it| *it > self.heard) {
+        if let Some(heard) = heard.filter(|heard| *heard > self.heard) {
             (self.heard, self.elections, self.supported) = (heard, 0, None);
         }
     }
 
     /// Whether only a minority follows this leader. One of them may reach a majority, so the leader keeps silent for a while.
     fn holds_a_minority(&self, timing: &Timing, metrics: &RaftMetrics<Types>) -> bool {
-        let acked = metrics.last_quorum_acked.map(|it| it.elapsed());
-        let silence = acked.or(self.voted.map(|it| it.elapsed()));
+        let acked = metrics.last_quorum_acked.map(|acked| acked.elapsed());
+        let silence = acked.or(self.voted.map(|voted| voted.elapsed()));
         let is_voter = |node: &u64| {
-            *node != metrics.id && metrics.membership_config.voter_ids().any(|it| it == *node)
+            *node != metrics.id && metrics.membership_config.voter_ids().any(|voter| voter == *node)
         };
         let mut followers = metrics
             .heartbeat
             .iter()
             .flatten()
-            .filter(|it| is_voter(it.0));
-        silence.is_some_and(|it| it > timing.contact() + timing.of(0, 3))
-            && followers.any(|(_, heard)| heard.is_some_and(|it| it.elapsed() < timing.contact()))
+            .filter(|(node, _)| is_voter(node));
+        silence.is_some_and(|silence| silence > timing.contact() + timing.of(0, 3))
+            && followers.any(|(_, heard)| heard.is_some_and(|heard| heard.elapsed() < timing.contact()))
     }
 
     fn due(&self, group: &Group, metrics: &RaftMetrics<Types>) -> Instant {
@@ -148,8 +148,8 @@ impl Timer {
                 .contacts
                 .get(**node)
                 .filter(|_| Some(**node) != last_leader);
-            contact.is_some_and(|it| {
-                (it.report.map_or(last, |it| it.last), group.node) > (last, **node)
+            contact.is_some_and(|contact| {
+                (contact.report.map_or(last, |report| report.last), group.node) > (last, **node)
             })
         };
         let turn = timing.heartbeat() * 3 / 2 + timing.of(1, 0);
@@ -162,9 +162,9 @@ impl Timer {
         let election = (3 * timing.heartbeat() + timing.of(2, 2))
             * (1 << self.elections.saturating_sub(1).min(MAX_DOUBLINGS));
         let later = [
-            self.tried.map(|it| it + spread(pre_vote)),
-            self.supported.map(|it| it + pre_vote + timing.of(0, 2)),
-            self.voted.map(|it| it + spread(election)),
+            self.tried.map(|tried| tried + spread(pre_vote)),
+            self.supported.map(|supported| supported + pre_vote + timing.of(0, 2)),
+            self.voted.map(|voted| voted + spread(election)),
         ];
         later
             .into_iter()

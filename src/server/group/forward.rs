@@ -94,7 +94,7 @@ impl Forwarder {
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         if self.answers.is_empty() {
             self.relay
-                .take_if(|it| it.as_mut().poll(context).is_ready());
+                .take_if(|relay| relay.as_mut().poll(context).is_ready());
         }
         match self.answers.try_recv() {
             Err(_) if self.relay.is_some() => Poll::Pending,
@@ -152,7 +152,7 @@ impl Relay {
                 };
                 self.queue.push_back(request);
             }
-            let since = self.attempts.failed.map_or_else(Instant::now, |it| it.1);
+            let since = self.attempts.failed.map_or_else(Instant::now, |(_, since)| since);
             if since.elapsed() > group.timing.leader() {
                 self.refuse_all();
                 continue;
@@ -170,7 +170,7 @@ impl Relay {
                 continue;
             }
             // A command that has waited for a lock has a new timeout at each failover.
-            let is_again = self.attempts.failed.is_some_and(|it| it.0 == term);
+            let is_again = self.attempts.failed.is_some_and(|(failed, _)| failed == term);
             if is_again && start.elapsed() < group.timing.leader() {
                 let _ = timeout(RETRY_INTERVAL, self.leader.changed()).await;
             } else {
@@ -217,7 +217,7 @@ impl Relay {
         let group = Arc::clone(&self.group);
         loop {
             let leader = self.leader.borrow_and_update().clone();
-            if let Some(leader) = leader.filter(|it| it.term >= *group.outcomes.term.borrow()) {
+            if let Some(leader) = leader.filter(|leader| leader.term >= *group.outcomes.term.borrow()) {
                 let open = async {
                     let _ = timeout(RETRY_INTERVAL, group.wait_for_pipes(&leader)).await;
                     open(&group, leader, &self.client).await
@@ -237,7 +237,7 @@ impl Relay {
     /// Returns when the requests that are left have had no effect.
     async fn relay(&mut self, route: Route) -> io::Result<()> {
         let (group, leader) = (Arc::clone(&self.group), &route.leader);
-        let session = route.session.as_ref().map(|it| &it.0);
+        let session = route.session.as_ref().map(|(session, _)| session);
         let ((mut reader, mut writer), mut upstream) =
             (tokio::io::split(route.stream), Upstream::new(session));
         let mut replaced = replaced(&group, leader, session).boxed();
@@ -247,7 +247,7 @@ impl Relay {
                 .leader
                 .borrow()
                 .as_ref()
-                .is_some_and(|it| it.is(leader))
+                .is_some_and(|current| current.is(leader))
             {
                 self.send_queued(&mut upstream);
             } else if upstream.is_idle() {
@@ -260,7 +260,7 @@ impl Relay {
                 biased;
                 read = reader.read_buf(&mut upstream.input) => match read {
                     Ok(0) => break Some(io::ErrorKind::UnexpectedEof.into()),
-                    Ok(_) if upstream.take_answers(|it| self.answer(it)) => {}
+                    Ok(_) if upstream.take_answers(|frame| self.answer(frame)) => {}
                     Ok(_) => {
                         self.attempts.cause = Some(io::Error::other(NOT_SERVING));
                         return Ok(());
@@ -272,7 +272,7 @@ impl Relay {
                 _ = flush(&mut writer, &mut upstream.output), if !is_flushed => is_flushed = true,
                 _ = self.leader.changed() => {}
                 is_settled = &mut replaced => {
-                    let has_receipts = self.queue.iter().take(upstream.unanswered()).all(|it| it.has_receipt);
+                    let has_receipts = self.queue.iter().take(upstream.unanswered()).all(|request| request.has_receipt);
                     if !is_settled || has_receipts || std::mem::replace(&mut has_waited, true) {
                         break (!is_settled).then(|| io::Error::other(NO_LEADER));
                     }
@@ -304,7 +304,7 @@ impl Relay {
             }
             (Some(error), _) => return Err(unknown(&error)),
         }
-        let unanswered = upstream.recover(|it| self.answer(it));
+        let unanswered = upstream.recover(|frame| self.answer(frame));
         let unanswered = unanswered.ok_or_else(|| unknown(&"the log lacks a reply"))?;
         for request in self.queue.iter_mut().take(unanswered) {
             request.is_in_doubt = !request.has_receipt;
@@ -349,10 +349,10 @@ async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> 
 /// Returns true when the session is settled, or false when the leader has been away for too long.
 async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> bool {
     let mut view = group.leader.subscribe();
-    let is_same = |it: &Option<Leader>| it.as_ref().is_some_and(|it| it.is(leader));
+    let is_same = |current: &Option<Leader>| current.as_ref().is_some_and(|current| current.is(leader));
     let limit = || session.map_or(LAST_ANSWERS, |_| 2 * group.timing.failover());
     let away = async {
-        while view.wait_for(|it| !is_same(it)).await.is_ok() {
+        while view.wait_for(|current| !is_same(current)).await.is_ok() {
             let back = async { view.wait_for(is_same).await.is_ok() };
             if within(Instant::now(), limit, back).await.is_none() {
                 return;

@@ -29,7 +29,7 @@ pub(super) async fn found_or_wait(group: &Group) {
     while matches!(group.raft.is_initialized().await, Ok(false)) {
         let obstacle = try_to_found(group).await.err();
         let before = std::mem::replace(&mut *group.unfounded.lock(), obstacle.clone());
-        if let Some(obstacle) = obstacle.filter(|it| Some(it) != before.as_ref()) {
+        if let Some(obstacle) = obstacle.filter(|obstacle| Some(obstacle) != before.as_ref()) {
             tracing::warn!("{obstacle}");
         }
         sleep(RETRY_INTERVAL).await;
@@ -49,7 +49,7 @@ async fn try_to_found(group: &Group) -> Result<(), String> {
             .map(|address| group.dialer.describe(address)),
     )
     .await;
-    let founders = answers.iter().flatten().filter_map(|it| it.founder);
+    let founders = answers.iter().flatten().filter_map(|peer| peer.founder);
     let mut founders = founders.chain(group.memory.founder());
     if founders.any(|founder| founder != group.node) {
         // The founder may be about to call this node.
@@ -93,7 +93,7 @@ pub(crate) async fn found_alone(group: Arc<Group>) -> Result<(), String> {
             "only a node with its own address alone in --peers is founded by hand".to_owned(),
         );
     };
-    if group.raft.is_initialized().await.is_ok_and(|it| it) {
+    if group.raft.is_initialized().await.is_ok_and(|is_founded| is_founded) {
         return Err("this node is in a group already".to_owned());
     }
     let peer = group.dialer.describe(address).await;

@@ -25,7 +25,7 @@ pub(super) async fn wait_for_reason(group: &Group) {
     loop {
         let asked = async {
             tokio::select! {
-                _ = leaving.wait_for(|it| *it) => {}
+                _ = leaving.wait_for(|is_leaving| *is_leaving) => {}
                 _ = chosen.wait_for(Option::is_some) => {}
             }
         };
@@ -59,13 +59,13 @@ pub(super) async fn wait_for_reason(group: &Group) {
 fn is_linked_to_majority(group: &Group, node: u64) -> bool {
     let reaches = |from: u64, to: u64| match group.contacts.get(from) {
         _ if from == group.node => group.contacts.is_online(to),
-        Some(contact) => contact.report.is_none_or(|it| !it.offline.contains(&to)),
+        Some(contact) => contact.report.is_none_or(|report| !report.offline.contains(&to)),
         None => false,
     };
     let voters: Vec<_> = group.members().voter_ids().collect();
     let linked = voters
         .iter()
-        .filter(|it| **it == node || reaches(node, **it) && reaches(**it, node));
+        .filter(|voter| **voter == node || reaches(node, **voter) && reaches(**voter, node));
     2 * linked.count() > voters.len()
 }
 
@@ -75,23 +75,23 @@ fn successor(group: &Group) -> Option<u64> {
     let (matched, heard) = (metrics.replication?, metrics.heartbeat?);
     let silence = |node: &u64| {
         let heard = heard.get(node).copied().flatten();
-        heard.map_or(Duration::MAX, |it| it.elapsed())
+        heard.map_or(Duration::MAX, |heard| heard.elapsed())
     };
     let voters = metrics
         .membership_config
         .voter_ids()
-        .filter(|it| *it != group.node && silence(it) < group.timing.answer());
+        .filter(|voter| *voter != group.node && silence(voter) < group.timing.answer());
     let (low, chosen) = (
         group.links.low_on_disk.lock().clone(),
         *group.chosen.borrow(),
     );
-    voters.max_by_key(|it| {
+    voters.max_by_key(|voter| {
         (
-            Some(*it) == chosen,
-            is_linked_to_majority(group, *it),
-            !low.contains(it),
-            matched.get(it).copied(),
-            Reverse(silence(it)),
+            Some(*voter) == chosen,
+            is_linked_to_majority(group, *voter),
+            !low.contains(voter),
+            matched.get(voter).copied(),
+            Reverse(silence(voter)),
         )
     })
 }
@@ -106,7 +106,7 @@ pub(super) async fn hand_over(group: &Group) {
     let mut leader = group.leader.subscribe();
     let handed_over = async {
         group.raft.trigger().transfer_leader(successor).await.ok()?;
-        let other = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node));
+        let other = leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.node != group.node));
         other.await.ok().map(drop)
     };
     if within(Instant::now(), || group.timing.hand_over(), handed_over)
@@ -128,7 +128,7 @@ pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<()
         Some(address) => {
             let members = group.members();
             let is_there =
-                |node: &u64| members.get_node(node).is_some_and(|it| it.addr == *address);
+                |node: &u64| members.get_node(node).is_some_and(|member| member.addr == *address);
             let voter = members.voter_ids().find(is_there);
             voter.ok_or_else(|| {
                 format!("no voter has the address {address}: TENURE.GROUP STATUS lists them")
@@ -160,7 +160,7 @@ pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<()
     group.chosen.send_replace(Some(node));
     scopeguard::defer!(group.chosen.send_replace(None););
     let next = async {
-        let next = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.term > term));
+        let next = leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.term > term));
         Some(next.await.ok()?.as_ref()?.node)
     };
     match within(Instant::now(), || 2 * group.timing.failover(), next)

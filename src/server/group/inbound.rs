@@ -62,7 +62,7 @@ pub(crate) async fn accept<A>(
     }
     let caller = introduction
         .as_ref()
-        .map(|it| (it.greeting.node, it.pipes_of));
+        .map(|caller| (caller.greeting.node, caller.pipes_of));
     let answer = admit(group, &hello, introduction)
         .await
         .map(|()| Description {
@@ -114,7 +114,7 @@ async fn admit(
     introduction: Option<Introduction>,
 ) -> Result<(), String> {
     let (greeting, is_optional) = introduction
-        .map(|it| (it.greeting, it.is_password_optional))
+        .map(|caller| (caller.greeting, caller.is_password_optional))
         .unzip();
     // Also a node that is refused proves that its group exists.
     let met = group.memory.meet(hello.founder, greeting).await;
@@ -150,10 +150,10 @@ async fn admit(
 /// Closes the pipes of that process, and returns its new ones.
 fn replace_pipes(group: &Group, process: u64) -> Arc<Pipes> {
     let (pipes, mut accepted) = (Arc::default(), group.accepted.lock());
-    accepted.retain(|_, it| it.strong_count() > 0);
+    accepted.retain(|_, pipes| pipes.strong_count() > 0);
     let old = accepted.insert(process, Arc::downgrade(&pipes));
     // Under the lock, so that a third connection is not answered before this is done.
-    if let Some(old) = old.and_then(|it| it.upgrade()) {
+    if let Some(old) = old.and_then(|old| old.upgrade()) {
         old.close();
     }
     pipes
@@ -213,7 +213,7 @@ async fn answer(
                 true = is_following => Ok(Appended::All),
             };
             let (is_low, gossip) = (group.is_low_on_disk(), group.memory.gossip());
-            reply(stream, answer.map(|it| ((it, is_low), gossip))).await
+            reply(stream, answer.map(|answer| ((answer, is_low), gossip))).await
         }
         Call::Vote(ballot) => {
             let request =
@@ -222,7 +222,7 @@ async fn answer(
         }
         Call::PreVote(ballot) => {
             let answer = raft.pre_vote(ballot.request(None, false)).await;
-            if answer.as_ref().is_ok_and(|it| it.vote_granted) {
+            if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
                 *group.supported.lock() = Some(Instant::now());
             }
             reply(stream, answer).await

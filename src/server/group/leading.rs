@@ -71,7 +71,7 @@ impl Sink for Proposer<'_> {
             .ensure_linearizable(ReadPolicy::ReadIndex)
             .await;
         // If this node was elected again, others may have led in between.
-        if read.is_ok_and(|it| it.committed_leader_id().term == self.term) {
+        if read.is_ok_and(|read| read.committed_leader_id().term == self.term) {
             return Ok(());
         }
         // That round gives up after an election timeout. A commit waits for a slow majority.
@@ -87,13 +87,13 @@ pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
         let elected = async {
             group.machine.rebuild().await?;
             let elected = leader
-                .wait_for(|it| it.as_ref().is_some_and(|it| it.node == group.node))
+                .wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.node == group.node))
                 .await;
-            Ok::<_, io::Error>(elected.ok().and_then(|it| Some(it.as_ref()?.term)))
+            Ok::<_, io::Error>(elected.ok().and_then(|leader| Some(leader.as_ref()?.term)))
         };
         let term = tokio::select! {
             biased;
-            _ = leaving.wait_for(|it| *it) => None,
+            _ = leaving.wait_for(|is_leaving| *is_leaving) => None,
             term = elected => term?,
         };
         let Some(term) = term else {
@@ -118,9 +118,9 @@ pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
 async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
     let (shards, mut proposer) = (&*group.shards, Proposer { group, term });
     let mut leader = group.leader.subscribe();
-    let deposed = leader.wait_for(|it| {
-        it.as_ref()
-            .is_none_or(|it| (it.node, it.term) != (group.node, term))
+    let deposed = leader.wait_for(|leader| {
+        leader.as_ref()
+            .is_none_or(|leader| (leader.node, leader.term) != (group.node, term))
     });
     let served = async {
         if has_led {
@@ -129,7 +129,7 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
         } else {
             // `openraft` begins a term with an entry. Once that is applied, so are all earlier ones.
             let mut applied = group.outcomes.term.subscribe();
-            let _ = applied.wait_for(|it| *it == term).await;
+            let _ = applied.wait_for(|applied| *applied == term).await;
         }
         let policy = Policy {
             confirms_reads: true,

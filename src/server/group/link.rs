@@ -72,17 +72,17 @@ impl Shared {
         let members = self.members.lock();
         let member = members
             .get(&node)
-            .map(|it| it.moved_to.as_ref().unwrap_or(&it.address));
+            .map(|member| member.moved_to.as_ref().unwrap_or(&member.address));
         member.cloned().unwrap_or_default()
     }
 
     fn note_failure(&self, node: u64, error: &io::Error) {
         let mut members = self.members.lock();
-        let is_due = |it: &&mut Member| it.logged.is_none_or(|it| it.elapsed() > LOG_INTERVAL);
+        let is_due = |member: &&mut Member| member.logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL);
         let is_due = members
             .get_mut(&node)
             .filter(is_due)
-            .map(|it| it.logged = Some(Instant::now()));
+            .map(|member| member.logged = Some(Instant::now()));
         drop(members);
         match is_due {
             Some(()) => self
@@ -225,14 +225,14 @@ impl Link {
             if was_connected
                 && answer
                     .as_ref()
-                    .is_err_and(|it| it.kind() != io::ErrorKind::TimedOut)
+                    .is_err_and(|error| error.kind() != io::ErrorKind::TimedOut)
             {
                 answer = self.exchange(&call).await;
             }
             let failure = answer
                 .as_ref()
                 .err()
-                .map(|it| self.shared.note_failure(self.node, it));
+                .map(|error| self.shared.note_failure(self.node, error));
             let _ = reply.send(answer);
             if failure.is_some() {
                 sleep(RETRY_INTERVAL).await;
@@ -306,7 +306,7 @@ impl Link {
                 let (least, size) = (timing.commit(0), request.entries.iter().map(size).sum());
                 let transfer = PATIENCE * timing.commit(size).saturating_sub(least);
                 // The node's other connection was lost meanwhile. So may this one be, and TCP does not tell while it is idle.
-                if contact.is_some_and(|it| it.opened > Some(start)) {
+                if contact.is_some_and(|opened| opened.opened > Some(start)) {
                     return timing.of(2, 2) + transfer;
                 }
                 least + online_for.min(transfer)

@@ -56,7 +56,7 @@ enum Place {
 }
 
 fn next_index(snapshot: &SnapshotMetaOf<Types>) -> u64 {
-    snapshot.last_log_id.map_or(0, |it| it.index + 1)
+    snapshot.last_log_id.map_or(0, |last| last.index + 1)
 }
 
 impl Machine {
@@ -241,7 +241,7 @@ impl RaftStateMachine<Types> for Machine {
                 .log
                 .update(|state| state.base = from_snapshot(snapshot))
         };
-        let term = snapshot.last_log_id.map_or(0, |it| it.leader_id.term);
+        let term = snapshot.last_log_id.map_or(0, |last| last.leader_id.term);
         self.outcomes.skip_to(term);
         saved.await
     }

@@ -48,13 +48,13 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
     let at = |address: &String| {
         members
             .nodes()
-            .filter(|(_, it)| it.addr == *address)
+            .filter(|(_, member)| member.addr == *address)
             .map(|(node, _)| *node)
             .collect::<BTreeSet<_>>()
     };
     let mut removed = change.remove.as_ref().map(at).unwrap_or_default();
-    let is_voter = |node: &u64| members.voter_ids().any(|it| it == *node);
-    let voter = change.add.as_ref().filter(|it| at(it).iter().any(is_voter));
+    let is_voter = |node: &u64| members.voter_ids().any(|voter| voter == *node);
+    let voter = change.add.as_ref().filter(|address| at(address).iter().any(is_voter));
     if let Some(new) = voter.filter(|new| change.remove.as_ref().is_some_and(|old| old != *new)) {
         // Either this change is repeated, or it would shrink the group.
         return removed.is_empty().then_some(()).ok_or_else(|| {
@@ -68,7 +68,7 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
     }
     let mut voters: BTreeMap<_, _> = members
         .voter_ids()
-        .filter_map(|it| Some((it, members.get_node(&it)?.clone())))
+        .filter_map(|voter| Some((voter, members.get_node(&voter)?.clone())))
         .collect();
     let mut added = None;
     if let Some(address) = &change.add {
@@ -79,7 +79,7 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
             .map_err(|error| format!("start the new node first: {error}"))?;
         if peer
             .founder
-            .is_some_and(|it| Some(it) != group.memory.founder())
+            .is_some_and(|founder| Some(founder) != group.memory.founder())
         {
             return Err(format!(
                 "{address} is a node of another group: start it with an empty directory"
@@ -87,7 +87,7 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
         }
         if at(address)
             .iter()
-            .any(|it| *it != peer.node && !removed.contains(it))
+            .any(|node| *node != peer.node && !removed.contains(node))
         {
             return Err(format!(
                 "{address} is a member that has lost its data: use TENURE.GROUP REPLACE"
@@ -95,7 +95,7 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
         }
         if let Some(known) = members
             .get_node(&peer.node)
-            .filter(|it| it.addr != *address && !removed.contains(&peer.node))
+            .filter(|member| member.addr != *address && !removed.contains(&peer.node))
         {
             return Err(format!(
                 "{address} is a member already, as {}: use TENURE.GROUP REPLACE to move it",
@@ -125,7 +125,7 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
         .membership_config
         .membership()
         .non_write_voter_ids()
-        .any(|it| removed.contains(&it))
+        .any(|node| removed.contains(&node))
     {
         apply(group, ChangeMembers::RemoveNodes(removed)).await?;
     }
@@ -142,14 +142,14 @@ pub(super) async fn catch_up(group: &Group, node: u64) -> Result<(), String> {
             let (Some(matched), Some(heartbeats)) = (metrics.replication, metrics.heartbeat) else {
                 return Err(unfinished("the leader has changed"));
             };
-            if matched.get(&node).copied().flatten().map(|it| it.index) >= target {
+            if matched.get(&node).copied().flatten().map(|matched| matched.index) >= target {
                 break;
             }
             if heartbeats
                 .get(&node)
                 .copied()
                 .flatten()
-                .is_some_and(|it| it.elapsed() < group.timing.contact())
+                .is_some_and(|at| at.elapsed() < group.timing.contact())
             {
                 heard = Instant::now();
             } else if heard.elapsed() > group.timing.commit(0) {
@@ -178,7 +178,7 @@ async fn check_majority(group: &Group, voters: &BTreeMap<u64, BasicNode>) -> Res
     let online = voters
         .keys()
         .zip(answers)
-        .filter(|(node, answer)| answer.as_ref().is_ok_and(|it| it.node == **node))
+        .filter(|(node, answer)| answer.as_ref().is_ok_and(|peer| peer.node == **node))
         .count();
     if 2 * online <= voters.len() {
         return Err(format!(
@@ -192,7 +192,7 @@ async fn check_majority(group: &Group, voters: &BTreeMap<u64, BasicNode>) -> Res
 /// Refuses voters of which no majority stores entries. A node with a full or stuck disk still answers.
 async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), String> {
     let is_majority = |voters: &BTreeSet<u64>, is_fit: &dyn Fn(&u64) -> bool| {
-        2 * voters.iter().filter(|it| is_fit(it)).count() > voters.len()
+        2 * voters.iter().filter(|voter| is_fit(voter)).count() > voters.len()
     };
     let mut low = group.links.low_on_disk.lock().clone();
     low.extend(group.is_low_on_disk().then_some(group.node));
@@ -203,7 +203,7 @@ async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), Stri
         let entry = group.raft.client_write(Batch::default()).await.ok()?.log_id;
         loop {
             let matched = group.metrics().replication?;
-            let has_stored = |node: &u64| matched.get(node).is_some_and(|it| *it >= Some(entry));
+            let has_stored = |node: &u64| matched.get(node).is_some_and(|matched| *matched >= Some(entry));
             if is_majority(voters, &|node| {
                 has_stored(node) && (has_room(node) || !was_roomy)
             }) {

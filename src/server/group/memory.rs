@@ -164,7 +164,7 @@ impl Memory {
         greeting: Option<Greeting>,
     ) -> io::Result<()> {
         self.pin(founder).await?;
-        let Some(peer) = greeting.filter(|it| it.node != self.node && founder == self.founder())
+        let Some(peer) = greeting.filter(|peer| peer.node != self.node && founder == self.founder())
         else {
             return Ok(());
         };
@@ -172,14 +172,14 @@ impl Memory {
         if peer
             .account
             .as_ref()
-            .is_some_and(|it| it.standing == Standing::Behind)
+            .is_some_and(|account| account.standing == Standing::Behind)
         {
             self.warn_of(peer.node);
         }
         let mut state = self.state();
         // The peer may not have seen yet what this node remembers of it.
         let known = state.known.get(&peer.node);
-        if peer.reports && known.is_none_or(|it| peer.runs.include(it)) {
+        if peer.reports && known.is_none_or(|known| peer.runs.include(known)) {
             state.unconfirmed.remove(&peer.node);
             self.learn(&mut state, peer.node, peer.runs.present());
         }
@@ -216,7 +216,7 @@ impl Memory {
                 _ => self.learn(&mut state, *node, *progress),
             }
         }
-        let Some(own) = gossip.get(&self.node).filter(|it| !state.runs.include(it)) else {
+        let Some(own) = gossip.get(&self.node).filter(|own| !state.runs.include(own)) else {
             return;
         };
         state.highest_run = state.highest_run.max(own.run);
@@ -242,7 +242,7 @@ impl Memory {
             let address = state
                 .members
                 .as_ref()
-                .and_then(|it| it.1.addresses.get(&node));
+                .and_then(|(_, members)| members.addresses.get(&node));
             self.stats.fail(
                 Task::Restore,
                 format_args!(
@@ -264,14 +264,14 @@ impl Memory {
     /// Fails if the node must not answer this call, or make it.
     pub(super) async fn permit(&self, call: &Call) -> io::Result<()> {
         if !matches!(call, Call::Subscribers(_)) {
-            let _ = self.has_greeted.subscribe().wait_for(|it| *it).await;
+            let _ = self.has_greeted.subscribe().wait_for(|has_greeted| *has_greeted).await;
         }
         if self
             .state
             .lock()
             .doubt
             .as_ref()
-            .is_none_or(|it| it.permits(call))
+            .is_none_or(|doubt| doubt.permits(call))
         {
             return Ok(());
         }
@@ -309,9 +309,9 @@ impl Memory {
         let Some(own) = self.account(state) else {
             return vec![];
         };
-        let doubt = state.doubt.as_ref().filter(|it| !it.has_floor());
+        let doubt = state.doubt.as_ref().filter(|doubt| !doubt.has_floor());
         let asks_all = doubt.is_some() || !*self.has_greeted.borrow();
-        let members = doubt.map_or(&own.members.1, |it| it.members(&own));
+        let members = doubt.map_or(&own.members.1, |doubt| doubt.members(&own));
         state
             .unconfirmed
             .retain(|node, _| members.addresses.contains_key(node));
@@ -319,8 +319,8 @@ impl Memory {
             let due = state
                 .unconfirmed
                 .get_mut(node)
-                .filter(|it| **it <= Instant::now());
-            due.map(|it| *it = Instant::now() + CONFIRM_INTERVAL)
+                .filter(|due| **due <= Instant::now());
+            due.map(|due| *due = Instant::now() + CONFIRM_INTERVAL)
                 .is_some()
         };
         let asked = members
@@ -369,7 +369,7 @@ impl Memory {
                 self.store.log.peers.clone(),
                 self.state.lock().known.clone(),
             );
-            let runs: Vec<_> = known.values().map(|it| it.id).collect();
+            let runs: Vec<_> = known.values().map(|progress| progress.id).collect();
             let must_sync = runs != synced_runs;
             let written = spawn_blocking(move || file.write(&known, must_sync)).await;
             match &written {
@@ -398,7 +398,7 @@ impl State {
 
     fn is_only_voter(&self, node: u64) -> bool {
         let members = self.members.as_ref();
-        members.is_some_and(|(_, it)| it.voters.iter().flatten().eq([&node]))
+        members.is_some_and(|(_, members)| members.voters.iter().flatten().eq([&node]))
     }
 
     /// No later vote or entry is synced before this.

@@ -58,7 +58,7 @@ async fn store(group: &Group, moved: HashMap<u64, String>) {
     let members = group.members();
     let moved = moved
         .into_iter()
-        .filter(|it| members.get_node(&it.0).is_some());
+        .filter(|(node, _)| members.get_node(node).is_some());
     let nodes: BTreeMap<_, _> = moved.map(|(node, at)| (node, BasicNode::new(at))).collect();
     let change = group
         .raft

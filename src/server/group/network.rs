@@ -126,7 +126,7 @@ fn merge_commits(
             let request = requests.next().await?;
             let next = requests
                 .as_mut()
-                .next_if(|it| it.prev_log_id == request.prev_log_id);
+                .next_if(|next| next.prev_log_id == request.prev_log_id);
             let next = if request.entries.is_empty() {
                 timeout(time, next).await.ok().flatten()
             } else {
@@ -147,7 +147,7 @@ impl RaftNetworkV2<Types> for Peer {
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let (before, size) = (request.prev_log_id, self.cut(&mut request));
-        let last = request.entries.last().map(|it| it.log_id).or(before);
+        let last = request.entries.last().map(|entry| entry.log_id).or(before);
         let answer = if self.sends_heartbeats {
             self.heartbeat(request).await?
         } else {

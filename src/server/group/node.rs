@@ -126,7 +126,7 @@ impl Group {
     pub(super) fn is_removed(&self) -> bool {
         let members = self.members();
         let own = log_end(members.log_id().map(position));
-        members.get_node(&self.node).is_some() && self.contacts.removal().is_some_and(|it| it > own)
+        members.get_node(&self.node).is_some() && self.contacts.removal().is_some_and(|removal| removal > own)
     }
 
     pub(super) async fn wait_for_pipes(&self, leader: &Leader) {
@@ -146,7 +146,7 @@ impl Group {
     }
 
     pub(super) fn hear(&self, request: &AppendEntriesRequest<Types>) {
-        let committed = request.leader_commit.map_or(0, |it| it.index + 1);
+        let committed = request.leader_commit.map_or(0, |commit| commit.index + 1);
         self.committed.fetch_max(committed, Ordering::Relaxed);
         let mut heard = self.heard.lock();
         *heard = (*heard).max(Some((request.vote.leader_id.term, Instant::now())));
@@ -156,7 +156,7 @@ impl Group {
     pub(super) fn misses_leader(&self) -> bool {
         let heard = *self.heard.lock();
         let limit = 2 * self.timing.heartbeat() + self.timing.of(1, 0);
-        heard.is_some_and(|it| it.1.elapsed() > limit) && self.serving.borrow().is_none()
+        heard.is_some_and(|(_, at)| at.elapsed() > limit) && self.serving.borrow().is_none()
     }
 
     /// The room of this node's disk. It is low also if no majority has plenty.
@@ -169,7 +169,7 @@ impl Group {
             return own;
         }
         let voters: Vec<_> = self.members().voter_ids().collect();
-        let fit = voters.iter().filter(|it| !low.contains(it)).count();
+        let fit = voters.iter().filter(|voter| !low.contains(voter)).count();
         if fit == voters.len() {
             own
         } else if 2 * fit > voters.len() {
@@ -185,7 +185,7 @@ impl Group {
         while !matches!(timeout(POLL_INTERVAL, own.changed()).await, Ok(Err(_))) {
             let room = self.room();
             self.shards.set_room(0, room);
-            let is_quiet = self.shards.with(0, |it| !it.recovery_wait().is_zero());
+            let is_quiet = self.shards.with(0, |keyspace| !keyspace.recovery_wait().is_zero());
             let is_refusing = is_quiet == Some(true) || matches!(room, Room::None(_));
             self.is_refusing.store(is_refusing, Ordering::Relaxed);
         }
@@ -211,10 +211,10 @@ impl Group {
             if metrics.state == ServerState::Leader && elected.0 != metrics.current_term {
                 elected = (metrics.current_term, Instant::now());
             }
-            let applied = metrics.last_applied.map_or(0, |it| it.index + 1);
+            let applied = metrics.last_applied.map_or(0, |applied| applied.index + 1);
             let reached = progress.update(applied, self.committed.load(Ordering::Relaxed));
             let is_up_to_date = reached
-                .is_some_and(|it| it.elapsed() < self.timing.contact() + self.timing.of(0, 3));
+                .is_some_and(|reached| reached.elapsed() < self.timing.contact() + self.timing.of(0, 3));
             self.is_up_to_date.store(is_up_to_date, Ordering::Relaxed);
             let members = &metrics.membership_config;
             let silence = match metrics.state {
@@ -223,13 +223,13 @@ impl Group {
                 ServerState::Leader => Some(
                     metrics
                         .last_quorum_acked
-                        .map_or(elected.1.elapsed(), |it| it.elapsed()),
+                        .map_or(elected.1.elapsed(), |acked| acked.elapsed()),
                 ),
                 _ => self.heard.lock().map(|(_, at)| at.elapsed()),
             };
             let leader = metrics
                 .current_leader
-                .filter(|_| silence.is_some_and(|it| it < self.timing.contact()));
+                .filter(|_| silence.is_some_and(|silence| silence < self.timing.contact()));
             let leader = leader.and_then(|node| {
                 Some(Leader {
                     node,
@@ -247,7 +247,7 @@ impl Group {
                 self.shards.channels.close_all();
             }
             if *self.leader.borrow() != leader {
-                let address = leader.as_ref().map_or("not known", |it| &it.address);
+                let address = leader.as_ref().map_or("not known", |leader| &leader.address);
                 tracing::info!(term = metrics.current_term, "the leader is {address}");
                 self.leader.send_replace(leader);
             }
@@ -259,19 +259,19 @@ impl Group {
         let limit = self.timing.ready();
         self.serving.borrow().is_some()
             && !self.is_refusing.load(Ordering::Relaxed)
-            && self.committing.lock().is_none_or(|it| it.elapsed() < limit)
+            && self.committing.lock().is_none_or(|since| since.elapsed() < limit)
     }
 
     /// Why clients should not be sent here. A node that lacks entries can't stand in for another that restarts.
     pub(crate) fn outage(&self) -> Option<String> {
-        let leader = self.leader.borrow().as_ref().map(|it| it.node);
+        let leader = self.leader.borrow().as_ref().map(|leader| leader.node);
         let is_ready = leader.is_some_and(|node| match self.contacts.get(node) {
             _ if node == self.node => self.is_ready_leader(),
             Some(contact) => {
                 contact
                     .answered
-                    .is_some_and(|it| it.elapsed() < self.timing.ready())
-                    && contact.report.is_none_or(|it| it.is_ready)
+                    .is_some_and(|answered| answered.elapsed() < self.timing.ready())
+                    && contact.report.is_none_or(|report| report.is_ready)
             }
             None => false,
         });
@@ -285,8 +285,8 @@ impl Group {
 
     /// Whether this node is the leader, or can forward to it.
     pub(crate) fn reaches_leader(&self) -> bool {
-        let leader = self.leader.borrow().as_ref().map(|it| it.node);
-        leader.is_some_and(|it| it == self.node || self.contacts.is_online(it))
+        let leader = self.leader.borrow().as_ref().map(|leader| leader.node);
+        leader.is_some_and(|node| node == self.node || self.contacts.is_online(node))
     }
 
     /// The error for a new subscriber, if this node gets no messages.
@@ -323,7 +323,7 @@ impl Group {
     pub(crate) fn topology(&self) -> Topology {
         let (metrics, leader) = (
             self.metrics(),
-            self.leader.borrow().as_ref().map(|it| it.node),
+            self.leader.borrow().as_ref().map(|leader| leader.node),
         );
         let members = metrics.membership_config.nodes().map(|(node, at)| Member {
             address: at.addr.clone(),

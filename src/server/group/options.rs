@@ -107,7 +107,7 @@ impl GroupOptions {
         let invalid = |option| move |cause: String| ServerError::invalid(option, cause);
         check_cluster_name(&self.name).map_err(invalid("group"))?;
         let secrets = check_secrets(&self.secret).map_err(invalid("group-secret"))?;
-        let peers: Result<Vec<_>, _> = self.peers.iter().map(|it| parse_peer(it)).collect();
+        let peers: Result<Vec<_>, _> = self.peers.iter().map(|peer| parse_peer(peer)).collect();
         let mut peers = peers.map_err(invalid("peers"))?;
         peers.sort();
         if let Some([twice, _]) = peers.windows(2).find(|pair| pair[0] == pair[1]) {

@@ -74,7 +74,7 @@ impl Outcomes {
         let (sessions, mut has_last) = (self.sessions.lock(), false);
         let batch = if sessions.is_empty() { &[] } else { batch };
         for receipt in Receipt::all_of(batch) {
-            let Some(mut logged) = sessions.get(&receipt.session).map(|it| it.lock()) else {
+            let Some(mut logged) = sessions.get(&receipt.session).map(|logged| logged.lock()) else {
                 continue;
             };
             if receipt.is_last() {
@@ -87,7 +87,7 @@ impl Outcomes {
         }
         drop(sessions);
         self.term
-            .send_if_modified(|it| std::mem::replace(it, term) != term || has_last);
+            .send_if_modified(|applied| std::mem::replace(applied, term) != term || has_last);
     }
 
     /// Takes note of a snapshot that ends in that term.
@@ -112,7 +112,7 @@ impl Session {
     pub(super) fn note_received(&self, received: u64) {
         let mut logged = self.logged.lock();
         logged.received = received;
-        logged.receipts.retain(|it| it.0.end > received);
+        logged.receipts.retain(|(numbers, _)| numbers.end > received);
     }
 
     /// Comes before a request, if all earlier ones are answered. No earlier snapshot can have skipped its receipt.

@@ -46,7 +46,7 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
     loop {
         let present = group.members();
         group.links.set_members(&present);
-        for (&node, _) in present.nodes().filter(|it| *it.0 != group.node) {
+        for (&node, _) in present.nodes().filter(|(node, _)| *node != group.node) {
             group.links.prepare(node);
             let start = || {
                 (
@@ -57,7 +57,7 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
             members.entry(node).or_insert_with(start).1 = Instant::now();
         }
         // A leader that was removed still has replies.
-        for (_, (task, _)) in members.extract_if(|_, it| it.1.elapsed() > group.timing.failover()) {
+        for (_, (task, _)) in members.extract_if(|_, (_, seen)| seen.elapsed() > group.timing.failover()) {
             task.abort();
         }
         while tasks.try_join_next().is_some() {}
@@ -204,7 +204,7 @@ fn report(group: &Group, to: u64) -> Report {
             .state()
             .vote
             .filter(|_| group.misses_leader() && group.memory.obstacle().is_none())
-            .map(|it| it.term),
+            .map(|vote| vote.term),
         offline: group.links.offline().collect(),
         removal: committed
             .get_node(&to)

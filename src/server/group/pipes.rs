@@ -92,7 +92,7 @@ impl End {
         if !self
             .waker
             .as_ref()
-            .is_some_and(|it| it.will_wake(context.waker()))
+            .is_some_and(|waker| waker.will_wake(context.waker()))
         {
             self.waker = Some(context.waker().clone());
         }

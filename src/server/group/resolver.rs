@@ -26,9 +26,9 @@ impl Resolver {
         if let Ok(address) = address.parse() {
             return Ok(vec![address]);
         }
-        let last = self.0.lock().get_mut(address).map(|it| {
-            let was_refreshing = std::mem::replace(&mut it.is_refreshing, true);
-            (it.addresses.clone(), was_refreshing)
+        let last = self.0.lock().get_mut(address).map(|name| {
+            let was_refreshing = std::mem::replace(&mut name.is_refreshing, true);
+            (name.addresses.clone(), was_refreshing)
         });
         match last {
             None => self.look_up(address).await,
@@ -55,7 +55,7 @@ impl Resolver {
 
     fn finish(&self, name: String, found: Option<Vec<SocketAddr>>) {
         let mut names = self.0.lock();
-        let last = names.remove(&name).map(|it| it.addresses);
+        let last = names.remove(&name).map(|name| name.addresses);
         let name = found.or(last).map(|addresses| {
             let is_refreshing = false;
             (

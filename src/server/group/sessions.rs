@@ -58,7 +58,7 @@ impl Opened {
             (Task::Serve(_), None) => _ = pipe.write_all(&[0; FRAME_HEAD]).await,
             (Task::Settle(session), Some(writer)) => {
                 let access = group.shards.access();
-                for mut keyspace in access.inspect().filter(|it| it.writer == writer) {
+                for mut keyspace in access.inspect().filter(|keyspace| keyspace.writer == writer) {
                     keyspace.log_receipt(&Receipt::last(session));
                 }
             }
@@ -74,11 +74,11 @@ pub(super) async fn wait_until_serving(group: &Group, term: Option<u64>) -> Opti
     let decided = async {
         tokio::select! {
             _ = serving.wait_for(Option::is_some) => {}
-            _ = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node && Some(it.term) >= term)) => {}
+            _ = leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.node != group.node && Some(leader.term) >= term)) => {}
         }
     };
     within(Instant::now(), || group.timing.hand_over(), decided).await;
     let serving = (*group.serving.borrow())?;
-    term.is_none_or(|it| it == serving.term)
+    term.is_none_or(|term| term == serving.term)
         .then_some(serving.writer)
 }

@@ -106,7 +106,7 @@ pub(crate) async fn open(
     let machine = Machine::new(
         store.clone(),
         Arc::clone(&shards.channels),
-        last.map_or(0, |it| it.index + 1),
+        last.map_or(0, |last| last.index + 1),
     )?;
     let memory = {
         let (store, stats) = (store.clone(), Arc::clone(&shards.stats));
@@ -188,7 +188,7 @@ async fn identify(
     mut last: Option<Position>,
 ) -> Result<(u64, Option<Position>), ServerError> {
     let directory = options.directory.display();
-    let is_public = options.secrets.iter().any(|it| it == SAMPLE_SECRET);
+    let is_public = options.secrets.iter().any(|secret| secret == SAMPLE_SECRET);
     match log.state().group {
         Some(group) if group.name == options.name => {
             // A group that runs with it has to start, to get another one.
@@ -291,7 +291,7 @@ async fn maintain(group: &Group, leave: oneshot::Receiver<()>) {
             if *group.log.room.borrow() != Room::Plenty {
                 // Raft keeps some entries for slow followers, and they may be all that fills the disk.
                 let metrics = group.metrics();
-                if let Some(base) = metrics.snapshot.filter(|it| Some(*it) > metrics.purged) {
+                if let Some(base) = metrics.snapshot.filter(|base| Some(*base) > metrics.purged) {
                     let _ = group.raft.trigger().purge_log(base.index).await;
                 }
             }

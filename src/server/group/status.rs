@@ -8,7 +8,7 @@ use super::node::Group;
 
 /// The index after that one.
 fn next(index: Option<u64>) -> u64 {
-    index.map_or(0, |it| it + 1)
+    index.map_or(0, |index| index + 1)
 }
 
 /// In the form of `INFO`.
@@ -27,10 +27,10 @@ pub(crate) fn status(group: &Group) -> String {
         "group:{}\r\nrole:{role}\r\nleader:{}\r\nterm:{}\r\nlast_entry:{}\r\napplied_entry:{}\r\nversion:{own_version}\r\n\
          round_trip_ms:{}\r\nsync_ms:{}\r\n",
         group.name,
-        leader.as_ref().map_or("", |it| &it.address),
+        leader.as_ref().map_or("", |leader| &leader.address),
         metrics.current_term,
         metrics.last_log_index.unwrap_or(0),
-        metrics.last_applied.map_or(0, |it| it.index),
+        metrics.last_applied.map_or(0, |applied| applied.index),
         delays.round_trip.as_millis(),
         delays.sync.as_millis(),
     );
@@ -40,9 +40,9 @@ pub(crate) fn status(group: &Group) -> String {
     for (number, (node, at)) in nodes.into_iter().enumerate() {
         let version = match group.contacts.get(*node) {
             _ if *node == group.node => Some(own_version.to_owned()),
-            contact => contact.map(|it| it.version.unwrap_or_else(|| "earlier".to_owned())),
+            contact => contact.map(|contact| contact.version.unwrap_or_else(|| "earlier".to_owned())),
         };
-        let is_voter = members.voter_ids().any(|it| it == *node);
+        let is_voter = members.voter_ids().any(|voter| voter == *node);
         let [voter, online] = [is_voter, version.is_some()].map(u8::from);
         let _ = write!(
             text,
@@ -50,7 +50,7 @@ pub(crate) fn status(group: &Group) -> String {
             at.addr
         );
         if let Some(matched) = &metrics.replication {
-            let matched = matched.get(node).copied().flatten().map(|it| it.index);
+            let matched = matched.get(node).copied().flatten().map(|matched| matched.index);
             let lag = next(metrics.last_log_index).saturating_sub(next(matched));
             let _ = write!(text, ",lag={lag}");
         }
@@ -68,12 +68,12 @@ pub(crate) fn status(group: &Group) -> String {
 /// The name, help and value of each gauge.
 #[rustfmt::skip]
 pub(crate) fn gauges(group: &Group) -> [(&'static str, &'static str, u64); 6] {
-    let (metrics, leader) = (group.metrics(), group.leader.borrow().as_ref().map(|it| it.node));
-    let followers = metrics.replication.iter().flat_map(|it| it.values());
-    let slowest = followers.map(|it| next(it.map(|it| it.index))).min();
-    let last = next(metrics.last_log_index).max(next(metrics.cluster_committed.map(|it| it.index)));
-    let lag = last.saturating_sub(slowest.unwrap_or(next(metrics.last_applied.map(|it| it.index))));
-    let online = metrics.membership_config.voter_ids().filter(|it| *it == group.node || group.contacts.is_online(*it));
+    let (metrics, leader) = (group.metrics(), group.leader.borrow().as_ref().map(|leader| leader.node));
+    let followers = metrics.replication.iter().flat_map(|progress| progress.values());
+    let slowest = followers.map(|matched| next(matched.map(|id| id.index))).min();
+    let last = next(metrics.last_log_index).max(next(metrics.cluster_committed.map(|committed| committed.index)));
+    let lag = last.saturating_sub(slowest.unwrap_or(next(metrics.last_applied.map(|applied| applied.index))));
+    let online = metrics.membership_config.voter_ids().filter(|voter| *voter == group.node || group.contacts.is_online(*voter));
     [
         ("tenure_leader", "1 if this node is the leader.", (leader == Some(group.node)).into()),
         ("tenure_has_leader", "1 if this node is in contact with a leader.", leader.is_some().into()),

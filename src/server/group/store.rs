@@ -35,7 +35,7 @@ struct Cache {
 
 impl Cache {
     fn drop_first_while(&mut self, is_dropped: impl Fn(&Entry, usize) -> bool) {
-        while let Some(first) = self.entries.front().filter(|it| is_dropped(it, self.size)) {
+        while let Some(first) = self.entries.front().filter(|entry| is_dropped(entry, self.size)) {
             self.size -= first.size();
             self.entries.pop_front();
         }
@@ -69,15 +69,15 @@ impl Store {
             if let Some(skipped) = cache
                 .entries
                 .front()
-                .and_then(|it| range.start.checked_sub(it.position.index))
+                .and_then(|first| range.start.checked_sub(first.position.index))
             {
                 let entries = cache
                     .entries
                     .range(cache.entries.len().min(skipped as usize)..);
                 let mut sum = 0;
-                let fits = |it: &&Entry| {
-                    let fits = sum < size && it.position.index < range.end;
-                    sum += it.size();
+                let fits = |entry: &&Entry| {
+                    let fits = sum < size && entry.position.index < range.end;
+                    sum += entry.size();
                     fits
                 };
                 return Ok(entries.take_while(fits).cloned().collect());
@@ -145,7 +145,7 @@ impl RaftLogStorage<Types> for Store {
         let (vote, before) = (to_vote(vote), self.log.state().vote);
         let saved = self.log.update(|state| state.vote = Some(vote));
         // That the candidate has won binds this node to nothing more, and is synced before the winner's entries.
-        if before.is_some_and(|it| (it.term, it.node) == (vote.term, vote.node)) {
+        if before.is_some_and(|before| (before.term, before.node) == (vote.term, vote.node)) {
             return Ok(());
         }
         self.cache.lock().is_saving_vote = true;
@@ -160,7 +160,7 @@ impl RaftLogStorage<Types> for Store {
     {
         let entries: Vec<_> = entries.into_iter().map(to_stored).collect();
         let mut cache = self.cache.lock();
-        cache.last = entries.last().map(|it| it.position).or(cache.last);
+        cache.last = entries.last().map(|entry| entry.position).or(cache.last);
         cache.size += entries.iter().map(Entry::size).sum::<usize>();
         cache.entries.extend(entries.iter().cloned());
         cache.drop_first_while(|_, size| size > CACHE_SIZE);
@@ -173,11 +173,11 @@ impl RaftLogStorage<Types> for Store {
     /// The next append reports a failure, and is not durable before this is.
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         let (mut cache, last) = (self.cache.lock(), last.map(position));
-        let index = |position: Option<Position>| position.map(|it| it.index);
+        let index = |position: Option<Position>| position.map(|position| position.index);
         if index(last) < index(cache.last) {
             cache
                 .entries
-                .retain(|it| Some(it.position.index) <= index(last));
+                .retain(|entry| Some(entry.position.index) <= index(last));
             (cache.size, cache.last) = (cache.entries.iter().map(Entry::size).sum(), last);
             drop(self.log.write(Write::TruncateAfter(last)));
         }
@@ -186,8 +186,8 @@ impl RaftLogStorage<Types> for Store {
 
     async fn purge(&mut self, last: LogIdOf<Types>) -> io::Result<()> {
         let (mut cache, last) = (self.cache.lock(), position(last));
-        cache.drop_first_while(|it, _| it.position.index <= last.index);
-        cache.last = cache.last.filter(|it| it.index > last.index).or(Some(last));
+        cache.drop_first_while(|entry, _| entry.position.index <= last.index);
+        cache.last = cache.last.filter(|cached| cached.index > last.index).or(Some(last));
         drop(self.log.update(|state| state.purged = Some(last)));
         Ok(())
     }

@@ -26,10 +26,10 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
             .silent
             .lock()
             .get(node)
-            .is_some_and(|it| it.elapsed() < SILENCE)
+            .is_some_and(|since| since.elapsed() < SILENCE)
     };
     let nodes = members.nodes().map(|(node, _)| *node);
-    let others = nodes.filter(|it| *it != group.node && !(may_skip && is_silent(it)));
+    let others = nodes.filter(|node| *node != group.node && !(may_skip && is_silent(node)));
     let answers = others.map(async |node| {
         let ask = async {
             loop {
@@ -40,7 +40,7 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
                 // A lock may rest on the count, so a connection that was only reset must not hide a subscriber.
                 let is_away = group.contacts.offline_for(node) > group.timing.contact();
                 if answer.is_ok() || may_skip || is_away {
-                    return answer.ok().and_then(|it| decode::<Counts>(&it).ok());
+                    return answer.ok().and_then(|bytes| decode::<Counts>(&bytes).ok());
                 }
             }
         };

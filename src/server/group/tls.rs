@@ -69,7 +69,7 @@ pub(super) fn configure(
     let own = keys.first().ok_or(Error::NoCertificatesPresented)?;
     let verifier = Arc::new(Verifier {
         provider: Arc::clone(&provider),
-        keys: keys.iter().flat_map(|it| it.cert.clone()).collect(),
+        keys: keys.iter().flat_map(|key| key.cert.clone()).collect(),
     });
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&version::TLS13])?
@@ -91,7 +91,7 @@ impl Verifier {
     fn check(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
         self.keys
             .iter()
-            .any(|it| it == key)
+            .any(|known| known == key)
             .then_some(())
             .ok_or(CertificateError::UnknownIssuer.into())
     }

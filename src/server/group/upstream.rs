@@ -86,7 +86,7 @@ impl<'s> Upstream<'s> {
             // An idle client keeps nothing of a large request or reply.
             (self.input, self.output) = Default::default();
         }
-        let missing = frame_size(&self.input).map_or(0, |it| it - self.input.len());
+        let missing = frame_size(&self.input).map_or(0, |size| size - self.input.len());
         self.input
             .reserve(missing.clamp(256, self.input.len().max(16 << 10)));
         self.input.capacity() + self.output.capacity()

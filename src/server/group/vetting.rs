@@ -29,7 +29,7 @@ fn note_members(group: &Group) {
 
 async fn ask(group: &Group) {
     let addresses = group.memory.nodes_to_ask();
-    join_all(addresses.iter().map(|it| group.dialer.describe(it))).await;
+    join_all(addresses.iter().map(|address| group.dialer.describe(address))).await;
 }
 
 async fn keep_asking(group: &Group) {

@@ -60,7 +60,7 @@ impl Settings {
             (self.databases != other.databases, "databases"),
             (self.max_argument != other.max_argument, "max-argument"),
         ];
-        let difference = differences.iter().find(|it| it.0);
+        let difference = differences.iter().find(|(differs, _)| differs);
         difference.map_or(Ok(()), |(_, what)| {
             Err(format!(
                 "two nodes differ in {what}: give all the same options"
@@ -220,7 +220,7 @@ impl Dialer {
             let (answer, introduction): (Result<Description, String>, Option<Introduction>) =
                 receive(&mut stream).await.map_err(explain)?;
             let peer = answer.map_err(io::Error::other)?;
-            let (greeting, version) = introduction.map(|it| (it.greeting, it.version)).unzip();
+            let (greeting, version) = introduction.map(|peer| (peer.greeting, peer.version)).unzip();
             self.memory.meet(peer.founder, greeting).await?;
             Ok::<_, io::Error>((stream, peer, version))
         };

@@ -264,7 +264,7 @@ impl Channels {
         let (spaces, message) = (self.0.lock(), Arc::new(message));
         let mut is_stored = false;
         let receivers = receivers(&spaces, Space::of(&message), &message.channel);
-        for (pattern, inbox) in receivers.filter(|it| !it.1.is_closed()) {
+        for (pattern, inbox) in receivers.filter(|(_, inbox)| !inbox.is_closed()) {
             let delivery = Delivery {
                 message: Arc::clone(&message),
                 pattern: pattern.cloned(),
@@ -281,13 +281,13 @@ impl Channels {
             .iter()
             .flat_map(Names::values)
             .flat_map(BTreeMap::values)
-            .for_each(|it| it.close());
+            .for_each(|inbox| inbox.close());
     }
 
     /// Delivers the messages of a committed batch.
     pub(crate) fn deliver_batch(&self, batch: &[u8]) {
         if self.sizes() != [0; 3] {
-            Message::all_of(batch).for_each(|it| self.deliver(it, &Tickets::new()));
+            Message::all_of(batch).for_each(|message| self.deliver(message, &Tickets::new()));
         }
     }
 
@@ -328,7 +328,7 @@ fn receivers<'s>(
     space: Space,
     channel: &'s [u8],
 ) -> impl Iterator<Item = (Option<&'s Arc<[u8]>>, &'s Arc<Inbox>)> {
-    let named = spaces[space as usize].get(channel).map(|it| (None, it));
+    let named = spaces[space as usize].get(channel).map(|subscribers| (None, subscribers));
     let patterns = (space == Space::Channels).then(|| &spaces[Space::Patterns as usize]);
     let mut budget = Budget::new();
     let matching = patterns
@@ -336,7 +336,7 @@ fn receivers<'s>(
         .flatten()
         .filter(move |(pattern, subscribers)| {
             budget.matches(pattern, channel).unwrap_or_else(|| {
-                for inbox in subscribers.values().filter(|it| !it.is_closed()) {
+                for inbox in subscribers.values().filter(|inbox| !inbox.is_closed()) {
                     inbox.refuse(
                         Limit::Pattern,
                         "closed a subscriber whose pattern takes too long to match",
@@ -347,6 +347,6 @@ fn receivers<'s>(
         });
     let all = named
         .into_iter()
-        .chain(matching.map(|(pattern, it)| (Some(pattern), it)));
-    all.flat_map(|(pattern, subscribers)| subscribers.values().map(move |it| (pattern, it)))
+        .chain(matching.map(|(pattern, subscribers)| (Some(pattern), subscribers)));
+    all.flat_map(|(pattern, subscribers)| subscribers.values().map(move |inbox| (pattern, inbox)))
 }

@@ -18,7 +18,7 @@ const RECORD_HEAD: usize = 24;
 fn size_of_records(name: &[u8], elements: &[Element<'_>]) -> usize {
     let sizes = elements
         .iter()
-        .map(|it| RECORD_HEAD + name.len() + it.size());
+        .map(|element| RECORD_HEAD + name.len() + element.size());
     sizes.fold(0, usize::saturating_add)
 }
 
@@ -34,7 +34,7 @@ impl End {
 impl Keyspace {
     /// The last element takes the name and its TTL with it.
     fn remove_element(&mut self, db: Db, name: &[u8], token: u64) {
-        if self.table.get(db, name).is_some_and(|it| it.count() == 1) {
+        if self.table.get(db, name).is_some_and(|entry| entry.count() == 1) {
             self.delete(db, name);
         } else {
             self.remove(db, name, token);
@@ -46,7 +46,7 @@ impl Keyspace {
         self.admit_changes(size_of_records(name, elements))?;
         let entry = self.entry(db, name);
         let growth =
-            |element: &Element<'_>| match entry.and_then(|it| it.with_member(element.member())) {
+            |element: &Element<'_>| match entry.and_then(|entry| entry.with_member(element.member())) {
                 Some(old)
                     if element.size()
                         <= old.value().len().max(4 + old.member().len() + COUNTER_SIZE) =>
@@ -56,8 +56,8 @@ impl Keyspace {
                 Some(old) => element.size() - old.value().len(),
                 None => RECORD_HEAD + name.len() + element.size(),
             };
-        let growths = elements.iter().map(growth).filter(|it| *it > 0);
-        let (growth, count) = growths.fold((0, 0), |(sum, count), it| (sum + it, count + 1));
+        let growths = elements.iter().map(growth).filter(|growth| *growth > 0);
+        let (growth, count) = growths.fold((0, 0), |(sum, count), growth| (sum + growth, count + 1));
         let is_new = entry.is_none();
         if growth > 0 {
             if is_new && self.is_blocked(db, name) {
@@ -70,8 +70,8 @@ impl Keyspace {
             let old = self
                 .table
                 .get(db, name)
-                .and_then(|it| it.with_member(element.member()));
-            let record = match old.map(|it| (it, element.record(name, it.token()))) {
+                .and_then(|entry| entry.with_member(element.member()));
+            let record = match old.map(|old| (old, element.record(name, old.token()))) {
                 Some((old, new)) if *old == new => {
                     self.touch(db, name);
                     continue;
@@ -88,7 +88,7 @@ impl Keyspace {
     }
 
     fn push(&mut self, db: Db, name: &[u8], end: End, items: &[&[u8]]) -> Result<(), LockError> {
-        let last = self.entry(db, name).and_then(|it| end.of(it));
+        let last = self.entry(db, name).and_then(|list| end.of(list));
         let first = last.map_or(rank_of(0.0), Record::rank);
         let rank = |step| match end {
             End::Left => first.wrapping_sub(step),
@@ -109,13 +109,13 @@ impl Keyspace {
         (source, from): (&[u8], End),
         (destination, to): (&[u8], End),
     ) -> Result<Option<Vec<u8>>, LockError> {
-        let first = self.entry(db, source).and_then(|it| from.of(it));
-        let Some((item, token)) = first.map(|it| (it.member().to_vec(), it.token())) else {
+        let first = self.entry(db, source).and_then(|list| from.of(list));
+        let Some((item, token)) = first.map(|record| (record.member().to_vec(), record.token())) else {
             return Ok(None);
         };
         if self
             .entry(db, destination)
-            .is_some_and(|it| it.kind() != Kind::Item)
+            .is_some_and(|entry| entry.kind() != Kind::Item)
         {
             return Err(LockError::WrongType);
         }
@@ -155,7 +155,7 @@ impl View<'_> {
     ) -> Result<Option<&Record>, WrongType> {
         Ok(self
             .collection(name, kind)?
-            .and_then(|it| it.with_member(member)))
+            .and_then(|entry| entry.with_member(member)))
     }
 
     /// Adds or changes all these elements, or none. Returns how many are new.
@@ -183,10 +183,10 @@ impl View<'_> {
             self.remove(name, None);
         }
         self.store(name, elements)?;
-        let kept: HashSet<_> = elements.iter().map(|it| it.member()).collect();
+        let kept: HashSet<_> = elements.iter().map(|element| element.member()).collect();
         let all = self.entry(name).into_iter().flat_map(Entry::holders);
         let others: Vec<_> = all
-            .filter(|it| !kept.contains(it.member()))
+            .filter(|record| !kept.contains(record.member()))
             .map(Record::token)
             .collect();
         self.remove_elements(name, &others);
@@ -201,14 +201,14 @@ impl View<'_> {
             self.keyspace.remove_element(self.db, name, token);
             Some(())
         };
-        members.iter().filter_map(|it| remove(it)).count()
+        members.iter().filter_map(|member| remove(member)).count()
     }
 
     /// Each token is that of another element.
     pub(crate) fn remove_elements(&mut self, name: &[u8], tokens: &[u64]) {
         if self
             .entry(name)
-            .is_some_and(|it| it.count() == tokens.len())
+            .is_some_and(|entry| entry.count() == tokens.len())
         {
             return self.keyspace.delete(self.db, name);
         }

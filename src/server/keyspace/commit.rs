@@ -40,16 +40,16 @@ impl Sink for () {
 /// Runs until the keyspace is closed and its last batch has committed. The caller then takes it out of the shards, also
 /// after an error or a cancellation.
 pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) -> io::Result<()> {
-    let signals = shards.with(number, |it| {
+    let signals = shards.with(number, |keyspace| {
         (
-            it.journal.as_ref().map(|it| Arc::clone(&it.work)),
-            Arc::clone(&it.timer),
+            keyspace.journal.as_ref().map(|journal| Arc::clone(&journal.work)),
+            Arc::clone(&keyspace.timer),
         )
     });
     let Some((work, timer)) = signals else {
         return Ok(());
     };
-    let is_open = || shards.with(number, |it| !it.is_closed) == Some(true);
+    let is_open = || shards.with(number, |keyspace| !keyspace.is_closed) == Some(true);
     let maintain = async {
         while is_open() {
             match shards.with(number, Keyspace::maintain) {
@@ -81,7 +81,7 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
                 Some(bytes) => sink.commit(bytes).await?,
                 None => sink.confirm().await?,
             }
-            shards.with(number, |it| it.committed(batch.number, last_token));
+            shards.with(number, |keyspace| keyspace.committed(batch.number, last_token));
             commit_time = start.elapsed();
             shards.stats.commit_time.record(commit_time, 1);
             shards.stats.compactions.add(batch.ends_rewrite.into());
@@ -93,7 +93,7 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
 /// Lets the clients that are ready get into the open batch, for as long as it grows. A sync takes as much CPU time as ten
 /// commands, so fewer batches are faster. It never waits for a client.
 async fn gather(shards: &Shards, number: usize, limit: Duration) {
-    let size = || shards.with(number, |it| it.journal.as_ref().map(Journal::size));
+    let size = || shards.with(number, |keyspace| keyspace.journal.as_ref().map(Journal::size));
     let start = Instant::now();
     // The first round may only send the replies of the last batch.
     yield_now().await;

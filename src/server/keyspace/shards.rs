@@ -149,27 +149,27 @@ impl Access<'_> {
 
     /// Lets the script use the reserves of memory and disk, so that it is not refused half-way.
     pub(crate) fn open_reserve(&self) {
-        self.script.set(self.script.get().map(|it| Script {
+        self.script.set(self.script.get().map(|script| Script {
             has_written: true,
-            ..it
+            ..script
         }));
     }
 
     /// Whether the changes of the script are more than a batch may have.
     pub(crate) fn is_script_too_large(&self) -> bool {
-        self.used().any(|it| it.has_changed_too_much())
+        self.used().any(|keyspace| keyspace.has_changed_too_much())
     }
 
     /// The error for a script that has ended, if it has used the reserve for new locks alone.
     pub(crate) fn script_refusal(&self) -> Option<LockError> {
-        self.used().find_map(|it| it.script_refusal())
+        self.used().find_map(|keyspace| keyspace.script_refusal())
     }
 
     pub(crate) fn end_script(&self, is_kept: bool) {
         if let Some(script) = self.script.take().filter(|_| !is_kept) {
             self.messages.borrow_mut().truncate(script.messages);
         }
-        self.used().for_each(|mut it| it.end_savepoint(is_kept));
+        self.used().for_each(|mut keyspace| keyspace.end_savepoint(is_kept));
     }
 
     /// Sends a message to the subscribers of this node. They get it when all that this command has seen has committed.
@@ -189,7 +189,7 @@ impl Access<'_> {
 
     /// The error of a keyspace that is open, and takes no commands.
     pub(crate) fn refusal(&self) -> Option<&'static str> {
-        self.inspect().find_map(|it| it.refusal())
+        self.inspect().find_map(|keyspace| keyspace.refusal())
     }
 
     /// Their numbers and writers.
@@ -204,7 +204,7 @@ impl Access<'_> {
             .iter()
             .flatten()
             .map(RefCell::borrow_mut)
-            .filter(|it| !it.is_closed)
+            .filter(|keyspace| !keyspace.is_closed)
     }
 
     /// Ends the command. Returns what its reply has to wait for, and whether the client's next command should wait too.

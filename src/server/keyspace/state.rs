@@ -119,7 +119,7 @@ impl Keyspace {
     ) -> Self {
         let now = Duration::from_millis(table.header.time);
         let mut keyspace = Self {
-            journal: policy.map(|it| Journal::new(it, &mut table)),
+            journal: policy.map(|policy| Journal::new(policy, &mut table)),
             waiters: Waiters::default(),
             unblocked: vec![],
             are_all_unblocked: false,
@@ -172,7 +172,7 @@ impl Keyspace {
     pub(super) fn set_room(&mut self, room: Room) {
         self.room = room;
         let journal = self.journal.as_ref();
-        if let Some(journal) = journal.filter(|it| it.needs_rewrite(&self.table, room)) {
+        if let Some(journal) = journal.filter(|journal| journal.needs_rewrite(&self.table, room)) {
             journal.work.notify_one();
         }
     }
@@ -180,7 +180,7 @@ impl Keyspace {
     pub(crate) fn is_overloaded(&self) -> bool {
         self.journal
             .as_ref()
-            .is_some_and(|it| it.size() > max_batch(self.max_memory))
+            .is_some_and(|journal| journal.size() > max_batch(self.max_memory))
     }
 
     /// The error for all commands, if there is one.
@@ -195,7 +195,7 @@ impl Keyspace {
     pub(super) fn is_congested(&self) -> bool {
         self.journal
             .as_ref()
-            .is_some_and(|it| it.is_congested(self.room))
+            .is_some_and(|journal| journal.is_congested(self.room))
     }
 
     /// Refuses all later commands, and sends the waiters away. The effects so far still commit, with the present time.
@@ -206,10 +206,10 @@ impl Keyspace {
         (self.waiters, self.watches) = Default::default();
         if let Some(horizon) = self.horizon.take() {
             let ending = self.table.ending_by(horizon);
-            let records = ending.flat_map(|(db, entry)| entry.iter().map(move |it| (db, it)));
+            let records = ending.flat_map(|(db, entry)| entry.iter().map(move |record| (db, record)));
             let unlogged: Vec<_> = records
-                .filter(|(_, it)| !it.is_logged())
-                .map(|(db, it)| (db, it.clone()))
+                .filter(|(_, record)| !record.is_logged())
+                .map(|(db, record)| (db, record.clone()))
                 .collect();
             for (db, record) in unlogged {
                 self.put(db, record);
@@ -271,8 +271,8 @@ impl Keyspace {
     }
 
     pub(super) fn has_changed_too_much(&self) -> bool {
-        self.savepoint.as_ref().is_some_and(|it| {
-            it.added > max_batch(self.max_memory) || it.size > max_changes(self.max_memory)
+        self.savepoint.as_ref().is_some_and(|savepoint| {
+            savepoint.added > max_batch(self.max_memory) || savepoint.size > max_changes(self.max_memory)
         })
     }
 
@@ -347,7 +347,7 @@ impl Keyspace {
             (excess > 0).then_some(LockError::Memory)
         };
         if let Some(refusal) = refusal {
-            let savepoint = self.savepoint.as_mut().filter(|it| it.has_reserve);
+            let savepoint = self.savepoint.as_mut().filter(|savepoint| savepoint.has_reserve);
             let savepoint = savepoint.ok_or_else(|| refusal.report(&self.stats.refusals))?;
             savepoint.overdraft = Some(refusal);
         }
@@ -372,7 +372,7 @@ impl Keyspace {
         if self
             .table
             .get(db, name)
-            .is_some_and(|it| it.size() + size > max_batch(self.max_memory))
+            .is_some_and(|entry| entry.size() + size > max_batch(self.max_memory))
         {
             return Err(LockError::TooManyHolders.report(&self.stats.refusals));
         }
@@ -435,7 +435,7 @@ impl Keyspace {
             let old = self
                 .table
                 .get(db, record.name())
-                .and_then(|it| it.with_member(record.value()));
+                .and_then(|entry| entry.with_member(record.value()));
             old.is_some_and(Record::is_logged)
         };
         record.set_logged(!is_short || was_logged());
@@ -508,7 +508,7 @@ impl Keyspace {
 
     /// It rises with each effect that is logged.
     pub(crate) fn changes(&self) -> u64 {
-        self.journal.as_ref().map_or(0, |it| it.changes)
+        self.journal.as_ref().map_or(0, |journal| journal.changes)
     }
 
     /// Tells the watches and the waiters of a name about a change.
@@ -532,12 +532,12 @@ impl Keyspace {
             .matching(|of, name| is_selected(of) && self.table.get(of, name).is_some());
         match &mut self.savepoint {
             Some(savepoint) => savepoint.touched.extend(touched),
-            None => touched.for_each(|it| it.set()),
+            None => touched.for_each(|watch| watch.set()),
         }
         let selected: Vec<_> = self
             .table
             .databases()
-            .map(|it| it.db)
+            .map(|usage| usage.db)
             .filter(|of| is_selected(*of))
             .collect();
         for of in selected {
@@ -591,7 +591,7 @@ impl Keyspace {
             let Some((db, record)) = self
                 .table
                 .earliest()
-                .filter(|(_, it)| it.deadline() <= self.millis())
+                .filter(|(_, record)| record.deadline() <= self.millis())
             else {
                 return false;
             };
@@ -616,7 +616,7 @@ impl Keyspace {
         if self.is_tick_due() {
             self.journal.as_mut().map(Journal::write_soon);
         }
-        let earliest = self.table.earliest().map_or(NEVER, |(_, it)| it.deadline());
+        let earliest = self.table.earliest().map_or(NEVER, |(_, record)| record.deadline());
         let recovery_end = if self.was_recovering {
             self.table.header.recovery_end
         } else {
@@ -638,7 +638,7 @@ impl Keyspace {
             Some(horizon) => self
                 .table
                 .deadline_after(horizon)
-                .map(|it| it.saturating_sub(self.millis()) / 8),
+                .map(|deadline| deadline.saturating_sub(self.millis()) / 8),
             None => (self.was_recovering || self.table.earliest().is_some()).then_some(0),
         };
         interval.is_some_and(|interval| age >= interval.max(TICK))

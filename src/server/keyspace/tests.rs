@@ -79,7 +79,7 @@ impl Rig {
             }
         }
         self.shards
-            .with(0, |it| it.committed(batch.number, last_token));
+            .with(0, |keyspace| keyspace.committed(batch.number, last_token));
     }
 
     fn recover(&self) -> Table {
@@ -98,16 +98,16 @@ fn the_next_keyspace_ends_a_rewrite_and_copies_no_lock_twice() {
         let (value, policy) = (
             vec![0; 5000],
             rig.shards
-                .with(0, |it| it.journal.as_ref().map(|it| it.policy))
+                .with(0, |keyspace| keyspace.journal.as_ref().map(|journal| journal.policy))
                 .flatten(),
         );
         (0..100).for_each(|name| drop(rig.lock(&[name], &value, 60_000)));
         let header = |rig: &Rig| {
             rig.log
                 .last()
-                .map(|it| Header::read(it).expect("a batch").0)
+                .map(|batch| Header::read(batch).expect("a batch").0)
         };
-        while !header(&rig).is_some_and(|it| it.begins_rewrite) {
+        while !header(&rig).is_some_and(|header| header.begins_rewrite) {
             rig.run(0, |view| {
                 view.set_ttl(
                     &[0],
@@ -118,12 +118,12 @@ fn the_next_keyspace_ends_a_rewrite_and_copies_no_lock_twice() {
             rig.commit(|_| ());
         }
         let mut changes = 0;
-        while !header(&rig).is_some_and(|it| it.ends_rewrite) {
+        while !header(&rig).is_some_and(|header| header.ends_rewrite) {
             // A crash after each batch.
             let mut table = Table::new(64);
             rig.log
                 .iter()
-                .for_each(|it| table.apply(it).expect("a batch"));
+                .for_each(|batch| table.apply(batch).expect("a batch"));
             rig.shards.take(0);
             rig.shards.open(
                 0,
@@ -135,7 +135,7 @@ fn the_next_keyspace_ends_a_rewrite_and_copies_no_lock_twice() {
             changes += 1;
             rig.commit(|_| ());
         }
-        let table = rig.shards.with(0, |it| records(it.table()));
+        let table = rig.shards.with(0, |keyspace| records(keyspace.table()));
         assert_eq!(Some(records(&rig.recover())), table, "seed {seed}");
         let size: usize = rig.log.iter().map(Vec::len).sum();
         assert!(
@@ -152,14 +152,14 @@ fn records(table: &Table) -> BTreeMap<(u64, u64, Vec<u8>), (u64, Record)> {
         stripe
             .iter()
             .flat_map(Entry::iter)
-            .map(move |it| ((it.token(), db, it.name().to_vec()), (db, it.clone())))
+            .map(move |record| ((record.token(), db, record.name().to_vec()), (db, record.clone())))
     });
     all.collect()
 }
 
 fn poll(tickets: &mut Tickets) -> Poll<bool> {
-    tickets.first_mut().map_or(Poll::Ready(true), |it| {
-        it.poll(&Context::from_waker(Waker::noop()))
+    tickets.first_mut().map_or(Poll::Ready(true), |ticket| {
+        ticket.poll(&Context::from_waker(Waker::noop()))
     })
 }
 
@@ -175,7 +175,7 @@ proptest! {
             let kind = [Kind::Exclusive, Kind::Shared, Kind::Permit(2)][millis as usize % 3];
             match step {
                 0..=2 => {
-                    let grant = |view: &mut View<'_>| view.holder(name, value).is_ok_and(|it| it.is_none()).then(|| view.grant(name, value, Some(ttl), kind));
+                    let grant = |view: &mut View<'_>| view.holder(name, value).is_ok_and(|holder| holder.is_none()).then(|| view.grant(name, value, Some(ttl), kind));
                     if let Some(Ok(token)) = rig.run(db, grant).0 {
                         prop_assert!(token > std::mem::replace(&mut last_token, token), "I2");
                     }
@@ -186,10 +186,10 @@ proptest! {
                 6 => waits.push(rig.run(db, |view| view.wait(&[name], &Want::Lock { value: value.to_vec(), kind }, ttl))),
                 7 => _ = rig.millis.fetch_add(millis / 4, Ordering::Relaxed),
                 8 => drop(rig.shards.with(0, Keyspace::maintain)),
-                9 if millis == 1 => drop(rig.shards.with(0, |it| it.clear(Some(db)))),
+                9 if millis == 1 => drop(rig.shards.with(0, |keyspace| keyspace.clear(Some(db)))),
                 _ => {
                     rig.commit(|_| ());
-                    let (live, recovered) = (rig.shards.with(0, |it| records(it.table())).expect("it is open"), rig.recover());
+                    let (live, recovered) = (rig.shards.with(0, |keyspace| records(keyspace.table())).expect("it is open"), rig.recover());
                     prop_assert!(records(&recovered) == live);
                     prop_assert!(recovered.header.last_token >= last_token, "I2");
                     for (db, record) in live.values() {
@@ -207,7 +207,7 @@ proptest! {
         scripts in prop::collection::vec((prop::collection::vec((0..9_u8, 0..8_u8, 0..14_u8), 1..12), 0..6_u8), 1..60),
     ) {
         let mut rig = Rig::new(false);
-        let state = |rig: &Rig| rig.shards.with(0, |it| (records(it.table()), it.table().held_and_blocked())).expect("it is open");
+        let state = |rig: &Rig| rig.shards.with(0, |keyspace| (records(keyspace.table()), keyspace.table().held_and_blocked())).expect("it is open");
         for (steps, fate) in scripts {
             let (before, access) = (state(&rig), rig.shards.access());
             access.begin_script();
@@ -234,12 +234,12 @@ proptest! {
 
 /// A name's number says which type it has. The members are large, so that a rewrite takes several batches.
 fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
-    let members = [member, member + 1, member + 2].map(|it| vec![it; 3000]);
+    let members = [member, member + 1, member + 2].map(|byte| vec![byte; 3000]);
     let (kind, name, members) = (name % 4, &[name][..], members.each_ref().map(Vec::as_slice));
-    let elements = members.map(|it| match kind {
-        0 => Element::Member(it),
-        1 => Element::Field(it, name),
-        _ => Element::Scored(it, step.into()),
+    let elements = members.map(|member| match kind {
+        0 => Element::Member(member),
+        1 => Element::Field(member, name),
+        _ => Element::Scored(member, step.into()),
     });
     match (step, kind) {
         (0..4, 3) => view
@@ -352,7 +352,7 @@ fn the_time_is_committed_only_while_a_lock_has_a_ttl() {
 fn a_lock_within_the_horizon_is_logged_only_once_it_outlasts_it_or_the_keyspace_closes() {
     let mut rig = Rig::new(false);
     rig.shards
-        .with(0, |it| it.set_horizon(Duration::from_secs(3)));
+        .with(0, |keyspace| keyspace.set_horizon(Duration::from_secs(3)));
     rig.commit(|_| ());
     for name in [b"a", b"b"] {
         assert!(rig.lock(name, b"v", 3000).1.is_empty());
@@ -372,7 +372,7 @@ fn a_lock_within_the_horizon_is_logged_only_once_it_outlasts_it_or_the_keyspace_
         assert!(
             records(&rig.recover())
                 .values()
-                .map(|it| it.1.deadline())
+                .map(|(_, record)| record.deadline())
                 .eq([ttl])
         );
     }

@@ -59,15 +59,15 @@ impl Keyspace {
         while let Some((place, want)) = self.waiters.first(key) {
             let own = match &want {
                 Want::Lock { value, .. } => {
-                    self.entry(db, name).and_then(|it| it.with_member(value))
+                    self.entry(db, name).and_then(|entry| entry.with_member(value))
                 }
                 Want::Item(..) => None,
             };
-            let own = own.filter(|it| it.kind().is_lock()).cloned();
+            let own = own.filter(|record| record.kind().is_lock()).cloned();
             let is_due = match (&want, &own) {
                 (Want::Item(..), _) => self
                     .entry(db, name)
-                    .is_some_and(|it| it.kind() == Kind::Item),
+                    .is_some_and(|entry| entry.kind() == Kind::Item),
                 (Want::Lock { kind, .. }, Some(own)) => own.kind().covers(*kind),
                 (Want::Lock { kind, .. }, None) => self.check_free(db, name, *kind).is_ok(),
             };
@@ -92,7 +92,7 @@ impl Keyspace {
                     .map(|()| Grant::Token(self.insert(db, name, &value, kind, deadline))),
             };
             for recipient in waiter.recipients() {
-                if let Some(receipts) = outcome.as_ref().ok().and_then(|it| recipient.receipts(it))
+                if let Some(receipts) = outcome.as_ref().ok().and_then(|grant| recipient.receipts(grant))
                 {
                     self.log_receipt(&receipts.receipt());
                 }
@@ -136,7 +136,7 @@ impl Keyspace {
             seen += stripe.len();
             stripe
                 .iter()
-                .filter(|it| it.deadline() > self.millis())
+                .filter(|entry| entry.deadline() > self.millis())
                 .for_each(&mut found);
         }
         cursor.db == db
@@ -154,8 +154,8 @@ impl Keyspace {
         entry: &'e Entry,
     ) -> impl Iterator<Item = (&'e Record, Option<i64>)> {
         let end = entry.deadline();
-        let living = entry.holders().filter(|it| it.deadline() > self.millis());
-        living.map(move |it| (it, self.remaining(it.deadline().min(end))))
+        let living = entry.holders().filter(|holder| holder.deadline() > self.millis());
+        living.map(move |holder| (holder, self.remaining(holder.deadline().min(end))))
     }
 
     /// The number of clients that wait for a name.
@@ -303,7 +303,7 @@ impl<'s> View<'s> {
     pub(crate) fn overwrite(&mut self, name: &[u8], value: &[u8]) -> Result<(), LockError> {
         let Some((deadline, size)) = self
             .entry(name)
-            .map(|it| (it.deadline(), it.first().value().len()))
+            .map(|entry| (entry.deadline(), entry.first().value().len()))
         else {
             return self.replace(&[[name, value]], None);
         };
@@ -322,7 +322,7 @@ impl<'s> View<'s> {
 
     fn is_only_holder(&mut self, name: &[u8], value: &[u8]) -> bool {
         let holders = self.holders(name).ok().flatten();
-        holders.is_some_and(|it| it.count() == 1 && it.first().value() == value)
+        holders.is_some_and(|entry| entry.count() == 1 && entry.first().value() == value)
     }
 
     /// Removes the lock of the client with that value, or all that the name has. False if nothing was there.
@@ -342,7 +342,7 @@ impl<'s> View<'s> {
             self.keyspace.delete(db, name);
             return true;
         };
-        let held = entry.with_member(value).filter(|it| it.kind().is_lock());
+        let held = entry.with_member(value).filter(|record| record.kind().is_lock());
         held.map(Record::token)
             .is_some_and(|token| self.keyspace.remove(db, name, token))
     }
@@ -355,7 +355,7 @@ impl<'s> View<'s> {
             .holder(name, value)
             .ok()
             .flatten()
-            .map(|it| it.with_deadline(deadline));
+            .map(|holder| holder.with_deadline(deadline));
         renewed
             .map(|record| self.keyspace.put(self.db, record))
             .is_some()
@@ -369,7 +369,7 @@ impl<'s> View<'s> {
         };
         if entry.kind().is_lock() {
             let renewed: SmallVec<[_; 1]> =
-                entry.iter().map(|it| it.with_deadline(deadline)).collect();
+                entry.iter().map(|holder| holder.with_deadline(deadline)).collect();
             for record in renewed {
                 self.keyspace.put(self.db, record);
             }
@@ -397,7 +397,7 @@ impl<'s> View<'s> {
             .holder(name, value)
             .ok()
             .flatten()
-            .is_none_or(|it| it.token() != token)
+            .is_none_or(|holder| holder.token() != token)
         {
             return Ok(false);
         }

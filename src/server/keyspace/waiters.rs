@@ -91,7 +91,7 @@ pub(super) struct Recipient {
 
 impl Recipient {
     fn is_waiting(&self) -> bool {
-        !self.served.is_closed() && self.remote.as_ref().is_none_or(|it| it.0.is_open())
+        !self.served.is_closed() && self.remote.as_ref().is_none_or(|remote| remote.0.is_open())
     }
 
     /// Those of a client of another node, with the reply for that grant.
@@ -118,12 +118,12 @@ impl Waiter {
     /// Drops the clients that are gone or served. False if none is left.
     fn has_clients(&mut self) -> bool {
         self.senders
-            .retain(|it| it.lock().as_ref().is_some_and(Recipient::is_waiting));
+            .retain(|sender| sender.lock().as_ref().is_some_and(Recipient::is_waiting));
         !self.senders.is_empty()
     }
 
     pub(super) fn recipients(self) -> impl Iterator<Item = Recipient> {
-        self.senders.into_iter().filter_map(|it| it.lock().take())
+        self.senders.into_iter().filter_map(|sender| sender.lock().take())
     }
 }
 
@@ -150,7 +150,7 @@ impl Waiters {
     }
 
     pub(super) fn count(&self, key: &QueueKey) -> usize {
-        self.queues.get(key).map_or(0, |it| it.waiters.len())
+        self.queues.get(key).map_or(0, |queue| queue.waiters.len())
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &QueueKey> {

@@ -106,7 +106,7 @@ impl Contents {
         let manifest = match manifest.as_deref().map(Manifest::read) {
             Some(Some(manifest)) if format == 1 || manifest.journal >= snapshot.journal => manifest,
             // Format 1 has none before its first lock with a TTL.
-            None if format == 1 && snapshot.locks.held.iter().all(|it| it.left.is_none()) => {
+            None if format == 1 && snapshot.locks.held.iter().all(|lock| lock.left.is_none()) => {
                 Manifest::default()
             }
             unread => {
@@ -117,12 +117,12 @@ impl Contents {
 
         contents.journal = contents.journal.max(snapshot.journal).max(manifest.journal);
         if let Some(number) =
-            (snapshot.journal..=contents.journal).find(|it| journals.binary_search(it).is_err())
+            (snapshot.journal..=contents.journal).find(|number| journals.binary_search(number).is_err())
         {
             contents.add_damage(Lost::Locks, &journal_path(path, number), "is missing");
         }
         let mut of_format_1 = 0;
-        for number in journals.into_iter().filter(|it| *it >= snapshot.journal) {
+        for number in journals.into_iter().filter(|number| *number >= snapshot.journal) {
             let file = journal_path(path, number);
             let journal = Replay::read(&read(&file)?.unwrap_or_default());
             of_format_1 += usize::from(!journal.has_header);

@@ -145,7 +145,7 @@ impl Replay {
     pub(crate) fn read(bytes: &[u8]) -> Self {
         let synced = bytes
             .get(..HEADER)
-            .and_then(|it| decode_as(2, it))
+            .and_then(|header| decode_as(2, header))
             .map(u64::from_le_bytes);
         let (mut changes, mut damage) = (vec![], None);
         let mut at = synced.map_or(0, |_| HEADER);

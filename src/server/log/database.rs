@@ -89,7 +89,7 @@ pub(crate) struct Found {
 /// `InvalidData` means damage, which needs a repair. No other failure does: it ends with its cause, outside the files.
 fn convert(folder: &Path) -> impl Fn(rusqlite::Error) -> io::Error {
     move |error| {
-        let codes = error.sqlite_error().map(|it| (it.code, it.extended_code));
+        let codes = error.sqlite_error().map(|error| (error.code, error.extended_code));
         let kind = match codes {
             Some((ErrorCode::DatabaseBusy, _)) => return in_use(folder),
             Some((ErrorCode::DiskFull, _)) => io::ErrorKind::StorageFull,
@@ -208,7 +208,7 @@ impl Database {
             connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0));
         if let Some(fault) = found
             .tolerate(check.map_err(convert(folder)))?
-            .filter(|it| it != "ok")
+            .filter(|verdict| verdict != "ok")
         {
             found.report(
                 &folder.join(ENTRIES),
@@ -229,19 +229,19 @@ impl Database {
         let mut last = state.purged;
         let scanned = found.scan(&connection, folder, &state, &mut last, &mut apply);
         found.tolerate(scanned)?;
-        let next = last.map_or(0, |it| it.index + 1);
+        let next = last.map_or(0, |last| last.index + 1);
         if found.damage.is_empty()
             && found
                 .mark
-                .is_some_and(|it| (it.version, it.next) > (state.version, next))
+                .is_some_and(|mark| (mark.version, mark.next) > (state.version, next))
         {
             let frames = connection.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| {
                 row.get::<_, i64>(1)
             });
             let offset = frames
                 .ok()
-                .filter(|it| *it > 0)
-                .map_or(0, |it| WAL_LAYOUT.0 + it * WAL_LAYOUT.1);
+                .filter(|frames| *frames > 0)
+                .map_or(0, |frames| WAL_LAYOUT.0 + frames * WAL_LAYOUT.1);
             let fault = if had_wal {
                 format!("is damaged at offset {offset} or in the next transaction")
             } else {
@@ -276,7 +276,7 @@ impl Database {
     }
 
     fn next(&self) -> u64 {
-        self.last.map_or(0, |it| it.index + 1)
+        self.last.map_or(0, |last| last.index + 1)
     }
 
     pub(super) fn synced(&self) -> Synced {
@@ -318,13 +318,13 @@ impl Database {
                                 // Rounded up, so that the time since then is not overestimated.
                                 (mark.boot, mark.uptime) = (
                                     self.boot,
-                                    uptime().map_or(0, |it| it.as_millis() as u64 + 1),
+                                    uptime().map_or(0, |uptime| uptime.as_millis() as u64 + 1),
                                 );
                             }
                         }
                     }
                     Write::TruncateAfter(position) => {
-                        let from = position.map_or(0, |it| it.index + 1);
+                        let from = position.map_or(0, |last| last.index + 1);
                         transaction
                             .execute("DELETE FROM entries WHERE position >= ?1", [signed(from)])?;
                         (last, state.version) = (*position, state.version + 1);
@@ -340,7 +340,7 @@ impl Database {
                         }
                     }
                 }
-                if state.first() > last.map_or(0, |it| it.index + 1) {
+                if state.first() > last.map_or(0, |last| last.index + 1) {
                     last = state.purged;
                 }
             }
@@ -472,7 +472,7 @@ impl Found {
     /// Reports a value whose checksum is wrong. `SQLite` does not tell where a row is, so its bytes are searched.
     fn locate(&mut self, folder: &Path, value: &[u8]) {
         let (file, start) = (folder.join(ENTRIES), &value[..value.len().min(256)]);
-        let search = |bytes: Vec<u8>| bytes.windows(start.len().max(1)).position(|it| it == start);
+        let search = |bytes: Vec<u8>| bytes.windows(start.len().max(1)).position(|window| window == start);
         match fs::read(&file)
             .ok()
             .filter(|_| self.damage.len() < 10)

@@ -63,7 +63,7 @@ impl Directory {
 
     /// Whether the file of tokens says that there is a log.
     pub(crate) fn is_marked(&self) -> bool {
-        fs::read(self.path.join(TOKENS)).is_ok_and(|it| it == FORMAT)
+        fs::read(self.path.join(TOKENS)).is_ok_and(|bytes| bytes == FORMAT)
     }
 
     pub(crate) fn mark(&self) -> io::Result<()> {
@@ -146,7 +146,7 @@ pub(super) fn create_file(path: &Path) -> io::Result<File> {
 fn sync_directory(path: &Path) -> io::Result<()> {
     if cfg!(unix) {
         File::open(path)
-            .and_then(|it| it.sync_all())
+            .and_then(|directory| directory.sync_all())
             .map_err(about(path))?;
     }
     Ok(())

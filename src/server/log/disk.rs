@@ -77,7 +77,7 @@ impl Gauges {
 }
 
 fn size_of_all(writes: &[&Write]) -> u64 {
-    writes.iter().map(|it| it.size() as u64).sum()
+    writes.iter().map(|write| write.size() as u64).sum()
 }
 
 pub(super) struct Disk {
@@ -164,13 +164,13 @@ impl Disk {
         match self.database.write(writes) {
             Err(error) if self.is_full(&error) => {
                 // Then `SQLite`'s log begins again, and needs room for this transaction only. It ignores zeros at its end.
-                self.with_reserve(|it| it.checkpoint())?;
+                self.with_reserve(|database| database.checkpoint())?;
                 let size = size_of_all(writes);
                 let _ = self.reserve.extend(
                     &self.database.folder().join(WAL),
                     size + size / 8 + 4 * COMMIT_COST,
                 );
-                self.with_reserve(|it| it.write(writes))
+                self.with_reserve(|database| database.write(writes))
             }
             written => written.map(|()| None),
         }
@@ -208,7 +208,7 @@ impl Disk {
         let probe = self.reserve.grow(SMALL_STEP);
         self.reserve
             .release(self.reserve.size().saturating_sub(before));
-        probe.is_err_and(|it| it.kind() == io::ErrorKind::QuotaExceeded)
+        probe.is_err_and(|error| error.kind() == io::ErrorKind::QuotaExceeded)
     }
 
     /// Runs between commits, and after a pause without one.
@@ -222,7 +222,7 @@ impl Disk {
         let mut space = self.database.space()?;
         let has_shrunk = self.shrink(space)?;
         if has_shrunk || space.uncopied >= CHECKPOINT {
-            self.with_reserve(|it| it.checkpoint())?;
+            self.with_reserve(|database| database.checkpoint())?;
             space = self.database.space()?;
         }
         // Purged entries are about to become free pages.
@@ -252,7 +252,7 @@ impl Disk {
             return Ok(false);
         }
         let size = excess.min(if lacks_reserve { SMALL_STEP } else { STEP });
-        let has_shrunk = self.with_reserve(|it| it.shrink(size))?.is_none();
+        let has_shrunk = self.with_reserve(|database| database.shrink(size))?.is_none();
         let pause = if has_shrunk {
             STEP_INTERVAL
         } else {
@@ -308,7 +308,7 @@ impl Disk {
             self.last_low = Some(Instant::now());
         }
         self.set_room(if !is_short || self.is_growing && !was_low {
-            let is_tight = self.last_low.is_some_and(|it| it.elapsed() < TIGHT_FOR);
+            let is_tight = self.last_low.is_some_and(|last_low| last_low.elapsed() < TIGHT_FOR);
             if is_tight { Room::Tight } else { Room::Plenty }
         } else if left + SMALL_STEP < needed / 4 * 3 {
             // On a full disk, a rewrite takes that part of what is kept for it.
@@ -321,7 +321,7 @@ impl Disk {
     /// True if that is a change.
     fn set_room(&self, room: Room) -> bool {
         self.room
-            .send_if_modified(|it| std::mem::replace(it, room) != room)
+            .send_if_modified(|current| std::mem::replace(current, room) != room)
     }
 
     fn warn(&self, cause: &io::Error) {

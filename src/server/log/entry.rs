@@ -75,12 +75,12 @@ pub(crate) struct Base {
 impl State {
     /// The index of the first entry that the log has.
     pub(crate) fn first(&self) -> u64 {
-        self.purged.map_or(0, |it| it.index + 1)
+        self.purged.map_or(0, |purged| purged.index + 1)
     }
 
     /// The index of the first entry that recovery applies.
     pub(crate) fn start(&self) -> u64 {
-        self.base.as_ref().map_or(0, |it| it.position.index + 1)
+        self.base.as_ref().map_or(0, |base| base.position.index + 1)
     }
 }
 

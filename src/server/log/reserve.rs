@@ -17,7 +17,7 @@ pub(super) struct Reserve {
 impl Reserve {
     pub(super) fn of(folder: &Path) -> Self {
         let path = folder.join("reserve");
-        let size = fs::metadata(&path).map_or(0, |it| it.len());
+        let size = fs::metadata(&path).map_or(0, |metadata| metadata.len());
         Self { path, size }
     }
 
@@ -61,7 +61,7 @@ impl Reserve {
         let (before, file) = (self.size, OpenOptions::new().write(true).open(&self.path));
         self.size = before.saturating_sub(size);
         // On a full disk, a file system that copies on write may refuse to cut a file, and still delete it.
-        if file.and_then(|it| it.set_len(self.size)).is_err() {
+        if file.and_then(|file| file.set_len(self.size)).is_err() {
             let _ = fs::remove_file(&self.path);
             self.size = 0;
         }

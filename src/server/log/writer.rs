@@ -176,7 +176,7 @@ impl Log {
             .thread
             .lock()
             .take()
-            .filter(|it| it.thread().id() != thread::current().id());
+            .filter(|handle| handle.thread().id() != thread::current().id());
         thread.map_or(Ok(()), |thread| {
             thread.join().unwrap_or_else(|_| Err(stopped()))
         })
@@ -205,7 +205,7 @@ impl Writer {
             };
             let (is_idle, mut writes) = (next.is_none(), vec![]);
             while let Some(Request::Write(write, done)) =
-                next.take_if(|it| matches!(it, Request::Write(..)))
+                next.take_if(|request| matches!(request, Request::Write(..)))
             {
                 writes.push((write, done));
                 next = queue.try_recv().ok();

@@ -194,7 +194,7 @@ impl Call<'_> {
     pub(super) fn error(&self, message: &str) -> Error {
         let caller = self.lua.inspect_stack(1, |frame| frame.source().what);
         let position = self.position().filter(|_| caller != Some("C"));
-        let prefix = position.map(|it| it.prefix).unwrap_or_default();
+        let prefix = position.map(|position| position.prefix).unwrap_or_default();
         match self.new_string((prefix + message).as_bytes()) {
             Ok(message) => self.raise(message),
             Err(error) => error,
@@ -257,7 +257,7 @@ impl Call<'_> {
         let Some(text) = rest.and_then(|rest| rest.splitn(2, |&byte| byte == b' ').nth(1)) else {
             return Ok(Value::String(message.clone()));
         };
-        let prefix = self.position().map(|it| it.prefix).unwrap_or_default();
+        let prefix = self.position().map(|position| position.prefix).unwrap_or_default();
         self.new_string(&[prefix.as_bytes(), text].concat())
     }
 }

@@ -242,7 +242,7 @@ fn on_error(call: &Call<'_>) -> Result<Table> {
         },
     };
     let position = call.position();
-    let position = position.map(|it| format!("{}:{}", it.source, it.line).into());
+    let position = position.map(|position| format!("{}:{}", position.source, position.line).into());
     let parts = [Some(text), position].into_iter().flatten();
     call.lua.create_sequence_from(parts.map(BString::from))
 }

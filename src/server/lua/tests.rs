@@ -424,7 +424,7 @@ fn the_cache_evicts_the_least_recently_used_scripts() {
     assert!((10..30).contains(&lua.cached()), "{}", lua.cached());
     let elsewhere = || lua.run(&busy, &[], &[], &mut Echo, &mut Replies::default());
     assert_eq!(
-        std::thread::scope(|it| it.spawn(elsewhere).join().unwrap()),
+        std::thread::scope(|scope| scope.spawn(elsewhere).join().unwrap()),
         Outcome::Returned,
         "on another thread"
     );
@@ -488,7 +488,7 @@ fn patterns_match_as_in_lua() {
         let mut replies = Replies::default();
         let args = words.each_ref().map(String::as_bytes);
         lua.run(&sha, &[], &args, &mut Echo, &mut replies);
-        let [found, expected] = [replies, expected].map(|it| it.bytes.escape_ascii().to_string());
+        let [found, expected] = [replies, expected].map(|replies| replies.bytes.escape_ascii().to_string());
         assert_eq!(found, expected, "seed {seed}: {words:?}");
     }
 }

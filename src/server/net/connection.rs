@@ -61,7 +61,7 @@ pub(super) async fn serve(
     mut shutdown: Shutdown,
     origin: Origin,
 ) {
-    let idle_timeout = Some(node.config.idle_timeout).filter(|it| !it.is_zero());
+    let idle_timeout = Some(node.config.idle_timeout).filter(|timeout| !timeout.is_zero());
     let mut connection = Connection {
         stream,
         session: Session::new(node, origin),
@@ -69,7 +69,7 @@ pub(super) async fn serve(
         idle_timeout,
         timer: None,
     };
-    let mut shutdown = pin!(async { shutdown.wait_for(|it| *it).await.is_ok() });
+    let mut shutdown = pin!(async { shutdown.wait_for(|is_due| *is_due).await.is_ok() });
     let served = poll_fn(|context| {
         connection.is_reading =
             connection.is_reading && shutdown.as_mut().poll(context).is_pending();

@@ -167,7 +167,7 @@ impl Listeners {
                                 .config
                                 .unix_socket
                                 .as_ref()
-                                .map(|it| it.0.as_os_str().as_encoded_bytes());
+                                .map(|(path, _)| path.as_os_str().as_encoded_bytes());
                             let address = format!("{}:0", path.unwrap_or_default().escape_ascii())
                                 .replace(' ', "\\x20");
                             let origin = Origin::Client {
@@ -210,7 +210,7 @@ impl Listeners {
 async fn serve_pipe(pipe: Opened, node: Arc<Node>, mut shutdown: Shutdown) {
     let accepted = tokio::select! {
         accepted = async { pipe.accept(node.router.group()?).await } => accepted,
-        _ = shutdown.wait_for(|it| *it) => None,
+        _ = shutdown.wait_for(|is_due| *is_due) => None,
     };
     if let Some((pipe, remote, receipts)) = accepted {
         let receipts = Some(Box::new(receipts));
@@ -243,12 +243,12 @@ async fn serve_tcp(
         };
         let has_spoken = tokio::select! {
             peeked = timeout(limit, stream.peek(&mut first)) => matches!(peeked, Ok(Ok(1))),
-            _ = shutdown.wait_for(|it| *it) => false,
+            _ = shutdown.wait_for(|is_due| *is_due) => false,
         };
         if first[0] == PREAMBLE[0] {
             let forwarded = tokio::select! {
                 forwarded = Box::pin(group::accept(group, stream, admission, !is_spare)) => forwarded,
-                _ = shutdown.wait_for(|it| *it) => None,
+                _ = shutdown.wait_for(|is_due| *is_due) => None,
             };
             if let Some((stream, _admission)) = forwarded {
                 let (remote, receipts) = ("another node".into(), None);

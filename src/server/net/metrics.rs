@@ -118,8 +118,8 @@ fn text(node: &Node) -> String {
         ("tenure_fsync_seconds", "The time that a write to the data directory takes, with its sync.", &stats.sync_time),
     ];
     let mut text = String::new();
-    let gauges = gauges.into_iter().chain(node.router.group().into_iter().flat_map(|it| group::gauges(it)));
-    for ((name, help, value), kind) in gauges.map(|it| (it, "gauge")).chain(counters.map(|it| (it, "counter"))) {
+    let gauges = gauges.into_iter().chain(node.router.group().into_iter().flat_map(|group| group::gauges(group)));
+    for ((name, help, value), kind) in gauges.map(|gauge| (gauge, "gauge")).chain(counters.map(|counter| (counter, "counter"))) {
         describe(&mut text, name, kind, help);
         let _ = writeln!(text, "{name} {value}");
     }

@@ -143,7 +143,7 @@ impl<'n> Output<'n> {
         stream: &mut (impl AsyncWrite + Unpin),
         context: &mut Context<'_>,
     ) -> io::Result<bool> {
-        let (end, before) = (self.holds.front().map_or(self.end(), |it| it.at), self.sent);
+        let (end, before) = (self.holds.front().map_or(self.end(), |hold| hold.at), self.sent);
         while self.sent < end {
             match Pin::new(&mut *stream).poll_write(context, &self.replies.bytes[self.sent..end])? {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -161,7 +161,7 @@ impl<'n> Output<'n> {
             self.holds.shrink_to(4);
         } else if self.sent > SMALL_BACKLOG && 2 * self.sent > self.end() {
             self.replies.bytes.drain(..self.sent);
-            self.holds.iter_mut().for_each(|it| it.at -= self.sent);
+            self.holds.iter_mut().for_each(|hold| hold.at -= self.sent);
             trim(&mut self.replies.bytes);
             (self.sent, self.capacity) = (0, self.replies.bytes.capacity());
         }

@@ -28,7 +28,7 @@ impl Remote {
     /// A pipe that is not read may fill up.
     pub(super) fn memory(&self, is_read: bool) -> usize {
         let unread = if is_read { 0 } else { WINDOW };
-        self.receipts.as_ref().map_or(0, |it| it.memory() + unread)
+        self.receipts.as_ref().map_or(0, |receipts| receipts.memory() + unread)
     }
 
     /// Takes note of a line that is no command, and has no reply. False for any other.

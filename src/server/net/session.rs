@@ -146,11 +146,11 @@ impl<'n> Session<'n> {
     /// The memory of the requests that are on their way to the leader, and of their answers, at either node.
     fn forwarding_memory(&self) -> usize {
         let is_polled = self.forwarded.is_empty() || !self.output.is_full();
-        let forwarder = self.forwarder.as_ref().map_or(0, |it| it.memory(is_polled));
+        let forwarder = self.forwarder.as_ref().map_or(0, |forwarder| forwarder.memory(is_polled));
         let remote = self
             .remote
             .as_ref()
-            .map_or(0, |it| it.memory(self.has_room()));
+            .map_or(0, |remote| remote.memory(self.has_room()));
         self.forwarded_size()
             + self.forwarded.capacity() * size_of::<Forwarded>()
             + forwarder
@@ -197,7 +197,7 @@ impl<'n> Session<'n> {
 
     fn is_waiting(&self) -> bool {
         matches!(self.blocked, Some(Blocked::Wait(..)))
-            || self.forwarded.front().is_some_and(|it| it.may_wait)
+            || self.forwarded.front().is_some_and(|request| request.may_wait)
     }
 
     /// Whether more input fits. During a wait it has to, or the client's disconnect would not be seen.
@@ -281,7 +281,7 @@ impl<'n> Session<'n> {
                 self.close();
             }
             self.pause
-                .take_if(|it| it.as_mut().poll(context).is_ready());
+                .take_if(|pause| pause.as_mut().poll(context).is_ready());
             let has_answers = self.poll_blocked(context) | self.poll_forwarded(context);
             let has_run = self.execute();
             if !has_run && !has_answers {
@@ -318,7 +318,7 @@ impl<'n> Session<'n> {
     }
 
     fn forwarded_size(&self) -> usize {
-        self.forwarded.iter().map(|it| it.size).sum()
+        self.forwarded.iter().map(|request| request.size).sum()
     }
 
     /// Runs the commands that are complete. True if there was one, or a pause has begun.
@@ -349,7 +349,7 @@ impl<'n> Session<'n> {
                     }
                     let ranges = parser.arguments.iter();
                     let words: SmallVec<[&[u8]; 8]> =
-                        ranges.map(|it| &command[it.clone()]).collect();
+                        ranges.map(|range| &command[range.clone()]).collect();
                     unheld += u64::from(self.run(&words, since));
                     self.charge_growth();
                     if !self.awaits_answers && self.pause.is_none() {
@@ -377,7 +377,7 @@ impl<'n> Session<'n> {
         self.must_yield |= is_used_up;
         if is_used_up && self.client.may_have_run_lua() {
             let turn = self.node.throttle.charge(since, now);
-            self.pause = turn.map(|it| Box::pin(sleep_until(it.into())));
+            self.pause = turn.map(|turn| Box::pin(sleep_until(turn.into())));
         }
     }
 
@@ -386,13 +386,13 @@ impl<'n> Session<'n> {
         if self
             .remote
             .as_mut()
-            .is_some_and(|it| it.take_line(words, &mut self.client))
+            .is_some_and(|remote| remote.take_line(words, &mut self.client))
         {
             return false;
         }
         self.client.is_forwarding = !self.forwarded.is_empty();
         let access = self.node.shards.access();
-        if self.remote.as_mut().is_some_and(|it| !it.begin(&access)) {
+        if self.remote.as_mut().is_some_and(|remote| !remote.begin(&access)) {
             self.refuse_remote();
             return false;
         }
@@ -418,7 +418,7 @@ impl<'n> Session<'n> {
         self.proceed(next);
         if self.blocked.is_some() {
             let (copies, overhead) = BLOCKED_WORD;
-            self.blocked_words = words.iter().map(|it| copies * it.len() + overhead).sum();
+            self.blocked_words = words.iter().map(|word| copies * word.len() + overhead).sum();
         }
         is_unheld
     }
@@ -433,7 +433,7 @@ impl<'n> Session<'n> {
             }
             Next::Wait(waiting) => {
                 self.node.stats.waiting.add(1);
-                let waited = self.remote.as_ref().map_or(Duration::ZERO, |it| it.waited);
+                let waited = self.remote.as_ref().map_or(Duration::ZERO, |remote| remote.waited);
                 let timer = waiting
                     .timeout
                     .map(|timeout| Box::pin(sleep(timeout.saturating_sub(waited))));
@@ -558,7 +558,7 @@ impl<'n> Session<'n> {
                     Poll::Pending
                         if timer
                             .as_mut()
-                            .is_some_and(|it| it.as_mut().poll(context).is_ready()) =>
+                            .is_some_and(|timer| timer.as_mut().poll(context).is_ready()) =>
                     {
                         None
                     }
@@ -594,7 +594,7 @@ impl<'n> Session<'n> {
         let refusal = access
             .keyspace(waiting.shard)
             .ok()
-            .and_then(|mut it| it.cancel(&mut waiting.wait));
+            .and_then(|mut keyspace| keyspace.cancel(&mut waiting.wait));
         let ticket = access.finish().0.pop();
         let served = waiting.wait.served.try_recv().ok();
         served.or(refusal.map(|refusal| Served {

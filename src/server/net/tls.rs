@@ -28,9 +28,9 @@ pub(super) fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, Se
     let contents = files.read();
     let mut config = files.configure(&contents)?;
     // A pipe can be read only once.
-    if files.0.iter().all(|it| it.is_file()) {
+    if files.0.iter().all(|path| path.is_file()) {
         // The program may change its working directory.
-        let files = Files(files.0.map(|it| std::path::absolute(&it).unwrap_or(it)));
+        let files = Files(files.0.map(|path| std::path::absolute(&path).unwrap_or(path)));
         let (sender, receiver) = watch::channel(config.cert_resolver);
         config.cert_resolver = Arc::new(Latest(receiver));
         tokio::spawn(reload(files, contents, sender));
@@ -105,7 +105,7 @@ impl Files {
         let chain = parse(chain, "certificate", |bytes| {
             let chain = CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>()?;
             Some(chain)
-                .filter(|it| !it.is_empty())
+                .filter(|chain| !chain.is_empty())
                 .ok_or(pem::Error::NoItemsFound)
         })
         .map_err(|cause| invalid("tls-cert", certificate, cause))?;

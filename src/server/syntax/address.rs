@@ -76,7 +76,7 @@ fn named(host: &str) -> Result<Host, &'static str> {
     // The resolver would take `0` for 0.0.0.0, and `10.1` for 10.0.0.1.
     let is_name = host
         .chars()
-        .all(|it| it.is_alphanumeric() || "-._".contains(it))
+        .all(|character| character.is_alphanumeric() || "-._".contains(character))
         && !host.split('.').all(is_number);
     if is_name || format!("{host}:0").parse::<SocketAddr>().is_ok() {
         Ok(Host::Named(host.to_owned()))

@@ -71,7 +71,7 @@ fn check_literal(text: &str) -> Result<(), &'static str> {
 fn is_placeholder(text: &str) -> bool {
     let between = |open, close| text.strip_prefix(open)?.strip_suffix(close);
     let is_variable =
-        |name: &str| name.len() > 1 && name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
+        |name: &str| name.len() > 1 && name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
     let names = [between("$", ""), between("%", "%")];
     let expressions = [between("${", "}"), between("$(", ")"), between("{{", "}}")];
     text == "<no value>"

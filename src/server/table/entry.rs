@@ -87,7 +87,7 @@ impl Many {
         let old = self.remove(record.token());
         if self.index.is_none() && self.by_token.len() >= FEW {
             let index = self.index.insert(Box::default());
-            self.by_token.values().for_each(|it| index.add(it));
+            self.by_token.values().for_each(|record| index.add(record));
         }
         if let Some(index) = &mut self.index {
             index.add(&record);
@@ -140,7 +140,7 @@ impl Entry {
 
     /// The same without the record of a collection's TTL.
     pub(crate) fn holders(&self) -> impl Iterator<Item = &Record> {
-        self.iter().filter(|it| it.kind() != Kind::Expiry)
+        self.iter().filter(|record| record.kind() != Kind::Expiry)
     }
 
     pub(super) fn records(&self) -> usize {
@@ -192,7 +192,7 @@ impl Entry {
             Some((index, records)) => records.get(index.members.get(member)?),
             None => self
                 .iter()
-                .find(|it| has_member(it) && it.member() == member),
+                .find(|record| has_member(record) && record.member() == member),
         }
     }
 
@@ -200,8 +200,8 @@ impl Entry {
     pub(crate) fn earliest(&self) -> &Record {
         let found = match (self, self.indexed()) {
             (Self::One(record), _) => return record,
-            (_, Some((index, records))) => index.deadlines.first().map(|it| &records[&it.1]),
-            (_, None) => self.iter().min_by_key(|it| it.deadline()),
+            (_, Some((index, records))) => index.deadlines.first().map(|(_, token)| &records[token]),
+            (_, None) => self.iter().min_by_key(|record| record.deadline()),
         };
         found.unwrap_or_else(|| self.any())
     }
@@ -211,7 +211,7 @@ impl Entry {
         let last = match (self.expiry(), self.indexed()) {
             (Some(expiry), _) => Some(expiry.deadline()),
             (None, Some((index, records))) if index.deadlines.len() < records.len() => None,
-            (None, Some((index, _))) => index.deadlines.last().map(|it| it.0),
+            (None, Some((index, _))) => index.deadlines.last().map(|&(deadline, _)| deadline),
             (None, None) => self.iter().map(Record::deadline).max(),
         };
         last.unwrap_or(NEVER)
@@ -226,11 +226,11 @@ impl Entry {
             let (first, last) = ranks.into_inner();
             // No element has the highest rank: it is not a number.
             let keys = (first, Box::default(), 0)..(last.saturating_add(1), Box::default(), 0);
-            return Box::new(index.ranks.range(keys).map(|it| &records[&it.2]));
+            return Box::new(index.ranks.range(keys).map(|(_, _, token)| &records[token]));
         }
         let few = self.holders().take(FEW);
-        let mut few: SmallVec<[_; FEW]> = few.filter(|it| ranks.contains(&it.rank())).collect();
-        few.sort_unstable_by_key(|it| (it.rank(), it.member()));
+        let mut few: SmallVec<[_; FEW]> = few.filter(|record| ranks.contains(&record.rank())).collect();
+        few.sort_unstable_by_key(|record| (record.rank(), record.member()));
         Box::new(few.into_iter())
     }
 

@@ -259,7 +259,7 @@ impl Table {
         let hash = hasher.hash_one(entry.name());
         database.account(hash, Footprint::none(), Footprint::of(&entry));
         database.stripes[database.stripe_of(hash)]
-            .insert_unique(hash, entry, |it| hasher.hash_one(it.name()));
+            .insert_unique(hash, entry, |entry| hasher.hash_one(entry.name()));
     }
 
     /// Empties a database.
@@ -277,21 +277,21 @@ impl Table {
         let used = self
             .databases
             .iter()
-            .filter(|(db, it)| it.totals.names > 0 && **db != SCRIPTS);
-        used.map(|(&db, it)| Usage {
+            .filter(|(db, database)| database.totals.names > 0 && **db != SCRIPTS);
+        used.map(|(&db, database)| Usage {
             db,
-            names: it.totals.names,
-            expiring: it.deadlines.len(),
+            names: database.totals.names,
+            expiring: database.deadlines.len(),
         })
     }
 
     pub(crate) fn names(&self, db: Db) -> usize {
-        self.databases.get(&db).map_or(0, |it| it.totals.names)
+        self.databases.get(&db).map_or(0, |database| database.totals.names)
     }
 
     /// The bytes of a database's records.
     pub(crate) fn size(&self, db: Db) -> usize {
-        self.databases.get(&db).map_or(0, |it| it.totals.bytes)
+        self.databases.get(&db).map_or(0, |database| database.totals.bytes)
     }
 
     /// The number of holders, and that of names which are [blocked](BLOCKED).
@@ -299,11 +299,11 @@ impl Table {
         let held = self
             .databases
             .range(..SCRIPTS)
-            .map(|(_, it)| it.totals.holders);
+            .map(|(_, database)| database.totals.holders);
         let blocked = self
             .databases
             .range(BLOCKED..)
-            .map(|(_, it)| it.totals.names);
+            .map(|(_, database)| database.totals.names);
         (held.sum(), blocked.sum())
     }
 
@@ -314,16 +314,16 @@ impl Table {
             .rev()
             .take_while(|(db, _)| **db >= BLOCKED);
         blocked
-            .map(|(_, it)| it.totals.names)
+            .map(|(_, database)| database.totals.names)
             .any(|names| names > 0)
     }
 
     /// An estimate, in bytes.
     pub(crate) fn memory(&self) -> usize {
-        let of = |it: Totals| it.bytes + it.records * RECORD_MEMORY + it.overhead;
+        let of = |totals: Totals| totals.bytes + totals.records * RECORD_MEMORY + totals.overhead;
         self.databases
             .values()
-            .map(|it| it.empty_memory() + of(it.totals))
+            .map(|database| database.empty_memory() + of(database.totals))
             .sum()
     }
 
@@ -332,14 +332,14 @@ impl Table {
         let firsts = self
             .databases
             .iter()
-            .filter_map(|(db, it)| Some((*it.deadlines.first()?, *db, it)));
+            .filter_map(|(db, database)| Some((*database.deadlines.first()?, *db, database)));
         let (key, db, database) = firsts.min_by_key(|(key, ..)| *key)?;
         Some((db, database.due(&self.hasher, key)?.earliest()))
     }
 
     /// The first deadline after `time`. Of a name with several holders, only the earliest counts.
     pub(crate) fn deadline_after(&self, time: u64) -> Option<u64> {
-        let after = |it: &Database| Some(it.deadlines.range((time, u64::MAX)..).next()?.0);
+        let after = |database: &Database| Some(database.deadlines.range((time, u64::MAX)..).next()?.0);
         self.databases.values().filter_map(after).min()
     }
 
@@ -377,7 +377,7 @@ impl Table {
                 return true;
             };
             for record in stripe.iter().flat_map(Entry::iter) {
-                if copied.is_some_and(|it| it.contains(db, record)) {
+                if copied.is_some_and(|copied| copied.contains(db, record)) {
                     skipped += record.bytes().len();
                 } else if record.is_logged() {
                     batch.put(db, record);
@@ -389,7 +389,7 @@ impl Table {
 
     /// The bytes of a rewrite, at most.
     fn rewrite_size(&self) -> usize {
-        let live = |it: &Database| it.totals.bytes + it.totals.records * BatchWriter::OVERHEAD;
+        let live = |database: &Database| database.totals.bytes + database.totals.records * BatchWriter::OVERHEAD;
         self.databases.values().map(live).sum()
     }
 

@@ -234,7 +234,7 @@ impl Record {
     pub(crate) fn rank(&self) -> u64 {
         self.value()
             .first_chunk()
-            .map_or(rank_of(0.0), |it| u64::from_le_bytes(*it))
+            .map_or(rank_of(0.0), |bytes| u64::from_le_bytes(*bytes))
     }
 
     pub(crate) fn score(&self) -> f64 {

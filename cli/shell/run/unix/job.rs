@@ -39,7 +39,7 @@ impl Job {
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) if pid == self.pid && self.exit.is_none() => {
-                    let signalled = status.terminating_signal().map(|it| SIGNALLED + it);
+                    let signalled = status.terminating_signal().map(|signal| SIGNALLED + signal);
                     self.exit = signalled.or(status.exit_status()).map(|code| Exit {
                         code,
                         is_signalled: signalled.is_some(),

@@ -10,7 +10,7 @@ fn account(voters: &[&[u64]], term: u64, index: u64) -> Account {
     let members = Members {
         voters: voters
             .iter()
-            .map(|it| it.iter().copied().collect())
+            .map(|set| set.iter().copied().collect())
             .collect(),
         ..Members::default()
     };
@@ -129,7 +129,7 @@ fn no_leader_or_candidate_below_the_floor_is_supported() {
     doubt.note(3, answer(account(voters, 5, 20)));
     doubt.find_floor(1, &account(voters, 1, 3));
     assert_eq!(
-        [append(4), append(5), vote(5, 50), vote(6, 49), vote(6, 50)].map(|it| doubt.permits(&it)),
+        [append(4), append(5), vote(5, 50), vote(6, 49), vote(6, 50)].map(|call| doubt.permits(&call)),
         [false, true, false, false, true]
     );
     assert_eq!(

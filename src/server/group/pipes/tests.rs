@@ -38,7 +38,7 @@ fn connect(tasks: &mut JoinSet<()>) -> (Arc<Pipes>, mpsc::UnboundedReceiver<Pipe
 async fn a_pipe_that_is_not_read_takes_a_window_and_holds_up_no_other() {
     let mut tasks = JoinSet::new();
     let (opener, mut incoming) = connect(&mut tasks);
-    let bytes: Vec<u8> = (0..10 * WINDOW).map(|it| (it % 251) as u8).collect();
+    let bytes: Vec<u8> = (0..10 * WINDOW).map(|index| (index % 251) as u8).collect();
     for number in 0..8 {
         let (mut pipe, bytes) = (opener.open(number, &[]), bytes.clone());
         tasks.spawn(async move { pipe.write_all(&bytes).await.expect("it is open") });
@@ -54,7 +54,7 @@ async fn a_pipe_that_is_not_read_takes_a_window_and_holds_up_no_other() {
         let state = end.pipes.state.lock();
         assert!(
             ends.iter()
-                .all(|it| state.ends[&it.number].input.len() == WINDOW)
+                .all(|end| state.ends[&end.number].input.len() == WINDOW)
         );
     }
 }
@@ -92,7 +92,7 @@ fn no_input_makes_a_side_panic_or_hold_more_than_the_windows() {
                 state
                     .ends
                     .values()
-                    .all(|it| it.input.len().max(it.credit) <= WINDOW)
+                    .all(|end| end.input.len().max(end.credit) <= WINDOW)
             );
         }
     }

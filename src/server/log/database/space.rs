@@ -33,7 +33,7 @@ impl Database {
     }
 
     pub(crate) fn space(&self) -> io::Result<Space> {
-        let length = fs::metadata(self.folder.join(ENTRIES)).map_or(0, |it| it.len());
+        let length = fs::metadata(self.folder.join(ENTRIES)).map_or(0, |metadata| metadata.len());
         let read = || {
             let size = PAGE * self.number("PRAGMA page_count")?;
             let free = PAGE * self.number("PRAGMA freelist_count")?;
