@@ -23,27 +23,29 @@
 //! Commands run on the runtime's worker threads and never wait for the disk: the log has a thread of its own. In a group,
 //! so has Raft. [The manual](crate::manual::server) describes the commands.
 
-// Each module uses only those below it, and the crate's public API. `.ci/layers` checks that there is no cycle.
+// Each module uses only those below it, and the crate's public API. `.ci/layers` checks that there
+// is no cycle.
 //
-// builder       the options of the public API, and their checks
-// check         the errors of a start, without one
-// handle        `Server`: start and graceful shutdown
-// storage       `Storage`: opens a single server, a group's node or a cluster's node
-// net/          listeners, TLS, connections, metrics and probes
-// command/      the command table, dispatch, and the handlers
-// node          the state that all connections share
-// cluster/      shards from `node::cluster`, and their logs in its store
-// sentinel      a group as Sentinel's clients see it, and its events
-// router        finds the shard of a command's keys
-// group/        Raft: leadership, members, forwarding
-// standalone    a single server
-// recovery      opens, migrates and repairs a data directory; legacy/ reads the old formats
-// log/          the write-ahead log of a data directory
-// lua/          the interpreter of scripts, and its limits
-// clients       the list of connections
-// keyspace/     a table that is served: grants, waiters, subscribers, group commit
-// table/        locks as data, and the effects that change them
-// config, credentials, error, glob, lifecycle, limits, refusals, resp, stats, syntax/, throttle, topology
+// - `builder`: the options of the public API, and their checks
+// - `check`: finds the errors of a start without starting
+// - `handle`: `Server`, its start and its graceful shutdown
+// - `storage`: `Storage`, which opens a single server, a group's node or a cluster's node
+// - `net/`: listeners, TLS, connections, metrics and probes
+// - `command/`: the command table, dispatch, and the handlers
+// - `node`: the state that all connections share
+// - `cluster/`: shards from `node::cluster`, and their logs in its store
+// - `sentinel`: a group as Sentinel's clients see it, and its events
+// - `router`: finds the shard of a command's keys
+// - `group/`: Raft, with leadership, members and forwarding
+// - `standalone`: a single server
+// - `recovery`: opens, migrates and repairs a data directory; `legacy/` reads the old formats
+// - `log/`: the write-ahead log of a data directory
+// - `lua/`: the interpreter of scripts, and its limits
+// - `clients`: the list of connections
+// - `keyspace/`: a table that is served, with grants, waiters, subscribers and group commit
+// - `table/`: locks as data, and the effects that change them
+// - `budget`, `config`, `credentials`, `error`, `frames`, `glob`, `lifecycle`, `limits`,
+//   `refusals`, `resp`, `stats`, `syntax/`, `throttle`, `topology`
 
 mod budget;
 mod builder;

@@ -1,21 +1,23 @@
 //! One budget for the memory that clients make a node hold: requests, transactions, waits, replies and messages.
 //!
-//! Each connection measures its buffers and tells its [`Account`]: when its turn on a thread ends, and when its replies have
-//! grown. Only the task of a connection changes its account, or frees its buffers.
+//! Each connection measures its buffers and updates its [`Account`]: at the end of each poll, and
+//! when its replies have grown. Only the task of a connection changes its account, or frees its
+//! buffers.
 //!
-//! | the sum is beyond | effect |
-//! |---|---|
-//! | half of the budget: *tight* | connections stop reading ahead, and run a command only when their replies are nearly sent |
-//! | the budget | the largest connections are dropped, until the rest fits |
-//! | five quarters of it: *overdrawn* | connections yield, and neither read nor run commands |
+//! - Above half of the budget (*tight*), connections stop reading ahead, and run a command only
+//!   when their replies are nearly sent.
+//! - Above the budget, the largest connections are dropped, until the rest fits.
+//! - Above five quarters of it (*overdrawn*), connections yield, and neither read nor run commands.
 //!
-//! | an account is | in the ledger | in `Stats::client_memory` | next |
-//! |---|---|---|---|
-//! | small: below one [`UNIT`] | no | no | charged |
-//! | charged | yes | yes | small; dropped, by any connection |
-//! | dropped: its inbox is closed | no | yes | small, when its task has freed the buffers |
+//! An account has three states:
 //!
-//! The ledger decides on drops, so memory that is about to be freed costs no second client its connection. The statistic
+//! - *Small*: below one [`UNIT`], and counted nowhere. It can become charged.
+//! - *Charged*: in the ledger and in `Stats::client_memory`. It can become small, or be dropped by
+//!   any connection.
+//! - *Dropped*: its inbox is closed, and it is in the statistic only. It becomes small when its
+//!   task has freed the buffers.
+//!
+//! The ledger decides on drops, so memory that is about to be freed does not disconnect a second client. The statistic
 //! decides on back-pressure, so that memory is not given out twice. It also has the messages that a subscriber's task has
 //! not seen yet. Both kinds belong to tasks that have been woken, so an overdraft ends without any help from a client.
 //!
@@ -37,15 +39,15 @@ const UNIT: usize = 1 << 10;
 /// A buffer keeps this much spare capacity, however short it is.
 const SPARE: usize = 2 << 10;
 
-/// A connection, as other tasks can close it: its inbox.
+/// The handle by which other tasks close a connection: its inbox.
 pub(super) trait Closable: Debug + Send + Sync {
     fn is_closed(&self) -> bool;
 
-    /// Has it closed at once. The connection reports the cause when it ends.
+    /// Closes the connection at once. It reports the cause when it ends.
     fn refuse(&self, limit: Limit, why: String);
 }
 
-/// Frees most of a buffer's spare capacity, which counts as memory. What is left still lets it grow in linear time.
+/// Frees most of a buffer's spare capacity, which counts as memory. The rest still lets it grow in linear time.
 pub(super) fn trim(buffer: &mut Vec<u8>) {
     let length = buffer.len();
     if buffer.capacity() > length + length / 4 + SPARE {
@@ -63,7 +65,7 @@ pub(super) struct Budget {
 
 #[derive(Debug, Default)]
 struct Ledger {
-    /// By their bytes and their client IDs.
+    /// Keyed by size in bytes, and client ID.
     accounts: BTreeMap<(usize, u64), Arc<dyn Closable>>,
     sum: usize,
 }
@@ -100,7 +102,7 @@ impl Budget {
         self.limit / self.stats.clients.get().max(1) as usize
     }
 
-    /// Has the connection of that inbox closed for taking so many bytes.
+    /// Closes the connection of `inbox`, because it takes `bytes`.
     pub(super) fn drop_client(&self, inbox: &dyn Closable, bytes: usize) {
         let why = format!(
             "closed a connection whose buffers took {bytes} bytes, since client-memory allows {} for all",
@@ -151,7 +153,7 @@ impl<'b> Account<'b> {
         while ledger.sum > budget.limit
             && let Some((&largest, _)) = ledger.accounts.last_key_value()
         {
-            // Among equals, this one frees its memory soonest.
+            // Among accounts of equal size, the caller's own frees its memory soonest.
             let is_own = largest.0 == bytes && ledger.accounts.contains_key(&own);
             let key = if is_own { own } else { largest };
             if let Some(inbox) = ledger.remove(key) {

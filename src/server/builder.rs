@@ -127,7 +127,7 @@ impl ServerBuilder {
 
     /// The limit of the memory for locks, in bytes. Beyond it, new locks get the error `OOM`.
     ///
-    /// Zero, the default, means half of the memory that the process may use, where the system tells that.
+    /// Zero, the default, means half of the memory that the process may use, if the system reports that.
     pub fn max_memory(mut self, bytes: usize) -> Self {
         self.config.max_memory = bytes.min(MAX_SIZE);
         self

@@ -1,4 +1,5 @@
-//! Foresees the errors of a start. It binds and writes nothing, so the server may be running.
+//! Finds the errors that a start would have. It binds and writes nothing, so the server may be
+//! running.
 
 use std::fs;
 use std::io;

@@ -40,7 +40,7 @@ pub(super) enum Origin {
     Peer {
         /// The client's address.
         remote: Box<str>,
-        /// As at the start. `None` for a node without pipes.
+        /// Their initial state. `None` if the other node has no pipes.
         receipts: Option<Box<Receipts>>,
     },
     Client {
@@ -49,7 +49,7 @@ pub(super) enum Origin {
     },
 }
 
-/// What other connections see of one.
+/// The state of a connection that other connections can read.
 #[derive(Debug)]
 pub(super) struct Profile {
     pub(super) id: u64,
@@ -60,7 +60,7 @@ pub(super) struct Profile {
     pub(super) activity: Mutex<Activity>,
 }
 
-/// What the client has said about itself. Each is printable, and has no space.
+/// The labels that the client has set. Each is printable, and has no space.
 #[derive(Debug, Default)]
 pub(super) struct Labels {
     pub(super) name: String,
@@ -83,9 +83,9 @@ pub(super) struct Activity {
     pub(super) db: u32,
     pub(super) is_resp3: bool,
     pub(super) is_waiting: bool,
-    /// To channels, patterns and shard channels.
+    /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
-    /// The commands of an open transaction.
+    /// The number of queued commands, if a transaction is open.
     pub(super) queued: Option<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! The settings of a server, but for its storage. `builder.rs` documents them.
+//! The settings of a server, except its storage. `builder.rs` documents them.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -130,7 +130,7 @@ impl Config {
         ))
     }
 
-    /// Adapts the limits to those of the process. A client takes `descriptors` of them.
+    /// Adapts the limits to those of the process. Each client takes `descriptors` file descriptors.
     pub(super) fn fit(&mut self, descriptors: u64) {
         if self.max_memory == 0 {
             self.max_memory = limits::default_memory();

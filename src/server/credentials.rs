@@ -18,14 +18,14 @@ pub(super) struct Credentials {
     pub(super) password: Option<String>,
     /// Names and passwords. An empty list is not the same as none: it may be a mistake.
     pub(super) users: Option<Vec<(String, String)>>,
-    /// The password of [`OPERATOR`]. Without one, every client may do what an operator does.
+    /// The password of [`OPERATOR`]. Without one, every client may run the operator's commands.
     pub(super) operator: Option<String>,
     /// Clients that send no password are served too.
     pub(super) are_optional: bool,
 }
 
 impl Credentials {
-    /// Refuses credentials that leave a doubt about which clients are served.
+    /// Refuses credentials that leave it unclear which clients are served.
     pub(super) fn check(&self) -> Result<(), ServerError> {
         if let Some(password) = &self.password {
             check_password(password).map_err(|cause| ServerError::invalid("password", cause))?;
@@ -72,7 +72,7 @@ impl Credentials {
         Err(cause.to_owned())
     }
 
-    /// Names and passwords.
+    /// The names and passwords of all users but the operator.
     fn of_applications(&self) -> impl Iterator<Item = (&str, &String)> {
         let named = self.users.iter().flatten().map(|(name, password)| (&**name, password));
         named.chain(self.password.iter().map(|password| (DEFAULT_USER, password)))

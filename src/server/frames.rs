@@ -34,7 +34,7 @@ pub(super) fn frame_size(bytes: &[u8]) -> Option<usize> {
     (u32::from_le_bytes(*bytes.first_chunk()?) as usize).checked_add(FRAME_HEAD)
 }
 
-/// Fills in the head of a frame that ends with these bytes.
+/// Fills in the header at the start of a complete frame.
 pub(super) fn write_frame_head(frame: &mut [u8], db: u32, is_resp3: bool) {
     let length = (frame.len() - FRAME_HEAD) as u32;
     frame[..4].copy_from_slice(&length.to_le_bytes());

@@ -19,7 +19,7 @@ pub fn requests(data: &[u8]) {
     while !rest.is_empty() {
         let mut whole = Parser::default();
         let outcome = whole.parse(rest, LIMITS);
-        // As a connection does, which gets no more than the bytes that it needs.
+        // Parse step by step, like a connection that gets only the bytes that it needs.
         resumed.reset();
         let mut end = 1;
         let stepwise = loop {

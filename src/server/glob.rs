@@ -13,7 +13,7 @@ impl Budget {
         Self(SHARED_STEPS)
     }
 
-    /// Whether the pattern matches the name. `None` if the budget is too small to tell.
+    /// Whether the pattern matches the name. `None` if the budget is too small to decide.
     pub(crate) fn matches(&mut self, pattern: &[u8], name: &[u8]) -> Option<bool> {
         let mut steps = OWN_STEPS + self.0;
         let answer = search(pattern, name, &mut steps);

@@ -2,12 +2,12 @@
 //!
 //! `PostgreSQL` runs the statements of a connection in turn. With a commit for each shard, the last of many would time out.
 //! So swaps wait in a queue while the store is busy, and the next request takes all of them. The timeout covers only the
-//! request. The node's term is renewed over another connection, and waits for none of this.
+//! request. The node's authority lease is renewed over another connection, and waits for none of this.
 //!
-//! | a swap is | next | if its caller is dropped |
-//! |---|---|---|
-//! | queued | sent; or failed without effect, when a request fails | it is not sent |
-//! | sent | answered; or failed, and may still take effect | it may still take effect |
+//! - A *queued* swap is sent, or fails without effect when a request fails. If its caller is
+//!   dropped, it is not sent.
+//! - A *sent* swap is answered, or fails. After a failure, or if its caller is dropped, it may
+//!   still take effect.
 //!
 //! A journal awaits one swap at a time. So a request that leaves out the dropped ones has no name twice. Requests may
 //! overtake each other, since each write depends on the head before it.
@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 
 use crate::node::cluster::{Registry, StoreError, Swap};
 
-/// A request takes no more swaps once it has so many, or so many bytes.
+/// A request takes no more swaps once it has this many, or `MAX_BYTES`.
 const MAX_SWAPS: usize = 512;
 const MAX_BYTES: usize = 1 << 20;
 
@@ -39,7 +39,7 @@ type Queued = (Write, oneshot::Sender<io::Result<bool>>);
 
 pub(super) struct Committer {
     pub(super) registry: Arc<Registry>,
-    /// It has at most one swap of each shard, beside those that were dropped.
+    /// Holds at most one swap of each shard, apart from those whose callers were dropped.
     queue: mpsc::UnboundedSender<Queued>,
     /// Each removal is a commit too, so only one may be ahead of the swaps.
     removal: Mutex<()>,
@@ -84,7 +84,8 @@ async fn run(
                 requests.push(commit(&registry, gather(first, &mut queue)));
             }
             Some(committed) = requests.next() => {
-                // The shards have to learn of an outage now, and not after a timeout for each request before theirs.
+                // The shards have to learn of an outage now, and not after one timeout for each
+                // earlier request.
                 while let Err(error) = &committed && let Ok((_, sender)) = queue.try_recv() {
                     let _ = sender.send(Err(io::Error::other(Arc::clone(error))));
                 }

@@ -25,7 +25,8 @@ use crate::server::lifecycle::Lifecycle;
 use crate::server::stats::Task;
 use crate::server::topology::SLOTS;
 
-/// Follows the number of shards. A node of format 1 can't read that, and does not start.
+/// The suffix of the stored number of shards. A node of format 1 can't parse it, and does not
+/// start.
 const FORMAT: &str = " shards, format 2";
 /// The store may be starting too.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -93,7 +94,8 @@ async fn reach(registry: &Registry, options: &ClusterConfig) -> Result<(), Store
     Ok(())
 }
 
-/// The value that the first node has set. It is written again, since that node's commit may have been unanswered.
+/// Returns the value that the first node has set. It is written again, since the store may not have
+/// acknowledged that node's commit.
 async fn setting(registry: &Registry, name: &str, own: &str) -> Result<String, ServerError> {
     for _ in 0..SETTING_TRIES {
         let found = registry.get(name).await.map_err(store_error)?;
@@ -156,7 +158,7 @@ async fn layout(
         }
         let new = format!("{count}{FORMAT}");
         let swapped = registry.swap(&key, Some(stored.as_bytes()), new.as_bytes(), None);
-        // If another node was first, its commit may have been unanswered.
+        // If another node was first, the store may not have acknowledged its commit.
         if !swapped.await.map_err(store_error)? && setting(registry, &key, &new).await? != new {
             let cause = format!("{key} in the store has changed: start this node again");
             return Err(refused("store", cause));
@@ -252,7 +254,7 @@ async fn run(member: Arc<Member>, lifecycle: Lifecycle) -> Result<(), ServerErro
 
 type Ended = (usize, Journal, Result<(), JournalError>);
 
-/// Has one task for each shard that is open on the library's node.
+/// Runs one task for each shard that is open on the library's node.
 struct Openings<'m> {
     member: &'m Arc<Member>,
     /// `None` while a task has it.

@@ -1,14 +1,15 @@
 //! The log of one shard, in the store: format 2 of a cluster's records.
 //!
-//! | name below `CLUSTER/journal/SHARD/` | value |
-//! |---|---|
-//! | `head` | a [`Head`], in postcard |
-//! | a number, in 16 hexadecimal digits | a CRC-32, a byte that is 1 if the next part continues it, and a part of a batch |
+//! Its records are below `CLUSTER/journal/SHARD/`:
+//!
+//! - `head`: a [`Head`], in postcard.
+//! - A number in 16 hexadecimal digits: a CRC-32, a byte that is 1 if the next part continues this
+//!   one, and a part of a batch.
 //!
 //! Every write is a compare-and-swap of the head. So a node that was paused can't write after another has opened the
 //! shard, and a write that arrives late or twice has no effect.
 //!
-//! Only a swap that the store has answered counts. A head that was only read may be one that a failover undoes.
+//! Only a swap that the store has acknowledged counts. A head that was only read may be one that a failover undoes.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ const READ_STEP: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
-    /// The node that has opened the shard last names itself by a random number.
+    /// The random ID of the node that has opened the shard last.
     pub(super) writer: u64,
     /// That node serves the shard no more, and the log has all its locks.
     pub(super) is_sealed: bool,
@@ -60,7 +61,7 @@ impl From<StoreError> for JournalError {
 pub(super) struct Journal {
     committer: Arc<Committer>,
     prefix: String,
-    /// As it was last read or written. `None` if the store had none.
+    /// The head that was last read or written. `None` if the store had none.
     pub(super) head: Option<Head>,
     /// The `next` of the last head that was written. The store never has a lower one, unless it has lost writes.
     committed: Option<u64>,
@@ -122,7 +123,8 @@ impl Journal {
         self.confirm(new).await
     }
 
-    /// Follows a swap that has failed. If an earlier try has stored that head without an answer, it is written again.
+    /// Handles a failed swap. If an earlier try has stored `new` without an acknowledgement, it is
+    /// written again.
     async fn confirm(&mut self, new: Head) -> Result<(), JournalError> {
         let stored = self.stored_head().await?;
         if stored != Some(new) && stored != self.head {
@@ -155,7 +157,7 @@ impl Journal {
         Ok(is_swapped)
     }
 
-    /// Keeps all earlier writers out.
+    /// Makes the writes of all earlier writers fail.
     pub(super) async fn fence(&mut self, writer: u64) -> Result<(), JournalError> {
         self.swap(Head {
             writer,

@@ -1,4 +1,4 @@
-//! This node as a member of the cluster: its state, and what it tells clients about shards.
+//! This node as a member of the cluster: its state, and its replies about shards.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +22,7 @@ pub(crate) struct Member {
     pub(super) shards: Arc<Shards>,
     /// For each shard, whether its keyspace is open here.
     pub(super) serving: Box<[AtomicBool]>,
-    /// Changes with the routes.
+    /// Notified when the routes change.
     pub(super) changes: watch::Sender<()>,
     /// Why this node serves nothing any more. It goes on running, so that no supervisor restarts it on an empty store.
     pub(super) refusal: OnceLock<String>,
@@ -41,7 +41,7 @@ impl Member {
         }
     }
 
-    /// Takes note of a failure of the library's member.
+    /// Stops serving if the library's member has failed.
     pub(super) fn check_status(&self) {
         match self.cluster.status() {
             Status::Stopped(ClusterError::Stopped | ClusterError::TermLost)
@@ -72,10 +72,10 @@ impl router::Cluster for Member {
             .find(shard as u32)
             .and_then(|route| route.address);
         match (owner, self.outage()) {
-            // A node that has left still knows who has its shards.
+            // A node that has left still knows the new owners of its shards.
             (Some(owner), _) if owner != self.cluster.address() && self.refusal.get().is_none() => {
                 let (host, port) = host_and_port(&owner);
-                // The client must not remember it for a slot of another node.
+                // With `ASK`, the client does not cache this route for a slot of another node.
                 let code = if slot == requested { "MOVED" } else { "ASK" };
                 format!("{code} {requested} {host}:{port}")
             }
@@ -93,7 +93,7 @@ impl router::Cluster for Member {
             .map(|member| member.address)
             .filter(|address| address != own)
             .collect();
-        // After a restart, a node is listed twice for a term.
+        // After a restart, a node is listed twice until its old authority lease ends.
         others.sort();
         others.dedup();
         let member = |address: String, is_myself| {

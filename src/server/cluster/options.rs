@@ -14,7 +14,8 @@ use crate::server::syntax::{Address, Host, check_cluster_name, check_token_bound
 /// ```
 /// use tenure::server::{ClusterOptions, Server, Storage};
 ///
-/// let cluster = ClusterOptions::new("orders", "etcd://10.0.0.1:2379,10.0.0.2:2379").announce("node-1");
+/// let store = "etcd://10.0.0.1:2379,10.0.0.2:2379";
+/// let cluster = ClusterOptions::new("orders", store).announce("node-1");
 /// let builder = Server::builder(Storage::cluster(cluster)).listen(([10, 0, 0, 7], 7379));
 /// ```
 #[derive(Clone)]
@@ -125,7 +126,7 @@ impl ClusterOptions {
     }
 }
 
-/// Without the store, which may have passwords.
+/// Omits the store, which may have passwords.
 impl fmt::Debug for ClusterOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterOptions")

@@ -1,6 +1,6 @@
 //! Serves one shard, from its opening to its hand-over.
 //!
-//! The node that serves a shard holds one lease in it, of the library's `Node`. That lease ends with the node's term, moves
+//! The node that serves a shard holds one lease in it, of the library's `Node`. That lease ends with the node's authority lease, moves
 //! with the shard, and can't be renewed once a move has begun. Its deadline is the keyspace's *horizon*: the keyspace
 //! answers until then, and a lock that ends by then is not written to the store.
 //!
@@ -9,7 +9,7 @@
 //! 1. reads the head of its log, and after that the lease. Reading the lease fails unless the shard is open on this node.
 //! 2. waits while the lease is that of the head's writer, and the head is not sealed. That writer may still answer, and
 //!    may have locks that the log lacks. If its node has died, the lease ended before the shard was taken over.
-//! 3. swaps that head for one with its own name, and reads the log.
+//! 3. swaps that head for one with its own writer ID, and reads the log.
 //! 4. replaces the lease that it has seen by its own, and only then serves. Its replies wait for its first batch, which
 //!    fails if another node has swapped the head since step 3.
 //!
@@ -38,12 +38,12 @@ const POLICY: Policy = Policy {
     slack: 256 << 10,
     resumes_rewrites: false,
 };
-/// The pause between two looks at a head that is not sealed doubles from the first to the second.
+/// The first and the longest pause between two reads of an unsealed head. The pause doubles.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const NO_STORE: Room = Room::None("CLUSTERDOWN the cluster's store does not take writes");
 
-/// Serves the shard while it is this node's. The error says that it was not sealed.
+/// Serves the shard while it is this node's. An error means that it was not sealed.
 pub(super) async fn run(
     member: &Arc<Member>,
     number: usize,
@@ -54,7 +54,8 @@ pub(super) async fn run(
     };
     let (node, shards) = (member.cluster.node(), &*member.shards);
     let shard = node.shard(number as u32);
-    // No other: while this node was reading, the shard may have been elsewhere, and have come back with a later lease.
+    // Release only the lease that was seen: while this node was reading, the shard may have moved
+    // away, and come back with a later lease.
     if let Some(former) = former {
         let _ = shard.release(LEASE, former);
     }
@@ -102,7 +103,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Steps 1 to 3. Returns the table, this opening's name and the lease that it has seen. `None` if the shard has gone.
+/// Steps 1 to 3. Returns the table, the new writer ID and the token of the lease that was seen.
+/// `None` if the shard has moved away.
 async fn load(
     member: &Member,
     number: usize,
@@ -138,7 +140,7 @@ async fn load(
     Ok(Some((table, writer, former)))
 }
 
-/// Moves the horizon on as long as it can, and then closes the keyspace.
+/// Renews the lease and advances the horizon until a renewal fails. Then closes the keyspace.
 async fn keep_lease(member: &Member, number: usize, token: FencingToken) {
     let (shard, term) = (
         member.cluster.node().shard(number as u32),
@@ -167,7 +169,7 @@ struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    /// Appends a batch, or seals the head. It tries for a term, and new commands get an error meanwhile.
+    /// Appends a batch, or seals the head. It retries for the length of an authority lease, and new commands get an error meanwhile.
     async fn retry(&mut self, batch: Option<&[u8]>) -> Result<(), JournalError> {
         let (shards, deadline) = (
             &self.member.shards,
@@ -214,7 +216,7 @@ impl Sink for Appender<'_> {
                 self.journal.remove_garbage(),
                 Arc::clone(&self.member.shards.stats),
             );
-            // The next rewrite removes them too.
+            // After a failure, the next rewrite removes these parts too.
             tokio::spawn(async move {
                 removal.await.map_err(|error| {
                     stats.fail(

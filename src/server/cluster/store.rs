@@ -30,7 +30,7 @@ pub(super) struct StoreOptions {
 /// [`StoreOptions`] that were checked.
 #[derive(Clone)]
 pub(super) struct StoreConfig {
-    /// With the user, for `PostgreSQL`.
+    /// For `PostgreSQL`, it includes the user.
     url: StoreUrl,
     user: Option<(String, String)>,
     tls: Option<Tls>,
@@ -174,7 +174,7 @@ impl StoreConfig {
 }
 
 impl AnyStore {
-    /// The place of the server's own records.
+    /// The registry, which stores the server's own records.
     pub(super) fn into_registry(self) -> Registry {
         match self {
             Self::Etcd(store) => store.timeout(TIMEOUT).registry(),

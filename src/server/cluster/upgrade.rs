@@ -20,7 +20,7 @@ use crate::server::legacy::format::{Saved, decode};
 use crate::server::legacy::restore;
 use crate::server::table::Table;
 
-/// False if a node of format 1 is running. Takes half a term if one has crashed.
+/// False if a node of format 1 is running. If one has crashed, this takes half of the option `term`.
 pub(super) async fn check_stopped(
     registry: &Registry,
     config: &ClusterConfig,

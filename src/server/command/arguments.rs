@@ -28,7 +28,7 @@ pub(super) fn upper(word: &[u8]) -> Upper {
 }
 
 impl Upper {
-    /// The same for equal words, and quick to compare.
+    /// A number that is equal for equal words, and quick to compare.
     pub(super) fn key(self) -> u128 {
         u128::from_le_bytes(self.letters)
     }
@@ -98,7 +98,7 @@ pub(super) fn lenient_float(word: &[u8]) -> Option<f64> {
 /// A timeout; `None` for none.
 pub(super) fn seconds(word: &[u8]) -> Result<Option<Duration>, CommandError> {
     let number = lenient_float(word).ok_or("ERR timeout is not a float or out of range")?;
-    // Redis gives the same error for a timeout that overflows.
+    // Redis gives the same error for a negative timeout and for one that overflows.
     let time = Duration::try_from_secs_f64(number)
         .ok()
         .filter(|time| i64::try_from(time.as_millis()).is_ok());

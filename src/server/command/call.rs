@@ -1,4 +1,4 @@
-//! A row of the command table, and what its handler works with.
+//! A row of the command table, and the context of its handler.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use crate::server::refusals::Limit;
 use crate::server::resp::{self, Replies};
 
 pub(super) type CommandResult = Result<(), CommandError>;
-/// Writes the reply, or returns an error, which replaces all that it has written.
+/// Writes the reply, or returns an error, which replaces any partial reply.
 pub(super) type Handler = fn(&mut Call<'_>) -> CommandResult;
 
 pub(super) type Flags = u8;
@@ -24,7 +24,7 @@ pub(super) type Flags = u8;
 pub(super) const NO_AUTH: Flags = 1;
 /// Runs at once between `MULTI` and `EXEC`.
 pub(super) const NO_QUEUE: Flags = 1 << 1;
-/// It needs the locks, or a group's leader, even if it names no key.
+/// The command needs the locks, or a group's leader, even if it names no key.
 pub(super) const USES_LOCKS: Flags = 1 << 2;
 /// `COMMAND` reports it as blocking.
 pub(super) const BLOCKING: Flags = 1 << 3;
@@ -57,7 +57,7 @@ pub(super) enum Keys {
     FirstTwo,
     All,
     AllButLast,
-    /// Every other one.
+    /// Every second argument.
     Pairs,
     /// The second argument is the number of keys that follow it.
     Counted,
@@ -67,9 +67,9 @@ pub(super) enum Keys {
 /// A row of the table.
 #[derive(Debug)]
 pub(super) struct Command {
-    /// That of a subcommand has the form `SCRIPT|LOAD`.
+    /// A subcommand's name has the form `SCRIPT|LOAD`.
     pub(super) name: &'static str,
-    /// The same, for the search.
+    /// The name as a number, for a fast lookup.
     pub(super) key: u128,
     /// The number of words, the name included. A negative number is a minimum, as in Redis.
     pub(super) arity: isize,
@@ -101,7 +101,7 @@ impl Command {
     }
 
     pub(super) fn named(table: &'static [Self], name: &[u8]) -> Option<&'static Self> {
-        // Its key would be that of a shorter word.
+        // A word that ends in a zero byte would have the key of a shorter word.
         let key = (!name.ends_with(&[0])).then(|| upper(name).key())?;
         // All long words have the key 0.
         let is_spelled = |row: &Self| {
@@ -198,9 +198,9 @@ pub(super) struct Call<'a> {
     /// The words after the name of the command. The name of a subcommand is the first.
     pub(super) args: &'a [&'a [u8]],
     pub(super) replies: &'a mut Replies,
-    /// It is a part of `EXEC` or of a script, and so must not wait.
+    /// The command is part of `EXEC` or of a script, and so must not wait.
     pub(super) is_queued: bool,
-    /// For a command of a script that may take long.
+    /// Set for a command of a script that may take long.
     pub(super) deadline: Option<Instant>,
     pub(super) next: Next,
 }
@@ -269,7 +269,7 @@ impl<'a> Call<'a> {
         )
     }
 
-    /// Has the connection wait for these names.
+    /// Makes the connection wait for these names.
     pub(super) fn wait(
         &mut self,
         view: &mut View<'_>,
@@ -317,7 +317,7 @@ pub(crate) struct Client {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) db: u32,
     pub(crate) authenticated: bool,
-    /// It has sent the operator's password, here or to the node that forwards its commands.
+    /// The client has sent the operator's password, here or to the node that forwards its commands.
     pub(crate) is_operator: bool,
     /// This node has an operator's password, or the one that forwards its commands has.
     pub(crate) needs_operator: bool,
@@ -374,7 +374,7 @@ impl Client {
 pub(super) struct Transaction {
     pub(super) is_open: bool,
     pub(super) is_aborted: bool,
-    /// With all their words.
+    /// The queued commands, each with all its words.
     pub(super) queue: Vec<(&'static Command, Vec<Vec<u8>>)>,
     /// By database and name, with the shard.
     pub(super) watches: HashMap<(u32, Vec<u8>), (usize, Watch)>,
@@ -382,15 +382,15 @@ pub(super) struct Transaction {
     pub(super) is_watching_remotely: bool,
     /// A key could not be watched, so it counts as changed.
     pub(super) is_dirty: bool,
-    /// The sizes of the queue and of the watches.
+    /// The sizes of the queue and of the watches, in bytes.
     pub(super) queued_bytes: usize,
     pub(super) watched_bytes: usize,
 }
 
-/// Gives a reply, and what that has to wait for.
+/// Resolves to a reply, and the tickets that the reply has to wait for.
 pub(crate) type Task = Pin<Box<dyn Future<Output = (Replies, Tickets)> + Send>>;
 
-/// What a connection has to do after a command.
+/// The next step of a connection after a command.
 pub(crate) enum Next {
     /// The reply is written.
     Continue,
@@ -399,7 +399,8 @@ pub(crate) enum Next {
     Abort,
     Wait(Box<Waiting>),
     Await(Task),
-    /// The same for `PUBLISH`, with the receivers at this node. They are the reply if the task's is lost with the leader.
+    /// As `Await`, for `PUBLISH`. The number of receivers at this node is the reply if the leader
+    /// fails before the task has replied.
     Publish(Task, usize),
     /// This node of a group is not the leader. The command has not run.
     Forward(Box<Forward>),
@@ -417,7 +418,8 @@ pub(crate) struct Waiting {
     pub(crate) timeout: Option<Duration>,
     pub(crate) since: Instant,
     pub(crate) is_for_item: bool,
-    /// That of its queues, without their names. The first is left out, since the waiters for a lock share it.
+    /// The memory of its queues, without their names. The first queue is not counted, since the
+    /// waiters for a lock share it.
     pub(crate) memory: usize,
     /// The command, for the next leader.
     pub(crate) words: Vec<Vec<u8>>,
@@ -426,6 +428,6 @@ pub(crate) struct Waiting {
 #[derive(Debug)]
 pub(crate) struct Forward {
     pub(crate) request: Request,
-    /// It may change the state of the connection, so nothing is sent behind it.
+    /// A transaction may change the state of the connection, so no request is pipelined behind it.
     pub(crate) is_transaction: bool,
 }

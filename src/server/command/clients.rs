@@ -8,7 +8,7 @@ use super::call::{Call, CommandResult, Next};
 use super::error::{CommandError, SYNTAX};
 use crate::server::clients::Profile;
 
-/// Of a library's name and version, this much is kept.
+/// The most bytes that are kept of a library's name or version.
 const MAX_LABEL: usize = 256;
 
 pub(super) fn name_of(word: &[u8]) -> Result<String, CommandError> {
@@ -41,7 +41,7 @@ pub(super) fn id(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Clients send it on their own, so what can't be shown is ignored.
+/// Client libraries send it by themselves, so an invalid label is ignored.
 pub(super) fn setinfo(call: &mut Call<'_>) -> CommandResult {
     let (labels, word) = (&mut *call.client.profile.labels.lock(), call.args[2]);
     let value = label(&word[..word.len().min(MAX_LABEL)]).unwrap_or_default();
@@ -63,10 +63,11 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
 /// A condition on clients.
 enum Filter<'w> {
     Id(u64),
-    /// The remote address, or the local one.
+    /// The side (0 for remote, 1 for local) and its address.
     Address(usize, &'w [u8]),
     User(&'w [u8]),
-    /// Subscribers, the others, or a type that this server does not have.
+    /// `true` for subscribers, `false` for the others, `None` for a type that this server does not
+    /// have.
     Type(Option<bool>),
 }
 

@@ -58,7 +58,7 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Those that are online.
+/// The addresses of the replicas that are online.
 fn replicas(topology: &Topology) -> Vec<&str> {
     topology
         .members

@@ -1,4 +1,4 @@
-//! What hashes, sets, sorted sets and lists have in common, and the rest of the commands of sets.
+//! The commands that hashes, sets, sorted sets and lists share, and the other commands of sets.
 
 use super::call::{Call, CommandResult};
 use crate::server::table::{Element, Entry, Kind, Record};
@@ -86,7 +86,7 @@ pub(super) fn slice(
     let bound = |index: i64| usize::try_from(index.max(0)).map_or(count, |index| index.min(count));
     let (start, end) = (bound(index(start)), bound(index(stop).saturating_add(1)));
     let length = end.saturating_sub(start);
-    // From the nearer end.
+    // Iterate from the nearer end.
     let is_near = start <= count - end;
     let (skipped, all) = (
         if is_near { start } else { count - end },

@@ -22,7 +22,7 @@ impl CommandError {
         text.into()
     }
 
-    /// For the error of a keyspace that takes no commands.
+    /// The error of a keyspace that refuses all commands.
     pub(super) fn of_keyspace(node: &Node, refusal: &str) -> Self {
         if refusal.starts_with("MISCONF") {
             return Self::at_limit(node, Limit::Disk, refusal);
@@ -30,7 +30,7 @@ impl CommandError {
         refusal.into()
     }
 
-    /// With a word of the request.
+    /// An error that quotes a word of the request.
     pub(super) fn quoting(before: &str, word: &[u8], after: &str) -> Self {
         Self([before, &String::from_utf8_lossy(word), after].concat())
     }

@@ -1,4 +1,4 @@
-//! The requests by which a node of a group has the leader run a command. A transaction is queued here, and sent whole.
+//! The requests by which a node of a group forwards a command to the leader. A transaction is queued here, and sent whole.
 
 use std::time::Instant;
 
@@ -40,7 +40,7 @@ pub(crate) fn command(client: &mut Client, is_resp3: bool, words: &[&[u8]]) -> N
     let mut request = if is(words[0], "WATCH")
         && !std::mem::replace(&mut client.transaction.is_watching_remotely, true)
     {
-        // The leader may still have those of a transaction that was discarded here.
+        // The leader may still have the watches of a transaction that was discarded here.
         request(
             client,
             is_resp3,

@@ -77,7 +77,7 @@ pub(super) fn transfer(call: &mut Call<'_>) -> CommandResult {
     operate(call, |group| group::transfer(group, to))
 }
 
-/// Replies when an operator's work is done.
+/// Runs an operator's command, and replies when it is done.
 fn operate<F: Future<Output = Result<(), String>> + Send + 'static>(
     call: &mut Call<'_>,
     work: impl FnOnce(Arc<Group>) -> F,

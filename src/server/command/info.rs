@@ -20,7 +20,7 @@ pub(super) fn mode(node: &Node) -> &'static str {
     }
 }
 
-/// The role of a server in the terms of Redis. Only a group has replicas. All offsets are given as 0.
+/// The role of a server as Redis names it. Only a group has replicas. All offsets are given as 0.
 pub(super) enum Replication {
     /// With the addresses of its replicas that are online.
     Master(Vec<String>),
@@ -28,7 +28,7 @@ pub(super) enum Replication {
     Replica(Option<String>),
 }
 
-/// The host and the port of a master that is not known.
+/// The host and the port that are reported for an unknown master.
 const UNKNOWN: (&str, u16) = ("?", 0);
 
 impl Replication {
@@ -67,7 +67,7 @@ impl Replication {
                     ("master_host", &host),
                     ("master_port", &port),
                     ("master_link_status", &link),
-                    // It forwards writes.
+                    // A follower accepts writes, and forwards them.
                     ("slave_read_only", &0),
                     ("connected_slaves", &0),
                 ];
@@ -84,7 +84,7 @@ struct Sections<'r> {
 }
 
 impl Sections<'_> {
-    /// False if it was not requested.
+    /// Adds a section. False if it was not requested.
     fn add(&mut self, title: &str, fields: &[(&str, &dyn Display)]) -> bool {
         let is_named = |title: &str| {
             self.requested
@@ -111,7 +111,7 @@ impl Sections<'_> {
 pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     let (node, stats, census) = (call.node, &call.node.stats, call.node.census(call.access));
     let (uptime, channels) = (node.started.elapsed().as_secs(), node.shards.channels.sizes());
-    // A script that asks has the interpreter.
+    // If a script runs this command, the interpreter is locked already.
     let (scripts, script_memory) = node.interpreter.try_lock().map_or((0, 0), |lua| (lua.cached(), lua.memory()));
     let mut sections = Sections { requested: call.args, text: String::new() };
     sections.add("Server", &[
@@ -192,7 +192,7 @@ pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
     });
     call.replies.map(settings.len());
     for (name, value) in settings {
-        // A client finds a setting under its own spelling.
+        // A client looks a setting up by the spelling that it has sent.
         let spelling = patterns
             .iter()
             .find(|pattern| pattern.eq_ignore_ascii_case(name.as_bytes()));

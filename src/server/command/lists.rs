@@ -9,7 +9,7 @@ use super::error::{CommandError, SYNTAX};
 use crate::server::keyspace::{End, Want};
 use crate::server::table::{Entry, Kind, Record};
 
-/// The end that the command's name has.
+/// The end of the list that the command's name refers to.
 fn end(call: &Call<'_>) -> End {
     if call.command.name.trim_start_matches('B').starts_with('L') {
         End::Left

@@ -57,7 +57,8 @@ pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
         return Err("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client".into());
     }
     let memory: u64 = call.args.iter().map(|name| Subscriptions::memory(name)).sum();
-    // With a reserve: a client that waits for a lock at the limit has to hear of its release.
+    // The limit has a reserve: a client that waits for a lock must be able to subscribe to its
+    // release.
     if call.node.stats.memory.get() + memory > limit.saturating_add(max_batch(limit)) as u64 {
         return Err(LockError::Memory.report(&call.node.stats.refusals).into());
     }

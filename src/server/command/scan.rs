@@ -19,11 +19,11 @@ use crate::server::table::{Cursor, Entry, Kind};
 const STEP: usize = 1000;
 const MAX_COUNT: usize = 10 * STEP;
 
-/// What a command has found, encoded.
+/// The results of a command so far, encoded as replies.
 #[derive(Default)]
 struct Search {
     pattern: Option<Vec<u8>>,
-    /// That of a script.
+    /// The deadline of the script that runs the command, if any.
     deadline: Option<Instant>,
     /// Ends the search, and is its reply.
     error: Option<(Limit, &'static str)>,
@@ -58,7 +58,7 @@ impl Search {
         self.count += 1;
     }
 
-    /// False if the walk is over.
+    /// Adds the next names that match. False if the scan is over.
     fn add_next_names(&mut self, keyspace: &Keyspace, cursor: &mut Cursor) -> bool {
         let has_more = keyspace.scan(cursor, STEP, |entry| {
             if self.matches(entry.name()) {
@@ -86,7 +86,7 @@ impl Search {
     }
 }
 
-/// Outside of a transaction, other commands run between its steps. It then finds each name that exists all the while.
+/// Outside of a transaction, other commands run between its steps. It then finds each name that exists during the whole scan.
 pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
     let (start, mut search) = (
         Cursor::at(call.client.db.into()),
@@ -185,7 +185,7 @@ impl<'w> Options<'w> {
 /// Passes the entries of a page to `found`, and returns the cursor of the next.
 ///
 /// A cursor has 20 bits of a keyspace's writer, its shard, and a stripe: 50 bits, which every client can hold. Another
-/// keyspace orders its names differently, so its walk begins again. A name may then come twice, as in Redis.
+/// keyspace orders its names differently, so its scan begins again. A name may then come twice, as in Redis.
 fn page(
     call: &Call<'_>,
     cursor: u64,

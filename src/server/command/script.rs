@@ -1,9 +1,8 @@
 //! `EVAL` and `SCRIPT`: runs the commands of a Lua script, all within one access to the shards.
 //!
-//! | a script that | its effects |
-//! |---|---|
-//! | returns, or raises an error | stay, in one batch, as in Redis |
-//! | reaches a limit, or is refused for lack of room or during a recovery | are undone |
+//! - If a script returns or raises an error, its effects stay, in one batch, as in Redis.
+//! - If it reaches a limit, or is refused for lack of memory or disk space or during a recovery,
+//!   its effects are undone.
 //!
 //! The interpreter has compiled scripts in a cache. Those of `SCRIPT LOAD` are in the table too, so that a client which loads
 //! them once still finds them after a restart or a failover.
@@ -122,17 +121,17 @@ fn run(
     })
 }
 
-/// A script that runs.
+/// A running script.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Script<'s, 'c> {
     call: &'s mut Call<'c>,
     is_read_only: bool,
     has_keys: bool,
-    /// It has seen a name as free that a client may hold.
+    /// The script has seen a blocked name as free, although a client may hold it.
     has_seen_blocked: bool,
     /// One of its commands has stopped it, and has reported the limit.
     is_refused: bool,
-    /// For its commands that search. The interpreter has the time of the others.
+    /// The deadline of its commands that search. The interpreter limits the time of the others.
     deadline: Option<Instant>,
 }
 
@@ -288,7 +287,7 @@ pub(super) fn flush_functions(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// No command runs beside a script. The time limit stops one that does not end.
+/// No command runs concurrently with a script. The time limit stops one that does not end.
 pub(super) fn kill(_: &mut Call<'_>) -> CommandResult {
     Err("NOTBUSY No scripts in execution right now.".into())
 }

@@ -1,4 +1,4 @@
-//! `SENTINEL`: the questions by which clients find the leader of a group. The name of the master is that of the group.
+//! `SENTINEL`: the queries by which clients find the leader of a group. The name of the master is that of the group.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::server::resp::Replies;
 use crate::server::sentinel::Roles;
 use crate::server::topology::{host_and_port, node_id};
 
-/// It begins as the error of a Redis that is no sentinel.
+/// It begins like the error of a Redis that is not a sentinel.
 const NO_GROUP: &str = "ERR unknown command 'SENTINEL': this server is not a node of a group, so connect without Sentinel";
 /// Not nil: go-redis would pass that on to the application, where it means a missing key.
 const NO_LEADER: &str = "CLUSTERDOWN this node is in contact with no leader: ask another one";
 
-/// A question waits so long for the end of an election. Clients give up on a sentinel after 2 or 3 s.
+/// How long a query waits for the end of an election. Clients give up on a sentinel after 2 or 3 s.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);
 
 fn group<'a>(call: &Call<'a>) -> Result<&'a Arc<Group>, CommandError> {
@@ -54,7 +54,7 @@ fn answer(
     Ok(())
 }
 
-/// The same for a question that has no answer without a master. `write` is given its address.
+/// As [`answer`], for a query that fails without a master. `write` gets the master's address.
 fn answer_with_master(
     call: &mut Call<'_>,
     write: fn(&Group, &Roles, &str, &mut Replies),

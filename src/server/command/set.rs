@@ -14,7 +14,7 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
     let mut view = call.view();
     let mut old = None;
     let is_set = if options.if_free && !options.get && options.ttl != Some(Duration::ZERO) {
-        // What most clients send.
+        // The fast path: most clients send this form.
         is_granted(view.grant(name, value, options.ttl, Kind::Exclusive))?
     } else {
         let (held, exists) = match view.holders(name) {
@@ -31,7 +31,7 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
             || options
                 .if_value
                 .is_some_and(|value| before.is_none_or(|held| held.value() != value));
-        // From here on a refusal is an error: nil would tell a client that has sent `GET` that it has the lock.
+        // From here on a refusal is an error: a client that has sent `GET` would take nil for a grant.
         if is_unmet {
             false
         } else if view.is_blocked(name) {

@@ -149,7 +149,7 @@ pub(super) fn rank(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The ranks of the scores between two bounds. A bound that begins with `(` is left out.
+/// The ranks of the scores between two bounds. A bound that begins with `(` is exclusive.
 fn ranks(min: &[u8], max: &[u8]) -> Result<RangeInclusive<u64>, CommandError> {
     let bound = |word: &[u8]| {
         let number = word.strip_prefix(b"(").unwrap_or(word);
@@ -193,7 +193,7 @@ fn member_bound(word: &[u8], inner: Ordering) -> Result<impl Fn(&Record) -> bool
     })
 }
 
-/// What the bounds of a range are.
+/// The kind of the bounds of a range.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum By {
     Index,

@@ -10,7 +10,7 @@ use crate::server::resp::Replies;
 /// The memory of a subscription beside the two copies of its name.
 const OVERHEAD: usize = 400;
 
-/// They end when it is dropped.
+/// The subscriptions end when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
     shards: Arc<Shards>,

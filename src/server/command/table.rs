@@ -10,7 +10,7 @@ use super::{
     lists, lock, pubsub, scan, script, sentinel, set, sorted_sets, strings, transaction,
 };
 
-/// It runs at once in every state of a connection.
+/// The flags of a command that runs at once in every state of a connection.
 const ALWAYS: Flags = NO_AUTH | NO_QUEUE | SUBSCRIBER | NO_SCRIPT;
 
 /// Name, arity, keys, flags and handler. The search is linear, so the frequent commands come first. The arity of a

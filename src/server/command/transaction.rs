@@ -21,7 +21,7 @@ use crate::server::refusals::Limit;
 
 /// The approximate memory for a word, beside its bytes.
 const OVERHEAD: usize = 64;
-/// A transaction begins no script after this many time limits of one.
+/// A transaction starts no more scripts once it has run for this many times their time limit.
 const SCRIPT_LIMITS: u32 = 5;
 const TOO_SLOW: &str = "ERR the transaction has taken too long to run this script: split it, or raise script-time-limit";
 
@@ -52,7 +52,7 @@ impl Transaction {
         self.queued_bytes + 2 * self.watched_bytes
     }
 
-    /// The size of these words, if they fit: the queued commands and the watched keys may take as much as a batch.
+    /// The size of these words, if they fit: the queued commands and the watched keys may take as many bytes as a batch.
     fn measure(&self, words: &[&[u8]], node: &Node) -> Result<usize, CommandError> {
         let bytes = words
             .iter()
@@ -209,7 +209,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
 
 /// Whether all keys that are watched here are as they were. One whose shard has gone counts as changed.
 fn is_unchanged(transaction: &Transaction, access: &Access<'_>) -> Result<bool, LockError> {
-    // They would not be checked together with those of the leader.
+    // Local watches can't be checked atomically with those at the leader.
     if transaction.is_dirty || transaction.is_watching_remotely && !transaction.watches.is_empty() {
         return Ok(false);
     }
