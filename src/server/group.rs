@@ -13,9 +13,9 @@
 //!    Its own clients are disconnected then: an error would say that nothing has happened. Those of other nodes get their
 //!    outcomes from the log (`outcomes.rs`).
 //! 5. A node is named by a random number in its directory, and each connection names the node and the group that it is
-//!    for (`wire.rs`). So a wiped disk does not vote for what it has forgotten.
-//! 6. The nodes remember how far each other has come (`memory.rs`). One that was restored from an old copy has no vote
-//!    for what it has forgotten either, once a peer knows better (`doubt.rs`).
+//!    for (`wire.rs`). So a node with a wiped disk can't vote under its former ID.
+//! 6. The nodes store each other's progress (`history.rs`). Once a peer shows that a node was
+//!    restored from an old copy, that node does not vote until it has caught up (`rejoin.rs`).
 //!
 //! None of this depends on a clock. `tests/model/clusters/leader.pml` fails if one of the first four is left out.
 

@@ -1,4 +1,4 @@
-//! What one node asks of another. The forms of the messages are those of peer protocol 2.
+//! The calls between nodes. The messages have the forms of peer protocol 2.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,7 @@ use super::types::Types;
 use crate::server::keyspace::Query;
 use crate::server::log::Base;
 
-/// Each is answered by the result of the method of that name.
+/// The answer to each is the result of the method of that name.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     Append(AppendEntriesRequest<Types>),
@@ -31,7 +31,7 @@ pub(super) enum Call {
 pub(super) struct Ballot {
     pub(super) vote: VoteOf<Types>,
     pub(super) last_log_id: Option<LogIdOf<Types>>,
-    /// The leader of the term before has handed over to the candidate.
+    /// The leader of the previous term has handed over to the candidate.
     is_transfer: bool,
 }
 
@@ -46,8 +46,9 @@ impl From<VoteRequest<Types>> for Ballot {
 }
 
 impl Ballot {
-    /// For a node with that vote. A term has one leader, so the term tells whether this node's leader has handed over.
-    /// A node that misses its leader need not wait for the end of the leader's lease either: no read relies on that.
+    /// Converts it for a node whose vote is `own`. A Raft term has one leader, so the term shows
+    /// whether this node's leader has handed over. A node that misses its leader's heartbeats need
+    /// not wait for the end of the leader's lease either: no read relies on that.
     pub(super) fn request(
         self,
         own: Option<VoteOf<Types>>,
@@ -68,7 +69,7 @@ impl Ballot {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Appended {
     All,
-    /// No node sends it. It keeps the numbers of the others.
+    /// No node sends it. It keeps the serialized indices of the later variants.
     UpTo(Option<LogIdOf<Types>>),
     Conflict,
     HigherVote(VoteOf<Types>),

@@ -1,4 +1,4 @@
-//! What a check of the configuration can tell about a node without opening its log.
+//! The checks of a node's configuration that do not open its log.
 
 use std::path::Path;
 
@@ -12,7 +12,8 @@ impl GroupConfig {
         &self.directory
     }
 
-    /// Only a node that has run with the sample secret may start with it, and that has a used directory.
+    /// Only a node that has already run with the sample secret may start with it. Such a node has a
+    /// used directory.
     pub(crate) fn check_secrets(&self) -> Result<(), ServerError> {
         let is_new = !self.directory.join(TOKENS).exists();
         if is_new && self.secrets.iter().any(|secret| secret == SAMPLE_SECRET) {

@@ -1,4 +1,5 @@
-//! What this node knows of the others by its lasting connections. A node is *online* while it has one.
+//! The state of the other nodes, as seen over the persistent connections to them. A node is
+//! *online* while it has one.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -21,24 +22,24 @@ pub(super) struct Report {
     /// It is the leader, and a command would succeed there.
     pub(super) is_ready: bool,
     pub(super) last: LogEnd,
-    /// Its term, if it misses the heartbeats of a leader and has a vote.
+    /// Its Raft term, if it misses the heartbeats of a leader and may vote.
     pub(super) leaderless: Option<u64>,
     /// The members that it can't connect to.
     pub(super) offline: BTreeSet<u64>,
-    /// The entry of its committed members, if they lack the node that has asked.
+    /// The entry of its committed membership, if that lacks the node that has pinged.
     pub(super) removal: Option<LogEnd>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contact {
-    /// A node of peer protocol 2 without appendices tells no version, has no pipes, and sends no report.
+    /// A node of peer protocol 2 without appendices sends no version, has no pipes, and sends no report.
     pub(super) version: Option<String>,
     pub(super) pipes: Option<Arc<Pipes>>,
     pub(super) report: Option<Report>,
     /// When the connection was opened, and when the node has last answered a ping on it.
     pub(super) opened: Option<Instant>,
     pub(super) answered: Option<Instant>,
-    /// The last ones. Their median leaves out a pause of either node.
+    /// The latest round trips. Their median ignores a pause of either node.
     round_trips: Vec<Duration>,
 }
 
@@ -55,9 +56,9 @@ impl Contact {
 
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    /// Its receivers are told when a node comes or goes.
+    /// Its receivers are notified when a node goes online or offline.
     online: watch::Sender<HashMap<u64, Contact>>,
-    /// When each of the others was last online, or was first asked about.
+    /// When each offline node was last online, or was first asked about.
     lost: Mutex<HashMap<u64, Instant>>,
 }
 
@@ -115,7 +116,7 @@ impl Contacts {
             .await;
     }
 
-    /// The longest of the nodes that are online, if any has answered.
+    /// The longest delays among the nodes that are online, if any has answered.
     pub(super) fn delays(&self) -> Option<Delays> {
         let contacts = self.online.borrow();
         let delays = contacts.values().filter_map(Contact::delays);
@@ -125,7 +126,7 @@ impl Contacts {
         })
     }
 
-    /// The latest entry that has removed this node, by the word of the others.
+    /// The latest entry that has removed this node, as the others report it.
     pub(super) fn removal(&self) -> Option<LogEnd> {
         let contacts = self.online.borrow();
         let reports = contacts.values().filter_map(|report| report.report.as_ref());

@@ -1,14 +1,16 @@
-//! What a node may do while its directory may be an old copy.
+//! The rules for a node that *rejoins* its group with a directory that may be an old copy.
 //!
-//! Such a node has forgotten entries that it has acknowledged, and votes that it has cast. Each of them counted in a
-//! majority, so the others of that majority have them still. The node asks enough voters to meet every majority in another
-//! node that is sure of its own directory. If no node is known to be behind, the answers of all voters do too: the group has
-//! moved. The highest term and the longest log among the answers are the node's *floor*.
+//! Such a node may have lost entries that it has acknowledged, and votes that it has cast. Each of
+//! them counted in a majority, so the other nodes of that majority still have them. The node asks
+//! enough voters to intersect every majority in another node whose directory is original. If no
+//! node is known to be behind, the answers of all voters are enough too: the whole group has moved.
+//! The highest Raft term and the longest log among the answers are the node's *floor*.
 //!
-//! | state | follows a leader | votes, also for itself | next |
-//! |---|---|---|---|
-//! | without a floor | no | no | enough voters have answered |
-//! | with a floor | of the floor's term or later | in a later term, for a log as long as the floor's | its own log and vote have reached the floor |
+//! - Until enough voters have answered, it has no floor. It follows no leader, and does not vote,
+//!   not even for itself.
+//! - With a floor, it follows a leader of the floor's term or a later one. It votes only in a later
+//!   term, for a log as long as the floor's.
+//! - The rejoin ends when its own log and vote have reached the floor.
 //!
 //! `tests/model/clusters/restore.pml` fails if one of these conditions is left out.
 
@@ -27,23 +29,23 @@ pub(super) fn log_end(last: Option<Position>) -> LogEnd {
     last.map(|last| (last.term, last.index))
 }
 
-/// What is known of a node's directory.
+/// Whether a node's directory is known to be up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Standing {
     Sure,
     /// Its files are copies, which may be complete.
     Copied,
-    /// A peer remembers more of it.
+    /// A peer has seen more progress of the node than the directory has.
     Behind,
 }
 
-/// A node's state in Raft, as it tells it to others.
+/// A node's Raft state, as it reports it to others.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Account {
     pub(super) standing: Standing,
     pub(super) vote: Option<Vote>,
     pub(super) last: LogEnd,
-    /// With the entry that has them.
+    /// The members, with the entry that has set them.
     pub(super) members: (LogEnd, Members),
 }
 
@@ -53,7 +55,7 @@ impl Account {
     }
 }
 
-/// What a peer has told a node in doubt.
+/// A peer's answer to a rejoining node.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) account: Account,
@@ -69,7 +71,7 @@ struct Floor {
 
 #[derive(Debug, Default)]
 pub(super) struct Doubt {
-    /// Those that have arrived since the doubt began.
+    /// The answers that have arrived since the rejoin began, by node.
     answers: BTreeMap<u64, Answer>,
     floor: Option<Floor>,
 }
@@ -83,7 +85,8 @@ impl Doubt {
         self.answers.values().map(|answer| &answer.account)
     }
 
-    /// `None` if the node has not answered. It may be behind and not have met yet the peer that knows.
+    /// `None` if the node has not answered. It may be behind without knowing it, so the other
+    /// answers are checked too.
     fn standing_of(&self, node: u64) -> Option<Standing> {
         let Answer { account, runs, .. } = self.answers.get(&node)?;
         let mut known = self.answers.values().filter_map(|answer| answer.known.get(&node));
@@ -107,7 +110,7 @@ impl Doubt {
         &latest.1
     }
 
-    /// Fixes the floor once enough voters have answered. It does not follow the log, which the node would never catch.
+    /// Fixes the floor once enough voters have answered. It does not rise afterwards, or the node might never reach it.
     pub(super) fn find_floor(&mut self, node: u64, own: &Account) {
         let sets = &self.members(own).voters;
         let is_enough = sets.iter().all(|voters| {
@@ -121,7 +124,7 @@ impl Doubt {
             let mut all = others().chain([Some(own.standing)]);
             2 * sure >= voters.len() || all.all(|standing| standing.is_some_and(|standing| standing != Standing::Behind))
         });
-        // A copy from before the node has joined knows no members.
+        // A copy that was made before the node joined has no members.
         if is_enough && (!sets.is_empty() || own.standing != Standing::Behind) {
             let floor = Floor {
                 term: self.accounts().map(Account::term).max().unwrap_or(0),
@@ -141,7 +144,8 @@ impl Doubt {
                 to_vote(&request.vote).term >= floor.term
             }
             Call::Snapshot(vote, _) => to_vote(vote).term >= floor.term,
-            // A pre-vote binds no node, and lets a candidate with an old term find the present one.
+            // A pre-vote commits no node to anything, and lets a candidate with an old term find
+            // the present one.
             Call::Vote(request) | Call::PreVote(request) => {
                 log_end(request.last_log_id.map(position)) >= floor.last
                     && (to_vote(&request.vote).term > floor.term
@@ -156,7 +160,8 @@ impl Doubt {
         self.floor.is_some_and(|floor| own.last >= floor.last)
     }
 
-    /// Whether Raft's own rules refuse all that the floor does. A node that follows a leader votes no more in that term.
+    /// Whether Raft's own rules now refuse all that the floor refuses. A node that follows a leader
+    /// casts no more votes in that term.
     pub(super) fn is_over(&self, own: &Account) -> bool {
         let is_decided = own.vote.is_none_or(|vote| vote.is_committed);
         let has_term = |floor: Floor| (own.term(), is_decided) > (floor.term, false);

@@ -1,9 +1,10 @@
 //! Decides when this node stands for election. The timer of `openraft` is fixed: on a slow disk or link it would begin the
 //! next election before the votes of the last one have come.
 //!
-//! A follower stands after the [silence](Timing::election) of its leader. The nodes do so one after the other, the longest log
-//! first, since a split vote costs several syncs. A try begins with a pre-vote, which changes no term. The first try needs none if
-//! the reports of a majority say the same. Timing is no part of Raft's safety.
+//! A follower stands when its leader has been [silent](Timing::election) for too long. The nodes do
+//! so one after the other, the longest log first, since a split vote costs several syncs. A try
+//! begins with a pre-vote, which changes no Raft term. The first try skips it if the reports of a
+//! majority show that it would succeed. Raft's safety does not depend on timing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,14 +24,15 @@ use crate::server::log::Vote;
 const MAX_DOUBLINGS: u32 = 3;
 
 struct Timer {
-    /// The last sign of a leader, or the start.
+    /// When a leader was last heard, or when the node started.
     heard: Instant,
     /// The last vote for a candidate, and when it was synced.
     vote: Option<(u64, u64)>,
     voted: Option<Instant>,
-    /// The elections that this node has voted in since it has heard a leader.
+    /// The number of elections that this node has voted in since it last heard a leader.
     elections: u32,
-    /// The last try, and the first pre-vote that was granted to another node after it.
+    /// The times of the last try, and of the first pre-vote that was granted to another node after
+    /// it.
     tried: Option<Instant>,
     supported: Option<Instant>,
     /// From 0 to 1, and new for each try.
@@ -123,7 +125,7 @@ impl Timer {
         }
     }
 
-    /// Whether only a minority follows this leader. One of them may reach a majority, so the leader keeps silent for a while.
+    /// Whether only a minority follows this leader. One of its followers may reach a majority, so the leader pauses its heartbeats.
     fn holds_a_minority(&self, timing: &Timing, metrics: &RaftMetrics<Types>) -> bool {
         let acked = metrics.last_quorum_acked.map(|acked| acked.elapsed());
         let silence = acked.or(self.voted.map(|voted| voted.elapsed()));

@@ -2,11 +2,13 @@
 //!
 //! The leader reads them as it reads any client's, and replies in [frames](crate::server::frames).
 //!
-//! | a request | if the leader changes, or the pipe breaks |
-//! |---|---|
-//! | was not sent, or got an empty frame | goes to the next leader; without one, it gets `CLUSTERDOWN` |
-//! | was sent, and has no answer | gets the reply that [the log](super::outcomes) has for it, or else counts as not sent |
-//! | the same, and the log does not tell in time | may have run: the client is disconnected |
+//! If the leader changes, or the pipe breaks:
+//!
+//! - A request that was not sent, or got an empty frame, goes to the next leader. Without one, it
+//!   gets `CLUSTERDOWN`.
+//! - A request that was sent and has no answer gets its reply from [the log](super::outcomes). If
+//!   the log has none, it counts as not sent.
+//! - If the log does not decide that in time, the request may have run: the client is disconnected.
 //!
 //! A leader without pipes takes a connection for each client, and logs no replies.
 
@@ -54,7 +56,7 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// `client` is its address, for the leader's log of messages.
+    /// `client` is the client's address, for the leader's log messages.
     pub(crate) fn new(group: Arc<Group>, client: &str) -> Self {
         let ((requests, incoming), (outgoing, answers)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
@@ -126,16 +128,17 @@ struct Relay {
     attempts: Attempts,
 }
 
-/// What has failed since the last answer.
+/// The failures since the last answer.
 #[derive(Default)]
 struct Attempts {
-    /// The term of the last leader that has taken the requests without answering, and when it first did so.
+    /// The Raft term of the last leader that has taken the requests without answering, and when it
+    /// first did so.
     failed: Option<(u64, Instant)>,
     closings: u32,
     cause: Option<io::Error>,
 }
 
-/// The way to a leader.
+/// A connection to a leader.
 struct Route {
     leader: Leader,
     stream: Box<dyn Duplex>,
@@ -157,7 +160,7 @@ impl Relay {
                 self.refuse_all();
                 continue;
             }
-            // In boxes, so that a client does not have room for the rare steps.
+            // Boxed, so that the rare steps do not enlarge the future of every client.
             let route = within(since, || group.timing.leader(), Box::pin(self.connect())).await;
             let Some(route) = route else {
                 self.refuse_all();
@@ -234,7 +237,7 @@ impl Relay {
         }
     }
 
-    /// Returns when the requests that are left have had no effect.
+    /// Returns `Ok` once it is certain that the remaining requests have had no effect.
     async fn relay(&mut self, route: Route) -> io::Result<()> {
         let (group, leader) = (Arc::clone(&self.group), &route.leader);
         let session = route.session.as_ref().map(|(session, _)| session);
@@ -276,7 +279,7 @@ impl Relay {
                     if !is_settled || has_receipts || std::mem::replace(&mut has_waited, true) {
                         break (!is_settled).then(|| io::Error::other(NO_LEADER));
                     }
-                    // A leader that was told to hand over, or to remove itself, replies afterwards.
+                    // A leader that was asked to hand over, or to remove itself, replies afterwards.
                     replaced = sleep(group.timing.contact()).map(|()| true).boxed();
                 }
             }

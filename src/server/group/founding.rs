@@ -1,9 +1,10 @@
 //! Founds a new group.
 //!
-//! That needs every listed node to run, with the same list and in no group. So a node that has lost its disk founds no
-//! second group, even if the others are down. For the same reason a list of one founds nothing by itself. A node that has heard of a
-//! group counts as one of it, so the nodes found none either if they lose their disks in turn. The first node of the sorted
-//! list is the founder.
+//! That needs every listed node to run, with the same list and in no group. So a node that has lost
+//! its disk founds no second group, even if the others are down. For the same reason a list of one
+//! founds nothing by itself. A node that has heard of a group counts as part of it, so the nodes
+//! found none either if they lose their disks in turn. The first node of the sorted list is the
+//! founder.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,7 +87,7 @@ async fn try_to_found(group: &Group) -> Result<(), String> {
     Ok(())
 }
 
-/// Founds a group of one, on the operator's word that no other node has been in it.
+/// Founds a group of one. The operator vouches that no other node has been in it.
 pub(crate) async fn found_alone(group: Arc<Group>) -> Result<(), String> {
     let [address] = &group.peers[..] else {
         return Err(

@@ -12,8 +12,9 @@ use super::node::Group;
 use super::timing::within;
 use crate::server::stats::Task;
 
-/// A leader hands over if one write to its disk takes this long beyond those of the others, or the disk is nearly full. It
-/// does so only after it has led for the second time, since the other disks may be no better.
+/// A leader hands over if one write to its disk takes `STUCK_AFTER` longer than those of the
+/// others, or the disk is nearly full. It does so only after it has led for `SHORTEST_LEAD`, since
+/// the other disks may be no better.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 const SHORTEST_LEAD: Duration = Duration::from_secs(5);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,7 +56,8 @@ pub(super) async fn wait_for_reason(group: &Group) {
     }
 }
 
-/// Whether the node and a majority with it can connect to each other: it for its entries, and they for their clients.
+/// Whether `node` and a majority can connect in both directions. A leader connects to send entries,
+/// and followers to forward commands.
 fn is_linked_to_majority(group: &Group, node: u64) -> bool {
     let reaches = |from: u64, to: u64| match group.contacts.get(from) {
         _ if from == group.node => group.contacts.is_online(to),
@@ -69,7 +71,8 @@ fn is_linked_to_majority(group: &Group, node: u64) -> bool {
     2 * linked.count() > voters.len()
 }
 
-/// The voter with links, room and the longest log, of those that have answered lately. `None` unless this node is the leader.
+/// The best voter of those that have answered lately: by its connections, its disk space and its
+/// log. `None` unless this node is the leader.
 fn successor(group: &Group) -> Option<u64> {
     let metrics = group.metrics();
     let (matched, heard) = (metrics.replication?, metrics.heartbeat?);
@@ -96,7 +99,7 @@ fn successor(group: &Group) -> Option<u64> {
     })
 }
 
-/// The keyspace has closed.
+/// Transfers the leadership. The keyspace must be closed.
 pub(super) async fn hand_over(group: &Group) {
     let successor = successor(group);
     scopeguard::defer!(group.chosen.send_replace(None););
@@ -121,7 +124,7 @@ pub(super) async fn hand_over(group: &Group) {
     }
 }
 
-/// Has this node hand over to the one with that address, or to the fittest.
+/// Makes this node hand over to the one with that address, or to the best successor.
 pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<(), String> {
     let node = match &to {
         None => successor(&group).ok_or("no other voter is online")?,

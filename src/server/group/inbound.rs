@@ -27,8 +27,7 @@ use crate::server::stats::Task;
 /// How long a heartbeat waits for the disk.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Serves a connection that begins with the preamble. Returns it if it carries the commands of a client, which needs
-/// `has_room`. Any other gives up its `admission` once the other side has proved to be a node.
+/// Serves a connection that begins with the preamble. Returns it if it carries the commands of a client, which needs `has_capacity`. Any other connection gives up its `admission` once the other side has proved to be a node.
 pub(crate) async fn accept<A>(
     group: &Arc<Group>,
     stream: TcpStream,

@@ -114,7 +114,7 @@ pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
     }
 }
 
-/// Serves as long as it can. True if the node has stopped of its own accord.
+/// Serves as long as it can. True if the node has stopped by its own decision.
 async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
     let (shards, mut proposer) = (&*group.shards, Proposer { group, term });
     let mut leader = group.leader.subscribe();

@@ -26,7 +26,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a connection is opened without a call.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
-/// An append may take that many times its usual limit, as long as the node is online.
+/// The transfer of an append may take this many times its usual limit, as long as the node is
+/// online.
 const PATIENCE: u32 = 8;
 
 /// Heartbeats and elections must not wait behind entries, which wait for the other node's disk.
@@ -45,12 +46,12 @@ pub(super) struct Links {
     pub(super) shared: Arc<Shared>,
     /// The nodes whose disks were nearly full at their last heartbeat.
     pub(super) low_on_disk: Mutex<HashSet<u64>>,
-    /// When nodes have last failed to count their subscribers.
+    /// When each node has last failed to report its subscribers.
     pub(super) silent: Mutex<HashMap<u64, Instant>>,
     queues: Mutex<HashMap<(u64, Lane), mpsc::Sender<Queued>>>,
 }
 
-/// What the tasks of the links have too.
+/// The state that the tasks of the links share.
 pub(super) struct Shared {
     node: u64,
     pub(super) dialer: Dialer,
@@ -61,7 +62,8 @@ pub(super) struct Shared {
 
 #[derive(Default)]
 struct Member {
-    /// That of the log, and the one at which it was found instead. They are read at each connection.
+    /// The address in the log, and the one at which the node was found instead. Both are read at
+    /// each connection.
     address: String,
     moved_to: Option<String>,
     logged: Option<Instant>,
@@ -131,7 +133,7 @@ impl Links {
         }
     }
 
-    /// Also closes the connections to other nodes.
+    /// Also closes the connections to nodes that are no longer members.
     pub(super) fn set_members(&self, members: &StoredMembershipOf<Types>) {
         members
             .nodes()
@@ -244,7 +246,7 @@ impl Link {
     async fn wait_until_unconnected(&mut self) {
         let contacts = &self.shared.contacts;
         if let Some(stream) = &mut self.stream {
-            // No byte comes without a call. A node that was offline may have lost the connection in silence.
+            // No byte comes without a call. A node that was offline may have lost the connection without notice.
             tokio::select! {
                 _ = stream.read_u8() => {}
                 () = contacts.wait_until(self.node, false) => {}
@@ -305,7 +307,8 @@ impl Link {
                 }
                 let (least, size) = (timing.commit(0), request.entries.iter().map(size).sum());
                 let transfer = PATIENCE * timing.commit(size).saturating_sub(least);
-                // The node's other connection was lost meanwhile. So may this one be, and TCP does not tell while it is idle.
+                // The node's other connection was lost meanwhile. This one may be lost too, and TCP
+                // does not detect that while it is idle.
                 if contact.is_some_and(|opened| opened.opened > Some(start)) {
                     return timing.of(2, 2) + transfer;
                 }

@@ -1,10 +1,12 @@
 //! The state machine: the table of the committed batches.
 //!
-//! | the table | a committed batch | next |
-//! |---|---|---|
-//! | is here | is applied | the leader borrows it |
-//! | is lent | is skipped: the leader has its effects already. One of another writer makes the table stale | it comes back, or is missing if it is stale or has effects that did not commit |
-//! | is missing | is skipped | [`Machine::rebuild`] reads it from the log |
+//! The table has three states:
+//!
+//! - *Here*: committed batches are applied. The leader can borrow it.
+//! - *Lent*: batches are skipped, since the leader has their effects already. A batch of another
+//!   writer makes the table stale. It comes back unless it is stale or has effects that did not
+//!   commit: then it is missing.
+//! - *Missing*: batches are skipped. [`Machine::rebuild`] reads the table from the log.
 //!
 //! A snapshot is the position before a complete rewrite, and an empty table. A follower that installs one has all locks
 //! only after it has applied that rewrite. It can't be elected without those entries, since they are committed.
@@ -34,7 +36,7 @@ pub(super) struct Machine {
     pub(super) outcomes: Arc<Outcomes>,
     /// The entries before this one were here at the start. Their messages are older than any subscription.
     first_new: u64,
-    /// A rewrite has been applied, so the log before it can go.
+    /// Notified when a rewrite has been applied, so that the log before it can be purged.
     pub(super) rewritten: Arc<Notify>,
 }
 
@@ -43,7 +45,8 @@ struct State {
     table: Place,
     /// The last entry that was applied, with the members then.
     applied: SnapshotMetaOf<Types>,
-    /// The same before the last rewrite that has begun, and before the last one that is complete.
+    /// The values of `applied` before the last rewrite that has begun, and before the last complete
+    /// one.
     rewrite: Option<SnapshotMetaOf<Types>>,
     base: SnapshotMetaOf<Types>,
 }

@@ -13,7 +13,7 @@ use super::types::Batch;
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Addresses of nodes. To have both is to replace one.
+/// The addresses of the nodes to remove and to add. With both, one replaces the other.
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) remove: Option<String>,
@@ -132,7 +132,8 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns when the node has got, within a second or a few commits, all that the log had before. It then delays no commit as a voter.
+/// Returns once the node is behind the log by no more than a second, plus a few commits. It then
+/// delays no commit as a voter.
 pub(super) async fn catch_up(group: &Group, node: u64) -> Result<(), String> {
     let mut heard = Instant::now();
     loop {

@@ -1,13 +1,18 @@
-//! What the nodes remember of each other, so that one with a wiped or restored directory is found out.
+//! The progress that the nodes store of each other, to detect one with a wiped or restored
+//! directory.
 //!
-//! 1. Each node reports its [`Progress`], but only what is synced. Heartbeats spread the reports, and every node stores them.
-//!    A new run is taken only from the node itself, with the runs before it: hearsay of a restored node would replace what
-//!    proves it old.
-//! 2. A connection begins with a [`Greeting`] in each direction. So a node has seen all that a peer remembers of it before
-//!    it answers that peer or counts its vote. After a start, it first greets all members that it can reach.
-//! 3. A node whose runs do not include what a peer remembers is *behind*. It stores that, and is in [`Doubt`]. So is a node
-//!    whose files are copies. It reports nothing meanwhile.
-//! 4. When the doubt is over, it begins a run that supersedes the lost ones.
+//! 1. Each node reports its [`Progress`], as far as it is synced. Heartbeats spread the reports,
+//!    and every node stores them. A new run is accepted only from the node itself, with the runs
+//!    before it: gossip about a restored node would overwrite the evidence that it is old.
+//! 2. A connection begins with a [`Greeting`] in each direction. So a node has seen all that a peer
+//!    has stored of it before it answers that peer or counts its vote. After a start, it first
+//!    greets all members that it can reach.
+//! 3. A node whose runs do not include the progress that a peer has stored is *behind*. It stores
+//!    that fact, and begins a [`Rejoin`]. So does a node whose files are copies. It reports nothing
+//!    meanwhile.
+//! 4. When the rejoin is over, it begins a run that supersedes the lost ones.
+//! 5. A node in no group stores the first founder that it hears of, and then founds no group
+//!    itself.
 //! 5. A node in no group stores the first founder that it hears of, and then founds no group itself.
 
 use std::collections::hash_map::{Entry, HashMap};
@@ -47,7 +52,7 @@ const DISPLACED: &str = "another group of this name has a member at this address
 pub(super) struct Greeting {
     pub(super) node: u64,
     runs: Runs,
-    /// Whether peers may remember the present run.
+    /// Whether peers may store the present run.
     reports: bool,
     known: Known,
     /// `None` in the first moments after a start.
@@ -59,7 +64,7 @@ pub(super) struct Memory {
     store: Store,
     stats: Arc<Stats>,
     state: Mutex<State>,
-    /// `known` has to be stored.
+    /// Notified when `known` has to be stored.
     learnt: Notify,
     /// The node has greeted the members that it could reach after its start.
     pub(super) has_greeted: watch::Sender<bool>,
@@ -70,9 +75,9 @@ struct State {
     /// Whether the present run is synced.
     is_stored: Arc<AtomicBool>,
     known: Known,
-    /// The nodes of which a later run was heard, and when to ask them.
+    /// The nodes for which gossip has named a later run, and when to ask them.
     unconfirmed: HashMap<u64, Instant>,
-    /// The highest of this node's runs that a peer remembers.
+    /// The highest of this node's runs that a peer has stored.
     highest_run: u64,
     /// `None` until Raft has read them.
     members: Option<(LogEnd, Members)>,
@@ -113,7 +118,7 @@ impl Memory {
         memory
     }
 
-    /// The state, with the present run as far as it has come.
+    /// Locks the state, and updates the progress of the present run.
     fn state(&self) -> parking_lot::MutexGuard<'_, State> {
         let mut state = self.state.lock();
         state.runs.advance(self.store.log.synced());
@@ -157,7 +162,7 @@ impl Memory {
         }
     }
 
-    /// Takes note of a node at the start of a connection. Earlier versions send no greeting.
+    /// Handles a node's greeting at the start of a connection. Earlier versions send none.
     pub(super) async fn meet(
         &self,
         founder: Option<u64>,
@@ -177,7 +182,7 @@ impl Memory {
             self.warn_of(peer.node);
         }
         let mut state = self.state();
-        // The peer may not have seen yet what this node remembers of it.
+        // The peer may be behind, and not have seen this node's greeting yet.
         let known = state.known.get(&peer.node);
         if peer.reports && known.is_none_or(|known| peer.runs.include(known)) {
             state.unconfirmed.remove(&peer.node);
@@ -197,7 +202,7 @@ impl Memory {
         Ok(())
     }
 
-    /// For a heartbeat or its answer: all that this node remembers, and its own progress.
+    /// For a heartbeat or its answer: the stored progress of all other nodes, and this node's own.
     pub(super) fn gossip(&self) -> Known {
         let state = self.state();
         let own = state.reports().then(|| (self.node, state.runs.present()));
@@ -253,7 +258,7 @@ impl Memory {
         }
     }
 
-    /// Another group has called this node as its member. A group of one may be the past of that group, from a backup.
+    /// Another group has called this node as its member. If this node is a group of one, it may be an old backup of that group.
     pub(super) fn note_other_group(&self) {
         let mut state = self.state();
         if state.is_only_voter(self.node) && !std::mem::replace(&mut state.is_displaced, true) {
@@ -289,7 +294,7 @@ impl Memory {
         }
     }
 
-    /// Takes note of the present members, and forgets other nodes.
+    /// Sets the present members, and drops the progress of other nodes.
     pub(super) fn set_members(&self, at: LogEnd, members: Members) {
         let mut state = self.state.lock();
         state
@@ -302,7 +307,7 @@ impl Memory {
         self.state.lock().is_only_voter(self.node)
     }
 
-    /// The addresses of the nodes that this one has to hear now.
+    /// The addresses of the nodes that this one has to ask now.
     pub(super) fn nodes_to_ask(&self) -> Vec<String> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -330,7 +335,7 @@ impl Memory {
         asked.map(|(_, address)| address.clone()).collect()
     }
 
-    /// Takes the doubt as far as it goes. Returns whether the node may stand for election.
+    /// Advances the rejoin, if there is one. Returns whether the node may stand for election.
     pub(super) fn review(&self) -> bool {
         let mut guard = self.state();
         let state = &mut *guard;
@@ -349,7 +354,7 @@ impl Memory {
         state.doubt = None;
         state.runs.begin_after(state.highest_run, random(), synced);
         state.store_runs(&self.store);
-        // Like the runs, this is stored only after the entries that have ended the doubt.
+        // Like the runs, this is stored only after the entries that have ended the rejoin.
         let origin = log.origin.clone();
         log.submit(Write::Append(vec![]), move |result| {
             if result.is_ok() {
@@ -401,7 +406,7 @@ impl State {
         members.is_some_and(|(_, members)| members.voters.iter().flatten().eq([&node]))
     }
 
-    /// No later vote or entry is synced before this.
+    /// Stores the runs. No later vote or entry is synced before them.
     fn store_runs(&mut self, store: &Store) {
         self.is_stored = Arc::default();
         let is_stored = Arc::clone(&self.is_stored);

@@ -22,8 +22,8 @@ use super::store::READ_SIZE;
 use super::types::{Types, from_snapshot, size};
 use super::wire::{decode, decode_with_appendix};
 
-/// The bytes of entries in one append follow the link, so that one takes about this time. A broken connection then loses
-/// little, and heartbeats do not wait long behind it.
+/// The size of an append adapts to the link, so that one takes about this time. A broken connection
+/// then loses little, and heartbeats do not wait long behind it.
 const APPEND_TIME: Duration = Duration::from_millis(400);
 const SMALLEST_APPEND: usize = 16 << 10;
 
@@ -114,8 +114,8 @@ impl Peer {
     }
 }
 
-/// Leaves out a request that only tells of a commit, if one with entries follows in that time. Calls go one at a time, so the
-/// entries would wait for a round trip behind it.
+/// Drops a request that only announces a commit, if one with entries follows within `time`. Calls
+/// go one at a time, so the entries would wait for a round trip behind it.
 fn merge_commits(
     requests: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin,
     time: Duration,

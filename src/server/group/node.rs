@@ -1,4 +1,4 @@
-//! What the tasks of a group's node share, and its view of the leader.
+//! The state that the tasks of a group's node share, and its view of the leader.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -45,7 +45,7 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    /// At whichever address.
+    /// Whether both are the same node in the same Raft term, at any address.
     pub(super) fn is(&self, other: &Self) -> bool {
         (self.node, self.term) == (other.node, other.term)
     }
@@ -63,9 +63,9 @@ pub(crate) struct Group {
     pub(super) node: u64,
     pub(super) peers: Vec<String>,
     pub(super) raft: Raft<Types, Machine>,
-    /// That of the clients.
+    /// The runtime that serves the clients.
     pub(super) runtime: Handle,
-    /// That of [Raft's thread](super::thread).
+    /// The runtime of [Raft's thread](super::thread).
     pub(super) raft_runtime: Handle,
     pub(super) machine: Machine,
     pub(super) log: Arc<Log>,
@@ -80,20 +80,20 @@ pub(crate) struct Group {
     /// The pipes from this node to itself, and those from each other process.
     pub(super) loopback: Arc<Pipes>,
     pub(super) accepted: Mutex<HashMap<u64, Weak<Pipes>>>,
-    /// The pipes that they have opened, each with its purpose.
+    /// The pipes that other nodes or this one have opened, each with its encoded purpose.
     pub(super) opened: mpsc::UnboundedSender<(Pipe, BytesMut)>,
     pub(super) incoming: tokio::sync::Mutex<mpsc::UnboundedReceiver<(Pipe, BytesMut)>>,
-    /// For the connections to a leader without pipes.
+    /// Limits the concurrent handshakes with a leader that has no pipes.
     pub(super) dials: Semaphore,
     pub(super) acceptor: TlsAcceptor,
-    /// `None` while this node is in contact with none.
+    /// `None` while this node is in contact with no leader.
     pub(crate) leader: watch::Sender<Option<Leader>>,
-    /// The highest term of a leader that has called this node, and when it did so last.
+    /// The highest Raft term of a leader that has called this node, and the time of its last call.
     pub(super) heard: Mutex<Option<(u64, Instant)>>,
     /// When this node has last granted a pre-vote.
     pub(super) supported: Mutex<Option<Instant>>,
     pub(super) may_stand: AtomicBool,
-    /// It has had no leader for longer than a command waits.
+    /// This node has had no leader for longer than a command waits.
     pub(super) is_isolated: AtomicBool,
     /// The number of entries that a leader has said are committed.
     pub(super) committed: AtomicU64,
@@ -122,7 +122,7 @@ impl Group {
         Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
     }
 
-    /// The leader sends a node no entry that removes it, so the node hears of that from the others.
+    /// The leader sends a node no entry that removes it, so the node learns of that from the others.
     pub(super) fn is_removed(&self) -> bool {
         let members = self.members();
         let own = log_end(members.log_id().map(position));
@@ -159,7 +159,7 @@ impl Group {
         heard.is_some_and(|(_, at)| at.elapsed() > limit) && self.serving.borrow().is_none()
     }
 
-    /// The room of this node's disk. It is low also if no majority has plenty.
+    /// The capacity of this node's log. It is lower if the disks of other voters are nearly full.
     pub(super) fn room(&self) -> Room {
         let (own, low) = (
             *self.log.room.borrow(),
@@ -179,7 +179,7 @@ impl Group {
         }
     }
 
-    /// Tells the keyspace how much room there is, until the log ends.
+    /// Passes the log's capacity on to the keyspace, until the log ends.
     pub(super) async fn follow_room(&self) {
         let mut own = self.log.room.clone();
         while !matches!(timeout(POLL_INTERVAL, own.changed()).await, Ok(Err(_))) {
@@ -195,7 +195,7 @@ impl Group {
         self.log.room.borrow().is_low()
     }
 
-    /// Keeps `leader` up to date, until `openraft` stops. Returns why it has.
+    /// Keeps `leader` up to date, until `openraft` stops. Returns the cause.
     pub(super) async fn follow_leader(&self) -> String {
         let mut changes = self.raft.server_metrics();
         let (mut elected, mut progress) = ((0, Instant::now()), Progress::default());
@@ -243,7 +243,7 @@ impl Group {
             let is_isolated = led.elapsed() > self.timing.failover();
             self.is_isolated.store(is_isolated, Ordering::Relaxed);
             if is_isolated {
-                // They would wait in vain for messages, which their clients can have at another node.
+                // This node gets no messages. Its subscribers can have them at another node.
                 self.shards.channels.close_all();
             }
             if *self.leader.borrow() != leader {
@@ -296,7 +296,7 @@ impl Group {
             .then(|| self.unavailable(None))
     }
 
-    /// Why this node has no part in a group.
+    /// Why this node takes no part in a group, if there is a reason.
     pub(super) fn obstacle(&self) -> Option<String> {
         let obstacle = self
             .memory
@@ -357,9 +357,10 @@ impl Group {
 /// How far a follower is behind, in time. Under load it always lacks the latest entries.
 #[derive(Default)]
 struct Progress {
-    /// A number of committed entries that it has yet to reach, and when that was known.
+    /// A number of committed entries that the follower has yet to apply, and when it learned that
+    /// number.
     target: Option<(u64, Instant)>,
-    /// It has all entries that were known to be committed then.
+    /// The follower has applied all entries that were known to be committed at this time.
     reached: Option<Instant>,
 }
 

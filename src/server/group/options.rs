@@ -13,8 +13,10 @@ use crate::server::syntax::{check_cluster_name, check_secrets, parse_peer};
 /// use tenure::server::{GroupOptions, Server, Storage};
 ///
 /// # let secret = "mR1c9p2Yx7TqLw0eZs4Vb8";
-/// let group = GroupOptions::new("orders", secret).peers(["node-1:7379", "node-2:7379", "node-3:7379"]);
-/// let builder = Server::builder(Storage::group("/var/lib/tenure", group)).listen(([0, 0, 0, 0], 7379));
+/// let peers = ["node-1:7379", "node-2:7379", "node-3:7379"];
+/// let group = GroupOptions::new("orders", secret).peers(peers);
+/// let storage = Storage::group("/var/lib/tenure", group);
+/// let builder = Server::builder(storage).listen(([0, 0, 0, 0], 7379));
 /// ```
 #[derive(Clone)]
 #[must_use]
@@ -125,7 +127,7 @@ impl GroupOptions {
     }
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl fmt::Debug for GroupOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GroupOptions")

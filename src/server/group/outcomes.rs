@@ -1,6 +1,6 @@
 //! How a node learns the outcomes of forwarded commands when their replies are lost: from its own log.
 //!
-//! 1. A *session* is one client's pipe to the leader of one term. Its commands run in one keyspace of that term, or not at all.
+//! 1. A *session* is one client's pipe to the leader of one Raft term. Its commands run in one keyspace of that term, or not at all.
 //! 2. A command that changes anything commits in one batch with a receipt, which has its reply (`keyspace/receipts.rs`).
 //! 3. A session is *settled* once no further receipt of it can commit, and this node has applied all that have:
 //!    - It has applied an entry of a later term, since the terms of a log only rise.
@@ -26,16 +26,17 @@ use crate::server::table::Receipt;
 #[derive(Debug)]
 pub(super) struct Outcomes {
     sessions: Mutex<HashMap<u64, Arc<Mutex<Logged>>>>,
-    /// It begins at random, so no other node or run has the same numbers.
+    /// It begins at a random value, so no other node or run has the same numbers.
     next_session: AtomicU64,
-    /// The term of the last entry that was applied. Its receivers are also told of each last receipt.
+    /// The Raft term of the last entry that was applied. Its receivers are also notified of each
+    /// last receipt.
     pub(super) term: watch::Sender<u64>,
 }
 
-/// What the log has said of a session.
+/// The state of a session in the log.
 #[derive(Debug, Default)]
 struct Logged {
-    /// The frames that have come through the pipe. Their receipts are not kept.
+    /// The number of frames that have come through the pipe. Their receipts are not kept.
     received: u64,
     receipts: Vec<(Range<u64>, BytesMut)>,
     has_last: bool,
@@ -51,7 +52,7 @@ impl Outcomes {
         }
     }
 
-    /// Begins a session with the leader of that term.
+    /// Begins a session with the leader of that Raft term.
     pub(super) fn expect(self: &Arc<Self>, term: u64) -> Session {
         let number = self.next_session.fetch_add(1, Ordering::Relaxed);
         let logged = Arc::default();
@@ -69,7 +70,7 @@ impl Outcomes {
         self.next_session.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Takes note of a committed entry.
+    /// Records the receipts of a committed entry.
     pub(super) fn apply(&self, term: u64, batch: &[u8]) {
         let (sessions, mut has_last) = (self.sessions.lock(), false);
         let batch = if sessions.is_empty() { &[] } else { batch };
@@ -90,7 +91,7 @@ impl Outcomes {
             .send_if_modified(|applied| std::mem::replace(applied, term) != term || has_last);
     }
 
-    /// Takes note of a snapshot that ends in that term.
+    /// Records that a snapshot has skipped entries, up to one of that Raft term.
     pub(super) fn skip_to(&self, term: u64) {
         for logged in self.sessions.lock().values() {
             logged.lock().has_gap = true;
@@ -108,14 +109,15 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// That many frames have come through the pipe.
+    /// Records that `received` frames have come through the pipe.
     pub(super) fn note_received(&self, received: u64) {
         let mut logged = self.logged.lock();
         logged.received = received;
         logged.receipts.retain(|(numbers, _)| numbers.end > received);
     }
 
-    /// Comes before a request, if all earlier ones are answered. No earlier snapshot can have skipped its receipt.
+    /// Call it before a request, if all earlier ones are answered. No earlier snapshot can have
+    /// skipped its receipt.
     pub(super) fn begin_anew(&self) {
         self.logged.lock().has_gap = false;
     }
@@ -126,7 +128,8 @@ impl Session {
         let _ = term.wait_for(is_settled).await;
     }
 
-    /// Of a session that is settled: the receipts of the frames that are missing, in order. `None` if some may be lost.
+    /// The receipts of the missing frames of a settled session, in order. `None` if some may be
+    /// lost.
     pub(super) fn receipts(&self) -> Option<Vec<(Range<u64>, BytesMut)>> {
         let mut logged = self.logged.lock();
         (!logged.has_gap).then(|| std::mem::take(&mut logged.receipts))

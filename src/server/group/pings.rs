@@ -24,18 +24,18 @@ use super::wire::{Stream, decode, encode, receive_bytes, send};
 use crate::server::keyspace::{Query, Space};
 use crate::server::stats::Task;
 
-/// After a refused connection, which is cheap, and after any other failure.
+/// The pauses after a refused connection, which is cheap, and after any other failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Each has the time of the ping, by its sender's clock.
+/// A control message. Each has the time of the ping, by its sender's clock.
 #[derive(Serialize, Deserialize)]
 enum Note {
     Ping(Duration),
     Pong(Duration, Report),
 }
 
-/// Follows the members. Never returns.
+/// Keeps a connection to each present member. Never returns.
 pub(super) async fn keep_in_touch(group: Arc<Group>) {
     let (mut tasks, mut members) = (
         JoinSet::new(),
@@ -56,7 +56,7 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
             };
             members.entry(node).or_insert_with(start).1 = Instant::now();
         }
-        // A leader that was removed still has replies.
+        // A leader that was removed may still have replies to send.
         for (_, (task, _)) in members.extract_if(|_, (_, seen)| seen.elapsed() > group.timing.failover()) {
             task.abort();
         }
@@ -145,14 +145,15 @@ pub(super) async fn carry(
                     Some(report),
                 );
             }
-            // A later version may have more notes.
+            // A later version may have more control messages.
             Ok(Note::Pong(..)) | Err(_) => {}
         },
     };
     let ping = async {
         loop {
             tell(Note::Ping(start.elapsed()));
-            // The other side only shows that it is there, while pings wait behind large requests.
+            // The accepting side pings only as a heartbeat, since its pongs may be delayed by large
+            // requests.
             sleep(group.timing.ping() * if has_dialed { 1 } else { 3 }).await;
         }
     };
@@ -162,7 +163,7 @@ pub(super) async fn carry(
     }
 }
 
-/// For a node without pipes. It answers this call in any state.
+/// Pings a node without pipes, by a call that it answers in any state.
 async fn ping_by_calls(group: &Group, node: u64, mut stream: Stream) -> io::Error {
     let call = Call::Subscribers(Query::Named(Space::Channels, vec![]));
     loop {

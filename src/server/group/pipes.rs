@@ -3,11 +3,12 @@
 //! A packet is its kind (1 byte), a pipe's number (8), a length (4), and that many bytes. A side may send a [`WINDOW`] of bytes
 //! that the other has not read yet. So a slow reader holds up its own pipe only, and takes bounded memory.
 //!
-//! The connection is read on Raft's thread, which also writes the notes: a script must not silence it. The bytes of pipes are
-//! written by a task beside their clients, after those have had their turns. So many of them share a system call.
+//! The connection is read on Raft's thread, which also writes the control messages: a script must
+//! not delay them. The bytes of pipes are written by a task on the clients' runtime, after the
+//! ready clients have run. So many of them share a system call.
 //!
 //! One mutex guards all state, and wakers are woken after it. A pipe is *open* until either side closes it or the connection
-//! ends. Then its reader gets what has arrived, and the end. `is_open` is cleared before the other side can learn of that.
+//! ends. Then its reader gets the bytes that have arrived, and then the end of the stream. `is_open` is cleared before the other side can learn of that.
 
 use std::collections::HashMap;
 use std::io;
@@ -37,10 +38,10 @@ const DATA: u8 = 2;
 /// The number of bytes (4) that were read, and so may be sent again.
 const CREDIT: u8 = 3;
 const CLOSE: u8 = 4;
-/// A message that belongs to no pipe.
+/// A control message, which belongs to no pipe.
 const NOTE: u8 = 5;
 
-/// What the other side has sent, apart from the bytes of pipes.
+/// A packet of the other side that is not data of a pipe.
 pub(super) enum Event {
     Opened(Pipe, BytesMut),
     Note(BytesMut),
@@ -50,7 +51,7 @@ pub(super) enum Event {
 #[derive(Debug, Default)]
 pub(super) struct Pipes {
     state: Mutex<State>,
-    /// For the two tasks that write.
+    /// Each wakes one of the two tasks that write.
     has_note: Notify,
     has_data: Notify,
 }
@@ -59,7 +60,7 @@ pub(super) struct Pipes {
 struct State {
     ends: HashMap<u64, End>,
     output: Vec<u8>,
-    /// The pipes that wait for room in `output`.
+    /// The pipes that wait until `output` has capacity.
     blocked: Vec<u64>,
     is_closed: bool,
     /// `has_data` was notified since `output` was last taken.
@@ -237,7 +238,7 @@ impl Pipes {
 
     /// Takes the complete packets off the input.
     fn receive(self: &Arc<Self>, input: &mut BytesMut) -> io::Result<Vec<Event>> {
-        // Before the lock: the drop of a pipe takes it.
+        // Declared before the guard, so dropped after it: the drop of a pipe takes the lock.
         let (mut events, mut wakers) = (vec![], vec![]);
         let mut state = self.state.lock();
         let is_valid = loop {

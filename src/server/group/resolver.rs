@@ -40,7 +40,7 @@ impl Resolver {
         }
     }
 
-    /// On a thread of its own: a runtime would wait for it at its shutdown.
+    /// Resolves on a thread of its own: a runtime would wait for a blocking task at its shutdown.
     async fn look_up(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         let (names, (sender, answer)) = (self.clone(), oneshot::channel());
         let name = address.to_owned();

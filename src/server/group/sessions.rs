@@ -21,7 +21,7 @@ pub(super) const NOT_SERVING: &str =
 /// Why a pipe is opened.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Opening {
-    /// The term whose leader it is for.
+    /// The Raft term of the leader that it is for.
     pub(super) term: u64,
     pub(super) task: Task,
 }
@@ -68,7 +68,8 @@ impl Opened {
     }
 }
 
-/// The writer of the keyspace of that term, or of any. It waits while this node begins to serve, or hands over.
+/// The writer ID of the keyspace of that Raft term, or of any. It waits while this node begins to
+/// serve, or hands over.
 pub(super) async fn wait_until_serving(group: &Group, term: Option<u64>) -> Option<u64> {
     let (mut leader, mut serving) = (group.leader.subscribe(), group.serving.subscribe());
     let decided = async {

@@ -47,7 +47,7 @@ pub(super) const SAMPLE_SECRET: &str = "16 or more random characters";
 pub(super) const PUBLIC_SECRET: &str =
     "the secret is the manual's sample, which is public: `openssl rand -hex 16` makes one";
 
-/// A follower supports no candidate for the longest election timeout after a heartbeat. That ends before any node stands.
+/// A follower votes for no candidate for the longest election timeout after a heartbeat. That ends before any node stands.
 fn raft_config(name: &str, timing: &Timing) -> openraft::Config {
     let heartbeat = timing.heartbeat().as_millis() as u64;
     openraft::Config {
@@ -66,7 +66,8 @@ fn raft_config(name: &str, timing: &Timing) -> openraft::Config {
         enable_leader_restore: Some(false),
         // `elections.rs` has the timer.
         enable_elect: false,
-        // The leader refills a follower that was restored from an old copy. That has no vote meanwhile.
+        // The leader refills a follower that was restored from an old copy. That follower does not
+        // vote meanwhile.
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     }
@@ -180,8 +181,9 @@ pub(crate) async fn open(
     Ok((Arc::clone(&group), run(group, thread, lifecycle)))
 }
 
-/// Returns the node's number, which a new node draws, and the last entry. A single server's log becomes that of a group of
-/// one: with more founders, those without its entries could be a majority.
+/// Returns the node's ID, which is random for a new node, and the last entry. A single server's log
+/// becomes that of a group of one: with more founders, those without its entries could be a
+/// majority.
 async fn identify(
     options: &GroupConfig,
     log: &Log,
@@ -191,7 +193,7 @@ async fn identify(
     let is_public = options.secrets.iter().any(|secret| secret == SAMPLE_SECRET);
     match log.state().group {
         Some(group) if group.name == options.name => {
-            // A group that runs with it has to start, to get another one.
+            // A group that already uses the sample secret must be able to start, to rotate it.
             if is_public {
                 tracing::warn!("{PUBLIC_SECRET}. The manual says how to rotate it");
             }

@@ -26,7 +26,7 @@ pub(super) struct Store {
 
 #[derive(Debug, Default)]
 struct Cache {
-    /// They end with the last entry.
+    /// The latest entries of the log, up to the last one.
     entries: VecDeque<Entry>,
     size: usize,
     last: Option<Position>,
@@ -144,7 +144,8 @@ impl RaftLogStorage<Types> for Store {
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
         let (vote, before) = (to_vote(vote), self.log.state().vote);
         let saved = self.log.update(|state| state.vote = Some(vote));
-        // That the candidate has won binds this node to nothing more, and is synced before the winner's entries.
+        // The same vote, now committed: it adds no promise, and is synced before the winner's
+        // entries.
         if before.is_some_and(|before| (before.term, before.node) == (vote.term, vote.node)) {
             return Ok(());
         }

@@ -13,7 +13,8 @@ use super::node::Group;
 use super::wire::decode;
 use crate::server::keyspace::{Counts, Query};
 
-/// After a node has failed to answer, `PUBLISH` does not wait for its count for this time. It still gets the messages.
+/// How long `PUBLISH` skips the count of a node that has failed to answer. That node still gets the
+/// messages.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// A node that does not answer counts as one without subscribers.

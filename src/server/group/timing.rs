@@ -15,7 +15,7 @@ const SLOWEST_SYNC: Duration = Duration::from_secs(5);
 /// A limit that is being waited for is computed again at this interval.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Those of the slowest node that is online.
+/// The delays of the slowest node that is online.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Delays {
     pub(super) round_trip: Duration,
@@ -28,7 +28,7 @@ pub(super) struct Timing {
     log: Arc<Log>,
     /// `None` until a node has answered a ping.
     measured: Mutex<Option<Delays>>,
-    /// The time that the last TCP handshake took. It stands in until then.
+    /// The time that the last TCP handshake took. It is the round trip until a ping is answered.
     handshake: Mutex<Duration>,
 }
 
@@ -50,7 +50,7 @@ impl Timing {
         *self.handshake.lock() = time;
     }
 
-    /// With this node's own disk.
+    /// The delays of the peers, and of this node's own disk.
     pub(super) fn delays(&self) -> Delays {
         let peers = self.measured.lock().unwrap_or_else(|| Delays {
             round_trip: *self.handshake.lock(),
@@ -72,7 +72,8 @@ impl Timing {
         self.options.election / 9
     }
 
-    /// Between two pings. They bring the leader's readiness, so a long election timeout does not slow them down.
+    /// The interval of pings. They carry the leader's readiness, so a long election timeout does
+    /// not slow them down.
     pub(super) fn ping(&self) -> Duration {
         (2 * self.heartbeat()).min(Duration::from_millis(200))
     }
@@ -87,22 +88,24 @@ impl Timing {
         self.options.election.max(self.of(3, 0))
     }
 
-    /// The silence after which another node counts as offline, and a leader as none.
+    /// The silence after which another node counts as offline, and a leader as lost.
     pub(super) fn contact(&self) -> Duration {
         20 * self.heartbeat() + self.of(2, 0)
     }
 
-    /// For a connection with its handshakes. A node in no group stores the founder meanwhile.
+    /// The timeout of a connection with its handshakes. A node in no group stores the founder
+    /// meanwhile.
     pub(super) fn connect(&self) -> Duration {
         self.contact().max(Duration::from_secs(2)) + self.of(2, 3)
     }
 
-    /// For the answer to a call that needs no disk.
+    /// The timeout of a call that needs no disk.
     pub(super) fn answer(&self) -> Duration {
         10 * self.heartbeat() + self.of(3, 0)
     }
 
-    /// For each step of a hand-over: the last batches, the election, and the first entry of the successor.
+    /// The timeout of each step of a hand-over: the last batches, the election, and the first entry
+    /// of the successor.
     pub(super) fn hand_over(&self) -> Duration {
         10 * self.heartbeat() + self.of(3, 4)
     }
@@ -112,12 +115,13 @@ impl Timing {
         self.options.leader + self.of(8, 8)
     }
 
-    /// The same, and enough for two elections. Clients are not disconnected earlier.
+    /// As [`leader`](Self::leader), but long enough for two elections. Clients are not disconnected
+    /// earlier.
     pub(super) fn failover(&self) -> Duration {
         self.options.leader.max(3 * self.options.election) + self.of(8, 8)
     }
 
-    /// For another node to store that many bytes, at half a megabit a second.
+    /// The time for another node to store `size` bytes, at half a megabit a second.
     pub(super) fn commit(&self, size: usize) -> Duration {
         self.options.commit + self.of(4, 4) + Duration::from_micros(16 * size as u64)
     }

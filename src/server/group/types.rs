@@ -16,11 +16,11 @@ openraft::declare_raft_types!(
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
 );
 
-/// An empty one has no effect, not even that of a header.
+/// An empty batch has no effect, and no header.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Batch(pub(super) Bytes);
 
-/// Without the bytes: the value of a lock must not get into a log of messages.
+/// Omits the bytes: the value of a lock must not get into log messages.
 impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a batch of {} bytes", self.0.len())

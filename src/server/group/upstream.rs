@@ -11,10 +11,11 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use super::outcomes::Session;
 use crate::server::frames::{Frame, frame_size};
 
-/// A line with this word and a number of milliseconds has no reply. The next command has waited so long already.
+/// A line with this word and a number of milliseconds says how long the next command has waited
+/// already. It has no reply.
 pub(crate) const WAITED: &str = "WAITED";
-/// In a pipe, such a line comes before each request. It has the number of frames that have arrived, and then 1 or 0 for
-/// `is_operator` and `needs_operator`.
+/// In a pipe, a line with this word comes before each request. It has the number of frames that
+/// have arrived, and then 1 or 0 for `is_operator` and `needs_operator`.
 pub(crate) const NEXT: &str = "NEXT";
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -42,11 +43,11 @@ pub(crate) struct Request {
     pub(crate) is_operator: bool,
     pub(crate) needs_operator: bool,
     pub(crate) watching: Watching,
-    /// For a command that may wait for another client: since when it does.
+    /// For a command that may wait for another client: when the wait began.
     pub(crate) waits_since: Option<Instant>,
     /// False for a change of the members or the leader, whose effects are in no batch.
     pub(crate) has_receipt: bool,
-    /// It has none, and its answer was lost. So it is not sent again.
+    /// The request has no receipt, and its answer was lost. So it is not sent again.
     pub(crate) is_in_doubt: bool,
 }
 
@@ -130,7 +131,8 @@ impl<'s> Upstream<'s> {
                 Some(frames @ 2..) if !frame.reply.is_empty() => *frames -= 1,
                 Some(_) if !frame.reply.is_empty() => {
                     self.frames.pop_front();
-                    // A transaction may have changed them. No request is sent behind one.
+                    // A transaction may have changed the database or the protocol. No request is
+                    // pipelined behind one.
                     if self.frames.is_empty() {
                         (self.db, self.is_resp3) = (frame.db, frame.is_resp3);
                     }

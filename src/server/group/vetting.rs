@@ -1,4 +1,5 @@
-//! Asks the other nodes what they remember of this one, and decides whether it stands for election.
+//! Asks the other nodes for this one's stored progress, and decides whether it may stand for
+//! election.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

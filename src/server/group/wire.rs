@@ -4,7 +4,7 @@
 //! answer is a [`Description`] or the reason for a refusal.
 //!
 //! A message may end with an *appendix*, which earlier versions neither send nor read. That of a `Hello` and of its answer is
-//! an [`Introduction`]. That of a heartbeat and of its answer is what the node [remembers](Memory::gossip).
+//! an [`Introduction`]. That of a heartbeat and of its answer is the node's [gossip](History::gossip).
 
 use std::io;
 use std::net::IpAddr;
@@ -71,7 +71,7 @@ impl Settings {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Purpose {
-    /// Only for the answer.
+    /// The caller only wants the [`Description`].
     Describe,
     /// [Calls](super::call::Call) for that node, or the pipes that the introduction asks for.
     Raft(u64),
@@ -159,7 +159,7 @@ pub(super) struct Dialer {
     pub(super) memory: Arc<Memory>,
     pub(super) timing: Arc<Timing>,
     pub(super) resolver: Resolver,
-    /// Tells this process from one with a copy of its directory.
+    /// A random ID, which distinguishes this process from one with a copy of its directory.
     pub(super) process: u64,
 }
 
@@ -187,7 +187,7 @@ impl Dialer {
         Ok((stream, peer))
     }
 
-    /// Also returns the node's version. If it tells none, it has no pipes, and the connection takes calls.
+    /// Also returns the node's version. If it sends none, it has no pipes, and the connection takes calls.
     pub(super) async fn connect_pipes(
         &self,
         address: &str,
@@ -249,7 +249,7 @@ fn ticket_name(address: &str) -> ServerName<'static> {
     IpAddr::from(crc32fast::hash(address.as_bytes()).to_le_bytes()).into()
 }
 
-/// Says what an error of TLS means between nodes.
+/// Rewords a TLS error for a connection between nodes.
 pub(super) fn explain(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::InvalidData => io::Error::other(format!(
