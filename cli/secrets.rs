@@ -19,7 +19,7 @@ const FLAGS: [&str; 9] = [
     "--user",
 ];
 
-/// The same error about these arguments, without what may be a password.
+/// The same error about these arguments, without any text that may be a password.
 pub(crate) fn redact_error(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
     let kind = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,

@@ -85,7 +85,7 @@ fn exit_as_invalid(text: &str) -> ! {
 }
 
 fn start_log(form: Log) {
-    // The server reports what matters of Raft. `openraft` itself logs each heartbeat that fails.
+    // The server reports the important events of Raft. `openraft` itself logs each heartbeat that fails.
     let filter = Targets::new()
         .with_default(LevelFilter::INFO)
         .with_target("openraft", LevelFilter::OFF);

@@ -88,7 +88,7 @@ impl Client {
 
     /// Like [`call`](Self::call), for a request that may wait in the server.
     ///
-    /// It has no timeout, since a repeated request would lose its place in the queue. Heartbeats on other connections
+    /// It has no timeout, since a repeated request would lose its position in the queue. Heartbeats on other connections
     /// detect a node that hangs.
     pub(super) async fn call_waiting(&mut self, request: &[&[u8]]) -> Result<Frame, Failure> {
         let reply = self.follow_redirects(request, true).await;

@@ -6,7 +6,7 @@
 //! schedule.rs     when to renew, and when to stop the command
 //! lock.rs         acquire, renew and release
 //! supervisor.rs   from the wait for the lock to the exit code
-//! event.rs        what the system tells the supervisor
+//! event.rs        the events that the supervisor waits for
 //! tree.rs         the processes that the command has started
 //! report.rs       exit codes and messages
 //! unix/           the front process, signals and the start of the command

@@ -149,7 +149,7 @@ impl Server {
 struct Supervisor {
     node: Arc<Node>,
     listeners: Listeners,
-    /// Each of these ends at `shutdown`.
+    /// Each of these tasks ends at `shutdown`.
     background: JoinSet<()>,
     shutdown: watch::Sender<bool>,
     storage: JoinHandle<Result<(), ServerError>>,
@@ -174,7 +174,7 @@ impl Supervisor {
             () = handed_over => None,
         };
         drop(self.listeners);
-        // Subscribers hear of the successor before they are disconnected.
+        // Notify the subscribers of the successor before they are disconnected.
         announcer.announce();
         drop(announcer);
 

@@ -1,14 +1,13 @@
 //! A table that is being served: the rules of grants, the waiters, and the effects that have yet to commit.
 //!
 //! A command runs under one mutex ([`Shards`]), changes the table at once, and appends its effects to the open batch. It
-//! never waits for the disk, so it is judged at its arrival. Its reply is held back by a [`Ticket`] until all that it has
+//! never waits for the disk, so its result depends on its time of arrival. Its reply is held back by a [`Ticket`] until all that it has
 //! seen has committed. That holds for reads and refusals too.
 //!
-//! | a keyspace | commands | its tickets |
-//! |---|---|---|
-//! | is open | run | wait for their batches |
-//! | is closed | are refused, redirected or forwarded | wait for their batches |
-//! | has ended | the same | are lost unless they have committed: their clients are disconnected |
+//! - An *open* keyspace runs commands. Its tickets wait for their batches.
+//! - A *closed* one refuses, redirects or forwards commands. Its tickets still wait.
+//! - One that has *ended* does the same with commands. Its uncommitted tickets are lost, and their
+//!   clients are disconnected.
 //!
 //! A keyspace is never opened again. If it ends with effects that have not committed, its table is dropped too, and the
 //! next one is read from the log.

@@ -25,7 +25,7 @@ pub(super) fn spare_descriptors() -> u64 {
     })
 }
 
-/// Half of the memory of the machine or the container, so that buffers and recovery have room. Of a limit of the address
+/// Half of the memory of the machine or the container, which leaves the rest to buffers and recovery. Of a limit of the address
 /// space it is a quarter, since threads reserve much of that.
 pub(super) fn default_memory() -> usize {
     let number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();

@@ -1,16 +1,14 @@
 //! The write-ahead log of a data directory. A single server and a node of a group have the same files:
 //!
-//! | file | content |
-//! |---|---|
-//! | `log/entries.db`, `log/entries.db-wal` | the entries and the [`State`], in `SQLite`; each has a checksum of its own |
-//! | `log/synced` | how far the log was synced, so that a lost end is not taken for a torn one |
-//! | `log/reserve` | room for renewals, releases and a rewrite on a full disk |
-//! | `log/origin` | tells whether the files are copies |
-//! | `log/peers` | in a group: how far the other nodes have come |
-//! | `tokens` | a line that keeps earlier versions from taking the directory for a new one |
+//! - `log/entries.db`, `log/entries.db-wal`: the entries and the [`State`], in `SQLite`, each with
+//!   a checksum of its own
+//! - `log/synced`: how far the log was synced, so that a lost end is not taken for a torn one
+//! - `log/reserve`: space for renewals, releases and a rewrite on a full disk
+//! - `log/origin`: shows whether the files are copies
+//! - `log/peers`: in a group, the progress of the other nodes
+//! - `tokens`: a line that keeps earlier versions from taking the directory for a new one
 //!
-//! `SQLite` overwrites its own log in place. A sync of that is faster than one of a file that grows, which is what the log
-//! crates `raft-log` and `raft-engine` do. It also runs on Windows, and goes on after a full disk.
+//! `SQLite` overwrites its own log in place. A sync of that is faster than one of a file that grows, as those of the crates `raft-log` and `raft-engine` do. It also runs on Windows, and goes on after a full disk.
 
 mod database;
 mod directory;

@@ -46,7 +46,7 @@ struct Script {
     /// Without the shebang.
     body: Box<[u8]>,
     flags: Flags,
-    /// Its bytes with those of one compilation.
+    /// The bytes of its source and of one compiled copy.
     size: usize,
     last_use: u64,
 }

@@ -76,7 +76,7 @@ impl Node {
             limit => limit,
         };
         let router = Router::new(placement, &config.token_suffix);
-        // The scripts of a cluster's node delay the renewal of its term, and the other nodes would take over.
+        // The scripts of a cluster's node delay the renewal of its authority lease, and the other nodes would take over.
         let max_extension = if router.is_cluster() { 5 } else { 25 };
         Self {
             router,
@@ -124,7 +124,7 @@ impl Node {
         census
     }
 
-    /// Why clients should not be sent here, if there is a reason. A server that refuses only new locks for lack of room is
+    /// Why clients should not be sent here, if there is a reason. A server that refuses only new locks for lack of memory or disk space is
     /// ready: its holders have to renew and release.
     pub(super) fn outage(&self, census: &Census) -> Option<String> {
         let refusal = census

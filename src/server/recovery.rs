@@ -60,7 +60,7 @@ fn check(
     Ok(found)
 }
 
-/// What is wrong with a directory.
+/// The faults of a directory.
 struct Damage {
     faults: Vec<String>,
     has_lost_locks: bool,
@@ -258,7 +258,7 @@ fn entries(table: &Table, first: u64) -> impl Iterator<Item = (u64, &Holders)> {
     stripes.flat_map(|(db, stripe)| stripe.iter().map(move |entry| (db, entry)))
 }
 
-/// Reads what can be read. If a part of the log is lost, any lock may have ended since, so all are blocked.
+/// Reads all intact entries. If a part of the log is lost, any lock may have ended since, so all are blocked.
 fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
     let mut table = Table::new(STRIPES);
     let found = check(directory, |_, entry| {

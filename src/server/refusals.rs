@@ -2,17 +2,17 @@
 //!
 //! A library may hide such an error from its application, as watchdogs do with a failed renewal. So the operator has to see it
 //! here. Each limit has its own throttle, so that a flood of one kind does not hide the first refusal of another.
-//! Each client that is dropped for its memory gets a line, since the operator needs its address.
+//! Each client that is dropped for its memory is logged, since the operator needs its address.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The shortest time between two lines about one limit.
+/// The shortest time between two log lines about one limit.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The limits, grouped by what an operator does about them.
+/// The limits, grouped by the operator's remedy.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Limit {
     /// The bytes of one argument.
@@ -64,7 +64,7 @@ struct Tally {
 }
 
 impl Tally {
-    /// Counts a refusal. Returns the new count if a line is due.
+    /// Counts a refusal. Returns the new count if a log line is due.
     fn add(&mut self, now: Instant) -> Option<u64> {
         self.count += 1;
         let is_due = self.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL);

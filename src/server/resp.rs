@@ -402,7 +402,7 @@ impl Replies {
         self.header(if self.is_resp3 { b'~' } else { b'*' }, length);
     }
 
-    /// The header of what a subscriber gets.
+    /// The header of a push message, for a subscriber.
     pub(super) fn push(&mut self, length: usize) {
         self.header(if self.is_resp3 { b'>' } else { b'*' }, length);
     }

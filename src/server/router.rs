@@ -1,4 +1,4 @@
-//! Finds the shard that has the keys of a command, and tells the kinds of servers apart.
+//! Finds the shard that has the keys of a command, and distinguishes the kinds of servers.
 
 use std::fmt::Debug;
 use std::sync::Arc;

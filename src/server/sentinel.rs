@@ -1,7 +1,7 @@
 //! A group as the clients of Redis Sentinel see it. The leader is the master, the other nodes are its replicas, and each
 //! node is a sentinel too.
 //!
-//! A node tells only what it knows itself, and announces changes to its own subscribers. No lock depends on that: a client
+//! A node reports only its own view, and announces changes to its own subscribers. No lock depends on that: a client
 //! that takes another node for the master has its commands forwarded.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use super::keyspace::{Shards, Tickets};
 use super::table::Message;
 use super::topology::{host_and_port, node_id};
 
-/// A new leader is announced at once. Other changes are looked for at this interval.
+/// A new leader is announced at once. Other changes are polled at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The members of a group, as one node sees them.
@@ -72,7 +72,7 @@ impl Roles {
         self.all_but(self.leader.as_ref())
     }
 
-    /// The same for each node but this one.
+    /// The address of each node but this one, and whether it is online.
     pub(super) fn sentinels(&self) -> impl Iterator<Item = (&str, bool)> {
         self.all_but(self.myself.as_ref())
     }
@@ -85,7 +85,7 @@ impl Roles {
 
 /// Publishes the events of Sentinel at this node. They are not logged, and so reach no other node.
 pub(super) struct Announcer {
-    /// A server without one announces nothing.
+    /// A server without a group announces nothing.
     group: Option<Arc<Group>>,
     shards: Arc<Shards>,
     /// The last roles that had a master.
@@ -114,7 +114,7 @@ impl Announcer {
         }
     }
 
-    /// Publishes what has changed since the last call.
+    /// Publishes the changes since the last call.
     pub(super) fn announce(&mut self) {
         let Some(group) = &self.group else { return };
         let (name, roles) = (&group.name, Roles::of(group));
@@ -178,7 +178,7 @@ impl Announcer {
     }
 }
 
-/// An address as events have it.
+/// An address in the form that events use: `HOST PORT`.
 fn words(address: &str) -> String {
     let (host, port) = host_and_port(address);
     format!("{host} {port}")

@@ -18,7 +18,7 @@ use super::table::{Header, STRIPES, Table};
 /// A log is not compacted for less garbage than this.
 pub(super) const SLACK: usize = 8 << 20;
 
-/// A server has no peer that could tell a move from a restore.
+/// A server has no peer that could distinguish a move from a restore.
 const COPIED: &str = "the data directory is a copy. If the original has run since it was copied, locks and tokens are granted \
                       twice: stop this server, and run tenure serve --repair with --tokens-above on an empty directory";
 
@@ -111,7 +111,7 @@ pub(super) async fn open(
     })
 }
 
-/// Tells the keyspace how much room the disk has, until the log ends.
+/// Passes the log's capacity on to the keyspace, until the log ends.
 async fn follow_room(log: &Log, shards: &Shards) {
     let mut room = log.room.clone();
     loop {

@@ -76,7 +76,7 @@ impl Counter {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Returns the value before.
+    /// Returns the previous value.
     pub(super) fn add(&self, count: u64) -> u64 {
         self.0.fetch_add(count, Ordering::Relaxed)
     }
@@ -85,7 +85,7 @@ impl Counter {
         self.0.fetch_sub(count, Ordering::Relaxed);
     }
 
-    /// Changes one part of a sum.
+    /// Replaces `part` of the sum by `new`.
     pub(super) fn update(&self, part: &mut usize, new: usize) {
         if *part != new {
             self.add((new as u64).wrapping_sub(std::mem::replace(part, new) as u64));

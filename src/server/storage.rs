@@ -97,7 +97,8 @@ pub(super) enum Backend {
 pub(super) type Work = Pin<Box<dyn Future<Output = Result<(), ServerError>> + Send>>;
 
 impl Backend {
-    /// The descriptors that a client takes. A node of a group has a second one to forward its commands.
+    /// The most descriptors that a client takes. A node of a group needs a second one to forward
+    /// its commands to a leader without pipes.
     pub(super) fn descriptors(&self) -> u64 {
         1 + u64::from(matches!(self, Self::Group(_)))
     }

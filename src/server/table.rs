@@ -1,4 +1,4 @@
-//! The locks as data: what a log's effects build. Nothing here reads a clock, waits, or decides a grant.
+//! The locks as data, built from the effects in a log. Nothing here reads a clock, waits, or decides a grant.
 //!
 //! A server that serves a table changes it and logs each change as an *effect*. Recovery and the followers of a group
 //! [apply](Table::apply) those effects, and get the same table.

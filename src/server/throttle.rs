@@ -46,7 +46,8 @@ impl Throttle {
         (end > now).then_some(end)
     }
 
-    /// Takes note of a client's scripts. If they were slow, it returns when the client may go on.
+    /// Records that a client's scripts have run from `start` until `now`. If they were slow,
+    /// returns when the client may go on.
     pub(super) fn charge(&self, start: Instant, now: Instant) -> Option<Instant> {
         let spent = Some(now - start).filter(|spent| *spent >= SLOW)?;
         let pause_end = (now + PAUSE - self.origin).as_micros() as u64;

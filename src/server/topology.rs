@@ -1,4 +1,4 @@
-//! Hash slots, and which nodes serve them: what the clients of a Redis Cluster ask for.
+//! Hash slots, and the nodes that serve them, for the clients of a Redis Cluster.
 
 /// The number of hash slots of a Redis Cluster.
 pub(super) const SLOTS: usize = 16_384;
@@ -11,11 +11,11 @@ pub(super) struct Member {
     pub(super) is_myself: bool,
     /// A node of a group that is not its leader.
     pub(super) is_replica: bool,
-    /// Cluster clients would wait for a connection to it.
+    /// Reported, since cluster clients would otherwise wait for a connection to the node.
     pub(super) is_offline: bool,
 }
 
-/// Which node serves which shards.
+/// The nodes, and the shards of each.
 #[derive(Debug)]
 pub(super) struct Topology {
     pub(super) members: Vec<Member>,

@@ -79,7 +79,7 @@ pub(super) fn reads_as_list(text: &str) -> bool {
     text.contains(',') && text.split(',').all(|part| part.contains(':'))
 }
 
-/// Refuses credentials that leave a doubt about which clients are served.
+/// Refuses credentials that leave it unclear which clients are served.
 pub(super) fn check(password: Option<&Password>, users: Option<&[User]>) -> Result<(), Error> {
     match (password, users) {
         (None, Some([])) => Err(Error::invalid(

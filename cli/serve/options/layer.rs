@@ -9,7 +9,7 @@ use super::declaration::Options;
 use super::error::Error;
 use crate::secrets::redact;
 
-/// The field of a secret and this ending are the field of the secret's file.
+/// The field of a secret's file has the name of the secret's field, with this suffix.
 pub(super) const FILE_SUFFIX: &str = "_file";
 
 /// Texts under the names of the fields of [`Options`]. Each has its origin: a flag, a variable or a line.

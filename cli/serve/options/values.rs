@@ -136,7 +136,7 @@ pub(super) fn local_address<'de, D: Deserializer<'de>, T: From<SocketAddr>, cons
 
 /// Whether the content of a file, such as a private key, stands in the place of its name.
 pub(super) fn is_content(text: &str) -> bool {
-    // The second is the first in Base64.
+    // The second prefix is `-----BEGIN` in Base64.
     text.contains("-----BEGIN") || text.starts_with("LS0tLS1CRUdJT") || text.trim().contains('\n')
 }
 

@@ -1,4 +1,4 @@
-//! What the operating system tells the supervisor.
+//! The events of the operating system that the supervisor waits for.
 
 use std::time::Duration;
 

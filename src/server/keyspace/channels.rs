@@ -1,12 +1,12 @@
 //! The subscribers of this node, and the messages that they have yet to be sent.
 //!
 //! A message goes into the [`Inbox`] of each subscriber, with the tickets of the command that has published it. So no
-//! subscriber hears of a release that a crash could still undo. A group logs its messages instead, and each node delivers
+//! subscriber is notified of a release that a crash could still undo. A group logs its messages instead, and each node delivers
 //! them when it applies their batch: a subscription does not depend on the leader.
 //!
 //! The mutex of the channels is taken after that of the shards, and before that of an inbox. A connection registers its
 //! waker before it reads `has_news` with `Acquire`. A sender stores `has_news` with `Release` before it wakes. So either
-//! the connection sees the news, or it is woken.
+//! the connection sees the message, or it is woken.
 //!
 //! A sender adds what it has allocated to `Stats::client_memory`, where a message counts once for all its subscribers. The
 //! connection takes that out again, and charges its own account with each message that it leaves in the inbox.
@@ -29,7 +29,7 @@ use crate::server::table::Message;
 /// A subscriber that is further behind is disconnected.
 const MAX_INBOX: usize = 32 << 20;
 
-/// The three kinds of subscriptions have names of their own.
+/// The three kinds of subscriptions have separate namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Space {
     Channels,
@@ -37,14 +37,14 @@ pub(crate) enum Space {
     ShardChannels,
 }
 
-/// A question about the subscribers of a node.
+/// A query about the subscribers of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
     /// The subscribers of each of these names.
     Named(Space, Vec<Vec<u8>>),
-    /// Those of each name that matches a pattern.
+    /// The subscribers of each name that matches a pattern.
     Matching(Space, Vec<u8>),
-    /// Those that get a message of this channel, also by their patterns.
+    /// The subscribers that get a message of this channel, also by their patterns.
     Receivers(Space, Vec<u8>),
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    /// The memory that it keeps alive, beside its place in a queue.
+    /// The memory that it keeps alive, beside its slot in a queue.
     fn size(&self) -> usize {
         self.message.size() + self.subscription().1.len()
     }
@@ -85,7 +85,7 @@ impl Space {
     }
 }
 
-/// What other tasks tell a connection.
+/// The messages and the close signal that other tasks send to a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     queue: Mutex<Queue>,
@@ -102,7 +102,7 @@ struct Queue {
     deliveries: VecDeque<Delivery>,
     /// The sum of their sizes.
     size: usize,
-    /// The bytes that senders have added to the statistics since the connection has last looked.
+    /// The bytes that senders have added to the statistics since the connection has last charged its account.
     unseen: usize,
 }
 
@@ -167,7 +167,7 @@ impl Inbox {
         self.close();
     }
 
-    /// Has the connection closed at once.
+    /// Closes the connection at once.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         self.waker.wake();
@@ -321,8 +321,9 @@ impl Channels {
     }
 }
 
-/// Each with the pattern by which it gets the channel, if any. The subscribers of a pattern that takes too long to match are
-/// disconnected, since they may miss the message.
+/// The inboxes that get a message of the channel, each with the pattern that has matched, if any.
+/// The subscribers of a pattern that takes too long to match are disconnected, since they may miss
+/// the message.
 fn receivers<'s>(
     spaces: &'s [Names; 3],
     space: Space,

@@ -1,4 +1,4 @@
-//! What commands do with hashes, sets, sorted sets and lists.
+//! The operations on hashes, sets, sorted sets and lists.
 //!
 //! An element gets a token when it appears, and keeps it while its value or score changes. So a holder of a reentrant lock
 //! or of a semaphore has one token from its grant to its release, however long the key lives.
@@ -32,7 +32,7 @@ impl End {
 }
 
 impl Keyspace {
-    /// The last element takes the name and its TTL with it.
+    /// Removing the last element also deletes the name and its TTL.
     fn remove_element(&mut self, db: Db, name: &[u8], token: u64) {
         if self.table.get(db, name).is_some_and(|entry| entry.count() == 1) {
             self.delete(db, name);
@@ -41,7 +41,8 @@ impl Keyspace {
         }
     }
 
-    /// A new score or count needs no room, since that is how holders renew and release.
+    /// A new score or count is accepted even at the limits of memory and disk, since that is how
+    /// holders renew and release.
     fn store(&mut self, db: Db, name: &[u8], elements: &[Element<'_>]) -> Result<usize, LockError> {
         self.admit_changes(size_of_records(name, elements))?;
         let entry = self.entry(db, name);
@@ -102,7 +103,7 @@ impl Keyspace {
         self.store(db, name, &items).map(drop)
     }
 
-    /// The source is a list, or is free.
+    /// The source must be a list, or not exist.
     pub(super) fn shift(
         &mut self,
         db: Db,
@@ -125,7 +126,7 @@ impl Keyspace {
         Ok(Some(item))
     }
 
-    /// The name is a list, or is free.
+    /// The name must be a list, or not exist.
     pub(super) fn pop(&mut self, db: Db, name: &[u8], end: End) -> Option<Vec<u8>> {
         let record = end.of(self.entry(db, name)?)?;
         let (item, token) = (record.member().to_vec(), record.token());
@@ -204,7 +205,7 @@ impl View<'_> {
         members.iter().filter_map(|member| remove(member)).count()
     }
 
-    /// Each token is that of another element.
+    /// The tokens must be those of distinct elements.
     pub(crate) fn remove_elements(&mut self, name: &[u8], tokens: &[u64]) {
         if self
             .entry(name)

@@ -1,4 +1,4 @@
-//! The work behind a keyspace: group commit, expiry and compaction.
+//! The background work of a keyspace: group commit, expiry and compaction.
 //!
 //! One batch at a time is in flight. The commands that run meanwhile make the next one.
 
@@ -18,10 +18,10 @@ const MAX_GATHERING: Duration = Duration::from_millis(1);
 
 /// Where the batches of a keyspace commit.
 pub(crate) trait Sink {
-    /// Returns when every later keyspace of this table will have the batch. After an error that is unknown.
+    /// Returns when every later keyspace of this table will have the batch. After an error, the outcome is unknown.
     fn commit(&mut self, batch: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Comes before a commit, with the bytes by which the log grows until it has been rewritten.
+    /// Called before a commit, with the bytes by which the log grows until it has been rewritten.
     fn keep_room(&mut self, _needed: usize) {}
 
     /// Succeeds only if no later keyspace of this table had been opened when it was called.

@@ -18,7 +18,7 @@ pub(crate) enum LockError {
     Held,
     /// A client may hold it by a grant that the log lacks.
     Recovering,
-    /// The list to which an item should move is none.
+    /// The destination of an item is not a list.
     WrongType,
     Memory,
     TooManyHolders,
@@ -32,7 +32,7 @@ pub(crate) enum LockError {
 }
 
 impl LockError {
-    /// Those that say nothing about the lock's holder.
+    /// The errors that say nothing about the lock's holder.
     pub(crate) const REFUSALS: [Self; 6] = [
         Self::Recovering,
         Self::Memory,
@@ -56,7 +56,7 @@ impl LockError {
         self
     }
 
-    /// The error reply. Its first word tells the client whether a retry can help.
+    /// The error reply. Its first word shows whether a retry can help.
     pub(crate) fn reply(self) -> &'static str {
         match self {
             Self::Held => "TRYAGAIN the lock is held",

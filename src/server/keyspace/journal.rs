@@ -12,8 +12,8 @@ use crate::server::table::{BatchWriter, Copied, Cursor, Header, Table};
 const REWRITE_STEP: usize = 64 << 10;
 /// The garbage that is worth a rewrite on a disk that is nearly full, beside an eighth of the rewrite's size.
 const LOW_SLACK: usize = 256 << 10;
-/// Commands wait while the open batch is larger; on a disk that is nearly full, than the second size. There a rewrite adds
-/// that many times as much.
+/// Commands wait while the open batch is larger than `BATCH`, or `LOW_BATCH` on a nearly full disk.
+/// On such a disk, a rewrite adds `LOW_PACE` times as much as clients do.
 const BATCH: usize = 1 << 20;
 const LOW_BATCH: usize = 128 << 10;
 const LOW_PACE: usize = 7;
@@ -38,16 +38,16 @@ pub(super) struct Journal {
     /// The last batch with effects that commands can have seen.
     changed: u64,
     committed: u64,
-    /// It rises with each change.
+    /// The number of changes so far.
     pub(super) changes: u64,
     /// The open batch has to be written, even if it has no effects.
     must_write: bool,
     must_confirm: bool,
     rewrite: Option<Cursor>,
-    /// What an earlier keyspace has done of that rewrite.
+    /// The records that an earlier keyspace has already logged for that rewrite.
     copied: Option<Copied>,
     commits: Arc<Commits>,
-    /// Tells the committer that the open batch is needed.
+    /// Wakes the committer when the open batch is needed.
     pub(super) work: Arc<Notify>,
 }
 
@@ -87,14 +87,14 @@ impl Journal {
         &mut self.batch
     }
 
-    /// Has the open batch written, for its header.
+    /// Makes the committer write the open batch, for its header.
     pub(super) fn write_soon(&mut self) {
         if !std::mem::replace(&mut self.must_write, true) {
             self.work.notify_one();
         }
     }
 
-    /// For a reply that depends on the present table.
+    /// The ticket for a reply that depends on the present table, if it has to wait.
     pub(super) fn ticket(&mut self) -> Option<Ticket> {
         if self.policy.confirms_reads {
             if !std::mem::replace(&mut self.must_confirm, true) {
@@ -123,7 +123,8 @@ impl Journal {
         self.batch.truncate(size);
     }
 
-    /// Whether the table is as the log gives it. Only the log tells how far a rewrite has come.
+    /// Whether the table equals the one that the log gives. Only the log records the progress of a
+    /// rewrite.
     pub(super) fn is_settled(&self) -> bool {
         self.changed <= self.committed && self.rewrite.is_none()
     }
@@ -138,7 +139,7 @@ impl Journal {
             }
     }
 
-    /// Closes the open batch, if it is needed. With a `room`, it begins or continues a rewrite.
+    /// Closes the open batch, if it is needed. With a `capacity`, it begins or continues a rewrite.
     pub(super) fn close(
         &mut self,
         table: &mut Table,
@@ -151,7 +152,7 @@ impl Journal {
                 self.rewrite = Some(Cursor::default());
             }
             if let Some(cursor) = &mut self.rewrite {
-                // What clients add meanwhile stays in the log. On a full disk, the next rewrite has to fit beside it.
+                // The effects that clients add meanwhile stay in the log. On a full disk, the next rewrite has to fit beside it.
                 let added = self.batch.size();
                 let ahead = if room == Room::Plenty {
                     0

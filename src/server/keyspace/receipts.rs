@@ -50,7 +50,7 @@ impl Receipts {
         self.frames.capacity()
     }
 
-    /// Takes note of the next reply.
+    /// Records the next reply.
     pub(crate) fn add(&mut self, frame: &[u8]) {
         self.end += 1;
         if self.frames.len() + frame.len() > MAX_RECEIPT {
@@ -70,7 +70,7 @@ impl Receipts {
         receipts
     }
 
-    /// The client's node has that many frames.
+    /// Drops the first `received` frames, which the client's node has.
     pub(crate) fn forget_before(&mut self, received: u64) {
         if received >= self.end {
             return self.forget_all();
@@ -82,7 +82,7 @@ impl Receipts {
         self.first = self.first.max(received);
     }
 
-    /// Also after they were logged.
+    /// Drops all frames: they have arrived, were logged, or are too large.
     pub(crate) fn forget_all(&mut self) {
         self.frames.clear();
         self.frames.shrink_to(256);

@@ -1,13 +1,14 @@
-//! What the log of a keyspace can take.
+//! Which changes the log of a keyspace can still store.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Room {
     Plenty,
-    /// New locks too, but the log is rewritten early: the disk was full a moment ago, or a minority of the disks is.
+    /// All changes, but the log is rewritten early: the disk was full a moment ago, or a minority
+    /// of the disks is.
     Tight,
     /// Renewals and releases, but no new locks. The log is rewritten early.
     Low,
-    /// The same, but a rewrite would not fit.
+    /// As `Low`, but a rewrite would not fit.
     Scarce,
     /// Nothing. All commands get this error.
     None(&'static str),

@@ -1,6 +1,7 @@
 //! All keyspaces of a server, behind the one mutex that makes commands and transactions atomic.
 //!
-//! A cluster node has a place for each shard. Any other server has one place. Nothing waits for I/O under the mutex.
+//! A cluster node has up to one keyspace for each shard. Any other server has one. Nothing waits
+//! for I/O under the mutex.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::sync::Arc;
@@ -109,7 +110,7 @@ pub(crate) struct Access<'s> {
     script: Cell<Option<Script>>,
 }
 
-/// The script that runs.
+/// The running script.
 #[derive(Clone, Copy)]
 struct Script {
     /// The number of messages before it.
@@ -192,7 +193,7 @@ impl Access<'_> {
         self.inspect().find_map(|keyspace| keyspace.refusal())
     }
 
-    /// Their numbers and writers.
+    /// The shard number and the writer ID of each keyspace that is served.
     pub(crate) fn served(&self) -> impl Iterator<Item = (usize, u64)> {
         (0..self.places.len())
             .filter_map(|number| Some((number, self.keyspace(number).ok()?.writer)))
@@ -207,7 +208,7 @@ impl Access<'_> {
             .filter(|keyspace| !keyspace.is_closed)
     }
 
-    /// Ends the command. Returns what its reply has to wait for, and whether the client's next command should wait too.
+    /// Ends the command. Returns the tickets of its reply, and whether the client's next command should wait too.
     pub(crate) fn finish(self) -> (Tickets, bool) {
         let (mut tickets, mut is_congested) = (Tickets::new(), false);
         for mut keyspace in self.used() {
@@ -225,7 +226,8 @@ impl Access<'_> {
 }
 
 impl Drop for Access<'_> {
-    /// After a panic in a script. Its savepoint must not stay, or a later undo would take back other clients' changes.
+    /// Undoes a script that has panicked. Its savepoint must not stay, or a later undo would take
+    /// back other clients' changes.
     fn drop(&mut self) {
         if self.script.get().is_some() {
             self.end_script(false);

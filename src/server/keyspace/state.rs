@@ -19,7 +19,7 @@ use crate::server::table::{
     millis_up,
 };
 
-/// While locks with a TTL are out, the time is committed this often, in milliseconds. Else a server that restarts again
+/// While locks with a TTL are held, the time is committed this often, in milliseconds. Else a server that restarts again
 /// and again would never let them end.
 const TICK: u64 = 1000;
 /// Unless a client waits, expired locks are dropped together at this interval. No command sees them meanwhile.
@@ -30,9 +30,9 @@ const SWEEP_STEP: usize = 500;
 const UNLOGGED_TOKENS: u64 = 1 << 24;
 /// The most by which one command raises the tokens, so that a mistake does not use them up.
 const MAX_RAISE: u64 = 1 << 48;
-/// Scripts that release or renew may exceed the memory limit by this part of it, since they often add a key.
+/// Scripts that release or renew may exceed the memory limit by one part in this many, since they often add a key.
 const RESERVE: usize = 16;
-/// The memory of a record beside its bytes, with its place in an index.
+/// The memory of a record beside its bytes, with its entry in an index.
 const RECORD_OVERHEAD: usize = 208;
 
 /// The most that a transaction, the records of one name, or the open batch at the start of a command may take. A batch is
@@ -81,7 +81,7 @@ pub(crate) struct Keyspace {
     pub(super) unblocked: Vec<QueueKey>,
     are_all_unblocked: bool,
     pub(super) watches: Watches,
-    /// While a script runs.
+    /// `Some` while a script runs.
     savepoint: Option<Savepoint>,
     pub(super) stats: Arc<Stats>,
     pub(crate) writer: u64,
@@ -92,7 +92,7 @@ pub(crate) struct Keyspace {
     pub(super) now: Duration,
     millis: u64,
     last_token: u64,
-    /// That of the last committed batch.
+    /// The last token of the last committed batch.
     committed_token: u64,
     /// The end of a cluster node's lease on this shard. Locks that end by then are not logged.
     horizon: Option<u64>,
@@ -101,10 +101,10 @@ pub(crate) struct Keyspace {
     max_memory: usize,
     /// This table's part of the sum in `stats`.
     memory: usize,
-    /// No record has an earlier deadline. The timer has to be woken if one gets it.
+    /// No record has an earlier deadline. The timer has to be woken if a record gets one.
     alarm: u64,
     pub(super) timer: Arc<Notify>,
-    /// The waiters have yet to be told that the recovery wait is over.
+    /// The waiters have yet to be served at the end of the recovery wait.
     was_recovering: bool,
 }
 
@@ -147,7 +147,7 @@ impl Keyspace {
         keyspace
     }
 
-    /// Returns the table, and whether it is as the log gives it. Replies that still wait for a commit are lost.
+    /// Returns the table, and whether it equals the one that the log gives. Replies that still wait for a commit are lost.
     pub(crate) fn end(mut self) -> (Table, bool) {
         let is_settled = self.journal.as_ref().is_none_or(Journal::is_settled);
         (
@@ -168,7 +168,7 @@ impl Keyspace {
         self.room
     }
 
-    /// An idle keyspace begins the rewrite that is due with this room.
+    /// Also wakes the committer of an idle keyspace, if a rewrite is due at this capacity.
     pub(super) fn set_room(&mut self, room: Room) {
         self.room = room;
         let journal = self.journal.as_ref();
@@ -198,7 +198,7 @@ impl Keyspace {
             .is_some_and(|journal| journal.is_congested(self.room))
     }
 
-    /// Refuses all later commands, and sends the waiters away. The effects so far still commit, with the present time.
+    /// Refuses all later commands, and drops the waiters. The effects so far still commit, with the present time.
     pub(crate) fn close(&mut self) {
         if std::mem::replace(&mut self.is_closed, true) {
             return;
@@ -264,7 +264,7 @@ impl Keyspace {
             .update(&mut self.memory, self.table.memory());
     }
 
-    /// Begins one, if there is none.
+    /// The savepoint of the running script. The first call begins it.
     pub(super) fn savepoint(&mut self) -> &mut Savepoint {
         self.savepoint
             .get_or_insert_with(|| Savepoint::new(self.journal.as_ref(), self.last_token))
@@ -332,7 +332,7 @@ impl Keyspace {
         self.stats.expired.add(1);
     }
 
-    /// Whether there is room for new records of that many bytes.
+    /// Fails unless the memory and the disk can take new records of `size` bytes.
     pub(super) fn admit(&mut self, size: usize) -> Result<(), LockError> {
         let others = (self.stats.memory.get() as usize).saturating_sub(self.memory);
         let excess = (others + self.table.memory() + size).saturating_sub(self.max_memory);
@@ -354,14 +354,15 @@ impl Keyspace {
         self.admit_tokens()
     }
 
-    /// Whether there are tokens for one command.
+    /// Fails unless enough tokens are left for one command.
     pub(super) fn admit_tokens(&self) -> Result<(), LockError> {
         (self.last_token < MAX_TOKEN - UNLOGGED_TOKENS)
             .then_some(())
             .ok_or(LockError::Tokens)
     }
 
-    /// Whether there is room for `count` records that join those of a name. One command may have to log all of them.
+    /// As `admit_many`, for records that are added to those of a name. One command may have to log
+    /// all records of a name.
     pub(super) fn admit_to(
         &mut self,
         db: Db,
@@ -379,12 +380,13 @@ impl Keyspace {
         self.admit_many(size, count)
     }
 
-    /// Whether there is room for `count` new records of that many bytes in all. Small ones take much more than their bytes.
+    /// As `admit`, for `count` new records of `size` bytes in all. Small ones take much more memory
+    /// than their bytes.
     pub(super) fn admit_many(&mut self, size: usize, count: usize) -> Result<(), LockError> {
         self.admit(size.saturating_add(count.saturating_sub(1) * RECORD_OVERHEAD))
     }
 
-    /// Whether one command may write that many bytes, also if they only replace others.
+    /// Fails unless one command may write `size` bytes, even if they only replace others.
     pub(super) fn admit_changes(&self, size: usize) -> Result<(), LockError> {
         if size > max_changes(self.max_memory) {
             return Err(LockError::TooLarge.report(&self.stats.refusals));
@@ -506,12 +508,12 @@ impl Keyspace {
         }
     }
 
-    /// It rises with each effect that is logged.
+    /// A counter that rises with each effect that is logged.
     pub(crate) fn changes(&self) -> u64 {
         self.journal.as_ref().map_or(0, |journal| journal.changes)
     }
 
-    /// Tells the watches and the waiters of a name about a change.
+    /// Notifies the watches and the waiters of a name of a change.
     pub(super) fn touch(&mut self, db: Db, name: &[u8]) {
         match &mut self.savepoint {
             Some(savepoint) => savepoint.touched.extend(self.watches.get(db, name)),
@@ -567,7 +569,8 @@ impl Keyspace {
         Some(self.table.get(SCRIPTS, sha)?.first().value())
     }
 
-    /// Keeps a script for later servers. Without room it does not: clients load a script again that is missing.
+    /// Stores a script for later servers, unless a limit is reached: clients load a missing script
+    /// again.
     pub(crate) fn store_script(&mut self, sha: &[u8], source: &[u8]) {
         if self.script(sha).is_none()
             && self.table.size(SCRIPTS) + source.len() <= max_batch(self.max_memory)
@@ -633,7 +636,7 @@ impl Keyspace {
 
     fn is_tick_due(&self) -> bool {
         let age = self.millis().saturating_sub(self.table.header.time);
-        // A cluster's store keeps every write for a while. So there a lock may grow by an eighth of its rest.
+        // A cluster's store keeps every write for a while. So the time is committed less often, and a failover may extend a lock by an eighth of its remaining TTL.
         let interval = match self.horizon {
             Some(horizon) => self
                 .table

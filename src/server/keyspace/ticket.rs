@@ -20,7 +20,7 @@ pub(super) struct Commits(Mutex<Progress>);
 struct Progress {
     committed: u64,
     has_ended: bool,
-    /// With the batch that each waits for.
+    /// Each with the number of the batch that it waits for.
     wakers: Vec<(u64, Waker)>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Ticket {
 }
 
 impl Clone for Ticket {
-    /// For another task.
+    /// The clone is for another task, so it registers its own waker.
     fn clone(&self) -> Self {
         Self::new(&self.commits, self.batch)
     }

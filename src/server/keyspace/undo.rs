@@ -28,12 +28,12 @@ pub(super) struct Savepoint {
     /// The bytes of all changes, and of those that add a record.
     pub(super) size: usize,
     pub(super) added: usize,
-    /// They are set only if the changes stay.
+    /// The watches of the changed names. They are set only if the changes stay.
     pub(super) touched: Vec<Watch>,
     pub(super) has_reserve: bool,
-    /// The refusal that the reserve has averted.
+    /// The error that the script would have got without the reserve.
     pub(super) overdraft: Option<LockError>,
-    /// Records up to this one are older than the script.
+    /// Records with tokens up to this one are older than the script.
     last_token: u64,
 }
 
@@ -51,7 +51,7 @@ impl Savepoint {
         }
     }
 
-    /// `size` is that of the change.
+    /// Records how to undo a change of `size` bytes.
     pub(super) fn add(&mut self, db: Db, undo: Undo, size: usize) {
         let size = size + size_of::<Undo>();
         self.size += size;

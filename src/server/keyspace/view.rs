@@ -1,4 +1,4 @@
-//! What commands do with names: the rules of grants, renewals and releases.
+//! The operations on names: the rules of grants, renewals and releases.
 
 use std::cell::RefMut;
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ impl Keyspace {
             && (self.entry(db | BLOCKED, name).is_some() || !self.recovery_wait().is_zero())
     }
 
-    /// Whether any name is.
+    /// Whether any name is blocked.
     pub(crate) fn has_blocked(&self) -> bool {
         self.table.has_blocked() || self.table.header.recovery_end > self.millis()
     }
@@ -35,7 +35,7 @@ impl Keyspace {
         !self.waiters.is_empty() && self.waiters.first(&(db, name.to_vec(), false)).is_some()
     }
 
-    /// Whether the holders of the name let in another one of that kind.
+    /// Fails unless the holders of the name are compatible with a new one of that kind.
     fn check_free(&mut self, db: Db, name: &[u8], kind: Kind) -> Result<(), LockError> {
         let fits = self
             .entry(db, name)
@@ -104,7 +104,7 @@ impl Keyspace {
         }
     }
 
-    /// Ends a wait whose channel is closed. The error says whether another client is in the way, or the recovery is. `None` if
+    /// Ends a wait whose channel is closed. The error says whether another client or the recovery has prevented the grant. `None` if
     /// the wait was one of an earlier keyspace.
     pub(crate) fn cancel(&mut self, wait: &mut Wait) -> Option<LockError> {
         if wait.writer != self.writer {
@@ -121,7 +121,7 @@ impl Keyspace {
         Some(cause)
     }
 
-    /// Passes the next entries of a database to `found`, about `count` of them. False if the walk is over.
+    /// Passes the next entries of a database to `found`, about `count` of them. False if the scan is over.
     pub(crate) fn scan<'k>(
         &'k self,
         cursor: &mut Cursor,
@@ -267,7 +267,7 @@ impl<'s> View<'s> {
         Ok(keyspace.insert(db, name, value, kind, deadline))
     }
 
-    /// Gives each name its value, or none of them. A client that writes the present value again keeps its token. Any
+    /// Sets the values of all these names, or of none. A client that writes the present value again keeps its token. Any
     /// other holder is revoked.
     pub(crate) fn replace(
         &mut self,
@@ -298,8 +298,8 @@ impl<'s> View<'s> {
         Ok(())
     }
 
-    /// The same for one name, which keeps its deadline. A counter that exists needs no room: it may be a semaphore that a
-    /// client releases.
+    /// As [`replace`](Self::replace) for one name, which keeps its deadline. An existing counter is
+    /// changed even at the limits of memory and disk: it may be a semaphore that a client releases.
     pub(crate) fn overwrite(&mut self, name: &[u8], value: &[u8]) -> Result<(), LockError> {
         let Some((deadline, size)) = self
             .entry(name)
@@ -384,8 +384,8 @@ impl<'s> View<'s> {
         true
     }
 
-    /// Renews the lock of the client with that value, if it has the first of the tokens. All later ones are above the
-    /// second.
+    /// Renews the lock of the client with that value, if it has `token`. All later tokens are above
+    /// `minimum`.
     pub(crate) fn raise(
         &mut self,
         name: &[u8],
@@ -434,7 +434,7 @@ impl<'s> View<'s> {
         self.keyspace.watches.watch(self.db, name)
     }
 
-    /// Tells the watches of the name about a write.
+    /// Notifies the watches of the name of a write.
     pub(crate) fn touch(&mut self, name: &[u8]) {
         self.keyspace.touch(self.db, name);
     }

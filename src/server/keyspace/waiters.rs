@@ -17,7 +17,7 @@ use super::ticket::Ticket;
 use crate::server::resp::Replies;
 use crate::server::table::{Db, Kind};
 
-/// What a client waits for.
+/// The lock or item that a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Want {
     Lock {
@@ -35,7 +35,7 @@ pub(crate) enum End {
     Right,
 }
 
-/// What a client has waited for.
+/// The result of a successful wait.
 #[derive(Clone, Debug)]
 pub(crate) enum Grant {
     Token(u64),
@@ -64,7 +64,7 @@ pub(crate) struct Served {
 #[derive(Debug)]
 pub(crate) struct Wait {
     pub(crate) served: oneshot::Receiver<Served>,
-    /// The keyspace, and the places in its queues.
+    /// The writer ID of the keyspace, and the positions in its queues.
     pub(super) writer: u64,
     pub(super) places: Vec<(QueueKey, u64)>,
     pub(super) sender: Weak<Mutex<Option<Recipient>>>,
@@ -94,7 +94,7 @@ impl Recipient {
         !self.served.is_closed() && self.remote.as_ref().is_none_or(|remote| remote.0.is_open())
     }
 
-    /// Those of a client of another node, with the reply for that grant.
+    /// For a client of another node: its receipts, with the reply for that grant.
     pub(super) fn receipts(&self, grant: &Grant) -> Option<Receipts> {
         let (receipts, db, is_resp3) = self.remote.as_deref()?;
         Some(receipts.with(*db, *is_resp3, |replies| grant.write(replies)))
@@ -130,7 +130,7 @@ impl Waiter {
 #[derive(Debug, Default)]
 struct Queue {
     waiters: BTreeMap<u64, Waiter>,
-    /// The places of those that wait for a lock.
+    /// The positions of the waiters for a lock, by their requests.
     places: HashMap<Want, u64>,
 }
 
@@ -157,7 +157,7 @@ impl Waiters {
         self.queues.keys()
     }
 
-    /// Returns the waiter's place.
+    /// Returns the waiter's position.
     pub(super) fn push(
         &mut self,
         key: QueueKey,
@@ -182,7 +182,7 @@ impl Waiters {
         place
     }
 
-    /// The first waiter that still has a client, and its place.
+    /// The first waiter that still has a client, and its position.
     pub(super) fn first(&mut self, key: &QueueKey) -> Option<(u64, Want)> {
         loop {
             let (&place, waiter) = self.queues.get_mut(key)?.waiters.iter_mut().next()?;
@@ -203,7 +203,7 @@ impl Waiters {
         Some(waiter)
     }
 
-    /// Removes the waiter at that place, if all its clients are gone.
+    /// Removes the waiter at that position, if all its clients are gone.
     pub(super) fn prune(&mut self, key: &QueueKey, place: u64) {
         let waiter = self
             .queues

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::server::table::Db;
 
-/// Is set by the next change of its name, or by the end of its keyspace.
+/// A flag that is set by the next change of its name, or by the end of its keyspace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Watch(Arc<AtomicBool>);
 

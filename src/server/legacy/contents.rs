@@ -1,4 +1,4 @@
-//! Reads the files, and checks that its files are whole and belong together. Changes nothing.
+//! Reads the files, and checks that they are intact and belong together. Changes nothing.
 
 use std::fs;
 use std::io;
@@ -31,7 +31,7 @@ pub(crate) struct Contents {
     pub(crate) damage: Vec<Damage>,
     /// The highest number that a journal has had.
     journal: u64,
-    /// Keeps out a running server of format 1, which does not lock the directory.
+    /// Locks out a running server of format 1, which does not lock the directory.
     reservation: Option<File>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Damage {
     pub(crate) text: String,
 }
 
-/// The knowledge that is lost with a file.
+/// The information that is lost with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lost {
     Tokens,
@@ -164,7 +164,7 @@ impl Contents {
         self.damage.push(Damage { lost, text });
     }
 
-    /// Notes that the file of tokens does not open.
+    /// Records that the file of tokens does not open.
     fn lose_tokens(&mut self, path: &Path) {
         if !self.has_lost(Lost::Tokens) {
             let file = path.join(TOKENS);

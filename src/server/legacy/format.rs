@@ -9,8 +9,7 @@
 //! | `longest` | a record of a [`Manifest`] | the longest TTL in decimal |
 //! | `endless-N` | a header, then frames of several changes | a frame for each [`Change`] |
 //!
-//! The header of a journal is a record of its synced length. Whatever is wrong within that length is damage, and
-//! whatever is wrong beyond it is a write that a crash has cut off.
+//! The header of a journal is a record of its synced length. An error within that length is damage, and one beyond it is a write that a crash has cut off.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -70,7 +69,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// With its format.
+    /// Also returns the number of its format.
     pub(crate) fn read(bytes: &[u8]) -> Option<(Self, u8)> {
         if let Some((journal, held)) = decode(bytes) {
             let locks = Locks {
@@ -90,7 +89,7 @@ impl Snapshot {
     }
 }
 
-/// What has happened since the snapshot.
+/// A summary of the changes since the snapshot.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// No lock that the snapshot lacks has a longer TTL, in milliseconds.

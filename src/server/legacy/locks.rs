@@ -1,10 +1,10 @@
 //! The locks of an old directory. An unconfirmed one becomes [blocked](BLOCKED).
 //!
-//! | a saved lock | after a graceful shutdown | after a crash | after a repair of the snapshot or a journal |
-//! |---|---|---|---|
-//! | with a TTL | held | unconfirmed: it may have passed on since the snapshot | unconfirmed |
-//! | without a TTL | held | held: the journal has every change | unconfirmed |
-//! | unconfirmed | unconfirmed | unconfirmed | unconfirmed |
+//! - A saved lock with a TTL stays held only after a graceful shutdown. After a crash it is
+//!   unconfirmed: it may have got another holder since the snapshot.
+//! - A lock without a TTL stays held after a crash too: the journal has every change.
+//! - After a repair of the snapshot or a journal, all locks are unconfirmed.
+//! - An unconfirmed lock stays unconfirmed.
 
 use std::collections::HashMap;
 use std::mem::{discriminant, take};
@@ -52,7 +52,7 @@ fn put(table: &mut Table, flag: Db, lock: &Saved) {
     table.put(Db::from(lock.db) | flag, record);
 }
 
-/// Applies the journal to the snapshot, and sorts the locks by the table above.
+/// Applies the journal to the snapshot, and sorts the locks by the rules above.
 fn recover(contents: &mut Contents) -> Locks {
     let is_intact = !contents.has_lost(Lost::Locks);
     let Locks { held, unconfirmed } = take(&mut contents.locks);

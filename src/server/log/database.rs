@@ -33,11 +33,13 @@ const TABLES: &str = "
 /// Only a group's node has it, and earlier versions ignore it.
 const RUNS_TABLE: &str = "CREATE TABLE IF NOT EXISTS runs (bytes BLOB NOT NULL); DELETE FROM runs";
 const PAGE: u64 = 4096;
-/// The kind of the error if a write has failed, and no sync. The transaction has had no effect.
+/// The kind of the error if a write has failed, as opposed to a sync. The transaction has had no
+/// effect.
 pub(super) const WRITE_FAILED: io::ErrorKind = io::ErrorKind::WriteZero;
 /// The sizes of the header of `SQLite`'s log, and of one frame.
 const WAL_LAYOUT: (i64, i64) = (32, 24 + 4096);
-/// One transaction deletes purged entries of this many bytes, or twice as many as it appends. In a hurry, that many times more.
+/// One transaction deletes purged entries of `DELETE_STEP` bytes, or twice as many as it appends.
+/// On a nearly full disk, it deletes `FULL_DISK_PACE` times as much.
 const DELETE_STEP: usize = 256 << 10;
 const HURRY: usize = 16;
 
@@ -63,20 +65,20 @@ pub(crate) struct Database {
     connection: Connection,
     folder: PathBuf,
     pub(crate) state: State,
-    /// As they were at the start.
+    /// The runs as they were at the start.
     pub(crate) runs: Runs,
     /// The position of the last entry, even if that is purged.
     pub(crate) last: Option<Position>,
     /// The entries before this index are deleted.
     deleted: u64,
-    /// The disk is nearly full, so the room of purged entries is needed.
+    /// The disk is nearly full, so the space of purged entries is needed.
     pub(super) is_in_a_hurry: bool,
     mark: Mark,
     mark_file: File,
     boot: [u8; 20],
 }
 
-/// What a start has found in a log.
+/// The result of checking a log at a start.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// `None` if there is damage.
@@ -86,7 +88,7 @@ pub(crate) struct Found {
     pub(crate) damage: Vec<String>,
 }
 
-/// `InvalidData` means damage, which needs a repair. No other failure does: it ends with its cause, outside the files.
+/// `InvalidData` means damage, which needs a repair. Any other failure has its cause outside the files, and ends with it.
 fn convert(folder: &Path) -> impl Fn(rusqlite::Error) -> io::Error {
     move |error| {
         let codes = error.sqlite_error().map(|error| (error.code, error.extended_code));
@@ -116,7 +118,7 @@ fn connect(folder: &Path, first: &str) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(folder.join(ENTRIES), flags)?;
     connection.busy_timeout(std::time::Duration::ZERO)?;
-    // Until the log has passed its checks, nothing may change: a checkpoint would delete what a repair needs.
+    // Until the log has passed its checks, nothing may change: a checkpoint would delete data that a repair needs.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.execute_batch(first)?;
     connection.execute_batch(SETTINGS)?;
@@ -469,7 +471,7 @@ impl Found {
         }
     }
 
-    /// Reports a value whose checksum is wrong. `SQLite` does not tell where a row is, so its bytes are searched.
+    /// Reports a value whose checksum is wrong. `SQLite` does not report where a row is, so its bytes are searched.
     fn locate(&mut self, folder: &Path, value: &[u8]) {
         let (file, start) = (folder.join(ENTRIES), &value[..value.len().min(256)]);
         let search = |bytes: Vec<u8>| bytes.windows(start.len().max(1)).position(|window| window == start);

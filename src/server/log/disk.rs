@@ -1,17 +1,20 @@
-//! Keeps room on the disk for the log, and gives back what the log does not need. Every call blocks.
+//! Keeps disk space for the log, and frees the space that the log does not need. Every call blocks.
 //!
-//! Releases add to the log, and only a rewrite shortens it. That needs room for a second copy of all locks. So new locks are
-//! granted only while the *spare* room, which is the reserve and the free pages of the database, has room for that and for
-//! [`MARGIN`] more.
+//! Releases add to the log, and only a rewrite shortens it. That needs space for a second copy of
+//! all locks. So new locks are granted only while the *spare* space, which is the reserve and the
+//! free pages of the database, is enough for that and for [`MARGIN`] more. The [`Capacity`] is:
 //!
-//! | the disk | then | [`Room`] |
-//! |---|---|---|
-//! | lets the reserve grow with the locks | | `Plenty` |
-//! | does not | a write that finds it full gets a part of the reserve. The log is rewritten early, and the file shrinks | `Low` |
-//! | has had room again for a short time only | the log is still rewritten early, and the file shrinks | `Tight` |
-//! | has too little spare room for a rewrite | none begins until enough locks have ended | `Scarce` |
-//! | is full, and the reserve is used up | the write is repeated until it succeeds | `None` |
-//! | fails in another way | the log ends, and so does the server: after a failed sync, what the disk has is unknown | |
+//! - `Plenty` while the reserve can grow with the locks.
+//! - `Low` when it can't. A write that finds the disk full gets a part of the reserve. The log is
+//!   rewritten early, and the file shrinks.
+//! - `Tight` for a short time after that. The log is still rewritten early, and the file shrinks.
+//! - `Scarce` if the spare space is too small for a rewrite. None begins until enough locks have
+//!   ended.
+//! - `None` if the disk is full, and the reserve is used up. The write is repeated until it
+//!   succeeds.
+//!
+//! Any other failure ends the log, and so the server: after a failed sync, the content of the disk
+//! is unknown.
 
 use std::io;
 use std::sync::Arc;
@@ -27,21 +30,23 @@ use super::reserve::Reserve;
 use crate::server::keyspace::Room;
 use crate::server::stats::{Stats, Task};
 
-/// For the commits that are under way when the disk fills, and for the growth of `SQLite`'s log.
+/// Space for the commits that are under way when the disk fills, and for the growth of `SQLite`'s
+/// log.
 const MARGIN: u64 = 4 << 20;
 /// The reserve grows by this much more than it has to, so that the next write does not make it too small again.
 const HEADROOM: u64 = 1 << 20;
 /// The reserve grows and the file shrinks by this much between two commits.
 const STEP: u64 = 2 << 20;
-/// The same without a reserve, since the pages that move need room in `SQLite`'s log.
+/// The step without a reserve, since the pages that move need space in `SQLite`'s log.
 const SMALL_STEP: u64 = 256 << 10;
 /// The least part of the reserve that a write gets: one page.
 const LEAST_PART: u64 = 4096;
-/// A file with plenty of room keeps this many more free pages. Each round of compaction uses them again.
+/// With plenty of disk space, the file keeps this many more bytes of free pages. Each round of
+/// compaction uses them again.
 const KEPT_FREE: u64 = 10 << 20;
 /// A checkpoint of this much delays one commit by a few milliseconds.
 const CHECKPOINT: u64 = 500 * 4096;
-/// With plenty of room, the sizes are read again after about this many bytes. A commit writes a few pages at least.
+/// With plenty of disk space, the sizes are read again after about this many bytes. A commit writes a few pages at least.
 const REVIEW_AFTER: u64 = 128 << 10;
 const COMMIT_COST: u64 = 3 * 4096;
 
@@ -53,13 +58,13 @@ const STEP_INTERVAL: Duration = Duration::from_millis(10);
 const TIGHT_FOR: Duration = Duration::from_secs(120);
 const FULL: Room = Room::None("MISCONF the disk is full, so nothing can be stored: make room");
 
-/// What the log's thread shares with its users.
+/// The state that the log's thread shares with its users.
 #[derive(Debug, Default)]
 pub(super) struct Gauges {
     pub(super) is_closing: AtomicBool,
     /// The bytes that the log takes until it has been rewritten.
     needed: AtomicU64,
-    /// A group's node knows that only once it has applied the log.
+    /// A group's node knows `needed` only once it has applied the log.
     is_needed_known: AtomicBool,
     spare: AtomicU64,
 }
@@ -70,7 +75,7 @@ impl Gauges {
         self.is_needed_known.store(true, Ordering::Relaxed);
     }
 
-    /// Whether an entry fits into both of `SQLite`'s files, and leaves room to delete others.
+    /// Whether an entry fits into both of `SQLite`'s files, and leaves space to delete others.
     pub(super) fn fits(&self, size: usize) -> bool {
         self.spare.load(Ordering::Relaxed) >= 2 * size as u64 + SMALL_STEP
     }
@@ -163,7 +168,7 @@ impl Disk {
     fn write(&mut self, writes: &[&Write]) -> io::Result<Option<io::Error>> {
         match self.database.write(writes) {
             Err(error) if self.is_full(&error) => {
-                // Then `SQLite`'s log begins again, and needs room for this transaction only. It ignores zeros at its end.
+                // Then `SQLite`'s log begins again, and needs space for this transaction only. It ignores zeros at its end.
                 self.with_reserve(|database| database.checkpoint())?;
                 let size = size_of_all(writes);
                 let _ = self.reserve.extend(
@@ -183,7 +188,7 @@ impl Disk {
     ) -> io::Result<Option<io::Error>> {
         let before = self.reserve.size();
         loop {
-            // Another program may take what the change leaves.
+            // Release little at a time: another program may take the space that the change leaves.
             let part = (before.saturating_sub(self.reserve.size()) / 4)
                 .max(1)
                 .next_multiple_of(LEAST_PART);
@@ -199,7 +204,7 @@ impl Disk {
         }
     }
 
-    /// `SQLite` reports an exhausted quota as any other failed write. A write to the reserve tells them apart.
+    /// `SQLite` reports an exhausted quota as any other failed write. A write to the reserve distinguishes them.
     fn is_full(&mut self, error: &io::Error) -> bool {
         if error.kind() != WRITE_FAILED {
             return error.kind() == io::ErrorKind::StorageFull;
@@ -237,7 +242,7 @@ impl Disk {
     fn shrink(&mut self, space: Space) -> io::Result<bool> {
         let lacks_reserve = self.is_low() && self.reserve.size() < MARGIN;
         let needed = self.gauges.needed.load(Ordering::Relaxed);
-        // On a full disk, another program may take what the file gives back. So it keeps enough for the rewrite after one
+        // On a full disk, another program may take the space that the file frees. So it keeps enough for the rewrite after one
         // that is under way, too.
         let kept = if self.has_plenty() {
             needed
@@ -266,7 +271,7 @@ impl Disk {
         self.gauges.is_needed_known.load(Ordering::Relaxed)
     }
 
-    /// Brings the reserve closer to its size, by `step` at most, and tells how much room there is.
+    /// Brings the reserve closer to its size, by `step` at most, and publishes the capacity.
     fn keep_reserve(&mut self, space: Space, step: u64) {
         let needed = self.gauges.needed.load(Ordering::Relaxed);
         // The free pages of a file that can't shrink are all that it can offer.
@@ -311,14 +316,14 @@ impl Disk {
             let is_tight = self.last_low.is_some_and(|last_low| last_low.elapsed() < TIGHT_FOR);
             if is_tight { Room::Tight } else { Room::Plenty }
         } else if left + SMALL_STEP < needed / 4 * 3 {
-            // On a full disk, a rewrite takes that part of what is kept for it.
+            // On a full disk, a rewrite takes about three quarters of `needed`.
             Room::Scarce
         } else {
             Room::Low
         });
     }
 
-    /// True if that is a change.
+    /// Returns whether the capacity has changed.
     fn set_room(&self, room: Room) -> bool {
         self.room
             .send_if_modified(|current| std::mem::replace(current, room) != room)

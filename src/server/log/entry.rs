@@ -1,4 +1,4 @@
-//! What the log stores: format 3 of the data directory. These types do not change with those of `openraft`.
+//! The types that the log stores: format 3 of the data directory. These types do not change with those of `openraft`.
 //!
 //! A stored value is a CRC-32 and then its bytes, in postcard. The checksum of an entry covers its index too.
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A single server has term 0.
+/// A single server has Raft term 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) term: u64,
@@ -51,9 +51,10 @@ pub(crate) struct State {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupState {
     pub(crate) name: String,
-    /// Drawn at random with the directory. So a node with a wiped disk is another node, and has no vote.
+    /// A random ID, chosen when the directory is created. So a node with a wiped disk is another
+    /// node, and has no vote.
     pub(crate) node: u64,
-    /// The node that has founded the group. It tells two groups of one name apart.
+    /// The node that has founded the group. It distinguishes two groups of one name.
     pub(crate) founder: Option<u64>,
 }
 

@@ -1,7 +1,7 @@
 //! The mark: how far the log is known to be synced.
 //!
 //! After a crash, the end of `SQLite`'s log may be torn, and `SQLite` silently stops reading at the first frame that is not
-//! whole. It does the same at a damaged frame in the middle. The mark tells the two apart. It is written after each sync
+//! whole. It does the same at a damaged frame in the middle. The mark distinguishes the two cases. It is written after each sync
 //! and before the replies, and is not synced itself. So it never claims too much, and is behind only after a loss of power.
 
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use super::entry::{seal, unseal};
 /// Its numbers have a fixed width, so that each mark overwrites the whole of the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
-    /// That of the state, and the index after the last entry. The pair only rises.
+    /// The version of the state, and the index after the last entry. The pair only rises.
     #[serde(with = "postcard::fixint::le")]
     pub(super) version: u64,
     #[serde(with = "postcard::fixint::le")]
@@ -26,7 +26,8 @@ pub(crate) struct Mark {
     /// The table's time in the last batch.
     #[serde(with = "postcard::fixint::le")]
     pub(super) time: u64,
-    /// The [`boot`] of the machine, and the milliseconds since then, when the table's time had passed that.
+    /// The [`boot`] of the machine, and its uptime in milliseconds when the table had reached
+    /// `time`.
     pub(super) boot: [u8; 20],
     #[serde(with = "postcard::fixint::le")]
     pub(super) uptime: u64,
@@ -55,7 +56,7 @@ impl Mark {
         file.write_all(&seal(0, self))
     }
 
-    /// A time that the table has surely reached by now. The wall clock can't tell, since it may have been set.
+    /// A time that the table has surely reached by now. The wall clock is not used, since it may have been set.
     pub(super) fn time_now(&self) -> Option<u64> {
         let elapsed = (uptime()?.as_millis() as u64).checked_sub(self.uptime)?;
         (boot()? == self.boot).then(|| self.time.saturating_add(elapsed))

@@ -1,4 +1,4 @@
-//! Tells a copied directory from the original. Every call blocks.
+//! Distinguishes a copied directory from the original. Every call blocks.
 //!
 //! The file `origin` holds the times at which the database and its mark were created. Their copies are created later. The mark
 //! changes with each write, so a restore of only the changed files replaces it too. A snapshot of a whole disk keeps these
@@ -32,7 +32,7 @@ impl Origin {
         Ok(format!("{} {}\n", of(ENTRIES)?, of(MARK)?))
     }
 
-    /// A directory without the whole file becomes the original.
+    /// Whether the directory is a copy. One without an intact `origin` file becomes the original.
     pub(crate) fn is_copy(&self) -> bool {
         match fs::read_to_string(&self.0) {
             Ok(text) if text.ends_with('\n') => self.creation().is_ok_and(|time| time != text),

@@ -1,7 +1,7 @@
-//! The file in which a group's node remembers how far the other nodes have come. Every call blocks.
+//! The file in which a group's node stores the progress of the other nodes. Every call blocks.
 //!
 //! It changes with most heartbeats, so it is not in the database, and is synced only when a node has begun a new run. After
-//! a loss of power it may know less, and it never claims too much.
+//! a loss of power it may be behind, but never ahead.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -12,7 +12,7 @@ use super::directory::{about, create_file};
 use super::entry::{seal, unseal};
 use super::runs::Progress;
 
-/// By the numbers of the nodes.
+/// The progress of other nodes, by their IDs.
 pub(crate) type Known = BTreeMap<u64, Progress>;
 
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ impl PeersFile {
     pub(crate) fn write(&self, known: &Known, must_sync: bool) -> io::Result<()> {
         let (bytes, file) = (seal(0, known), OpenOptions::new().write(true).open(&self.0));
         let write = || {
-            // In place, which needs no room on a full disk.
+            // In place, which needs no new space on a full disk.
             let mut file = file.or_else(|_| create_file(&self.0))?;
             file.write_all(&bytes)?;
             file.set_len(bytes.len() as u64)?;

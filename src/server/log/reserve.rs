@@ -43,7 +43,7 @@ impl Reserve {
         written.map_err(about(&self.path))
     }
 
-    /// Fills another file with zeros up to that length, with room of the reserve. Another program has hardly any time to
+    /// Fills another file with zeros up to that length, with space from the reserve. Another program has hardly any time to
     /// take it in between.
     pub(super) fn extend(&mut self, path: &Path, length: u64) -> io::Result<()> {
         let (mut file, zeros) = (

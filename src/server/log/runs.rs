@@ -1,14 +1,16 @@
-//! The runs of a group's node, by which its directory can be told from an old copy. A run begins with each start.
+//! The runs of a group's node, which distinguish its directory from an old copy. A run begins with
+//! each start.
 
 use serde::{Deserialize, Serialize};
 
-/// The ended runs that a node keeps. A peer that was away for more of them can't judge the node.
+/// The number of ended runs that a node keeps. A peer that was offline for more of them can't
+/// detect an old copy.
 const KEPT: usize = 64;
 
 /// How far a log is synced: the version of its state, and the index after its last entry. The pair only rises.
 pub(crate) type Synced = (u64, u64);
 
-/// How far a node has come.
+/// The run of a node, and how far its log is synced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(crate) run: u64,
@@ -59,7 +61,7 @@ impl Runs {
         };
     }
 
-    /// False if the node has once come as far as `known`, and this directory has not.
+    /// False if the node has once reached the progress `known`, and this directory has not.
     pub(crate) fn include(&self, known: &Progress) -> bool {
         let reaches = |run: &Progress| run.is_of_same_run(known) && run.synced >= known.synced;
         self.runs.first().is_some_and(|first| known.run < first.run)

@@ -34,7 +34,7 @@ struct Shared {
     synced: Mutex<Synced>,
     /// When the present write began.
     busy_since: Mutex<Option<Instant>>,
-    /// The times of the last commits.
+    /// The durations of the last commits.
     times: Mutex<[Duration; 4]>,
 }
 
@@ -42,9 +42,10 @@ struct Shared {
 #[derive(Debug)]
 pub(crate) struct Log {
     requests: mpsc::Sender<Request>,
-    /// With all changes that were submitted. Locked while one is, so that they are written in their order.
+    /// The state with all submitted changes. It is locked during a submission, so that they are
+    /// written in order.
     state: Mutex<State>,
-    /// It closes when the thread ends.
+    /// The channel closes when the thread ends.
     pub(crate) room: watch::Receiver<Room>,
     pub(crate) origin: Origin,
     pub(crate) peers: PeersFile,
@@ -138,7 +139,7 @@ impl Log {
         *self.shared.synced.lock()
     }
 
-    /// Sets the bytes by which the log grows until it has been rewritten. The room is low unless the disk has them.
+    /// Sets the bytes by which the log grows until it has been rewritten. The capacity is low unless the disk has them.
     pub(crate) fn keep_room(&self, needed: usize) {
         self.gauges.set_needed(needed);
     }

@@ -29,14 +29,15 @@ const ITEMS_PER_LIMIT: u32 = 500;
 
 /// Instructions between two checks, for a script with little data.
 const PERIOD: u32 = 128;
-/// The same for a script with the operator `..`, which can double the data every three instructions.
+/// The period for a script with the operator `..`, which can double the data every three
+/// instructions.
 const PERIOD_WITH_CONCAT: u32 = 16;
 /// The period times the bytes of the script's data stays below this, as long as the period is above one.
 const BYTES_PER_PERIOD: usize = 32 << 20;
 /// Reading the CPU time is a system call. So the start of a run is measured in wall time, for at most this long.
 const WALL_TIME: Duration = Duration::from_millis(1);
 
-/// The start of the reason why a compilation was stopped. That of a syntax error is a position.
+/// The start of the reason why a compilation was stopped. A syntax error starts with a position instead.
 pub(super) const COMPILATION_STOPPED: &str = "it needed more than";
 
 /// Why a script was stopped.
@@ -124,7 +125,7 @@ impl Budget {
         self.reserve(lua, 0)
     }
 
-    /// Fails if the script has to stop, or has no room for `bytes` more.
+    /// Fails if the script has to stop, or can't allocate `bytes` more.
     pub(super) fn reserve(&self, lua: &Lua, bytes: usize) -> Result<()> {
         if let Some(stop) = self.stop.get() {
             return Err(self.stop(stop));

@@ -1,4 +1,4 @@
-//! What the interpreter and the rest of the server tell each other.
+//! The types that the interpreter and the rest of the server exchange.
 
 use std::time::Duration;
 

@@ -200,7 +200,7 @@ pub(super) struct Matcher<'a> {
     text: &'a [u8],
     items: Vec<Item>,
     choices: Vec<Choice>,
-    /// Those of the latest match.
+    /// The captures of the latest match.
     pub(super) captures: Vec<Capture>,
     steps: usize,
     may_go_on: &'a dyn Fn() -> bool,

@@ -75,7 +75,7 @@ impl Sandbox {
         self.lua.used_memory()
     }
 
-    /// The same without garbage, if the state is so small that a collection is quick.
+    /// The memory in use, after a garbage collection if the state is so small that one is quick.
     pub(super) fn live_memory(&self) -> usize {
         if self.memory() < MAX_GARBAGE {
             let _ = self.lua.gc_collect();
@@ -173,7 +173,7 @@ impl Sandbox {
             Value::String(text) if text == OUT_OF_MEMORY => {
                 return Err(run.budget.stop(Stop::Memory));
             }
-            // The stack had no room for `on_error`.
+            // The stack had no space for `on_error`.
             _ => "ERR stack overflow".into(),
         };
         convert::write_line(b'-', &text, &mut replies.bytes);

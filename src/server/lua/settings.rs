@@ -3,7 +3,7 @@
 /// How deep replies and JSON documents may nest. In a debug build each level takes 5 KiB of the stack.
 pub(super) const MAX_DEPTH: usize = 64;
 
-/// Those of `cjson`, for one run.
+/// The settings of `cjson`, for one run.
 #[derive(Clone, Copy)]
 pub(super) struct Settings {
     pub(super) encode_depth: usize,

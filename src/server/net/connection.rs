@@ -23,7 +23,8 @@ use crate::server::refusals::Limit;
 /// Becomes true when the server shuts down.
 pub(crate) type Shutdown = watch::Receiver<bool>;
 
-/// A connection that is being closed waits so long for any input, and then so long for its end.
+/// A closing connection waits for `LINGER_QUIET` for any input, and for `LINGER_TIMEOUT` for the
+/// end of the input.
 const LINGER_QUIET: Duration = Duration::from_millis(100);
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A client whose replies have reached their limit is disconnected if it reads none for this time.
@@ -36,7 +37,7 @@ thread_local! {
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_SIZE].into());
 }
 
-/// Adds what the client has sent to `input`; 0 if it has disconnected.
+/// Appends the client's bytes to `input`, and returns their number; 0 if it has disconnected.
 fn poll_read(
     stream: &mut (impl AsyncRead + Unpin),
     input: &mut Vec<u8>,
@@ -161,7 +162,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
         }
         if session.must_yield {
-            // Unlike a wake, this has the runtime poll its sockets and timers first.
+            // Unlike a wake, this makes the runtime poll its sockets and timers first.
             let _ = pin!(yield_now()).poll(context);
         }
         self.poll_timer(context)

@@ -11,7 +11,7 @@ use crate::server::resp::{Limits, Parser};
 
 /// How far a connection reads ahead, unless the budget is tight.
 const READ_AHEAD: usize = 1 << 20;
-/// Before authentication, an argument has the limit of Redis, and a command has room for `HELLO` with all its options.
+/// Before authentication, an argument has the limit of Redis, and a command may be as large as `HELLO` with all its options.
 const UNAUTHENTICATED: Limits = Limits {
     argument: 16 << 10,
     command: 64 << 10,
@@ -22,7 +22,7 @@ pub(super) struct Input<'n> {
     /// Bytes that were read and not yet executed, and how many of them the next command needs at least.
     pub(super) bytes: Vec<u8>,
     pub(super) needed: usize,
-    /// It has read a part of the next command.
+    /// Keeps its state while the next command is incomplete.
     parser: Parser,
     /// The size limit of a request.
     max_request: usize,

@@ -31,8 +31,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed `accept`.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// A node of a group takes this many connections beyond its limit of clients, since they may be of other nodes. Each has
-/// that time to show it.
+/// A node of a group accepts `SPARE_CONNECTIONS` beyond its limit of clients, since they may come
+/// from other nodes. Each has `SPARE_TIMEOUT` to send the preamble.
 const SPARE_CONNECTIONS: u64 = 32;
 const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -98,7 +98,7 @@ enum Accepted {
     Tcp(TcpStream, SocketAddr),
     #[cfg(unix)]
     Unix(tokio::net::UnixStream),
-    /// It takes no descriptor, and the other node has counted its client.
+    /// A pipe takes no descriptor, and the other node has counted its client.
     Pipe(Opened),
 }
 
@@ -275,7 +275,7 @@ async fn serve_tcp(
     let Some(tls) = tls else {
         return serve(stream, &node, shutdown, origin).await;
     };
-    // In a box, so that a connection without TLS does not have room for it.
+    // Boxed, so that TLS does not enlarge the future of a connection without it.
     Box::pin(async {
         match timeout(HANDSHAKE_TIMEOUT, handshake(&tls, stream, &node, peer)).await {
             Ok(Ok(stream)) => serve(stream, &node, shutdown, origin).await,

@@ -13,7 +13,7 @@ use crate::server::keyspace::{Ticket, Tickets};
 use crate::server::node::Node;
 use crate::server::resp::Replies;
 
-/// A client may leave this many bytes unread. While the budget is tight, it is the second number.
+/// A client may leave `MAX_BACKLOG` bytes unread, or `SMALL_BACKLOG` while the budget is tight.
 const MAX_BACKLOG: usize = 64 << 20;
 const SMALL_BACKLOG: usize = 16 << 10;
 /// A stream that can't be flushed has a buffer of its own. That of TLS takes up to this much.
@@ -34,7 +34,8 @@ pub(super) struct Output<'n> {
     sent: usize,
     is_flushed: bool,
     holds: VecDeque<Hold>,
-    /// Whether the budget was tight at the last look. Other threads must not end `is_full`, since they wake nobody.
+    /// Whether the budget was tight at the last check. A copy, because `is_full` must not turn
+    /// false by the work of another thread, which would not wake this task.
     pub(super) is_tight: bool,
     /// The capacity of the replies at the last [`has_grown`](Self::has_grown).
     capacity: usize,
@@ -76,7 +77,7 @@ impl<'n> Output<'n> {
         self.replies.bytes.capacity() + self.holds.capacity() * size_of::<Hold>() + stream
     }
 
-    /// Whether the replies take so much more memory since the last call that the budget has to know at once.
+    /// Whether the replies take so much more memory since the last call that the budget has to be charged at once.
     pub(super) fn has_grown(&mut self) -> bool {
         let bytes = &mut self.replies.bytes;
         let has_grown = bytes.capacity() > self.capacity.max(SMALL_BACKLOG);
@@ -94,7 +95,7 @@ impl<'n> Output<'n> {
         is_held
     }
 
-    /// The same for a message, which answers no command.
+    /// As [`hold`](Self::hold) for a message, which answers no command.
     pub(super) fn hold_message(&mut self, at: usize, tickets: Tickets) {
         self.add_holds(at, tickets, Instant::now(), 0);
     }
@@ -114,7 +115,7 @@ impl<'n> Output<'n> {
         }
     }
 
-    /// Lets the replies go whose batches have committed. False if the outcome of the next one is unknown: it and all later
+    /// Releases the replies whose batches have committed. False if the outcome of the next one is unknown: it and all later
     /// ones are dropped, and the connection has to close.
     pub(super) fn poll_commits(&mut self, context: &Context<'_>) -> bool {
         while let Some(hold) = self.holds.front_mut() {
@@ -137,7 +138,7 @@ impl<'n> Output<'n> {
         true
     }
 
-    /// Sends what is not held back. True if it has made progress.
+    /// Sends the replies that are not held back. True if it has made progress.
     pub(super) fn poll_send(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),

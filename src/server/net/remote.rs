@@ -1,4 +1,5 @@
-//! What a session has if its client is at another node of the group: replies in frames, and receipts in the log.
+//! The part of a session whose client is at another node of the group: replies in frames, and
+//! receipts in the log.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ pub(super) struct Remote {
     receipts: Option<Receipts>,
     /// The time for which the next command has waited elsewhere.
     pub(super) waited: Duration,
-    /// Those of the keyspace before the present command.
+    /// The keyspace's count of changes before the present command.
     changes: u64,
 }
 
@@ -31,7 +32,7 @@ impl Remote {
         self.receipts.as_ref().map_or(0, |receipts| receipts.memory() + unread)
     }
 
-    /// Takes note of a line that is no command, and has no reply. False for any other.
+    /// Handles a control line, which has no reply. False for a command.
     pub(super) fn take_line(&mut self, words: &[&[u8]], client: &mut Client) -> bool {
         let number = |word| integer(word).unwrap_or(0).unsigned_abs();
         match (words, &mut self.receipts) {
@@ -50,7 +51,8 @@ impl Remote {
         true
     }
 
-    /// Comes before a command. False if that must not run, since the session may be settled by now.
+    /// Call it before a command. False if the command must not run, since the session may be
+    /// settled by now.
     pub(super) fn begin(&mut self, access: &Access<'_>) -> bool {
         let Some(receipts) = &self.receipts else {
             return true;
@@ -67,7 +69,8 @@ impl Remote {
         }
     }
 
-    /// Comes after a command, in the same access. It has the command's effects commit with its reply.
+    /// Call it after a command, in the same access. It makes the command's reply commit with its
+    /// effects.
     pub(super) fn end(&mut self, access: &Access<'_>, next: &Next, db: u32, is_resp3: bool) {
         let (Some(receipts), Some(mut keyspace)) = (&mut self.receipts, access.inspect().next())
         else {

@@ -1,6 +1,6 @@
-//! The commands of one client, in their order: runs each here, waits for it, or has the leader run it.
+//! The commands of one client, in their order: runs each here, waits for it, or forwards it to the leader.
 //!
-//! A command does not wait for the commit of the one before it. So it is judged at its arrival, also on a connection that
+//! A command does not wait for the commit of the one before it. So its result depends on its time of arrival, also on a connection that
 //! many tasks share.
 
 use std::collections::VecDeque;
@@ -35,7 +35,7 @@ const TIME_SLICE: Duration = Duration::from_millis(5);
 /// A command that has met a full batch is tried again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The memory of a blocked command's word: so many copies, and so many bytes beside them.
+/// The memory of a blocked command's word: the number of copies, and the overhead in bytes.
 const BLOCKED_WORD: (usize, usize) = (3, 64);
 
 /// The last reply to a client that the budget has dropped.
@@ -70,9 +70,10 @@ pub(super) struct Session<'n> {
     /// The next command has to wait: for the leader's answers, or for the commit of a large batch.
     awaits_answers: bool,
     awaits_commit: bool,
-    /// It has used up its time slice, or the budget is overdrawn. This lasts until its next turn.
+    /// The connection has used up its time slice, or the budget is overdrawn. This lasts until its
+    /// next turn.
     pub(super) must_yield: bool,
-    /// Its next command waits for the throttle, or for room in the open batch.
+    /// The next command waits for the throttle, or until the open batch has capacity.
     pause: Option<Pin<Box<Sleep>>>,
     /// No more commands run. The connection closes after the last reply.
     pub(super) is_closing: bool,
@@ -117,7 +118,7 @@ impl<'n> Session<'n> {
         }
     }
 
-    /// Prepares for one poll of the connection's task.
+    /// Prepares for a *turn*: one poll of the connection's task.
     pub(super) fn begin_turn(&mut self, context: &Context<'_>) {
         self.client.profile.inbox.register(context.waker());
         (self.output.is_tight, self.must_yield) = (false, false);
@@ -130,7 +131,7 @@ impl<'n> Session<'n> {
         self.must_yield |= self.node.budget.is_overdrawn() || self.is_dropped();
     }
 
-    /// Tells the budget of all memory that the client makes this node hold.
+    /// Charges the budget with all memory that the client makes this node hold.
     pub(super) fn charge(&mut self) {
         let blocked = match &self.blocked {
             None => 0,
@@ -157,7 +158,7 @@ impl<'n> Session<'n> {
             + remote
     }
 
-    /// Follows each addition to the output. A few bytes of requests can make any amount of replies within one turn.
+    /// Call it after each addition to the output. A few bytes of requests can make any amount of replies within one turn.
     fn charge_growth(&mut self) {
         if self.output.has_grown() {
             self.charge();
@@ -200,7 +201,8 @@ impl<'n> Session<'n> {
             || self.forwarded.front().is_some_and(|request| request.may_wait)
     }
 
-    /// Whether more input fits. During a wait it has to, or the client's disconnect would not be seen.
+    /// Whether the connection reads more input. During a wait it has to, or the client's disconnect
+    /// would not be seen.
     pub(super) fn has_room(&self) -> bool {
         !self.must_yield && (self.input.has_room(self.client.authenticated) || self.is_waiting())
     }
@@ -396,7 +398,7 @@ impl<'n> Session<'n> {
             self.refuse_remote();
             return false;
         }
-        // Those that were published before this command come before its reply.
+        // The messages that were published before this command come before its reply.
         for delivery in self.client.profile.inbox.take() {
             self.write_message(delivery);
         }

@@ -54,7 +54,7 @@ impl ResolvesServerCert for Latest {
     }
 }
 
-/// Ends when the acceptor is dropped. `judged` is what the files had when they were last loaded or refused.
+/// Ends when the acceptor is dropped. `checked` is the content of the files when they were last loaded or refused.
 async fn reload(
     files: Files,
     mut judged: Contents,

@@ -1,4 +1,4 @@
-//! Refuses what a failed template, or a file of variables, leaves in the place of a value.
+//! Refuses the text that a failed template, or a file of variables, leaves instead of a value.
 
 pub fn check_password(text: &str) -> Result<(), String> {
     check_literal(text).map_err(|cause| format!("the password {cause}"))
@@ -67,7 +67,7 @@ fn check_literal(text: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Whether the text is what shells, Windows or templates leave of a variable that they have not replaced.
+/// Whether the text is a variable that a shell, Windows or a template has not replaced.
 fn is_placeholder(text: &str) -> bool {
     let between = |open, close| text.strip_prefix(open)?.strip_suffix(close);
     let is_variable =

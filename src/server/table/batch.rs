@@ -1,20 +1,21 @@
 //! The bytes of a batch: the effects that commit together. A data directory, a group and a cluster's store all have them.
 //!
 //! ```text
-//! header  format (1), flags (1), writer (8), time (8), last token (8), end of the recovery wait (8)
+//! header  format (1), flags (1), writer (8), time (8), last token (8), end of recovery wait (8)
 //! effect  tag (1), database (8), length (4), and that many bytes
 //! ```
 //!
-//! | tag | effect | its bytes |
-//! |---|---|---|
-//! | 1 | put | a record |
-//! | 2 | remove | token (8), name |
-//! | 3 | clear a database | none |
-//! | 4 | delete all records of a name | name |
-//! | 5 | publish; the database is 1 for a shard channel, else 0 | length of the channel (4), channel, message |
-//! | 5 | a receipt; the database is 2 | all bits set (4), session (8), first frame (8), end of the frames (8), frames |
+//! The effects, by their tags:
 //!
-//! A receipt has the form of a damaged message, which versions without receipts skip. Numbers are little-endian. Whatever stores a batch adds the checksum.
+//! 1. Put: a record.
+//! 2. Remove: token (8), name.
+//! 3. Clear a database: no bytes.
+//! 4. Delete all records of a name: name.
+//! 5. Publish, with database 1 for a shard channel and else 0: length of the channel (4), channel,
+//!    message. With database 2 it is a receipt: all bits set (4), session (8), first frame (8), end
+//!    of the frames (8), frames.
+//!
+//! A receipt has the form of a damaged message, which versions without receipts skip. Numbers are little-endian. The storage of a batch adds the checksum.
 
 use std::fmt;
 use std::ops::Range;
@@ -34,7 +35,7 @@ const RECEIPT: (u64, [u8; 4]) = (2, [u8::MAX; 4]);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// A random number of the keyspace that has made the batch.
+    /// The random ID of the keyspace that has made the batch.
     pub(crate) writer: u64,
     /// The table's time when the batch was closed, rounded down.
     pub(crate) time: u64,
@@ -89,13 +90,13 @@ impl Message {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Receipt<'b> {
     pub(crate) session: u64,
-    /// Those of its frames, among all of the session.
+    /// The numbers of its frames, among all frames of the session.
     pub(crate) numbers: Range<u64>,
     pub(crate) frames: &'b [u8],
 }
 
 impl<'b> Receipt<'b> {
-    /// It says that no command of the session runs any more.
+    /// The receipt which says that no command of the session runs any more.
     pub(crate) fn last(session: u64) -> Self {
         Self {
             session,

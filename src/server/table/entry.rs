@@ -22,7 +22,7 @@ pub(crate) enum Entry {
     Many(Box<Many>),
 }
 
-// The second kind takes no more room than the first.
+// `Many` does not make an entry larger than a record.
 const _: () = assert!(size_of::<Entry>() == size_of::<Record>());
 
 /// Each operation takes logarithmic time: thousands of readers may share a name.
@@ -33,12 +33,12 @@ pub(crate) struct Many {
     size: usize,
 }
 
-/// Each part leads to tokens.
+/// Each field maps to the tokens of records.
 #[derive(Debug, Default)]
 struct Index {
     /// Without the items of a list, which may repeat.
     members: HashMap<Box<[u8]>, u64>,
-    /// Only the records that have one.
+    /// Only the records that have a deadline.
     deadlines: BTreeSet<(u64, u64)>,
     ranks: BTreeSet<(u64, Box<[u8]>, u64)>,
 }
@@ -138,7 +138,7 @@ impl Entry {
         one.into_iter().chain(many.into_iter().flatten())
     }
 
-    /// The same without the record of a collection's TTL.
+    /// All records but that of a collection's TTL.
     pub(crate) fn holders(&self) -> impl Iterator<Item = &Record> {
         self.iter().filter(|record| record.kind() != Kind::Expiry)
     }
@@ -234,7 +234,7 @@ impl Entry {
         Box::new(few.into_iter())
     }
 
-    /// All of them.
+    /// All elements of a list or a sorted set, in order.
     pub(crate) fn ordered(&self) -> Box<dyn DoubleEndedIterator<Item = &Record> + '_> {
         self.ranked(0..=u64::MAX)
     }

@@ -36,7 +36,7 @@ pub(crate) struct Table {
     /// Clients choose the names, so they must not be able to predict collisions.
     hasher: RandomState,
     stripes: usize,
-    /// That of the last batch.
+    /// The header of the last batch.
     pub(crate) header: Header,
     /// The size of the log that recovery needs, and of the part of it since the last rewrite began.
     logged: usize,
@@ -63,7 +63,7 @@ struct Totals {
     overhead: usize,
 }
 
-/// What a database has to know of an entry, before or after a change.
+/// An entry's share in the totals and deadlines of its database, before or after a change.
 #[derive(Clone, Copy)]
 struct Footprint {
     totals: Totals,
@@ -100,7 +100,7 @@ pub(crate) struct Usage {
     pub(crate) expiring: usize,
 }
 
-/// A position in a walk through the table. The table may change between two steps.
+/// A position in a scan of the table. The table may change between two steps.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cursor {
     pub(crate) db: Db,
@@ -139,7 +139,7 @@ impl Database {
         }
     }
 
-    /// Takes note of a change of the name with that hash.
+    /// Updates the totals and deadlines after a change of the name with that hash.
     fn account(&mut self, hash: u64, before: Footprint, after: Footprint) {
         let (sum, old, new) = (&mut self.totals, before.totals, after.totals);
         sum.names = sum.names + new.names - old.names;
@@ -351,7 +351,8 @@ impl Table {
         })
     }
 
-    /// The next stripe of a walk, with its database. A name that exists during the whole walk comes exactly once.
+    /// The next stripe of a scan, with its database. A name that exists during the whole scan comes
+    /// exactly once.
     pub(crate) fn step(&self, cursor: &mut Cursor) -> Option<(Db, &HashTable<Entry>)> {
         let (&db, database) = self.databases.range(cursor.db..).next()?;
         let stripe = if db == cursor.db { cursor.stripe } else { 0 };
@@ -407,7 +408,7 @@ impl Table {
         self.rewrite_size().saturating_sub(copied) / 2 * 3
     }
 
-    /// Takes note of a batch of `size` bytes whose effects the table has.
+    /// Records a batch of `size` bytes whose effects the table has.
     pub(crate) fn record_batch(&mut self, header: Header, size: usize) {
         if header.begins_rewrite {
             self.rewritten = 0;

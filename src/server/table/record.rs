@@ -11,12 +11,12 @@
 //!
 //! Each element of a collection is a record too. So it has a token, and a change logs that element alone.
 //!
-//! | kind | value |
-//! |---|---|
-//! | member of a set | the member |
-//! | field of a hash | length of the field (4 bytes), the field, its value |
-//! | member of a sorted set, item of a list | rank (8 bytes), the member or item |
-//! | TTL of a collection | none. The elements have no deadline, and end with this record |
+//! The value depends on the kind:
+//!
+//! - Member of a set: the member.
+//! - Field of a hash: length of the field (4 bytes), the field, its value.
+//! - Member of a sorted set, item of a list: rank (8 bytes), the member or item.
+//! - TTL of a collection: none. The elements have no deadline, and end with this record.
 
 use std::fmt;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use std::time::Duration;
 pub(crate) const NEVER: u64 = u64::MAX;
 /// Tokens are positive numbers of 64 bits in every client.
 pub(crate) const MAX_TOKEN: u64 = i64::MAX as u64;
-/// No holder has it.
+/// The token of the record of a collection's TTL. No holder has it.
 pub(crate) const EXPIRY_TOKEN: u64 = 0;
 
 const DEADLINE: usize = 8;
@@ -35,7 +35,7 @@ const NAME: usize = 24;
 const UNLOGGED: u32 = 1 << 31;
 const PERMIT: u32 = 1 << 30;
 
-/// What a record is to its name.
+/// The mode of a lock, or the type of an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Kind {
     Exclusive,
@@ -61,7 +61,7 @@ impl Kind {
         matches!(self, Self::Exclusive | Self::Shared | Self::Permit(_))
     }
 
-    /// Whether a client that holds a lock of this kind has what it asks for as `wanted`.
+    /// Whether a lock of this kind satisfies a request for `wanted`.
     pub(crate) fn covers(self, wanted: Self) -> bool {
         self == wanted || self == Self::Exclusive
     }
@@ -213,7 +213,8 @@ impl Record {
         &self.0[NAME + self.name_length()..]
     }
 
-    /// What tells it from the other records of its name: a lock's value, a field or a member. Of a list, the item.
+    /// The bytes that identify it among the records of its name: a lock's value, a field or a
+    /// member. For a list, the item.
     pub(crate) fn member(&self) -> &[u8] {
         match self.kind() {
             Kind::Field => self.field_and_value().0,
@@ -222,7 +223,7 @@ impl Record {
         }
     }
 
-    /// Of an element of a hash.
+    /// The field and the value of an element of a hash.
     pub(crate) fn field_and_value(&self) -> (&[u8], &[u8]) {
         let parts = self.value().split_first_chunk();
         let parts = parts
@@ -230,7 +231,7 @@ impl Record {
         parts.unwrap_or_default()
     }
 
-    /// Its place in a list or a sorted set.
+    /// Its sort key in a list or a sorted set.
     pub(crate) fn rank(&self) -> u64 {
         self.value()
             .first_chunk()

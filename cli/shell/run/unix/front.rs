@@ -31,7 +31,7 @@ pub(crate) fn run() -> io::Result<i32> {
     let mut received: Vec<c_int> = vec![];
     let status = loop {
         let status = reap(supervisor)?;
-        // Without a wait after the end, but a Ctrl-C that has caused it must be seen.
+        // Once the supervisor has ended, do not block. But a Ctrl-C that has ended it must be seen.
         let pending = match status {
             Some(_) => incoming.pending(),
             None => incoming.wait(),

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::shell::run::event::{Event, TICK};
 
-/// By this signal, the front tells the supervisor of a Ctrl-C. It has no effect on a process without a handler.
+/// By this signal, the front notifies the supervisor of a Ctrl-C. It has no effect on a process without a handler.
 pub(super) const INTERRUPTED: c_int = SIGURG;
 const ASK_TO_END: [c_int; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 const OTHERS: [c_int; 3] = [SIGALRM, SIGUSR1, SIGUSR2];

@@ -68,7 +68,7 @@ pub(crate) fn become_supervisor() {
 pub(crate) fn exec(supervisor: u32, command: &[OsString]) -> i32 {
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
-    // It may have died before the line above.
+    // The supervisor may have died before the line above.
     if parent_id() != supervisor {
         return report::LOST;
     }

@@ -31,7 +31,7 @@ fn a_directory_includes_its_own_past_and_an_old_copy_nothing_that_came_later() {
         }
         assert!(past.iter().chain(&lost).all(|progress| runs.include(progress)));
 
-        // The copy is started, and may come further than the original before it meets a peer.
+        // The copy is started, and may get further than the original before it meets a peer.
         copy.begin(random.u64(..), copy.present().synced);
         for _ in 0..40 {
             step(&mut copy, &mut random);
