@@ -48,7 +48,9 @@ pub(crate) fn redact_error(mut error: clap::Error, arguments: &[OsString]) -> cl
 
 /// The first word of an unknown argument. A flag and its value may have been passed as one.
 fn redact_argument(text: &str) -> String {
-    let mut parts = text.split_inclusive(|character: char| !character.is_alphanumeric() && !"-_".contains(character));
+    let mut parts = text.split_inclusive(|character: char| {
+        !character.is_alphanumeric() && !"-_".contains(character)
+    });
     let first = parts.next().unwrap_or_default();
     format!("{first}{}", parts.next().map_or("", |_| HIDDEN))
 }

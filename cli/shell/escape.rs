@@ -9,7 +9,9 @@ impl Display for Word<'_> {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         if let Ok(text) = str::from_utf8(self.0)
             && !matches!(text, "" | "-")
-            && text.chars().all(|character| character != ' ' && is_plain(character))
+            && text
+                .chars()
+                .all(|character| character != ' ' && is_plain(character))
         {
             return out.write_str(text);
         }

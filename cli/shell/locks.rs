@@ -33,7 +33,10 @@ pub(crate) struct Args {
 
 pub(super) fn run(args: &Args) -> io::Result<()> {
     let mut client = Client::new(&args.connection)?;
-    let pattern = args.pattern.as_ref().map(|pattern| pattern.as_encoded_bytes());
+    let pattern = args
+        .pattern
+        .as_ref()
+        .map(|pattern| pattern.as_encoded_bytes());
     let mut entries = client::block_on(list_with_retries(&mut client, pattern))?;
     entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     // A scan may return a name twice.
@@ -110,7 +113,11 @@ async fn list(client: &mut Client, pattern: Option<&[u8]>) -> Result<Vec<Entry>,
 fn ranges(nodes: &[Node]) -> Vec<((usize, usize), String)> {
     let mut ranges = vec![];
     for node in nodes {
-        ranges.extend(node.slots.iter().map(|range| (*range, node.endpoint.to_string())));
+        ranges.extend(
+            node.slots
+                .iter()
+                .map(|range| (*range, node.endpoint.to_string())),
+        );
     }
     ranges.sort_unstable();
     ranges

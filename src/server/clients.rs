@@ -139,7 +139,11 @@ impl Display for Profile {
             (activity.queued.is_some(), 'x'),
             (activity.is_waiting, 'b'),
         ];
-        let flags: String = flags.iter().filter(|(is_set, _)| is_set).map(|(_, letter)| letter).collect();
+        let flags: String = flags
+            .iter()
+            .filter(|(is_set, _)| *is_set)
+            .map(|(_, letter)| *letter)
+            .collect();
         writeln!(
             f,
             "id={} addr={remote} laddr={local} fd=0 name={name} age={} idle={} flags={} db={} sub={channels} psub={patterns} \

@@ -154,10 +154,18 @@ mod tests {
         let (mut config, public) = (Config::default(), (Ipv4Addr::UNSPECIFIED, 1).into());
         assert_eq!(config.exposure(), None);
         config.listen = public;
-        assert!(config.exposure().is_some_and(|warning| warning.contains("locks")));
+        assert!(
+            config
+                .exposure()
+                .is_some_and(|warning| warning.contains("locks"))
+        );
         config.credentials.password = Some("x".to_owned());
         assert_eq!(config.exposure(), None);
         config.metrics = Some(public);
-        assert!(config.exposure().is_some_and(|warning| warning.contains("metrics")));
+        assert!(
+            config
+                .exposure()
+                .is_some_and(|warning| warning.contains("metrics"))
+        );
     }
 }

@@ -64,7 +64,10 @@ impl Credentials {
         check_password(operator)?;
         let cause = if self.of_applications().any(|(name, _)| name == OPERATOR) {
             "the list of users has one named `operator`: rename it"
-        } else if self.of_applications().any(|&(_, password)| password == operator) {
+        } else if self
+            .of_applications()
+            .any(|(_, password)| password == operator)
+        {
             "an application has the same password: choose another one"
         } else {
             return Ok(());
@@ -74,8 +77,16 @@ impl Credentials {
 
     /// The names and passwords of all users but the operator.
     fn of_applications(&self) -> impl Iterator<Item = (&str, &String)> {
-        let named = self.users.iter().flatten().map(|(name, password)| (&**name, password));
-        named.chain(self.password.iter().map(|password| (DEFAULT_USER, password)))
+        let named = self
+            .users
+            .iter()
+            .flatten()
+            .map(|(name, password)| (&**name, password));
+        named.chain(
+            self.password
+                .iter()
+                .map(|password| (DEFAULT_USER, password)),
+        )
     }
 
     fn all(&self) -> impl Iterator<Item = (&str, &String)> {

@@ -54,7 +54,9 @@ impl Server {
         let (placement, work) = backend
             .open(&mut config, local_addr, Arc::clone(&shards), lifecycle)
             .await?;
-        let recovery_wait = shards.with(0, |keyspace| keyspace.recovery_wait()).unwrap_or_default();
+        let recovery_wait = shards
+            .with(0, |keyspace| keyspace.recovery_wait())
+            .unwrap_or_default();
         config.listen = local_addr;
         let node = Arc::new(Node::new(config, placement, shards));
 

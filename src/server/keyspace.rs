@@ -15,13 +15,13 @@
 //! The server does not keep its locks in a `LockManager`. A follower would have to import them all before it could lead,
 //! and a manager grants to waiters outside of the order of a log.
 
+mod capacity;
 mod channels;
 mod collections;
 mod commit;
 mod error;
 mod journal;
 mod receipts;
-mod room;
 mod shards;
 mod state;
 #[cfg(test)]
@@ -32,12 +32,12 @@ mod view;
 mod waiters;
 mod watch;
 
+pub(super) use self::capacity::Capacity;
 pub(super) use self::channels::{Channels, Counts, Delivery, Inbox, Query, Space};
 pub(super) use self::commit::{Sink, serve};
 pub(super) use self::error::{LockError, WrongType};
 pub(super) use self::journal::Policy;
 pub(super) use self::receipts::Receipts;
-pub(super) use self::room::Room;
 pub(super) use self::shards::{Access, Shards, Unserved};
 pub(super) use self::state::{Clock, Keyspace, LOG_BEHIND, max_batch, max_changes, random};
 pub(super) use self::ticket::{Ticket, Tickets};

@@ -44,7 +44,11 @@ pub(super) fn default_memory() -> usize {
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
         limits.extend(groups.map(|group| number(&text(&Path::new(root).join(group).join(file)))));
     }
-    limits.extend(of_process()[1..].iter().map(|limit| limit.map(|bytes| bytes / 2)));
+    limits.extend(
+        of_process()[1..]
+            .iter()
+            .map(|limit| limit.map(|bytes| bytes / 2)),
+    );
     let smallest = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
     usize::try_from(smallest / 2).unwrap_or(usize::MAX / 2)
 }

@@ -155,7 +155,9 @@ impl Interpreter {
     #[cold]
     fn evict(&mut self) {
         let scripts = self.scripts.iter();
-        let mut by_age: Vec<_> = scripts.map(|(sha, script)| (script.last_use, *sha)).collect();
+        let mut by_age: Vec<_> = scripts
+            .map(|(sha, script)| (script.last_use, *sha))
+            .collect();
         by_age.sort_unstable();
         for (_, sha) in by_age {
             if self.bytes <= self.limits.cache / 4 * 3 {

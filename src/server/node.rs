@@ -46,7 +46,7 @@ pub(super) struct Node {
 
 /// The state of the keyspaces that are served here.
 #[derive(Debug, Default)]
-pub(super) struct Census {
+pub(super) struct Summary {
     pub(super) shards: usize,
     pub(super) held: usize,
     pub(super) blocked: usize,
@@ -59,7 +59,7 @@ pub(super) struct Census {
     refusal: Option<&'static str>,
 }
 
-impl Census {
+impl Summary {
     fn add(&mut self, databases: impl IntoIterator<Item = Usage>) {
         for usage in databases.into_iter().filter(|usage| usage.db < BLOCKED) {
             let sum = self.databases.entry(usage.db).or_default();
@@ -97,43 +97,43 @@ impl Node {
         }
     }
 
-    pub(super) fn census(&self, access: &Access<'_>) -> Census {
+    pub(super) fn summary(&self, access: &Access<'_>) -> Summary {
         let group = self.router.group();
         let (held, memory, databases) = group.map(|group| group.held()).unwrap_or_default();
-        let mut census = Census {
+        let mut summary = Summary {
             held,
             memory: self.stats.memory.get() + memory as u64,
             is_low_on_disk: group.is_some_and(|group| group.is_low_on_disk()),
             is_durable: !matches!(self.router.placement, Placement::Standalone),
-            ..Census::default()
+            ..Summary::default()
         };
-        census.add(databases);
+        summary.add(databases);
         for keyspace in access.inspect() {
             let (held, blocked) = keyspace.table().held_and_blocked();
-            (census.shards, census.held, census.blocked) = (
-                census.shards + 1,
-                census.held + held,
-                census.blocked + blocked,
+            (summary.shards, summary.held, summary.blocked) = (
+                summary.shards + 1,
+                summary.held + held,
+                summary.blocked + blocked,
             );
-            census.add(keyspace.table().databases());
-            census.is_durable |= keyspace.is_durable();
-            census.is_recovering |= !keyspace.recovery_wait().is_zero();
-            census.is_low_on_disk |= keyspace.room().is_low() && !self.router.is_cluster();
-            census.refusal = census.refusal.or(keyspace.refusal());
+            summary.add(keyspace.table().databases());
+            summary.is_durable |= keyspace.is_durable();
+            summary.is_recovering |= !keyspace.recovery_wait().is_zero();
+            summary.is_low_on_disk |= keyspace.capacity().is_low() && !self.router.is_cluster();
+            summary.refusal = summary.refusal.or(keyspace.refusal());
         }
-        census
+        summary
     }
 
     /// Why clients should not be sent here, if there is a reason. A server that refuses only new locks for lack of memory or disk space is
     /// ready: its holders have to renew and release.
-    pub(super) fn outage(&self, census: &Census) -> Option<String> {
-        let refusal = census
+    pub(super) fn outage(&self, summary: &Summary) -> Option<String> {
+        let refusal = summary
             .refusal
-            .or(census.is_recovering.then(|| LockError::Recovering.reply()));
+            .or(summary.is_recovering.then(|| LockError::Recovering.reply()));
         refusal
             .map(str::to_owned)
             .or_else(|| match &self.router.placement {
-                Placement::Standalone => (census.shards == 0).then(|| CLOSED.to_owned()),
+                Placement::Standalone => (summary.shards == 0).then(|| CLOSED.to_owned()),
                 Placement::Group(group) => group.outage(),
                 Placement::Cluster(cluster) => cluster.outage(),
             })

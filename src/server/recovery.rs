@@ -71,7 +71,11 @@ struct Damage {
 impl Damage {
     fn of_old(contents: &Contents) -> Self {
         Self {
-            faults: contents.damage.iter().map(|damage| damage.text.clone()).collect(),
+            faults: contents
+                .damage
+                .iter()
+                .map(|damage| damage.text.clone())
+                .collect(),
             has_lost_locks: contents.has_lost(Lost::Locks),
             has_lost_tokens: contents.has_lost(Lost::Tokens),
             is_of_group: false,
@@ -79,15 +83,23 @@ impl Damage {
     }
 
     fn of_log(found: &Found) -> Self {
-        let is_of_group = found.state.as_ref().is_some_and(|state| state.group.is_some());
-        let is_wiped = is_of_group && found.database.as_ref().is_some_and(|database| database.last.is_none());
+        let is_of_group = found
+            .state
+            .as_ref()
+            .is_some_and(|state| state.group.is_some());
+        let is_wiped = is_of_group
+            && found
+                .database
+                .as_ref()
+                .is_some_and(|database| database.last.is_none());
         let wiped = is_wiped.then(|| "the log has no entry of its group".to_owned());
         Self {
             faults: found.damage.iter().cloned().chain(wiped).collect(),
             // A node may have been behind the others.
             has_lost_locks: !found.damage.is_empty() || is_of_group,
             has_lost_tokens: is_wiped
-                || !found.damage.is_empty() && found.mark.is_none_or(|mark| mark == Mark::default()),
+                || !found.damage.is_empty()
+                    && found.mark.is_none_or(|mark| mark == Mark::default()),
             is_of_group,
         }
     }

@@ -67,7 +67,9 @@ impl Tally {
     /// Counts a refusal. Returns the new count if a log line is due.
     fn add(&mut self, now: Instant) -> Option<u64> {
         self.count += 1;
-        let is_due = self.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL);
+        let is_due = self
+            .logged_at
+            .is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL);
         is_due.then(|| {
             self.logged_at = Some(now);
             self.count
@@ -105,7 +107,8 @@ mod tests {
     #[test]
     fn a_line_is_due_once_in_an_interval_and_counts_the_refusals_between() {
         let (origin, mut tally) = (Instant::now(), Tally::default());
-        let lines = [0, 1, 9, 10, 19, 60].map(|seconds| tally.add(origin + Duration::from_secs(seconds)));
+        let lines =
+            [0, 1, 9, 10, 19, 60].map(|seconds| tally.add(origin + Duration::from_secs(seconds)));
         assert_eq!(lines, [Some(1), None, None, Some(4), None, Some(6)]);
     }
 }

@@ -96,7 +96,7 @@ impl Parser {
             (self.at, self.count) = (at, usize::try_from(count.max(0)).unwrap_or(usize::MAX));
             self.arguments.reserve(8);
         }
-        let room = room(self.count, limits)?;
+        let max_bytes = max_bytes(self.count, limits)?;
         while self.arguments.len() < self.count {
             match input.get(self.at) {
                 Some(b'$') => {}
@@ -112,7 +112,7 @@ impl Parser {
                 return Err(Malformed::Argument { max });
             }
             let end = begin + length;
-            if end > room {
+            if end > max_bytes {
                 let max = limits.command;
                 return Err(Malformed::Command { max });
             }
@@ -131,7 +131,7 @@ impl Parser {
 }
 
 /// The bytes that a command with that many arguments may have.
-fn room(count: usize, limits: Limits) -> Result<usize, Malformed> {
+fn max_bytes(count: usize, limits: Limits) -> Result<usize, Malformed> {
     let max = limits.command;
     max.checked_sub(count.saturating_mul(ARGUMENT_OVERHEAD))
         .ok_or(Malformed::Command { max })
@@ -211,7 +211,7 @@ fn parse_line(
             let max = limits.argument;
             return Err(Malformed::Argument { max });
         }
-        if at > room(arguments.len() + 1, limits)? {
+        if at > max_bytes(arguments.len() + 1, limits)? {
             let max = limits.command;
             return Err(Malformed::Command { max });
         }

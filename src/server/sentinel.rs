@@ -57,7 +57,10 @@ impl Roles {
     }
 
     pub(super) fn online(&self) -> usize {
-        self.members.values().filter(|is_online| **is_online).count()
+        self.members
+            .values()
+            .filter(|is_online| **is_online)
+            .count()
     }
 
     /// The leader, if a majority is online. A leader that was just cut off sees all others as down. If it said so, clients
@@ -78,7 +81,10 @@ impl Roles {
     }
 
     fn all_but(&self, excluded: Option<&String>) -> impl Iterator<Item = (&str, bool)> {
-        let others = self.members.iter().filter(move |(address, _)| Some(address) != excluded);
+        let others = self
+            .members
+            .iter()
+            .filter(move |(address, _)| Some(*address) != excluded);
         others.map(|(address, is_online)| (&**address, *is_online))
     }
 }

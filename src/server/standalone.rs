@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::error::{ErrorKind, ServerError};
-use super::keyspace::{Clock, Policy, Room, Shards, Sink, serve};
+use super::keyspace::{Capacity, Clock, Policy, Shards, Sink, serve};
 use super::log::{Base, Content, Entry, Log, Position, Write};
 use super::recovery;
 use super::table::{Header, STRIPES, Table};
@@ -70,7 +70,7 @@ pub(super) async fn open(
         }
         table.header.time = table.header.time.max(database.time_now().unwrap_or(0));
         let next = database.last.map_or(0, |last| last.index + 1);
-        let log = Log::start(directory, database, Some(table.room_to_rewrite()), stats)?;
+        let log = Log::start(directory, database, Some(table.rewrite_space()), stats)?;
         if log.origin.is_copy() {
             tracing::warn!("{COPIED}");
             log.origin.adopt();
@@ -85,7 +85,7 @@ pub(super) async fn open(
         resumes_rewrites: true,
     };
     shards.open(0, shards.keyspace(table, Some(policy), Clock::system()));
-    shards.set_room(0, *log.room.borrow());
+    shards.set_capacity(0, *log.capacity.borrow());
 
     Ok(async move {
         let mut appender = Appender {
@@ -97,13 +97,13 @@ pub(super) async fn open(
             let _ = stop.await;
             shards.with(0, super::keyspace::Keyspace::close);
             // A full disk must not keep the server from ending.
-            while !matches!(*log.room.borrow(), Room::None(_)) {
+            while !matches!(*log.capacity.borrow(), Capacity::None(_)) {
                 sleep(Duration::from_millis(50)).await;
             }
         };
         tokio::select! {
             _ = serve(&shards, 0, &mut appender) => {}
-            () = follow_room(&log, &shards) => {}
+            () = follow_capacity(&log, &shards) => {}
             () = close => {}
         }
         let keyspace = shards.take(0).map(super::keyspace::Keyspace::end);
@@ -112,11 +112,11 @@ pub(super) async fn open(
 }
 
 /// Passes the log's capacity on to the keyspace, until the log ends.
-async fn follow_room(log: &Log, shards: &Shards) {
-    let mut room = log.room.clone();
+async fn follow_capacity(log: &Log, shards: &Shards) {
+    let mut capacity = log.capacity.clone();
     loop {
-        shards.set_room(0, *room.borrow_and_update());
-        if room.changed().await.is_err() {
+        shards.set_capacity(0, *capacity.borrow_and_update());
+        if capacity.changed().await.is_err() {
             return;
         }
     }
@@ -149,8 +149,8 @@ struct Appender<'l> {
 }
 
 impl Sink for Appender<'_> {
-    fn keep_room(&mut self, needed: usize) {
-        self.log.keep_room(needed);
+    fn reserve_space(&mut self, needed: usize) {
+        self.log.reserve_space(needed);
     }
 
     async fn commit(&mut self, batch: Vec<u8>) -> io::Result<()> {

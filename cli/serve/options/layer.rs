@@ -96,7 +96,8 @@ pub(super) fn merge(declared: &[Arg], layers: &[Layer]) -> Result<Options, Error
             && let Some(value) = layers.iter().rev().find_map(|layer| layer.0.get(key))
         {
             let file = format!("{}{FILE_SUFFIX}", key.trim_end_matches(FILE_SUFFIX));
-            let is_hidden = is_secret(option) || layers.iter().any(|layer| layer.origin(&file).is_some());
+            let is_hidden =
+                is_secret(option) || layers.iter().any(|layer| layer.origin(&file).is_some());
             let cause = match &value.kind {
                 ValueKind::String(text) if !is_hidden && !super::values::is_content(text) => {
                     format!("invalid value {:?}: {error}", redact(text))

@@ -55,7 +55,10 @@ pub(super) fn layer(declared: &[Arg], options: &Options, layers: &[Layer]) -> Re
 
 /// The content of a file as flags would give it.
 fn texts(field: &str, text: &str) -> Result<Vec<String>, &'static str> {
-    let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    let lines: Vec<_> = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
     match (field, &lines[..]) {
         (_, []) => Err("the file is empty: fill it, or leave the option out"),
         ("users", _) if lines.iter().any(|line| reads_as_list(line)) => Err(

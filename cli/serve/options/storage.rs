@@ -30,7 +30,11 @@ pub(super) fn check(
     layers: &[Layer],
     environment: &[(OsString, OsString)],
 ) -> Result<Option<String>, Error> {
-    let rank = |field| layers.iter().rposition(|layer| layer.origin(field).is_some());
+    let rank = |field| {
+        layers
+            .iter()
+            .rposition(|layer| layer.origin(field).is_some())
+    };
     let names_data = rank("data") > Some(0);
     let uses_data = !options.in_memory && !options.is_node();
     for (is_unset, names, meant) in [

@@ -79,7 +79,10 @@ fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
             Way::File => lines.push(format!("{name} = {value:?}")),
         }
     }
-    let required = match given.first().map(|(_, name, _)| name.trim_end_matches("-file")) {
+    let required = match given
+        .first()
+        .map(|(_, name, _)| name.trim_end_matches("-file"))
+    {
         Some("group") => Some("--group-secret=0123456789abcdef"),
         Some("group-secret") => Some("--group=name"),
         Some("peers" | "election-timeout" | "leader-timeout" | "commit-timeout") => {

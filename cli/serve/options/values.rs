@@ -67,7 +67,10 @@ fn range(min: u64, max: u64) -> String {
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     // In lower case, or `5M` would be five months.
     let mut text = text.trim().trim_start_matches('+').to_lowercase();
-    if text.chars().all(|character| character.is_ascii_digit() || character == '.') {
+    if text
+        .chars()
+        .all(|character| character.is_ascii_digit() || character == '.')
+    {
         text.push('s');
     }
     // `humantime` needs a digit before the point.

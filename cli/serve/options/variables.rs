@@ -96,7 +96,8 @@ fn texts<'a>(name: &str, value: &'a OsStr) -> Result<Vec<&'a OsStr>, Error> {
 
 /// Whether the variable belongs to tests or to `tenure run`, or is one that Kubernetes sets for a service such as `tenure` or `tenure-tls`.
 fn is_foreign(name: &str, value: &OsStr) -> bool {
-    let is_numbered = |(_, port): (&str, &str)| port.starts_with(|character: char| character.is_ascii_digit());
+    let is_numbered =
+        |(_, port): (&str, &str)| port.starts_with(|character: char| character.is_ascii_digit());
     let of_run = [
         "TENURE_SERVER",
         "TENURE_DB",

@@ -57,7 +57,9 @@ pub(crate) struct Options {
 impl Options {
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         let lists = self.server.iter();
-        lists.flat_map(|servers| servers.endpoints.clone()).collect()
+        lists
+            .flat_map(|servers| servers.endpoints.clone())
+            .collect()
     }
 
     /// TLS is for all nodes or none: a failover must not send the password in the clear.
@@ -75,7 +77,10 @@ impl Options {
                 .map_or((user, None), |(user, password)| (user, Some(password))),
             None => ("default", None),
         };
-        let direct = attached.or(self.password.as_deref().filter(|password| !password.is_empty()));
+        let direct = attached.or(self
+            .password
+            .as_deref()
+            .filter(|password| !password.is_empty()));
         let variable = env::var_os(PASSWORD_FILE).filter(|path| !path.is_empty());
         let password = match (&self.password_file, direct, variable) {
             (Some(path), ..) => first_line("--password-file", path)?,
@@ -157,13 +162,19 @@ fn parse_servers(list: &str) -> Result<Servers, String> {
         if list.contains('@') {
             return Err("give the user and the password with --user and TENURE_PASSWORD".into());
         }
-        let url_path = text.split_once("://").and_then(|(_, rest)| rest.split_once('/'));
-        if url_path.is_some_and(|(_, path)| path.starts_with(|character: char| character.is_ascii_digit())) {
+        let url_path = text
+            .split_once("://")
+            .and_then(|(_, rest)| rest.split_once('/'));
+        if url_path
+            .is_some_and(|(_, path)| path.starts_with(|character: char| character.is_ascii_digit()))
+        {
             return Err("give the database with --db or TENURE_DB, not in the URL".into());
         }
         let secure = text.strip_prefix("rediss://");
         servers.uses_tls |= secure.is_some();
-        let address: Address = secure.map_or(text, |rest| rest.trim_end_matches('/')).parse()?;
+        let address: Address = secure
+            .map_or(text, |rest| rest.trim_end_matches('/'))
+            .parse()?;
         let host = match &address.host {
             Host::Named(host) => host,
             Host::Omitted | Host::All => "127.0.0.1",

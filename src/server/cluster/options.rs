@@ -152,7 +152,11 @@ impl ClusterConfig {
     /// The address that clients are redirected to, for a node that has bound `listen`.
     pub(crate) fn announced(&self, mut listen: SocketAddr) -> Result<String, ServerError> {
         let announce = self.announce.as_ref();
-        listen.set_port(announce.and_then(|announce| announce.port).unwrap_or(listen.port()));
+        listen.set_port(
+            announce
+                .and_then(|announce| announce.port)
+                .unwrap_or(listen.port()),
+        );
         match announce.map(|announce| &announce.host) {
             Some(Host::Named(host)) => Ok(format!("{host}:{}", listen.port())),
             _ if listen.ip().is_unspecified() => Err(ServerError::invalid(

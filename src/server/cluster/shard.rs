@@ -27,7 +27,7 @@ use super::journal::{Journal, JournalError};
 use super::member::Member;
 use super::upgrade;
 use crate::FencingToken;
-use crate::server::keyspace::{Clock, Keyspace, Policy, Room, Sink, random, serve};
+use crate::server::keyspace::{Capacity, Clock, Keyspace, Policy, Sink, random, serve};
 use crate::server::stats::Task;
 use crate::server::table::{Header, STRIPES, Table};
 
@@ -41,7 +41,7 @@ const POLICY: Policy = Policy {
 /// The first and the longest pause between two reads of an unsealed head. The pause doubles.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const NO_STORE: Room = Room::None("CLUSTERDOWN the cluster's store does not take writes");
+const NO_STORE: Capacity = Capacity::None("CLUSTERDOWN the cluster's store does not take writes");
 
 /// Serves the shard while it is this node's. An error means that it was not sealed.
 pub(super) async fn run(
@@ -185,7 +185,7 @@ impl Appender<'_> {
                 Err(JournalError::Store(error)) if Instant::now() < deadline => {
                     // The first try may only have found an old connection closed.
                     if std::mem::replace(&mut has_failed, true) {
-                        shards.set_room(self.number, NO_STORE);
+                        shards.set_capacity(self.number, NO_STORE);
                         shards.stats.failures(Task::Commit).add(1);
                         sleep(RETRY_INTERVAL).await;
                     } else {
@@ -196,7 +196,7 @@ impl Appender<'_> {
                     }
                 }
                 Ok(()) if has_failed => {
-                    shards.set_room(self.number, Room::Plenty);
+                    shards.set_capacity(self.number, Capacity::Plenty);
                     return Ok(());
                 }
                 written => return written,

@@ -83,7 +83,9 @@ pub(super) fn count(word: &[u8]) -> Result<usize, CommandError> {
 /// A score. It may be infinite, but not by overflow.
 pub(super) fn float(word: &[u8]) -> Option<f64> {
     let number = lenient_float(word)?;
-    let mut digits = word.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+    let mut digits = word
+        .iter()
+        .take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
     let is_out_of_range =
         (number.is_infinite() || number == 0.0) && digits.any(|byte| matches!(byte, b'1'..=b'9'));
     (!is_out_of_range).then_some(number)

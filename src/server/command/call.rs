@@ -249,7 +249,10 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn check_deadline(&self) -> CommandResult {
-        if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
+        if self
+            .deadline
+            .is_some_and(|deadline| Instant::now() > deadline)
+        {
             return Err(CommandError::at_limit(
                 self.node,
                 Limit::Script,

@@ -49,7 +49,10 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
         .sum();
     let state = if served == SLOTS { "ok" } else { "fail" };
     let members = &topology.members;
-    let size = members.iter().filter(|member| !member.shards.is_empty()).count();
+    let size = members
+        .iter()
+        .filter(|member| !member.shards.is_empty())
+        .count();
     call.replies.verbatim(&format!(
         "cluster_enabled:1\r\ncluster_state:{state}\r\ncluster_slots_assigned:{served}\r\n\
          cluster_slots_ok:{served}\r\ncluster_known_nodes:{}\r\ncluster_size:{size}\r\n",

@@ -65,7 +65,8 @@ pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
         match &*upper(word) {
             b"PERSIST" if options.is_none() => persists = true,
             b"EX" | b"PX" | b"EXAT" | b"PXAT"
-                if !persists && options.is_none_or(|(option, _)| option.eq_ignore_ascii_case(word)) =>
+                if !persists
+                    && options.is_none_or(|(option, _)| option.eq_ignore_ascii_case(word)) =>
             {
                 options = Some((word, words.next().ok_or(SYNTAX)?));
             }

@@ -44,7 +44,9 @@ pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
     );
     let old = view
         .element(name, Kind::Field, field)?
-        .map_or(Some(0), |element| resp::integer(element.field_and_value().1));
+        .map_or(Some(0), |element| {
+            resp::integer(element.field_and_value().1)
+        });
     let new = old
         .ok_or("ERR hash value is not an integer")?
         .checked_add(step)

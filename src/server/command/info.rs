@@ -40,7 +40,9 @@ impl Replication {
             return Self::Replica(roles.leader.filter(|leader| roles.members[leader]));
         }
         // While a group of one grows, `WAIT` replies 0. Redisson would fail each lock if it saw a replica then.
-        let online = roles.replicas().filter(|&(_, is_online)| is_online && roles.quorum > 1);
+        let online = roles
+            .replicas()
+            .filter(|&(_, is_online)| is_online && roles.quorum > 1);
         Self::Master(online.map(|(address, _)| address.to_owned()).collect())
     }
 
@@ -109,7 +111,7 @@ impl Sections<'_> {
 
 #[rustfmt::skip]
 pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
-    let (node, stats, census) = (call.node, &call.node.stats, call.node.census(call.access));
+    let (node, stats, summary) = (call.node, &call.node.stats, call.node.summary(call.access));
     let (uptime, channels) = (node.started.elapsed().as_secs(), node.shards.channels.sizes());
     // If a script runs this command, the interpreter is locked already.
     let (scripts, script_memory) = node.interpreter.try_lock().map_or((0, 0), |lua| (lua.cached(), lua.memory()));
@@ -132,13 +134,13 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
         ("blocked_clients", &stats.waiting.get()),
     ]);
     sections.add("Memory", &[
-        ("used_memory", &census.memory),
+        ("used_memory", &summary.memory),
         ("used_memory_lua", &script_memory),
         ("number_of_cached_scripts", &scripts),
         ("maxmemory", &node.config.max_memory),
         ("maxmemory_policy", &"noeviction"),
     ]);
-    sections.add("Persistence", &[("loading", &0), ("aof_enabled", &u8::from(census.is_durable))]);
+    sections.add("Persistence", &[("loading", &0), ("aof_enabled", &u8::from(summary.is_durable))]);
     sections.add("Stats", &[
         ("total_connections_received", &stats.connections.get()),
         ("total_commands_processed", &stats.commands.get()),
@@ -151,13 +153,13 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
         ("tenure_expired", &stats.expired.get()),
         ("tenure_stopped_scripts", &stats.stopped_scripts.get()),
         ("tenure_refusals", &stats.refusals.total()),
-        ("tenure_quiet", &u8::from(census.is_recovering)),
-        ("tenure_unconfirmed", &census.blocked),
+        ("tenure_quiet", &u8::from(summary.is_recovering)),
+        ("tenure_unconfirmed", &summary.blocked),
     ]);
     Replication::of(node).add_to(&mut sections);
     sections.add("Cluster", &[("cluster_enabled", &u8::from(node.router.is_cluster() || node.router.group().is_some()))]);
-    if sections.add("Keyspace", &[("tenure_locks", &census.held)]) {
-        for (db, (names, expiring)) in census.databases {
+    if sections.add("Keyspace", &[("tenure_locks", &summary.held)]) {
+        for (db, (names, expiring)) in summary.databases {
             let _ = write!(sections.text, "db{db}:keys={names},expires={expiring},avg_ttl=0\r\n");
         }
     }
@@ -168,7 +170,7 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
 /// The settings that Redis has, too.
 pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
     let (config, patterns) = (&call.node.config, &call.args[1..]);
-    let appendonly = if call.node.census(call.access).is_durable {
+    let appendonly = if call.node.summary(call.access).is_durable {
         "yes"
     } else {
         "no"
@@ -196,7 +198,8 @@ pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
         let spelling = patterns
             .iter()
             .find(|pattern| pattern.eq_ignore_ascii_case(name.as_bytes()));
-        call.replies.bulk(spelling.map_or(name.as_bytes(), |word| word));
+        call.replies
+            .bulk(spelling.map_or(name.as_bytes(), |word| word));
         call.replies.text(&value.to_string());
     }
     Ok(())
@@ -245,7 +248,11 @@ pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
     if integer(call.args[1]).map_err(|_| "ERR timeout is not an integer or out of range")? < 0 {
         return Err("ERR timeout is negative".into());
     }
-    call.replies
-        .count(call.node.router.group().map_or(0, |group| group.voters() / 2));
+    call.replies.count(
+        call.node
+            .router
+            .group()
+            .map_or(0, |group| group.voters() / 2),
+    );
     Ok(())
 }

@@ -118,10 +118,10 @@ fn describe(command: &Command, replies: &mut Replies) {
             "movablekeys",
         ),
     ];
-    replies.set(flags.iter().filter(|(is_set, _)| is_set).count());
+    replies.set(flags.iter().filter(|(is_set, _)| *is_set).count());
     flags
         .iter()
-        .filter(|(is_set, _)| is_set)
+        .filter(|(is_set, _)| *is_set)
         .for_each(|(_, name)| replies.simple(name));
     let first_last_step = match command.keys {
         // Any node runs it, but a client has to send it where it has subscribed.

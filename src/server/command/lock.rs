@@ -41,7 +41,10 @@ pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
     }
     let mut view = call.view();
     // The client may be retrying after a lost reply.
-    if let Some((token, held)) = view.holder(name, value)?.map(|holder| (holder.token(), holder.kind())) {
+    if let Some((token, held)) = view
+        .holder(name, value)?
+        .map(|holder| (holder.token(), holder.kind()))
+    {
         if !held.covers(mode) {
             return Err("ERR the client shares this lock: release it first".into());
         }

@@ -56,7 +56,11 @@ pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
     if call.is_queued && space == Space::ShardChannels {
         return Err("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client".into());
     }
-    let memory: u64 = call.args.iter().map(|name| Subscriptions::memory(name)).sum();
+    let memory: u64 = call
+        .args
+        .iter()
+        .map(|name| Subscriptions::memory(name))
+        .sum();
     // The limit has a reserve: a client that waits for a lock must be able to subscribe to its
     // release.
     if call.node.stats.memory.get() + memory > limit.saturating_add(max_batch(limit)) as u64 {

@@ -41,7 +41,10 @@ impl Search {
     }
 
     fn matches(&mut self, name: &[u8]) -> bool {
-        if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
+        if self
+            .deadline
+            .is_some_and(|deadline| Instant::now() > deadline)
+        {
             self.error = Some((Limit::Script, SCRIPT_TIMEOUT));
         }
         self.error.is_none()
@@ -121,7 +124,8 @@ async fn walk(
                     .keyspace(number)
                     .ok()
                     .filter(|keyspace| keyspace.writer == writer);
-                let Some(has_more) = keyspace.map(|keyspace| search.add_next_names(&keyspace, &mut cursor))
+                let Some(has_more) =
+                    keyspace.map(|keyspace| search.add_next_names(&keyspace, &mut cursor))
                 else {
                     replies.error(CLOSED);
                     return (replies, Tickets::new());
@@ -171,7 +175,9 @@ impl<'w> Options<'w> {
             match (&*upper(pair[0]), pair.get(1)) {
                 (b"MATCH", Some(pattern)) => options.pattern = Some(pattern),
                 (b"COUNT", Some(count)) => {
-                    let count = usize::try_from(integer(count)?).ok().filter(|count| *count > 0);
+                    let count = usize::try_from(integer(count)?)
+                        .ok()
+                        .filter(|count| *count > 0);
                     options.count = count.ok_or(SYNTAX)?.min(MAX_COUNT);
                 }
                 (b"TYPE", Some(kind)) if takes_type => options.kind = Some(kind),
@@ -262,7 +268,7 @@ pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
         }
         let holders: Vec<_> = entry
             .into_iter()
-            .flat_map(|entry| keyspace.living(entry))
+            .flat_map(|entry| keyspace.unexpired(entry))
             .collect();
         search.count += 1;
         let found = &mut search.found;

@@ -100,7 +100,11 @@ fn describe(
 }
 
 fn describe_master(group: &Group, roles: &Roles, master: &str, replies: &mut Replies) {
-    let term = group.leader.borrow().as_ref().map_or(0, |leader| leader.term);
+    let term = group
+        .leader
+        .borrow()
+        .as_ref()
+        .map_or(0, |leader| leader.term);
     let more: [(&str, &dyn Display); 5] = [
         ("role-reported", &"master"),
         ("config-epoch", &term),

@@ -135,12 +135,13 @@ pub(super) fn rank(call: &mut Call<'_>) -> CommandResult {
     let set = view
         .collection(call.args[0], Kind::Scored)?
         .filter(|set| set.with_member(call.args[1]).is_some());
-    let (mut all, is_it) = (set.into_iter().flat_map(Entry::ordered), |element: &Record| {
-        element.member() == call.args[1]
-    });
+    let (mut all, is_wanted) = (
+        set.into_iter().flat_map(Entry::ordered),
+        |element: &Record| element.member() == call.args[1],
+    );
     let rank = match call.command.name {
-        "ZRANK" => all.position(is_it),
-        _ => all.rev().position(is_it),
+        "ZRANK" => all.position(is_wanted),
+        _ => all.rev().position(is_wanted),
     };
     match rank {
         Some(rank) => call.replies.count(rank),
@@ -273,7 +274,8 @@ pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
     if has_scores {
         reply_with_scores(&found, call.replies.is_resp3, call.replies);
     } else {
-        call.replies.bulks(found.iter().map(|element| element.member()));
+        call.replies
+            .bulks(found.iter().map(|element| element.member()));
     }
     Ok(())
 }

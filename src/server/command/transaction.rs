@@ -175,9 +175,11 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
     for (command, words) in &transaction.queue {
         let refusal = if replies.bytes.len() > limit {
             Some(REPLY_TOO_LARGE)
-        } else if route
-            .is_some_and(|route| access.keyspace(route.shard).is_ok_and(|keyspace| keyspace.is_overloaded()))
-        {
+        } else if route.is_some_and(|route| {
+            access
+                .keyspace(route.shard)
+                .is_ok_and(|keyspace| keyspace.is_overloaded())
+        }) {
             Some("OOM the transaction changes too much: split it")
         } else {
             (command.may_run_lua() && Instant::now() > deadline).then_some(TOO_SLOW)

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::doubt::LogEnd;
 use super::pipes::Pipes;
+use super::rejoin::LogEnd;
 use super::timing::Delays;
 
 /// A node's answer to a ping.
@@ -49,7 +49,10 @@ impl Contact {
         sorted.sort();
         Some(Delays {
             round_trip: *sorted.get(sorted.len().checked_sub(1)? / 2)?,
-            sync: self.report.as_ref().map_or(Duration::ZERO, |report| report.sync),
+            sync: self
+                .report
+                .as_ref()
+                .map_or(Duration::ZERO, |report| report.sync),
         })
     }
 }
@@ -70,7 +73,8 @@ impl Contacts {
             opened: Some(Instant::now()),
             ..Contact::default()
         };
-        self.online.send_modify(|online| _ = online.insert(node, contact));
+        self.online
+            .send_modify(|online| _ = online.insert(node, contact));
     }
 
     pub(super) fn remove(&self, node: u64) {
@@ -129,7 +133,9 @@ impl Contacts {
     /// The latest entry that has removed this node, as the others report it.
     pub(super) fn removal(&self) -> Option<LogEnd> {
         let contacts = self.online.borrow();
-        let reports = contacts.values().filter_map(|report| report.report.as_ref());
+        let reports = contacts
+            .values()
+            .filter_map(|report| report.report.as_ref());
         reports.filter_map(|report| report.removal).max()
     }
 }

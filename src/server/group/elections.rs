@@ -13,8 +13,8 @@ use std::time::Duration;
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::{Instant, sleep};
 
-use super::doubt::log_end;
 use super::node::Group;
+use super::rejoin::log_end;
 use super::timing::Timing;
 use super::types::Types;
 use crate::server::keyspace::random;
@@ -34,13 +34,13 @@ struct Timer {
     /// The times of the last try, and of the first pre-vote that was granted to another node after
     /// it.
     tried: Option<Instant>,
-    supported: Option<Instant>,
+    pre_voted: Option<Instant>,
     /// From 0 to 1, and new for each try.
     jitter: f64,
 }
 
 /// Never returns.
-pub(super) async fn stand_when_due(group: Arc<Group>) {
+pub(super) async fn campaign_when_due(group: Arc<Group>) {
     let timing = &group.timing;
     let mut timer = Timer {
         heard: Instant::now(),
@@ -48,11 +48,11 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
         voted: None,
         elections: 0,
         tried: None,
-        supported: None,
+        pre_voted: None,
         jitter: jitter(),
     };
     loop {
-        let (metrics, may_stand) = (group.metrics(), group.may_stand.load(Ordering::Relaxed));
+        let (metrics, may_campaign) = (group.metrics(), group.may_campaign.load(Ordering::Relaxed));
         let is_leader = metrics.state == ServerState::Leader;
         // A leader whose hand-over has failed sends no heartbeats. Only the timer of `openraft` ends that state.
         let is_stuck = metrics
@@ -61,18 +61,19 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
         group
             .raft
             .runtime_config()
-            .elect(may_stand && is_leader && is_stuck);
+            .elect(may_campaign && is_leader && is_stuck);
         timer.observe(&group, is_leader);
-        let is_in_the_way = is_leader && timer.holds_a_minority(timing, &metrics);
-        group.raft.runtime_config().heartbeat(!is_in_the_way);
+        let pauses_heartbeats = is_leader && timer.leads_a_minority(timing, &metrics);
+        group.raft.runtime_config().heartbeat(!pauses_heartbeats);
         let rest = timer
             .due(&group, &metrics)
             .saturating_duration_since(Instant::now());
-        if may_stand && !is_leader && rest.is_zero() && !group.is_removed() {
-            let is_first = timer.elections == 0 && timer.tried.is_none_or(|tried| tried < timer.heard);
+        if may_campaign && !is_leader && rest.is_zero() && !group.is_removed() {
+            let is_first =
+                timer.elections == 0 && timer.tried.is_none_or(|tried| tried < timer.heard);
             let needs_pre_vote = !is_first || !would_win(&group, &metrics);
             let _ = group.raft.trigger().elect(needs_pre_vote).await;
-            (timer.tried, timer.supported, timer.jitter) = (Some(Instant::now()), None, jitter());
+            (timer.tried, timer.pre_voted, timer.jitter) = (Some(Instant::now()), None, jitter());
         }
         let longest = timing.heartbeat() / 2;
         sleep(if rest.is_zero() {
@@ -88,10 +89,14 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
 fn would_win(group: &Group, metrics: &RaftMetrics<Types>) -> bool {
     let last = log_end(group.store.last());
     let would_vote = |node: &&u64| {
-        let report = group.contacts.get(**node).and_then(|contact| contact.report);
+        let report = group
+            .contacts
+            .get(**node)
+            .and_then(|contact| contact.report);
         **node == group.node
-            || report
-                .is_some_and(|report| report.leaderless == Some(metrics.current_term) && report.last <= last)
+            || report.is_some_and(|report| {
+                report.leaderless == Some(metrics.current_term) && report.last <= last
+            })
     };
     let sets = metrics.membership_config.get_joint_config();
     sets.iter()
@@ -114,23 +119,27 @@ impl Timer {
         } else if group.store.is_saving_vote() {
             self.voted = Some(now);
         }
-        self.supported = self.supported.or(group.supported.lock().take());
+        self.pre_voted = self.pre_voted.or(group.pre_voted.lock().take());
         let heard = if is_leader {
             Some(now)
         } else {
             group.heard.lock().map(|(_, at)| at)
         };
         if let Some(heard) = heard.filter(|heard| *heard > self.heard) {
-            (self.heard, self.elections, self.supported) = (heard, 0, None);
+            (self.heard, self.elections, self.pre_voted) = (heard, 0, None);
         }
     }
 
     /// Whether only a minority follows this leader. One of its followers may reach a majority, so the leader pauses its heartbeats.
-    fn holds_a_minority(&self, timing: &Timing, metrics: &RaftMetrics<Types>) -> bool {
+    fn leads_a_minority(&self, timing: &Timing, metrics: &RaftMetrics<Types>) -> bool {
         let acked = metrics.last_quorum_acked.map(|acked| acked.elapsed());
         let silence = acked.or(self.voted.map(|voted| voted.elapsed()));
         let is_voter = |node: &u64| {
-            *node != metrics.id && metrics.membership_config.voter_ids().any(|voter| voter == *node)
+            *node != metrics.id
+                && metrics
+                    .membership_config
+                    .voter_ids()
+                    .any(|voter| voter == *node)
         };
         let mut followers = metrics
             .heartbeat
@@ -138,7 +147,8 @@ impl Timer {
             .flatten()
             .filter(|(node, _)| is_voter(node));
         silence.is_some_and(|silence| silence > timing.contact() + timing.of(0, 3))
-            && followers.any(|(_, heard)| heard.is_some_and(|heard| heard.elapsed() < timing.contact()))
+            && followers
+                .any(|(_, heard)| heard.is_some_and(|heard| heard.elapsed() < timing.contact()))
     }
 
     fn due(&self, group: &Group, metrics: &RaftMetrics<Types>) -> Instant {
@@ -151,7 +161,10 @@ impl Timer {
                 .get(**node)
                 .filter(|_| Some(**node) != last_leader);
             contact.is_some_and(|contact| {
-                (contact.report.map_or(last, |report| report.last), group.node) > (last, **node)
+                (
+                    contact.report.map_or(last, |report| report.last),
+                    group.node,
+                ) > (last, **node)
             })
         };
         let turn = timing.heartbeat() * 3 / 2 + timing.of(1, 0);
@@ -165,7 +178,8 @@ impl Timer {
             * (1 << self.elections.saturating_sub(1).min(MAX_DOUBLINGS));
         let later = [
             self.tried.map(|tried| tried + spread(pre_vote)),
-            self.supported.map(|supported| supported + pre_vote + timing.of(0, 2)),
+            self.pre_voted
+                .map(|pre_voted| pre_voted + pre_vote + timing.of(0, 2)),
             self.voted.map(|voted| voted + spread(election)),
         ];
         later

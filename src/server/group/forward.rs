@@ -155,7 +155,10 @@ impl Relay {
                 };
                 self.queue.push_back(request);
             }
-            let since = self.attempts.failed.map_or_else(Instant::now, |(_, since)| since);
+            let since = self
+                .attempts
+                .failed
+                .map_or_else(Instant::now, |(_, since)| since);
             if since.elapsed() > group.timing.leader() {
                 self.refuse_all();
                 continue;
@@ -173,7 +176,10 @@ impl Relay {
                 continue;
             }
             // A command that has waited for a lock has a new timeout at each failover.
-            let is_again = self.attempts.failed.is_some_and(|(failed, _)| failed == term);
+            let is_again = self
+                .attempts
+                .failed
+                .is_some_and(|(failed, _)| failed == term);
             if is_again && start.elapsed() < group.timing.leader() {
                 let _ = timeout(RETRY_INTERVAL, self.leader.changed()).await;
             } else {
@@ -220,7 +226,9 @@ impl Relay {
         let group = Arc::clone(&self.group);
         loop {
             let leader = self.leader.borrow_and_update().clone();
-            if let Some(leader) = leader.filter(|leader| leader.term >= *group.outcomes.term.borrow()) {
+            if let Some(leader) =
+                leader.filter(|leader| leader.term >= *group.outcomes.term.borrow())
+            {
                 let open = async {
                     let _ = timeout(RETRY_INTERVAL, group.wait_for_pipes(&leader)).await;
                     open(&group, leader, &self.client).await
@@ -257,7 +265,8 @@ impl Relay {
                 return Ok(());
             }
             is_flushed &= upstream.output.is_empty();
-            self.buffered.store(upstream.make_room(), Ordering::Relaxed);
+            self.buffered
+                .store(upstream.prepare_read(), Ordering::Relaxed);
             tokio::select! {
                 // The end of an idle pipe is seen before a request is sent into it.
                 biased;
@@ -341,7 +350,7 @@ async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> 
         });
     };
     let (term, task) = (leader.term, Task::Serve(client.into()));
-    let session = group.outcomes.expect(term);
+    let session = group.outcomes.begin_session(term);
     Ok(Route {
         leader,
         stream: Box::new(pipes.open(session.number, &encode(&Opening { term, task }))),
@@ -352,7 +361,8 @@ async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> 
 /// Returns true when the session is settled, or false when the leader has been away for too long.
 async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> bool {
     let mut view = group.leader.subscribe();
-    let is_same = |current: &Option<Leader>| current.as_ref().is_some_and(|current| current.is(leader));
+    let is_same =
+        |current: &Option<Leader>| current.as_ref().is_some_and(|current| current.is(leader));
     let limit = || session.map_or(LAST_ANSWERS, |_| 2 * group.timing.failover());
     let away = async {
         while view.wait_for(|current| !is_same(current)).await.is_ok() {
@@ -384,7 +394,10 @@ async fn settle(group: &Group, leader: &Leader, session: &Session) {
             group.wait_for_pipes(leader).await;
             if let Ok(Some(pipes)) = group.pipes_to(leader) {
                 // The leader closes it when it has done the work, or can't.
-                let _ = pipes.open(group.outcomes.draw(), &opening).read_u8().await;
+                let _ = pipes
+                    .open(group.outcomes.next_number(), &opening)
+                    .read_u8()
+                    .await;
                 sleep(group.timing.of(2, 2)).await;
             }
             sleep(RETRY_INTERVAL).await;

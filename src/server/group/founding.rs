@@ -29,18 +29,18 @@ const ALONE: &str = "this node is in no group, and one peer founds none: it may 
 pub(super) async fn found_or_wait(group: &Group) {
     while matches!(group.raft.is_initialized().await, Ok(false)) {
         let obstacle = try_to_found(group).await.err();
-        let before = std::mem::replace(&mut *group.unfounded.lock(), obstacle.clone());
+        let before = std::mem::replace(&mut *group.founding_error.lock(), obstacle.clone());
         if let Some(obstacle) = obstacle.filter(|obstacle| Some(obstacle) != before.as_ref()) {
             tracing::warn!("{obstacle}");
         }
         sleep(RETRY_INTERVAL).await;
     }
-    *group.unfounded.lock() = None;
+    *group.founding_error.lock() = None;
 }
 
 async fn try_to_found(group: &Group) -> Result<(), String> {
     if group.peers.len() < 2 {
-        let is_alone = group.peers.len() == 1 && group.memory.founder().is_none();
+        let is_alone = group.peers.len() == 1 && group.history.founder().is_none();
         return Err(if is_alone { ALONE } else { OUTSIDER }.to_owned());
     }
     let answers = join_all(
@@ -51,7 +51,7 @@ async fn try_to_found(group: &Group) -> Result<(), String> {
     )
     .await;
     let founders = answers.iter().flatten().filter_map(|peer| peer.founder);
-    let mut founders = founders.chain(group.memory.founder());
+    let mut founders = founders.chain(group.history.founder());
     if founders.any(|founder| founder != group.node) {
         // The founder may be about to call this node.
         sleep(5 * RETRY_INTERVAL).await;
@@ -94,7 +94,12 @@ pub(crate) async fn found_alone(group: Arc<Group>) -> Result<(), String> {
             "only a node with its own address alone in --peers is founded by hand".to_owned(),
         );
     };
-    if group.raft.is_initialized().await.is_ok_and(|is_founded| is_founded) {
+    if group
+        .raft
+        .is_initialized()
+        .await
+        .is_ok_and(|is_founded| is_founded)
+    {
         return Err("this node is in a group already".to_owned());
     }
     let peer = group.dialer.describe(address).await;
@@ -108,9 +113,9 @@ pub(crate) async fn found_alone(group: Arc<Group>) -> Result<(), String> {
 }
 
 async fn found(group: &Group, nodes: BTreeMap<u64, BasicNode>) -> Result<(), String> {
-    let pinned = group.memory.pin(Some(group.node));
+    let pinned = group.history.pin(Some(group.node));
     pinned.await.map_err(|error| error.to_string())?;
-    if group.memory.founder() != Some(group.node) {
+    if group.history.founder() != Some(group.node) {
         return Err(OUTSIDER.to_owned());
     }
     let founded = group.raft.initialize(nodes).await;

@@ -21,13 +21,16 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns when the leader should hand over.
 pub(super) async fn wait_for_reason(group: &Group) {
-    let (mut leaving, mut chosen) = (group.is_leaving.subscribe(), group.chosen.subscribe());
+    let (mut leaving, mut transfer_target) = (
+        group.is_leaving.subscribe(),
+        group.transfer_target.subscribe(),
+    );
     let (since, mut reached) = (Instant::now(), Instant::now());
     loop {
         let asked = async {
             tokio::select! {
                 _ = leaving.wait_for(|is_leaving| *is_leaving) => {}
-                _ = chosen.wait_for(Option::is_some) => {}
+                _ = transfer_target.wait_for(Option::is_some) => {}
             }
         };
         if timeout(REVIEW_INTERVAL, asked).await.is_ok() {
@@ -61,7 +64,9 @@ pub(super) async fn wait_for_reason(group: &Group) {
 fn is_linked_to_majority(group: &Group, node: u64) -> bool {
     let reaches = |from: u64, to: u64| match group.contacts.get(from) {
         _ if from == group.node => group.contacts.is_online(to),
-        Some(contact) => contact.report.is_none_or(|report| !report.offline.contains(&to)),
+        Some(contact) => contact
+            .report
+            .is_none_or(|report| !report.offline.contains(&to)),
         None => false,
     };
     let voters: Vec<_> = group.members().voter_ids().collect();
@@ -84,13 +89,13 @@ fn successor(group: &Group) -> Option<u64> {
         .membership_config
         .voter_ids()
         .filter(|voter| *voter != group.node && silence(voter) < group.timing.answer());
-    let (low, chosen) = (
+    let (low, transfer_target) = (
         group.links.low_on_disk.lock().clone(),
-        *group.chosen.borrow(),
+        *group.transfer_target.borrow(),
     );
     voters.max_by_key(|voter| {
         (
-            Some(*voter) == chosen,
+            Some(*voter) == transfer_target,
             is_linked_to_majority(group, *voter),
             !low.contains(voter),
             matched.get(voter).copied(),
@@ -102,14 +107,18 @@ fn successor(group: &Group) -> Option<u64> {
 /// Transfers the leadership. The keyspace must be closed.
 pub(super) async fn hand_over(group: &Group) {
     let successor = successor(group);
-    scopeguard::defer!(group.chosen.send_replace(None););
+    scopeguard::defer!(group.transfer_target.send_replace(None););
     let Some(successor) = successor else {
         return;
     };
     let mut leader = group.leader.subscribe();
     let handed_over = async {
         group.raft.trigger().transfer_leader(successor).await.ok()?;
-        let other = leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.node != group.node));
+        let other = leader.wait_for(|leader| {
+            leader
+                .as_ref()
+                .is_some_and(|leader| leader.node != group.node)
+        });
         other.await.ok().map(drop)
     };
     if within(Instant::now(), || group.timing.hand_over(), handed_over)
@@ -130,8 +139,11 @@ pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<()
         None => successor(&group).ok_or("no other voter is online")?,
         Some(address) => {
             let members = group.members();
-            let is_there =
-                |node: &u64| members.get_node(node).is_some_and(|member| member.addr == *address);
+            let is_there = |node: &u64| {
+                members
+                    .get_node(node)
+                    .is_some_and(|member| member.addr == *address)
+            };
             let voter = members.voter_ids().find(is_there);
             voter.ok_or_else(|| {
                 format!("no voter has the address {address}: TENURE.GROUP STATUS lists them")
@@ -160,10 +172,11 @@ pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<()
     }
     tracing::info!("handing the leadership over, as an operator has asked");
     let (mut leader, term) = (group.leader.subscribe(), group.metrics().current_term);
-    group.chosen.send_replace(Some(node));
-    scopeguard::defer!(group.chosen.send_replace(None););
+    group.transfer_target.send_replace(Some(node));
+    scopeguard::defer!(group.transfer_target.send_replace(None););
     let next = async {
-        let next = leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.term > term));
+        let next =
+            leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.term > term));
         Some(next.await.ok()?.as_ref()?.node)
     };
     match within(Instant::now(), || 2 * group.timing.failover(), next)

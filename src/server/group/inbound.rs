@@ -32,7 +32,7 @@ pub(crate) async fn accept<A>(
     group: &Arc<Group>,
     stream: TcpStream,
     admission: A,
-    has_room: bool,
+    has_capacity: bool,
 ) -> Option<(TlsStream<TcpStream>, A)> {
     let from = stream.peer_addr().ok()?.ip();
     let greeted = within(
@@ -49,7 +49,7 @@ pub(crate) async fn accept<A>(
         }
     };
     let admission = matches!(hello.purpose, Purpose::Forward(_)).then_some(admission);
-    if admission.is_some() && !has_room {
+    if admission.is_some() && !has_capacity {
         let stats = &group.shards.stats;
         stats.failures(Task::Accept).add(1);
         let cause = "too many clients, with those of the other nodes: raise max-clients";
@@ -66,7 +66,7 @@ pub(crate) async fn accept<A>(
         .await
         .map(|()| Description {
             node: group.node,
-            founder: group.memory.founder(),
+            founder: group.history.founder(),
             peers: group.peers.clone(),
         });
     // Before the answer: the caller then knows that the pipes of its last connection are closed.
@@ -116,11 +116,11 @@ async fn admit(
         .map(|caller| (caller.greeting, caller.is_password_optional))
         .unzip();
     // Also a node that is refused proves that its group exists.
-    let met = group.memory.meet(hello.founder, greeting).await;
+    let met = group.history.on_greeting(hello.founder, greeting).await;
     met.map_err(|error| error.to_string())?;
-    let is_of_group = group.memory.founder() == hello.founder;
+    let is_of_group = group.history.founder() == hello.founder;
     if !is_of_group && matches!(hello.purpose, Purpose::Raft(_)) {
-        group.memory.note_other_group();
+        group.history.note_other_group();
     }
     group.dialer.settings.check(
         &hello.settings,
@@ -170,7 +170,7 @@ async fn serve(
     let (mut reader, mut writer) = tokio::io::split(stream);
     loop {
         let (call, gossip) = receive(&mut reader).await?;
-        group.memory.hear(&gossip.unwrap_or_default());
+        group.history.merge_gossip(&gossip.unwrap_or_default());
         tokio::select! {
             biased;
             answered = answer(&group, call, &mut writer) => answered?,
@@ -185,11 +185,11 @@ async fn answer(
     call: Call,
     stream: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
-    group.memory.permit(&call).await?;
+    group.history.permit(&call).await?;
     let raft = &group.raft;
     match call {
         Call::Append(request) => {
-            group.hear(&request);
+            group.on_leader_call(&request);
             // After its next rewrite, the leader sends a snapshot instead, which frees the whole log.
             let size = request.entries.iter().map(size).sum();
             if size > 0 && !group.log.fits(size) {
@@ -199,7 +199,7 @@ async fn answer(
             reply(stream, answer.map(Appended::from)).await
         }
         Call::Heartbeat(request, _) => {
-            group.hear(&request);
+            group.on_leader_call(&request);
             // `openraft` answers only after all earlier entries are synced, so a slow disk would depose the leader. The
             // log's vote changes before this node supports another leader.
             let vote = to_vote(&request.vote);
@@ -211,7 +211,7 @@ async fn answer(
                 answer = raft.append_entries(request) => answer.map(Appended::from),
                 true = is_following => Ok(Appended::All),
             };
-            let (is_low, gossip) = (group.is_low_on_disk(), group.memory.gossip());
+            let (is_low, gossip) = (group.is_low_on_disk(), group.history.gossip());
             reply(stream, answer.map(|answer| ((answer, is_low), gossip))).await
         }
         Call::Vote(ballot) => {
@@ -222,7 +222,7 @@ async fn answer(
         Call::PreVote(ballot) => {
             let answer = raft.pre_vote(ballot.request(None, false)).await;
             if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
-                *group.supported.lock() = Some(Instant::now());
+                *group.pre_voted.lock() = Some(Instant::now());
             }
             reply(stream, answer).await
         }

@@ -46,8 +46,8 @@ impl Proposer<'_> {
 }
 
 impl Sink for Proposer<'_> {
-    fn keep_room(&mut self, needed: usize) {
-        self.group.log.keep_room(needed);
+    fn reserve_space(&mut self, needed: usize) {
+        self.group.log.reserve_space(needed);
     }
 
     /// A majority may answer heartbeats and still store nothing. Then clients must not wait for ever.
@@ -87,7 +87,11 @@ pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
         let elected = async {
             group.machine.rebuild().await?;
             let elected = leader
-                .wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.node == group.node))
+                .wait_for(|leader| {
+                    leader
+                        .as_ref()
+                        .is_some_and(|leader| leader.node == group.node)
+                })
                 .await;
             Ok::<_, io::Error>(elected.ok().and_then(|leader| Some(leader.as_ref()?.term)))
         };
@@ -119,7 +123,8 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
     let (shards, mut proposer) = (&*group.shards, Proposer { group, term });
     let mut leader = group.leader.subscribe();
     let deposed = leader.wait_for(|leader| {
-        leader.as_ref()
+        leader
+            .as_ref()
             .is_none_or(|leader| (leader.node, leader.term) != (group.node, term))
     });
     let served = async {
@@ -144,7 +149,7 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
         };
         let writer = keyspace.writer;
         shards.open(0, keyspace);
-        shards.set_room(0, group.room());
+        shards.set_capacity(0, group.capacity());
         group.serving.send_replace(Some(Serving { term, writer }));
         serve(shards, 0, &mut proposer).await.map(|()| true)
     };

@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The transfer of an append may take this many times its usual limit, as long as the node is
 /// online.
-const PATIENCE: u32 = 8;
+const TRANSFER_FACTOR: u32 = 8;
 
 /// Heartbeats and elections must not wait behind entries, which wait for the other node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -80,7 +80,11 @@ impl Shared {
 
     fn note_failure(&self, node: u64, error: &io::Error) {
         let mut members = self.members.lock();
-        let is_due = |member: &&mut Member| member.logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL);
+        let is_due = |member: &&mut Member| {
+            member
+                .logged
+                .is_none_or(|logged| logged.elapsed() > LOG_INTERVAL)
+        };
         let is_due = members
             .get_mut(&node)
             .filter(is_due)
@@ -268,14 +272,14 @@ impl Link {
             Some(stream) => stream,
             None => self.connect().await?,
         };
-        let memory = &self.shared.dialer.memory;
-        if let Err(refusal) = memory.permit(call).await {
+        let history = &self.shared.dialer.history;
+        if let Err(refusal) = history.permit(call).await {
             self.stream = Some(stream);
             return Err(refusal);
         }
         let exchange = async {
             match call {
-                Call::Heartbeat(..) => send(&mut stream, &(call, memory.gossip())).await?,
+                Call::Heartbeat(..) => send(&mut stream, &(call, history.gossip())).await?,
                 _ => send(&mut stream, call).await?,
             }
             receive_bytes(&mut stream).await
@@ -306,10 +310,10 @@ impl Link {
                     online_for = start.elapsed();
                 }
                 let (least, size) = (timing.commit(0), request.entries.iter().map(size).sum());
-                let transfer = PATIENCE * timing.commit(size).saturating_sub(least);
+                let transfer = TRANSFER_FACTOR * timing.commit(size).saturating_sub(least);
                 // The node's other connection was lost meanwhile. This one may be lost too, and TCP
                 // does not detect that while it is idle.
-                if contact.is_some_and(|opened| opened.opened > Some(start)) {
+                if contact.is_some_and(|contact| contact.opened > Some(start)) {
                     return timing.of(2, 2) + transfer;
                 }
                 least + online_for.min(transfer)

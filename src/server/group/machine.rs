@@ -42,7 +42,7 @@ pub(super) struct Machine {
 
 #[derive(Debug)]
 struct State {
-    table: Place,
+    table: TableState,
     /// The last entry that was applied, with the members then.
     applied: SnapshotMetaOf<Types>,
     /// The values of `applied` before the last rewrite that has begun, and before the last complete
@@ -52,7 +52,7 @@ struct State {
 }
 
 #[derive(Debug)]
-enum Place {
+enum TableState {
     Here(Table),
     Lent { writer: u64 },
     Missing,
@@ -66,7 +66,7 @@ impl Machine {
     pub(super) fn new(store: Store, channels: Arc<Channels>, first_new: u64) -> io::Result<Self> {
         let base = to_snapshot(store.log.state().base)?;
         let state = State {
-            table: Place::Here(Table::new(STRIPES)),
+            table: TableState::Here(Table::new(STRIPES)),
             applied: base.clone(),
             rewrite: None,
             base,
@@ -84,11 +84,12 @@ impl Machine {
     /// Makes a keyspace of the table, unless that is missing.
     pub(super) fn lend(&self, open: impl FnOnce(Table) -> Keyspace) -> Option<Keyspace> {
         let mut state = self.state.lock();
-        let Place::Here(table) = std::mem::replace(&mut state.table, Place::Missing) else {
+        let TableState::Here(table) = std::mem::replace(&mut state.table, TableState::Missing)
+        else {
             return None;
         };
         let keyspace = open(table);
-        state.table = Place::Lent {
+        state.table = TableState::Lent {
             writer: keyspace.writer,
         };
         Some(keyspace)
@@ -96,10 +97,10 @@ impl Machine {
 
     pub(super) fn take_back(&self, keyspace: Keyspace) {
         let ((table, is_settled), mut state) = (keyspace.end(), self.state.lock());
-        if is_settled && matches!(state.table, Place::Lent { .. }) {
-            state.table = Place::Here(table);
+        if is_settled && matches!(state.table, TableState::Lent { .. }) {
+            state.table = TableState::Here(table);
         } else {
-            state.table = Place::Missing;
+            state.table = TableState::Missing;
             spawn_blocking(move || drop(table));
         }
     }
@@ -107,12 +108,12 @@ impl Machine {
     /// The number of locks, their memory and their databases, if the table is here.
     pub(super) fn held(&self) -> (usize, usize, Vec<Usage>) {
         match &self.state.lock().table {
-            Place::Here(table) => (
+            TableState::Here(table) => (
                 table.held_and_blocked().0,
                 table.memory(),
                 table.databases().collect(),
             ),
-            Place::Lent { .. } | Place::Missing => (0, 0, vec![]),
+            TableState::Lent { .. } | TableState::Missing => (0, 0, vec![]),
         }
     }
 
@@ -122,14 +123,14 @@ impl Machine {
         loop {
             let end = {
                 let mut state = self.state.lock();
-                if !matches!(state.table, Place::Missing) {
+                if !matches!(state.table, TableState::Missing) {
                     return Ok(());
                 }
                 if next < next_index(&state.base) {
                     (table, next) = (Table::new(STRIPES), next_index(&state.base));
                 }
                 if next == next_index(&state.applied) {
-                    state.table = Place::Here(table);
+                    state.table = TableState::Here(table);
                     return Ok(());
                 }
                 next_index(&state.applied)
@@ -151,9 +152,9 @@ impl State {
     fn apply(&mut self, batch: &[u8]) -> io::Result<bool> {
         let (header, _) = Header::read(batch)?;
         match &mut self.table {
-            Place::Here(table) => table.apply(batch)?,
-            Place::Lent { writer } if *writer == header.writer => {}
-            place => *place = Place::Missing,
+            TableState::Here(table) => table.apply(batch)?,
+            TableState::Lent { writer } if *writer == header.writer => {}
+            other => *other = TableState::Missing,
         }
         if header.begins_rewrite {
             self.rewrite = Some(self.applied.clone());
@@ -213,8 +214,8 @@ impl RaftStateMachine<Types> for Machine {
                 yield_now().await;
             }
         }
-        if let Place::Here(table) = &self.state.lock().table {
-            self.store.log.keep_room(table.room_to_rewrite());
+        if let TableState::Here(table) = &self.state.lock().table {
+            self.store.log.reserve_space(table.rewrite_space());
         }
         Ok(())
     }
@@ -233,13 +234,13 @@ impl RaftStateMachine<Types> for Machine {
             let mut state = self.state.lock();
             (state.applied, state.base, state.rewrite) = (snapshot.clone(), snapshot.clone(), None);
             match &mut state.table {
-                Place::Here(table) => {
+                TableState::Here(table) => {
                     let old = std::mem::replace(table, Table::new(STRIPES));
                     spawn_blocking(move || drop(old));
                 }
-                place => *place = Place::Missing,
+                other => *other = TableState::Missing,
             }
-            self.store.log.keep_room(0);
+            self.store.log.reserve_space(0);
             self.store
                 .log
                 .update(|state| state.base = from_snapshot(snapshot))

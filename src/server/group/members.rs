@@ -54,7 +54,10 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
     };
     let mut removed = change.remove.as_ref().map(at).unwrap_or_default();
     let is_voter = |node: &u64| members.voter_ids().any(|voter| voter == *node);
-    let voter = change.add.as_ref().filter(|address| at(address).iter().any(is_voter));
+    let voter = change
+        .add
+        .as_ref()
+        .filter(|address| at(address).iter().any(is_voter));
     if let Some(new) = voter.filter(|new| change.remove.as_ref().is_some_and(|old| old != *new)) {
         // Either this change is repeated, or it would shrink the group.
         return removed.is_empty().then_some(()).ok_or_else(|| {
@@ -79,7 +82,7 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
             .map_err(|error| format!("start the new node first: {error}"))?;
         if peer
             .founder
-            .is_some_and(|founder| Some(founder) != group.memory.founder())
+            .is_some_and(|founder| Some(founder) != group.history.founder())
         {
             return Err(format!(
                 "{address} is a node of another group: start it with an empty directory"
@@ -143,7 +146,13 @@ pub(super) async fn catch_up(group: &Group, node: u64) -> Result<(), String> {
             let (Some(matched), Some(heartbeats)) = (metrics.replication, metrics.heartbeat) else {
                 return Err(unfinished("the leader has changed"));
             };
-            if matched.get(&node).copied().flatten().map(|matched| matched.index) >= target {
+            if matched
+                .get(&node)
+                .copied()
+                .flatten()
+                .map(|matched| matched.index)
+                >= target
+            {
                 break;
             }
             if heartbeats
@@ -197,16 +206,20 @@ async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), Stri
     };
     let mut low = group.links.low_on_disk.lock().clone();
     low.extend(group.is_low_on_disk().then_some(group.node));
-    let has_room = |node: &u64| !low.contains(node);
+    let has_space = |node: &u64| !low.contains(node);
     // If most disks are nearly full already, a change is the way to larger ones.
-    let was_roomy = is_majority(&group.members().voter_ids().collect(), &has_room);
+    let had_space = is_majority(&group.members().voter_ids().collect(), &has_space);
     let stored = async {
         let entry = group.raft.client_write(Batch::default()).await.ok()?.log_id;
         loop {
             let matched = group.metrics().replication?;
-            let has_stored = |node: &u64| matched.get(node).is_some_and(|matched| *matched >= Some(entry));
+            let has_stored = |node: &u64| {
+                matched
+                    .get(node)
+                    .is_some_and(|matched| *matched >= Some(entry))
+            };
             if is_majority(voters, &|node| {
-                has_stored(node) && (has_room(node) || !was_roomy)
+                has_stored(node) && (has_space(node) || !had_space)
             }) {
                 return Some(());
             }

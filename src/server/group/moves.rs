@@ -36,7 +36,7 @@ pub(super) async fn follow_moves(group: &Group) {
 async fn search(group: &Group) -> HashMap<u64, String> {
     let node_at = async |address: &str| {
         let peer = group.dialer.describe(address).await.ok()?;
-        (peer.founder == group.memory.founder()).then_some(peer.node)
+        (peer.founder == group.history.founder()).then_some(peer.node)
     };
     let members = group.members();
     if members.nodes().next().is_none() {

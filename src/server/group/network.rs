@@ -98,11 +98,11 @@ impl Peer {
             .call(self.node, Call::Heartbeat(request, offline));
         let answer = answer.await.and_then(|bytes| decode_with_appendix(&bytes));
         let ((answer, is_low), gossip) = answer.map_err(|error| Unreachable::new(&error))?;
-        let memory = &self.links.shared.dialer.memory;
-        memory.hear(&gossip.unwrap_or_default());
+        let history = &self.links.shared.dialer.history;
+        history.merge_gossip(&gossip.unwrap_or_default());
         // A heartbeat names the last entry that the node has acknowledged.
         if matches!(answer, Appended::Conflict) {
-            memory.warn_of(self.node);
+            history.warn_of(self.node);
         }
         let mut low = self.links.low_on_disk.lock();
         if is_low {

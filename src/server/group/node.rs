@@ -18,17 +18,17 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::contacts::Contacts;
-use super::doubt::log_end;
+use super::history::History;
 use super::link::Links;
 use super::machine::Machine;
-use super::memory::Memory;
 use super::outcomes::Outcomes;
 use super::pipes::{Pipe, Pipes};
+use super::rejoin::log_end;
 use super::store::Store;
 use super::timing::Timing;
 use super::types::{Types, position};
 use super::wire::Dialer;
-use crate::server::keyspace::{Room, Shards};
+use crate::server::keyspace::{Capacity, Shards};
 use crate::server::log::Log;
 use crate::server::table::Usage;
 use crate::server::topology::{Member, Topology};
@@ -70,7 +70,7 @@ pub(crate) struct Group {
     pub(super) machine: Machine,
     pub(super) log: Arc<Log>,
     pub(super) shards: Arc<Shards>,
-    pub(super) memory: Arc<Memory>,
+    pub(super) history: Arc<History>,
     pub(super) dialer: Dialer,
     pub(super) links: Arc<Links>,
     pub(super) store: Store,
@@ -91,8 +91,8 @@ pub(crate) struct Group {
     /// The highest Raft term of a leader that has called this node, and the time of its last call.
     pub(super) heard: Mutex<Option<(u64, Instant)>>,
     /// When this node has last granted a pre-vote.
-    pub(super) supported: Mutex<Option<Instant>>,
-    pub(super) may_stand: AtomicBool,
+    pub(super) pre_voted: Mutex<Option<Instant>>,
+    pub(super) may_campaign: AtomicBool,
     /// This node has had no leader for longer than a command waits.
     pub(super) is_isolated: AtomicBool,
     /// The number of entries that a leader has said are committed.
@@ -105,12 +105,12 @@ pub(crate) struct Group {
     /// The keyspace refuses all commands, or all grants.
     pub(super) is_refusing: AtomicBool,
     /// The node to which an operator has asked this one to hand over.
-    pub(super) chosen: watch::Sender<Option<u64>>,
+    pub(super) transfer_target: watch::Sender<Option<u64>>,
     pub(super) is_leaving: watch::Sender<bool>,
     /// Held during a change of the members.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// Why this node is in no group.
-    pub(super) unfounded: Mutex<Option<String>>,
+    pub(super) founding_error: Mutex<Option<String>>,
 }
 
 impl Group {
@@ -126,7 +126,8 @@ impl Group {
     pub(super) fn is_removed(&self) -> bool {
         let members = self.members();
         let own = log_end(members.log_id().map(position));
-        members.get_node(&self.node).is_some() && self.contacts.removal().is_some_and(|removal| removal > own)
+        members.get_node(&self.node).is_some()
+            && self.contacts.removal().is_some_and(|removal| removal > own)
     }
 
     pub(super) async fn wait_for_pipes(&self, leader: &Leader) {
@@ -145,7 +146,7 @@ impl Group {
         Ok(contact.ok_or_else(offline)?.pipes)
     }
 
-    pub(super) fn hear(&self, request: &AppendEntriesRequest<Types>) {
+    pub(super) fn on_leader_call(&self, request: &AppendEntriesRequest<Types>) {
         let committed = request.leader_commit.map_or(0, |commit| commit.index + 1);
         self.committed.fetch_max(committed, Ordering::Relaxed);
         let mut heard = self.heard.lock();
@@ -160,9 +161,9 @@ impl Group {
     }
 
     /// The capacity of this node's log. It is lower if the disks of other voters are nearly full.
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn capacity(&self) -> Capacity {
         let (own, low) = (
-            *self.log.room.borrow(),
+            *self.log.capacity.borrow(),
             self.links.low_on_disk.lock().clone(),
         );
         if own.is_low() || low.is_empty() {
@@ -173,26 +174,28 @@ impl Group {
         if fit == voters.len() {
             own
         } else if 2 * fit > voters.len() {
-            Room::Tight
+            Capacity::Tight
         } else {
-            Room::Low
+            Capacity::Low
         }
     }
 
     /// Passes the log's capacity on to the keyspace, until the log ends.
-    pub(super) async fn follow_room(&self) {
-        let mut own = self.log.room.clone();
+    pub(super) async fn follow_capacity(&self) {
+        let mut own = self.log.capacity.clone();
         while !matches!(timeout(POLL_INTERVAL, own.changed()).await, Ok(Err(_))) {
-            let room = self.room();
-            self.shards.set_room(0, room);
-            let is_quiet = self.shards.with(0, |keyspace| !keyspace.recovery_wait().is_zero());
-            let is_refusing = is_quiet == Some(true) || matches!(room, Room::None(_));
+            let capacity = self.capacity();
+            self.shards.set_capacity(0, capacity);
+            let is_quiet = self
+                .shards
+                .with(0, |keyspace| !keyspace.recovery_wait().is_zero());
+            let is_refusing = is_quiet == Some(true) || matches!(capacity, Capacity::None(_));
             self.is_refusing.store(is_refusing, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn is_low_on_disk(&self) -> bool {
-        self.log.room.borrow().is_low()
+        self.log.capacity.borrow().is_low()
     }
 
     /// Keeps `leader` up to date, until `openraft` stops. Returns the cause.
@@ -213,12 +216,13 @@ impl Group {
             }
             let applied = metrics.last_applied.map_or(0, |applied| applied.index + 1);
             let reached = progress.update(applied, self.committed.load(Ordering::Relaxed));
-            let is_up_to_date = reached
-                .is_some_and(|reached| reached.elapsed() < self.timing.contact() + self.timing.of(0, 3));
+            let is_up_to_date = reached.is_some_and(|reached| {
+                reached.elapsed() < self.timing.contact() + self.timing.of(0, 3)
+            });
             self.is_up_to_date.store(is_up_to_date, Ordering::Relaxed);
             let members = &metrics.membership_config;
             let silence = match metrics.state {
-                ServerState::Leader if self.memory.obstacle().is_some() => None,
+                ServerState::Leader if self.history.obstacle().is_some() => None,
                 ServerState::Leader if members.voter_ids().eq([self.node]) => Some(Duration::ZERO),
                 ServerState::Leader => Some(
                     metrics
@@ -247,7 +251,9 @@ impl Group {
                 self.shards.channels.close_all();
             }
             if *self.leader.borrow() != leader {
-                let address = leader.as_ref().map_or("not known", |leader| &leader.address);
+                let address = leader
+                    .as_ref()
+                    .map_or("not known", |leader| &leader.address);
                 tracing::info!(term = metrics.current_term, "the leader is {address}");
                 self.leader.send_replace(leader);
             }
@@ -259,7 +265,10 @@ impl Group {
         let limit = self.timing.ready();
         self.serving.borrow().is_some()
             && !self.is_refusing.load(Ordering::Relaxed)
-            && self.committing.lock().is_none_or(|since| since.elapsed() < limit)
+            && self
+                .committing
+                .lock()
+                .is_none_or(|since| since.elapsed() < limit)
     }
 
     /// Why clients should not be sent here. A node that lacks entries can't stand in for another that restarts.
@@ -279,7 +288,7 @@ impl Group {
             return Some(self.unavailable(None));
         }
         let is_behind = leader != Some(self.node) && !self.is_up_to_date.load(Ordering::Relaxed)
-            || self.memory.obstacle().is_some();
+            || self.history.obstacle().is_some();
         is_behind.then(|| "LOADING this node is catching up".to_owned())
     }
 
@@ -299,12 +308,12 @@ impl Group {
     /// Why this node takes no part in a group, if there is a reason.
     pub(super) fn obstacle(&self) -> Option<String> {
         let obstacle = self
-            .memory
+            .history
             .obstacle()
             .or(self.is_removed().then_some(REMOVED));
         obstacle
             .map(str::to_owned)
-            .or_else(|| self.unfounded.lock().clone())
+            .or_else(|| self.founding_error.lock().clone())
     }
 
     /// The error for a client that has reached no leader, with the failure of its last try.

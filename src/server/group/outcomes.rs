@@ -53,7 +53,7 @@ impl Outcomes {
     }
 
     /// Begins a session with the leader of that Raft term.
-    pub(super) fn expect(self: &Arc<Self>, term: u64) -> Session {
+    pub(super) fn begin_session(self: &Arc<Self>, term: u64) -> Session {
         let number = self.next_session.fetch_add(1, Ordering::Relaxed);
         let logged = Arc::default();
         self.sessions.lock().insert(number, Arc::clone(&logged));
@@ -66,7 +66,7 @@ impl Outcomes {
     }
 
     /// A number for a pipe without a session.
-    pub(super) fn draw(&self) -> u64 {
+    pub(super) fn next_number(&self) -> u64 {
         self.next_session.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -75,7 +75,8 @@ impl Outcomes {
         let (sessions, mut has_last) = (self.sessions.lock(), false);
         let batch = if sessions.is_empty() { &[] } else { batch };
         for receipt in Receipt::all_of(batch) {
-            let Some(mut logged) = sessions.get(&receipt.session).map(|logged| logged.lock()) else {
+            let Some(mut logged) = sessions.get(&receipt.session).map(|logged| logged.lock())
+            else {
                 continue;
             };
             if receipt.is_last() {
@@ -113,7 +114,9 @@ impl Session {
     pub(super) fn note_received(&self, received: u64) {
         let mut logged = self.logged.lock();
         logged.received = received;
-        logged.receipts.retain(|(numbers, _)| numbers.end > received);
+        logged
+            .receipts
+            .retain(|(numbers, _)| numbers.end > received);
     }
 
     /// Call it before a request, if all earlier ones are answered. No earlier snapshot can have
@@ -151,7 +154,7 @@ mod tests {
     #[test]
     fn a_snapshot_leaves_unknown_only_the_outcomes_that_were_open() {
         let outcomes = Arc::new(Outcomes::new());
-        let (open, idle) = (outcomes.expect(1), outcomes.expect(1));
+        let (open, idle) = (outcomes.begin_session(1), outcomes.begin_session(1));
         outcomes.skip_to(1);
         assert!(open.settled().now_or_never().is_none());
         idle.begin_anew();

@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::call::Call;
 use super::contacts::Report;
-use super::doubt::log_end;
 use super::node::Group;
 use super::pipes::{Event, Pipes, WINDOW};
+use super::rejoin::log_end;
 use super::types::position;
 use super::wire::{Stream, decode, encode, receive_bytes, send};
 use crate::server::keyspace::{Query, Space};
@@ -30,13 +30,13 @@ const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A control message. Each has the time of the ping, by its sender's clock.
 #[derive(Serialize, Deserialize)]
-enum Note {
+enum Control {
     Ping(Duration),
     Pong(Duration, Report),
 }
 
 /// Keeps a connection to each present member. Never returns.
-pub(super) async fn keep_in_touch(group: Arc<Group>) {
+pub(super) async fn connect_to_members(group: Arc<Group>) {
     let (mut tasks, mut members) = (
         JoinSet::new(),
         HashMap::<u64, (AbortHandle, Instant)>::new(),
@@ -46,7 +46,7 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
     loop {
         let present = group.members();
         group.links.set_members(&present);
-        for (&node, _) in present.nodes().filter(|(node, _)| *node != group.node) {
+        for (&node, _) in present.nodes().filter(|(node, _)| **node != group.node) {
             group.links.prepare(node);
             let start = || {
                 (
@@ -57,7 +57,9 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
             members.entry(node).or_insert_with(start).1 = Instant::now();
         }
         // A leader that was removed may still have replies to send.
-        for (_, (task, _)) in members.extract_if(|_, (_, seen)| seen.elapsed() > group.timing.failover()) {
+        for (_, (task, _)) in
+            members.extract_if(|_, (_, seen)| seen.elapsed() > group.timing.failover())
+        {
             task.abort();
         }
         while tasks.try_join_next().is_some() {}
@@ -132,12 +134,14 @@ pub(super) async fn carry(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     has_dialed: bool,
 ) -> io::Error {
-    let (start, tell) = (Instant::now(), |note| pipes.note(&encode(&note)));
+    let (start, send_control) = (Instant::now(), |control| {
+        pipes.send_control(&encode(&control))
+    });
     let on_event = |event| match event {
         Event::Opened(pipe, purpose) => _ = group.opened.send((pipe, purpose)),
-        Event::Note(bytes) => match decode(&bytes) {
-            Ok(Note::Ping(sent)) => tell(Note::Pong(sent, report(group, node))),
-            Ok(Note::Pong(sent, report)) if has_dialed => {
+        Event::Control(bytes) => match decode(&bytes) {
+            Ok(Control::Ping(sent)) => send_control(Control::Pong(sent, report(group, node))),
+            Ok(Control::Pong(sent, report)) if has_dialed => {
                 measure(
                     group,
                     node,
@@ -146,12 +150,12 @@ pub(super) async fn carry(
                 );
             }
             // A later version may have more control messages.
-            Ok(Note::Pong(..)) | Err(_) => {}
+            Ok(Control::Pong(..)) | Err(_) => {}
         },
     };
     let ping = async {
         loop {
-            tell(Note::Ping(start.elapsed()));
+            send_control(Control::Ping(start.elapsed()));
             // The accepting side pings only as a heartbeat, since its pongs may be delayed by large
             // requests.
             sleep(group.timing.ping() * if has_dialed { 1 } else { 3 }).await;
@@ -204,7 +208,7 @@ fn report(group: &Group, to: u64) -> Report {
             .log
             .state()
             .vote
-            .filter(|_| group.misses_leader() && group.memory.obstacle().is_none())
+            .filter(|_| group.misses_leader() && group.history.obstacle().is_none())
             .map(|vote| vote.term),
         offline: group.links.offline().collect(),
         removal: committed

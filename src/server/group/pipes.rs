@@ -39,12 +39,12 @@ const DATA: u8 = 2;
 const CREDIT: u8 = 3;
 const CLOSE: u8 = 4;
 /// A control message, which belongs to no pipe.
-const NOTE: u8 = 5;
+const CONTROL: u8 = 5;
 
 /// A packet of the other side that is not data of a pipe.
 pub(super) enum Event {
     Opened(Pipe, BytesMut),
-    Note(BytesMut),
+    Control(BytesMut),
 }
 
 /// One side of a connection.
@@ -52,7 +52,7 @@ pub(super) enum Event {
 pub(super) struct Pipes {
     state: Mutex<State>,
     /// Each wakes one of the two tasks that write.
-    has_note: Notify,
+    has_control: Notify,
     has_data: Notify,
 }
 
@@ -105,8 +105,8 @@ impl Pipes {
     fn send(&self, state: &mut State, kind: u8, pipe: u64, body: &[u8]) {
         if state.is_closed {
             return;
-        } else if kind == NOTE {
-            self.has_note.notify_one();
+        } else if kind == CONTROL {
+            self.has_control.notify_one();
         } else if !std::mem::replace(&mut state.is_data_due, true) {
             self.has_data.notify_one();
         }
@@ -116,8 +116,8 @@ impl Pipes {
         state.output.extend_from_slice(body);
     }
 
-    pub(super) fn note(&self, note: &[u8]) {
-        self.send(&mut self.state.lock(), NOTE, 0, note);
+    pub(super) fn send_control(&self, message: &[u8]) {
+        self.send(&mut self.state.lock(), CONTROL, 0, message);
     }
 
     /// No other pipe may have had that number. If the connection has ended, the pipe is closed.
@@ -160,7 +160,7 @@ impl Pipes {
         let wakers: Vec<_> = wakers.collect();
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
-        self.has_note.notify_one();
+        self.has_control.notify_one();
     }
 
     /// Carries the pipes until the connection ends, or the other side is silent for that long. Then it closes them, also if
@@ -202,7 +202,7 @@ impl Pipes {
             Err(io::ErrorKind::TimedOut.into())
         };
         let ended: io::Result<((), (), ())> =
-            tokio::try_join!(read, self.write(&self.has_note, &writer), watch);
+            tokio::try_join!(read, self.write(&self.has_control, &writer), watch);
         ended.expect_err("each part only ends with an error")
     }
 
@@ -251,7 +251,7 @@ impl Pipes {
                 break length <= WINDOW;
             };
             match (kind, state.ends.get_mut(&number)) {
-                (NOTE, _) => events.push(Event::Note(body.into())),
+                (CONTROL, _) => events.push(Event::Control(body.into())),
                 (OPEN, None) => {
                     events.push(Event::Opened(self.add(&mut state, number), body.into()));
                 }

@@ -58,7 +58,10 @@ impl Opened {
             (Task::Serve(_), None) => _ = pipe.write_all(&[0; FRAME_HEAD]).await,
             (Task::Settle(session), Some(writer)) => {
                 let access = group.shards.access();
-                for mut keyspace in access.inspect().filter(|keyspace| keyspace.writer == writer) {
+                for mut keyspace in access
+                    .inspect()
+                    .filter(|keyspace| keyspace.writer == writer)
+                {
                     keyspace.log_receipt(&Receipt::last(session));
                 }
             }

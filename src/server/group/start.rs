@@ -10,28 +10,28 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use super::contacts::Contacts;
-use super::elections::stand_when_due;
+use super::elections::campaign_when_due;
+use super::eligibility::track_eligibility;
 use super::founding::found_or_wait;
+use super::history::History;
 use super::leading::lead_when_elected;
 use super::link::Links;
 use super::machine::Machine;
 use super::members::finish_changes;
-use super::memory::Memory;
 use super::moves::follow_moves;
 use super::network::Network;
 use super::node::Group;
 use super::options::GroupConfig;
-use super::pings::keep_in_touch;
+use super::pings::connect_to_members;
 use super::resolver::Resolver;
 use super::store::Store;
 use super::thread::RaftThread;
 use super::timing::Timing;
 use super::tls;
-use super::vetting::vet;
 use super::wire::{Dialer, Settings};
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
-use crate::server::keyspace::{Room, Shards, random};
+use crate::server::keyspace::{Capacity, Shards, random};
 use crate::server::lifecycle::Lifecycle;
 use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Write};
 use crate::server::recovery;
@@ -109,17 +109,17 @@ pub(crate) async fn open(
         Arc::clone(&shards.channels),
         last.map_or(0, |last| last.index + 1),
     )?;
-    let memory = {
+    let history = {
         let (store, stats) = (store.clone(), Arc::clone(&shards.stats));
-        spawn_blocking(move || Arc::new(Memory::open(node, store, runs, stats)))
+        spawn_blocking(move || Arc::new(History::open(node, store, runs, stats)))
     };
-    let memory = memory.await.map_err(ServerError::task)?;
+    let history = history.await.map_err(ServerError::task)?;
     let timing = Arc::new(Timing::new(options.timeouts, Arc::clone(&log)));
     let dialer = Dialer {
         tls: keys.1,
         settings: Settings::of(config),
         is_password_optional: config.credentials.are_optional,
-        memory: Arc::clone(&memory),
+        history: Arc::clone(&history),
         timing: Arc::clone(&timing),
         resolver: Resolver::default(),
         process: random(),
@@ -151,7 +151,7 @@ pub(crate) async fn open(
         machine,
         log,
         shards,
-        memory,
+        history,
         dialer,
         links,
         dials: tokio::sync::Semaphore::new(CONCURRENT_DIALS),
@@ -167,16 +167,16 @@ pub(crate) async fn open(
         heard: parking_lot::Mutex::default(),
         committed: 0.into(),
         is_up_to_date: false.into(),
-        supported: parking_lot::Mutex::default(),
-        may_stand: false.into(),
+        pre_voted: parking_lot::Mutex::default(),
+        may_campaign: false.into(),
         is_isolated: false.into(),
         serving: watch::Sender::default(),
         committing: parking_lot::Mutex::default(),
         is_refusing: false.into(),
-        chosen: watch::Sender::default(),
+        transfer_target: watch::Sender::default(),
         is_leaving: watch::Sender::default(),
         changing: tokio::sync::Mutex::default(),
-        unfounded: parking_lot::Mutex::default(),
+        founding_error: parking_lot::Mutex::default(),
     });
     Ok((Arc::clone(&group), run(group, thread, lifecycle)))
 }
@@ -247,14 +247,14 @@ async fn run(
 ) -> Result<(), ServerError> {
     let Lifecycle { leave, left, stop } = lifecycle;
     let (mut background, mut watcher) = (JoinSet::new(), JoinSet::new());
-    background.spawn_on(keep_in_touch(Arc::clone(&group)), &thread.runtime);
-    background.spawn_on(stand_when_due(Arc::clone(&group)), &thread.runtime);
+    background.spawn_on(connect_to_members(Arc::clone(&group)), &thread.runtime);
+    background.spawn_on(campaign_when_due(Arc::clone(&group)), &thread.runtime);
     let shared = Arc::clone(&group);
     watcher.spawn_on(async move { shared.follow_leader().await }, &thread.runtime);
     let failure = tokio::select! {
         led = lead_until_stopped(&group, left, stop) => led.err().map(|error| error.to_string()),
         Some(failure) = watcher.join_next() => Some(failure.unwrap_or_else(|error| error.to_string())),
-        () = group.follow_room() => None,
+        () = group.follow_capacity() => None,
         () = maintain(&group, leave) => None,
     };
     drop((background, watcher));
@@ -290,7 +290,7 @@ async fn maintain(group: &Group, leave: oneshot::Receiver<()>) {
             if timeout(PURGE_INTERVAL, rewritten).await.is_ok() {
                 let _ = group.raft.trigger().snapshot().await;
             }
-            if *group.log.room.borrow() != Room::Plenty {
+            if *group.log.capacity.borrow() != Capacity::Plenty {
                 // Raft keeps some entries for slow followers, and they may be all that fills the disk.
                 let metrics = group.metrics();
                 if let Some(base) = metrics.snapshot.filter(|base| Some(*base) > metrics.purged) {
@@ -305,8 +305,8 @@ async fn maintain(group: &Group, leave: oneshot::Receiver<()>) {
     };
     tokio::join!(
         found_or_wait(group),
-        vet(group),
-        group.memory.keep_stored(),
+        track_eligibility(group),
+        group.history.keep_stored(),
         finish_changes(group),
         follow_moves(group),
         compact,

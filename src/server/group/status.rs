@@ -40,7 +40,9 @@ pub(crate) fn status(group: &Group) -> String {
     for (number, (node, at)) in nodes.into_iter().enumerate() {
         let version = match group.contacts.get(*node) {
             _ if *node == group.node => Some(own_version.to_owned()),
-            contact => contact.map(|contact| contact.version.unwrap_or_else(|| "earlier".to_owned())),
+            contact => {
+                contact.map(|contact| contact.version.unwrap_or_else(|| "earlier".to_owned()))
+            }
         };
         let is_voter = members.voter_ids().any(|voter| voter == *node);
         let [voter, online] = [is_voter, version.is_some()].map(u8::from);
@@ -50,7 +52,11 @@ pub(crate) fn status(group: &Group) -> String {
             at.addr
         );
         if let Some(matched) = &metrics.replication {
-            let matched = matched.get(node).copied().flatten().map(|matched| matched.index);
+            let matched = matched
+                .get(node)
+                .copied()
+                .flatten()
+                .map(|matched| matched.index);
             let lag = next(metrics.last_log_index).saturating_sub(next(matched));
             let _ = write!(text, ",lag={lag}");
         }

@@ -35,7 +35,11 @@ struct Cache {
 
 impl Cache {
     fn drop_first_while(&mut self, is_dropped: impl Fn(&Entry, usize) -> bool) {
-        while let Some(first) = self.entries.front().filter(|entry| is_dropped(entry, self.size)) {
+        while let Some(first) = self
+            .entries
+            .front()
+            .filter(|entry| is_dropped(entry, self.size))
+        {
             self.size -= first.size();
             self.entries.pop_front();
         }
@@ -188,7 +192,10 @@ impl RaftLogStorage<Types> for Store {
     async fn purge(&mut self, last: LogIdOf<Types>) -> io::Result<()> {
         let (mut cache, last) = (self.cache.lock(), position(last));
         cache.drop_first_while(|entry, _| entry.position.index <= last.index);
-        cache.last = cache.last.filter(|cached| cached.index > last.index).or(Some(last));
+        cache.last = cache
+            .last
+            .filter(|cached| cached.index > last.index)
+            .or(Some(last));
         drop(self.log.update(|state| state.purged = Some(last)));
         Ok(())
     }

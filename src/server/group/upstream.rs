@@ -82,7 +82,7 @@ impl<'s> Upstream<'s> {
     }
 
     /// Prepares the next read. Returns the bytes of the buffers.
-    pub(super) fn make_room(&mut self) -> usize {
+    pub(super) fn prepare_read(&mut self) -> usize {
         if self.is_idle() && self.input.is_empty() && self.output.is_empty() {
             // An idle client keeps nothing of a large request or reply.
             (self.input, self.output) = Default::default();

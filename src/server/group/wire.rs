@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, client};
 
-use super::memory::{Greeting, Memory};
+use super::history::{Greeting, History};
 use super::resolver::Resolver;
 use super::timing::{Timing, within};
 use crate::server::config::Config;
@@ -60,7 +60,7 @@ impl Settings {
             (self.databases != other.databases, "databases"),
             (self.max_argument != other.max_argument, "max-argument"),
         ];
-        let difference = differences.iter().find(|(differs, _)| differs);
+        let difference = differences.iter().find(|(differs, _)| *differs);
         difference.map_or(Ok(()), |(_, what)| {
             Err(format!(
                 "two nodes differ in {what}: give all the same options"
@@ -156,7 +156,7 @@ pub(super) struct Dialer {
     pub(super) tls: TlsConnector,
     pub(super) settings: Settings,
     pub(super) is_password_optional: bool,
-    pub(super) memory: Arc<Memory>,
+    pub(super) history: Arc<History>,
     pub(super) timing: Arc<Timing>,
     pub(super) resolver: Resolver,
     /// A random ID, which distinguishes this process from one with a copy of its directory.
@@ -166,7 +166,7 @@ pub(super) struct Dialer {
 impl Dialer {
     pub(super) fn introduction(&self, pipes_of: Option<u64>) -> Introduction {
         Introduction {
-            greeting: self.memory.greeting(),
+            greeting: self.history.greeting(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_password_optional: self.is_password_optional,
             pipes_of,
@@ -209,7 +209,7 @@ impl Dialer {
             let mut stream = self.open(address).await?;
             let hello = Hello {
                 purpose,
-                founder: self.memory.founder(),
+                founder: self.history.founder(),
                 settings: self.settings.clone(),
             };
             if let Purpose::Forward(_) = purpose {
@@ -220,8 +220,10 @@ impl Dialer {
             let (answer, introduction): (Result<Description, String>, Option<Introduction>) =
                 receive(&mut stream).await.map_err(explain)?;
             let peer = answer.map_err(io::Error::other)?;
-            let (greeting, version) = introduction.map(|peer| (peer.greeting, peer.version)).unzip();
-            self.memory.meet(peer.founder, greeting).await?;
+            let (greeting, version) = introduction
+                .map(|peer| (peer.greeting, peer.version))
+                .unzip();
+            self.history.on_greeting(peer.founder, greeting).await?;
             Ok::<_, io::Error>((stream, peer, version))
         };
         let connected = within(Instant::now(), || self.timing.connect(), Box::pin(connect)).await;

@@ -5,7 +5,7 @@
 //! them when it applies their batch: a subscription does not depend on the leader.
 //!
 //! The mutex of the channels is taken after that of the shards, and before that of an inbox. A connection registers its
-//! waker before it reads `has_news` with `Acquire`. A sender stores `has_news` with `Release` before it wakes. So either
+//! waker before it reads `has_messages` with `Acquire`. A sender stores `has_messages` with `Release` before it wakes. So either
 //! the connection sees the message, or it is woken.
 //!
 //! A sender adds what it has allocated to `Stats::client_memory`, where a message counts once for all its subscribers. The
@@ -90,7 +90,7 @@ impl Space {
 pub(crate) struct Inbox {
     queue: Mutex<Queue>,
     budget: Option<Arc<budget::Budget>>,
-    has_news: AtomicBool,
+    has_messages: AtomicBool,
     is_closed: AtomicBool,
     /// The limit at which it was closed, and why. The connection reports it when it ends.
     pub(crate) refusal: OnceLock<(Limit, String)>,
@@ -129,8 +129,8 @@ impl Inbox {
         let (size, capacity) = (delivery.size(), queue.deliveries.capacity());
         queue.size += size;
         queue.deliveries.push_back(delivery);
-        let places = (queue.deliveries.capacity() - capacity) * size_of::<Delivery>();
-        let unseen = queue.unseen + places + if is_first { size } else { 0 };
+        let slots = (queue.deliveries.capacity() - capacity) * size_of::<Delivery>();
+        let unseen = queue.unseen + slots + if is_first { size } else { 0 };
         self.set_unseen(queue, unseen);
         if queue.memory() > MAX_INBOX {
             let why = "closed a subscriber that does not read its messages";
@@ -142,7 +142,7 @@ impl Inbox {
             // One script can fill all inboxes before any of their connections runs.
             budget.drop_client(self, queue.memory());
         } else {
-            self.has_news.store(true, Ordering::Release);
+            self.has_messages.store(true, Ordering::Release);
             self.waker.wake();
             return true;
         }
@@ -157,7 +157,7 @@ impl Inbox {
     }
 
     fn empty(&self, queue: &mut Queue) -> VecDeque<Delivery> {
-        self.has_news.store(false, Ordering::Relaxed);
+        self.has_messages.store(false, Ordering::Relaxed);
         self.set_unseen(queue, 0);
         std::mem::take(queue).deliveries
     }
@@ -183,7 +183,7 @@ impl Inbox {
 
     /// All messages.
     pub(crate) fn take(&self) -> Vec<Delivery> {
-        if !self.has_news.load(Ordering::Acquire) {
+        if !self.has_messages.load(Ordering::Acquire) {
             return vec![];
         }
         self.empty(&mut self.queue.lock()).into()
@@ -191,7 +191,7 @@ impl Inbox {
 
     /// The oldest message.
     pub(crate) fn pop(&self) -> Option<Delivery> {
-        if !self.has_news.load(Ordering::Acquire) {
+        if !self.has_messages.load(Ordering::Acquire) {
             return None;
         }
         let queue = &mut *self.queue.lock();
@@ -211,7 +211,7 @@ impl Inbox {
 
     /// The memory of its messages. The connection has to charge its account with it.
     pub(crate) fn take_charge(&self) -> usize {
-        if !self.has_news.load(Ordering::Acquire) {
+        if !self.has_messages.load(Ordering::Acquire) {
             return 0;
         }
         let queue = &mut *self.queue.lock();
@@ -329,7 +329,9 @@ fn receivers<'s>(
     space: Space,
     channel: &'s [u8],
 ) -> impl Iterator<Item = (Option<&'s Arc<[u8]>>, &'s Arc<Inbox>)> {
-    let named = spaces[space as usize].get(channel).map(|subscribers| (None, subscribers));
+    let named = spaces[space as usize]
+        .get(channel)
+        .map(|subscribers| (None, subscribers));
     let patterns = (space == Space::Channels).then(|| &spaces[Space::Patterns as usize]);
     let mut budget = Budget::new();
     let matching = patterns

@@ -34,7 +34,11 @@ impl End {
 impl Keyspace {
     /// Removing the last element also deletes the name and its TTL.
     fn remove_element(&mut self, db: Db, name: &[u8], token: u64) {
-        if self.table.get(db, name).is_some_and(|entry| entry.count() == 1) {
+        if self
+            .table
+            .get(db, name)
+            .is_some_and(|entry| entry.count() == 1)
+        {
             self.delete(db, name);
         } else {
             self.remove(db, name, token);
@@ -46,19 +50,21 @@ impl Keyspace {
     fn store(&mut self, db: Db, name: &[u8], elements: &[Element<'_>]) -> Result<usize, LockError> {
         self.admit_changes(size_of_records(name, elements))?;
         let entry = self.entry(db, name);
-        let growth =
-            |element: &Element<'_>| match entry.and_then(|entry| entry.with_member(element.member())) {
-                Some(old)
-                    if element.size()
-                        <= old.value().len().max(4 + old.member().len() + COUNTER_SIZE) =>
-                {
-                    0
-                }
-                Some(old) => element.size() - old.value().len(),
-                None => RECORD_HEAD + name.len() + element.size(),
-            };
+        let growth = |element: &Element<'_>| match entry
+            .and_then(|entry| entry.with_member(element.member()))
+        {
+            Some(old)
+                if element.size()
+                    <= old.value().len().max(4 + old.member().len() + COUNTER_SIZE) =>
+            {
+                0
+            }
+            Some(old) => element.size() - old.value().len(),
+            None => RECORD_HEAD + name.len() + element.size(),
+        };
         let growths = elements.iter().map(growth).filter(|growth| *growth > 0);
-        let (growth, count) = growths.fold((0, 0), |(sum, count), growth| (sum + growth, count + 1));
+        let (growth, count) =
+            growths.fold((0, 0), |(sum, count), growth| (sum + growth, count + 1));
         let is_new = entry.is_none();
         if growth > 0 {
             if is_new && self.is_blocked(db, name) {
@@ -111,7 +117,8 @@ impl Keyspace {
         (destination, to): (&[u8], End),
     ) -> Result<Option<Vec<u8>>, LockError> {
         let first = self.entry(db, source).and_then(|list| from.of(list));
-        let Some((item, token)) = first.map(|record| (record.member().to_vec(), record.token())) else {
+        let Some((item, token)) = first.map(|record| (record.member().to_vec(), record.token()))
+        else {
             return Ok(None);
         };
         if self

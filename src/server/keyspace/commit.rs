@@ -22,7 +22,7 @@ pub(crate) trait Sink {
     fn commit(&mut self, batch: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
 
     /// Called before a commit, with the bytes by which the log grows until it has been rewritten.
-    fn keep_room(&mut self, _needed: usize) {}
+    fn reserve_space(&mut self, _needed: usize) {}
 
     /// Succeeds only if no later keyspace of this table had been opened when it was called.
     fn confirm(&mut self) -> impl Future<Output = io::Result<()>> + Send {
@@ -42,7 +42,10 @@ impl Sink for () {
 pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) -> io::Result<()> {
     let signals = shards.with(number, |keyspace| {
         (
-            keyspace.journal.as_ref().map(|journal| Arc::clone(&journal.work)),
+            keyspace
+                .journal
+                .as_ref()
+                .map(|journal| Arc::clone(&journal.work)),
             Arc::clone(&keyspace.timer),
         )
     });
@@ -76,12 +79,14 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
                 continue;
             };
             let start = Instant::now();
-            sink.keep_room(batch.room_to_rewrite);
+            sink.reserve_space(batch.rewrite_space);
             match batch.bytes {
                 Some(bytes) => sink.commit(bytes).await?,
                 None => sink.confirm().await?,
             }
-            shards.with(number, |keyspace| keyspace.committed(batch.number, last_token));
+            shards.with(number, |keyspace| {
+                keyspace.committed(batch.number, last_token)
+            });
             commit_time = start.elapsed();
             shards.stats.commit_time.record(commit_time, 1);
             shards.stats.compactions.add(batch.ends_rewrite.into());
@@ -93,7 +98,11 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
 /// Lets the clients that are ready get into the open batch, for as long as it grows. A sync takes as much CPU time as ten
 /// commands, so fewer batches are faster. It never waits for a client.
 async fn gather(shards: &Shards, number: usize, limit: Duration) {
-    let size = || shards.with(number, |keyspace| keyspace.journal.as_ref().map(Journal::size));
+    let size = || {
+        shards.with(number, |keyspace| {
+            keyspace.journal.as_ref().map(Journal::size)
+        })
+    };
     let start = Instant::now();
     // The first round may only send the replies of the last batch.
     yield_now().await;

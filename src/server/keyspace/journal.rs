@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::room::Room;
+use super::capacity::Capacity;
 use super::ticket::{Commits, Ticket};
 use crate::server::table::{BatchWriter, Copied, Cursor, Header, Table};
 
@@ -58,7 +58,7 @@ pub(super) struct Closed {
     /// `None` if only a confirmation is needed.
     pub(super) bytes: Option<Vec<u8>>,
     pub(super) ends_rewrite: bool,
-    pub(super) room_to_rewrite: usize,
+    pub(super) rewrite_space: usize,
 }
 
 impl Journal {
@@ -109,9 +109,9 @@ impl Journal {
         self.batch.size()
     }
 
-    pub(super) fn is_congested(&self, room: Room) -> bool {
+    pub(super) fn is_congested(&self, capacity: Capacity) -> bool {
         self.size()
-            > if room == Room::Plenty {
+            > if capacity == Capacity::Plenty {
                 BATCH
             } else {
                 LOW_BATCH
@@ -130,12 +130,12 @@ impl Journal {
     }
 
     /// Whether a rewrite should begin.
-    pub(super) fn needs_rewrite(&self, table: &Table, room: Room) -> bool {
+    pub(super) fn needs_rewrite(&self, table: &Table, capacity: Capacity) -> bool {
         self.rewrite.is_none()
-            && match room {
-                Room::Plenty => table.needs_rewrite(8, self.policy.slack),
-                Room::Tight | Room::Low => table.needs_rewrite(1, LOW_SLACK),
-                Room::Scarce | Room::None(_) => false,
+            && match capacity {
+                Capacity::Plenty => table.needs_rewrite(8, self.policy.slack),
+                Capacity::Tight | Capacity::Low => table.needs_rewrite(1, LOW_SLACK),
+                Capacity::Scarce | Capacity::None(_) => false,
             }
     }
 
@@ -144,17 +144,17 @@ impl Journal {
         &mut self,
         table: &mut Table,
         mut header: Header,
-        room: Option<Room>,
+        capacity: Option<Capacity>,
     ) -> Option<Closed> {
-        if let Some(room) = room {
-            header.begins_rewrite = self.needs_rewrite(table, room);
+        if let Some(capacity) = capacity {
+            header.begins_rewrite = self.needs_rewrite(table, capacity);
             if header.begins_rewrite {
                 self.rewrite = Some(Cursor::default());
             }
             if let Some(cursor) = &mut self.rewrite {
                 // The effects that clients add meanwhile stay in the log. On a full disk, the next rewrite has to fit beside it.
                 let added = self.batch.size();
-                let ahead = if room == Room::Plenty {
+                let ahead = if capacity == Capacity::Plenty {
                     0
                 } else {
                     LOW_PACE * added.min(LOW_BATCH)
@@ -182,7 +182,7 @@ impl Journal {
             number: self.open - 1,
             bytes,
             ends_rewrite: header.ends_rewrite,
-            room_to_rewrite: table.room_to_rewrite(),
+            rewrite_space: table.rewrite_space(),
         })
     }
 

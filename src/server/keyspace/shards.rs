@@ -9,20 +9,20 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
+use super::capacity::Capacity;
 use super::channels::Channels;
 use super::error::LockError;
 use super::journal::Policy;
-use super::room::Room;
 use super::state::{Clock, Keyspace};
 use super::ticket::Tickets;
 use crate::server::stats::Stats;
 use crate::server::table::{Message, Table};
 
-type Places = Vec<Option<RefCell<Keyspace>>>;
+type Keyspaces = Vec<Option<RefCell<Keyspace>>>;
 
 #[derive(Debug)]
 pub(crate) struct Shards {
-    places: Mutex<Places>,
+    by_shard: Mutex<Keyspaces>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) channels: Arc<Channels>,
     max_memory: usize,
@@ -31,7 +31,7 @@ pub(crate) struct Shards {
 impl Shards {
     pub(crate) fn new(max_memory: usize) -> Self {
         Self {
-            places: Mutex::default(),
+            by_shard: Mutex::default(),
             stats: Arc::default(),
             channels: Arc::default(),
             max_memory,
@@ -51,14 +51,14 @@ impl Shards {
 
     /// Serves a shard. [`serve`](super::serve) has to run for it.
     pub(crate) fn open(&self, number: usize, keyspace: Keyspace) {
-        let mut places = self.places.lock();
-        let count = places.len().max(number + 1);
-        places.resize_with(count, || None);
-        places[number] = Some(RefCell::new(keyspace));
+        let mut by_shard = self.by_shard.lock();
+        let count = by_shard.len().max(number + 1);
+        by_shard.resize_with(count, || None);
+        by_shard[number] = Some(RefCell::new(keyspace));
     }
 
     pub(crate) fn take(&self, number: usize) -> Option<Keyspace> {
-        Some(self.places.lock().get_mut(number)?.take()?.into_inner())
+        Some(self.by_shard.lock().get_mut(number)?.take()?.into_inner())
     }
 
     /// Runs work other than a command on a keyspace, also if that is closed.
@@ -68,18 +68,18 @@ impl Shards {
         work: impl FnOnce(&mut Keyspace) -> T,
     ) -> Option<T> {
         Some(work(
-            self.places.lock().get_mut(number)?.as_mut()?.get_mut(),
+            self.by_shard.lock().get_mut(number)?.as_mut()?.get_mut(),
         ))
     }
 
-    pub(crate) fn set_room(&self, number: usize, room: Room) {
-        self.with(number, |keyspace| keyspace.set_room(room));
+    pub(crate) fn set_capacity(&self, number: usize, capacity: Capacity) {
+        self.with(number, |keyspace| keyspace.set_capacity(capacity));
     }
 
     /// Begins a command.
     pub(crate) fn access(&self) -> Access<'_> {
         Access {
-            places: self.places.lock(),
+            by_shard: self.by_shard.lock(),
             used: RefCell::default(),
             channels: &self.channels,
             messages: RefCell::default(),
@@ -100,7 +100,7 @@ pub(crate) enum Unserved {
 
 /// Exclusive access to all keyspaces, for one command or transaction.
 pub(crate) struct Access<'s> {
-    places: MutexGuard<'s, Places>,
+    by_shard: MutexGuard<'s, Keyspaces>,
     used: RefCell<SmallVec<[usize; 1]>>,
     channels: &'s Channels,
     /// For the subscribers of this node, when the command has ended.
@@ -121,9 +121,9 @@ struct Script {
 impl Access<'_> {
     /// The keyspace of a shard, if it is served. It then stays so during this access. The reply will depend on it.
     pub(crate) fn keyspace(&self, number: usize) -> Result<RefMut<'_, Keyspace>, Unserved> {
-        let place = self.places.get(number).and_then(Option::as_ref);
+        let cell = self.by_shard.get(number).and_then(Option::as_ref);
         let (mut keyspace, mut used) = (
-            place.ok_or(Unserved::Absent)?.borrow_mut(),
+            cell.ok_or(Unserved::Absent)?.borrow_mut(),
             self.used.borrow_mut(),
         );
         if !used.contains(&number) {
@@ -170,7 +170,8 @@ impl Access<'_> {
         if let Some(script) = self.script.take().filter(|_| !is_kept) {
             self.messages.borrow_mut().truncate(script.messages);
         }
-        self.used().for_each(|mut keyspace| keyspace.end_savepoint(is_kept));
+        self.used()
+            .for_each(|mut keyspace| keyspace.end_savepoint(is_kept));
     }
 
     /// Sends a message to the subscribers of this node. They get it when all that this command has seen has committed.
@@ -180,12 +181,12 @@ impl Access<'_> {
 
     fn used(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
         let numbers = self.used.borrow().clone().into_iter();
-        numbers.filter_map(|number| Some(self.places[number].as_ref()?.borrow_mut()))
+        numbers.filter_map(|number| Some(self.by_shard[number].as_ref()?.borrow_mut()))
     }
 
     /// The keyspaces that are served.
     pub(crate) fn keyspaces(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
-        (0..self.places.len()).filter_map(|number| self.keyspace(number).ok())
+        (0..self.by_shard.len()).filter_map(|number| self.keyspace(number).ok())
     }
 
     /// The error of a keyspace that is open, and takes no commands.
@@ -195,13 +196,13 @@ impl Access<'_> {
 
     /// The shard number and the writer ID of each keyspace that is served.
     pub(crate) fn served(&self) -> impl Iterator<Item = (usize, u64)> {
-        (0..self.places.len())
+        (0..self.by_shard.len())
             .filter_map(|number| Some((number, self.keyspace(number).ok()?.writer)))
     }
 
     /// The keyspaces that are open, for statistics: no reply waits for them.
     pub(crate) fn inspect(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
-        self.places
+        self.by_shard
             .iter()
             .flatten()
             .map(RefCell::borrow_mut)

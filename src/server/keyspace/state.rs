@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
+use super::capacity::Capacity;
 use super::error::LockError;
 use super::journal::{Closed, Journal, Policy};
-use super::room::Room;
 use super::ticket::Ticket;
 use super::undo::{Savepoint, Undo};
 use super::waiters::{QueueKey, Waiters};
@@ -96,7 +96,7 @@ pub(crate) struct Keyspace {
     committed_token: u64,
     /// The end of a cluster node's lease on this shard. Locks that end by then are not logged.
     horizon: Option<u64>,
-    room: Room,
+    capacity: Capacity,
     pub(super) is_closed: bool,
     max_memory: usize,
     /// This table's part of the sum in `stats`.
@@ -134,7 +134,7 @@ impl Keyspace {
             last_token: table.header.last_token,
             committed_token: 0,
             horizon: None,
-            room: Room::Plenty,
+            capacity: Capacity::Plenty,
             is_closed: false,
             max_memory,
             memory: 0,
@@ -164,15 +164,17 @@ impl Keyspace {
         self.journal.is_some()
     }
 
-    pub(crate) fn room(&self) -> Room {
-        self.room
+    pub(crate) fn capacity(&self) -> Capacity {
+        self.capacity
     }
 
     /// Also wakes the committer of an idle keyspace, if a rewrite is due at this capacity.
-    pub(super) fn set_room(&mut self, room: Room) {
-        self.room = room;
+    pub(super) fn set_capacity(&mut self, capacity: Capacity) {
+        self.capacity = capacity;
         let journal = self.journal.as_ref();
-        if let Some(journal) = journal.filter(|journal| journal.needs_rewrite(&self.table, room)) {
+        if let Some(journal) =
+            journal.filter(|journal| journal.needs_rewrite(&self.table, capacity))
+        {
             journal.work.notify_one();
         }
     }
@@ -185,8 +187,8 @@ impl Keyspace {
 
     /// The error for all commands, if there is one.
     pub(crate) fn refusal(&self) -> Option<&'static str> {
-        match self.room {
-            Room::None(refusal) => Some(refusal),
+        match self.capacity {
+            Capacity::None(refusal) => Some(refusal),
             _ => self.is_overloaded().then_some(LOG_BEHIND),
         }
     }
@@ -195,7 +197,7 @@ impl Keyspace {
     pub(super) fn is_congested(&self) -> bool {
         self.journal
             .as_ref()
-            .is_some_and(|journal| journal.is_congested(self.room))
+            .is_some_and(|journal| journal.is_congested(self.capacity))
     }
 
     /// Refuses all later commands, and drops the waiters. The effects so far still commit, with the present time.
@@ -206,7 +208,8 @@ impl Keyspace {
         (self.waiters, self.watches) = Default::default();
         if let Some(horizon) = self.horizon.take() {
             let ending = self.table.ending_by(horizon);
-            let records = ending.flat_map(|(db, entry)| entry.iter().map(move |record| (db, record)));
+            let records =
+                ending.flat_map(|(db, entry)| entry.iter().map(move |record| (db, record)));
             let unlogged: Vec<_> = records
                 .filter(|(_, record)| !record.is_logged())
                 .map(|(db, record)| (db, record.clone()))
@@ -272,7 +275,8 @@ impl Keyspace {
 
     pub(super) fn has_changed_too_much(&self) -> bool {
         self.savepoint.as_ref().is_some_and(|savepoint| {
-            savepoint.added > max_batch(self.max_memory) || savepoint.size > max_changes(self.max_memory)
+            savepoint.added > max_batch(self.max_memory)
+                || savepoint.size > max_changes(self.max_memory)
         })
     }
 
@@ -341,13 +345,16 @@ impl Keyspace {
         } else if size > max_batch(self.max_memory) {
             return Err(LockError::TooLarge.report(&self.stats.refusals));
         }
-        let refusal = if self.room.is_low() {
+        let refusal = if self.capacity.is_low() {
             Some(LockError::Disk)
         } else {
             (excess > 0).then_some(LockError::Memory)
         };
         if let Some(refusal) = refusal {
-            let savepoint = self.savepoint.as_mut().filter(|savepoint| savepoint.has_reserve);
+            let savepoint = self
+                .savepoint
+                .as_mut()
+                .filter(|savepoint| savepoint.has_reserve);
             let savepoint = savepoint.ok_or_else(|| refusal.report(&self.stats.refusals))?;
             savepoint.overdraft = Some(refusal);
         }
@@ -588,7 +595,7 @@ impl Keyspace {
     pub(crate) fn sweep(&mut self) -> bool {
         for _ in 0..SWEEP_STEP {
             // A larger batch would use up the reserve of a full disk.
-            if self.room != Room::Plenty && self.is_congested() {
+            if self.capacity != Capacity::Plenty && self.is_congested() {
                 break;
             }
             let Some((db, record)) = self
@@ -606,7 +613,7 @@ impl Keyspace {
 
     /// Does the work that is due. Returns the time until there is more.
     pub(super) fn maintain(&mut self) -> Duration {
-        if !self.begin() || matches!(self.room, Room::None(_)) || self.is_congested() {
+        if !self.begin() || matches!(self.capacity, Capacity::None(_)) || self.is_congested() {
             return SWEEP_INTERVAL;
         }
         let has_more = self.sweep();
@@ -619,7 +626,10 @@ impl Keyspace {
         if self.is_tick_due() {
             self.journal.as_mut().map(Journal::write_soon);
         }
-        let earliest = self.table.earliest().map_or(NEVER, |(_, record)| record.deadline());
+        let earliest = self
+            .table
+            .earliest()
+            .map_or(NEVER, |(_, record)| record.deadline());
         let recovery_end = if self.was_recovering {
             self.table.header.recovery_end
         } else {
@@ -658,15 +668,15 @@ impl Keyspace {
             ..Header::default()
         };
         let journal = self.journal.as_mut()?;
-        let room = (!self.is_closed).then_some(self.room);
-        let batch = journal.close(&mut self.table, header, room)?;
+        let capacity = (!self.is_closed).then_some(self.capacity);
+        let batch = journal.close(&mut self.table, header, capacity)?;
         Some((batch, self.table.header.last_token))
     }
 
     /// The log has the batches up to that number, and the last of them has that token.
     pub(super) fn committed(&mut self, number: u64, last_token: u64) {
         self.committed_token = last_token;
-        if self.room != Room::Plenty {
+        if self.capacity != Capacity::Plenty {
             // The sweep may be waiting for this.
             self.timer.notify_one();
         }

@@ -1,4 +1,4 @@
-//! Random commands on a keyspace with a manual clock. Whatever has committed, the log gives the same table.
+//! Random commands on a keyspace with a manual clock. After each commit, the log gives the same table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use super::*;
 use crate::server::table::{Cursor, Element, Entry, Header, Kind, Message, Record, Table};
 
 /// A keyspace, and a log that is cut at each complete rewrite.
-struct Rig {
+struct Fixture {
     shards: Shards,
     millis: Arc<AtomicU64>,
     log: Vec<Vec<u8>>,
     rewrite: usize,
 }
 
-impl Rig {
+impl Fixture {
     /// It rewrites its log whenever it can.
     fn new(confirms_reads: bool) -> Self {
         Self::with_policy(Policy {
@@ -94,50 +94,56 @@ impl Rig {
 #[test]
 fn the_next_keyspace_ends_a_rewrite_and_copies_no_lock_twice() {
     for seed in 0..20 {
-        let (mut rig, mut random) = (Rig::new(false), fastrand::Rng::with_seed(seed));
+        let (mut fixture, mut random) = (Fixture::new(false), fastrand::Rng::with_seed(seed));
         let (value, policy) = (
             vec![0; 5000],
-            rig.shards
-                .with(0, |keyspace| keyspace.journal.as_ref().map(|journal| journal.policy))
+            fixture
+                .shards
+                .with(0, |keyspace| {
+                    keyspace.journal.as_ref().map(|journal| journal.policy)
+                })
                 .flatten(),
         );
-        (0..100).for_each(|name| drop(rig.lock(&[name], &value, 60_000)));
-        let header = |rig: &Rig| {
-            rig.log
+        (0..100).for_each(|name| drop(fixture.lock(&[name], &value, 60_000)));
+        let header = |fixture: &Fixture| {
+            fixture
+                .log
                 .last()
                 .map(|batch| Header::read(batch).expect("a batch").0)
         };
-        while !header(&rig).is_some_and(|header| header.begins_rewrite) {
-            rig.run(0, |view| {
+        while !header(&fixture).is_some_and(|header| header.begins_rewrite) {
+            fixture.run(0, |view| {
                 view.set_ttl(
                     &[0],
                     &value,
                     Some(Duration::from_secs(random.u64(60..1000))),
                 )
             });
-            rig.commit(|_| ());
+            fixture.commit(|_| ());
         }
         let mut changes = 0;
-        while !header(&rig).is_some_and(|header| header.ends_rewrite) {
+        while !header(&fixture).is_some_and(|header| header.ends_rewrite) {
             // A crash after each batch.
             let mut table = Table::new(64);
-            rig.log
+            fixture
+                .log
                 .iter()
                 .for_each(|batch| table.apply(batch).expect("a batch"));
-            rig.shards.take(0);
-            rig.shards.open(
+            fixture.shards.take(0);
+            fixture.shards.open(
                 0,
-                rig.shards
+                fixture
+                    .shards
                     .keyspace(table, policy, Clock(Box::new(|| Duration::ZERO))),
             );
-            rig.run(0, |view| view.remove(&[random.u8(..100)], None));
-            drop(rig.lock(&[100 + changes], &value, 60_000));
+            fixture.run(0, |view| view.remove(&[random.u8(..100)], None));
+            drop(fixture.lock(&[100 + changes], &value, 60_000));
             changes += 1;
-            rig.commit(|_| ());
+            fixture.commit(|_| ());
         }
-        let table = rig.shards.with(0, |keyspace| records(keyspace.table()));
-        assert_eq!(Some(records(&rig.recover())), table, "seed {seed}");
-        let size: usize = rig.log.iter().map(Vec::len).sum();
+        let table = fixture.shards.with(0, |keyspace| records(keyspace.table()));
+        assert_eq!(Some(records(&fixture.recover())), table, "seed {seed}");
+        let size: usize = fixture.log.iter().map(Vec::len).sum();
         assert!(
             changes > 2 && size < (101 + 2 * usize::from(changes)) * 5200,
             "{changes} {size}"
@@ -149,10 +155,12 @@ fn records(table: &Table) -> BTreeMap<(u64, u64, Vec<u8>), (u64, Record)> {
     let mut cursor = Cursor::default();
     let stripes = std::iter::from_fn(|| table.step(&mut cursor));
     let all = stripes.flat_map(|(db, stripe)| {
-        stripe
-            .iter()
-            .flat_map(Entry::iter)
-            .map(move |record| ((record.token(), db, record.name().to_vec()), (db, record.clone())))
+        stripe.iter().flat_map(Entry::iter).map(move |record| {
+            (
+                (record.token(), db, record.name().to_vec()),
+                (db, record.clone()),
+            )
+        })
     });
     all.collect()
 }
@@ -168,7 +176,7 @@ proptest! {
     fn the_log_gives_the_table_and_no_name_has_holders_in_conflict(
         steps in prop::collection::vec((0..12_u8, 0..2_u32, 0..6_u8, 0..3_u8, 1..40_u64), 1..300),
     ) {
-        let (mut rig, mut waits, mut last_token) = (Rig::new(false), vec![], 0);
+        let (mut fixture, mut waits, mut last_token) = (Fixture::new(false), vec![], 0);
         for (step, db, name, value, millis) in steps {
             // Large values, so that a rewrite takes several batches.
             let (name, value, ttl) = (&[name][..], &vec![value; 30_000][..], Duration::from_millis(millis));
@@ -176,20 +184,20 @@ proptest! {
             match step {
                 0..=2 => {
                     let grant = |view: &mut View<'_>| view.holder(name, value).is_ok_and(|holder| holder.is_none()).then(|| view.grant(name, value, Some(ttl), kind));
-                    if let Some(Ok(token)) = rig.run(db, grant).0 {
+                    if let Some(Ok(token)) = fixture.run(db, grant).0 {
                         prop_assert!(token > std::mem::replace(&mut last_token, token), "I2");
                     }
                 }
-                3 => drop(rig.run(db, |view| view.remove(name, Some(value)))),
-                4 => drop(rig.run(db, |view| view.set_ttl(name, value, (millis > 9).then_some(ttl)))),
-                5 => drop(rig.run(db, |view| view.replace(&[[name, value]], Some(ttl)))),
-                6 => waits.push(rig.run(db, |view| view.wait(&[name], &Want::Lock { value: value.to_vec(), kind }, ttl))),
-                7 => _ = rig.millis.fetch_add(millis / 4, Ordering::Relaxed),
-                8 => drop(rig.shards.with(0, Keyspace::maintain)),
-                9 if millis == 1 => drop(rig.shards.with(0, |keyspace| keyspace.clear(Some(db)))),
+                3 => drop(fixture.run(db, |view| view.remove(name, Some(value)))),
+                4 => drop(fixture.run(db, |view| view.set_ttl(name, value, (millis > 9).then_some(ttl)))),
+                5 => drop(fixture.run(db, |view| view.replace(&[[name, value]], Some(ttl)))),
+                6 => waits.push(fixture.run(db, |view| view.wait(&[name], &Want::Lock { value: value.to_vec(), kind }, ttl))),
+                7 => _ = fixture.millis.fetch_add(millis / 4, Ordering::Relaxed),
+                8 => drop(fixture.shards.with(0, Keyspace::maintain)),
+                9 if millis == 1 => drop(fixture.shards.with(0, |keyspace| keyspace.clear(Some(db)))),
                 _ => {
-                    rig.commit(|_| ());
-                    let (live, recovered) = (rig.shards.with(0, |keyspace| records(keyspace.table())).expect("it is open"), rig.recover());
+                    fixture.commit(|_| ());
+                    let (live, recovered) = (fixture.shards.with(0, |keyspace| records(keyspace.table())).expect("it is open"), fixture.recover());
                     prop_assert!(records(&recovered) == live);
                     prop_assert!(recovered.header.last_token >= last_token, "I2");
                     for (db, record) in live.values() {
@@ -206,10 +214,10 @@ proptest! {
     fn the_log_gives_the_collections_and_an_undo_leaves_no_trace(
         scripts in prop::collection::vec((prop::collection::vec((0..9_u8, 0..8_u8, 0..14_u8), 1..12), 0..6_u8), 1..60),
     ) {
-        let mut rig = Rig::new(false);
-        let state = |rig: &Rig| rig.shards.with(0, |keyspace| (records(keyspace.table()), keyspace.table().held_and_blocked())).expect("it is open");
+        let mut fixture = Fixture::new(false);
+        let state = |fixture: &Fixture| fixture.shards.with(0, |keyspace| (records(keyspace.table()), keyspace.table().held_and_blocked())).expect("it is open");
         for (steps, fate) in scripts {
-            let (before, access) = (state(&rig), rig.shards.access());
+            let (before, access) = (state(&fixture), fixture.shards.access());
             access.begin_script();
             for (step, name, member) in steps {
                 let mut keyspace = access.keyspace(0).expect("it is open");
@@ -220,13 +228,13 @@ proptest! {
             }
             access.end_script(fate > 1);
             access.finish();
-            prop_assert!(fate > 1 || state(&rig) == before);
-            rig.millis.fetch_add(fate.into(), Ordering::Relaxed);
+            prop_assert!(fate > 1 || state(&fixture) == before);
+            fixture.millis.fetch_add(fate.into(), Ordering::Relaxed);
             if fate % 2 == 0 {
-                rig.shards.with(0, Keyspace::maintain);
-                rig.commit(|_| ());
-                let recovered = rig.recover();
-                prop_assert!((records(&recovered), recovered.held_and_blocked()) == state(&rig));
+                fixture.shards.with(0, Keyspace::maintain);
+                fixture.commit(|_| ());
+                let recovered = fixture.recover();
+                prop_assert!((records(&recovered), recovered.held_and_blocked()) == state(&fixture));
             }
         }
     }
@@ -248,8 +256,8 @@ fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
                 [End::Left, End::Right][usize::from(step % 2)],
                 &members,
             )
-            .expect("there is room"),
-        (0..4, _) => _ = view.store(name, &elements).expect("there is room"),
+            .expect("there is capacity"),
+        (0..4, _) => _ = view.store(name, &elements).expect("there is capacity"),
         (4 | 5, 3) => _ = view.pop(name, End::Left),
         (4 | 5, _) => _ = view.remove_members(name, &members),
         (6 | 7, _) => {
@@ -264,13 +272,14 @@ fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
 
 #[test]
 fn a_subscriber_gets_a_message_only_after_the_release_before_it_has_committed() {
-    let (mut rig, inbox) = (Rig::new(false), Arc::<Inbox>::default());
-    rig.shards
+    let (mut fixture, inbox) = (Fixture::new(false), Arc::<Inbox>::default());
+    fixture
+        .shards
         .channels
         .subscribe(Space::Channels, b"news", 1, &inbox);
-    assert_eq!(rig.lock(b"job", b"a", 10).0, Ok(1));
-    rig.commit(|_| ());
-    let access = rig.shards.access();
+    assert_eq!(fixture.lock(b"job", b"a", 10).0, Ok(1));
+    fixture.commit(|_| ());
+    let access = fixture.shards.access();
     access.publish(Message {
         is_sharded: false,
         channel: b"news".to_vec(),
@@ -280,23 +289,26 @@ fn a_subscriber_gets_a_message_only_after_the_release_before_it_has_committed() 
     access.finish();
     let mut delivery = inbox.take().pop().expect("a message");
     assert_eq!(poll(&mut delivery.tickets), Poll::Pending);
-    rig.commit(|_| ());
+    fixture.commit(|_| ());
     assert_eq!(poll(&mut delivery.tickets), Poll::Ready(true));
 }
 
 #[test]
 fn a_refusal_waits_for_the_grant_that_it_has_seen_and_is_lost_with_it() {
-    let mut rig = Rig::new(false);
-    let (mut granted, mut refused) = (rig.lock(b"job", b"a", 10).1, rig.lock(b"job", b"b", 10).1);
+    let mut fixture = Fixture::new(false);
+    let (mut granted, mut refused) = (
+        fixture.lock(b"job", b"a", 10).1,
+        fixture.lock(b"job", b"b", 10).1,
+    );
     let mut later = Tickets::new();
     assert_eq!([poll(&mut granted), poll(&mut refused)], [Poll::Pending; 2]);
-    rig.commit(|rig| later = rig.lock(b"other", b"a", 10).1);
+    fixture.commit(|fixture| later = fixture.lock(b"other", b"a", 10).1);
     assert_eq!(
         [poll(&mut granted), poll(&mut refused), poll(&mut later)],
         [Poll::Ready(true), Poll::Ready(true), Poll::Pending]
     );
     assert!(
-        !rig.shards.take(0).expect("it is open").end().1,
+        !fixture.shards.take(0).expect("it is open").end().1,
         "the table has more than the log"
     );
     assert_eq!(poll(&mut later), Poll::Ready(false));
@@ -304,28 +316,29 @@ fn a_refusal_waits_for_the_grant_that_it_has_seen_and_is_lost_with_it() {
 
 #[test]
 fn in_a_group_a_read_waits_for_a_confirmation_that_begins_after_it() {
-    let (mut rig, mut read) = (Rig::new(true), Tickets::new());
-    rig.run(0, |view| view.exists(b"job"));
-    rig.commit(|rig| read = rig.run(0, |view| view.exists(b"job")).1);
+    let (mut fixture, mut read) = (Fixture::new(true), Tickets::new());
+    fixture.run(0, |view| view.exists(b"job"));
+    fixture.commit(|fixture| read = fixture.run(0, |view| view.exists(b"job")).1);
     assert_eq!(poll(&mut read), Poll::Pending);
-    rig.commit(|_| ());
-    assert_eq!((poll(&mut read), rig.log.len()), (Poll::Ready(true), 0));
+    fixture.commit(|_| ());
+    assert_eq!((poll(&mut read), fixture.log.len()), (Poll::Ready(true), 0));
 }
 
 #[test]
 fn a_renewal_is_judged_at_its_arrival_however_long_a_commit_takes() {
-    let mut rig = Rig::new(false);
-    assert_eq!(rig.lock(b"job", b"a", 1000).0, Ok(1));
-    rig.commit(|rig| {
+    let mut fixture = Fixture::new(false);
+    assert_eq!(fixture.lock(b"job", b"a", 1000).0, Ok(1));
+    fixture.commit(|fixture| {
         for _ in 0..3 {
-            rig.millis.fetch_add(900, Ordering::Relaxed);
+            fixture.millis.fetch_add(900, Ordering::Relaxed);
             assert!(
-                rig.run(0, |view| view.set_ttl(
-                    b"job",
-                    b"a",
-                    Some(Duration::from_secs(1))
-                ))
-                .0
+                fixture
+                    .run(0, |view| view.set_ttl(
+                        b"job",
+                        b"a",
+                        Some(Duration::from_secs(1))
+                    ))
+                    .0
             );
         }
     });
@@ -333,55 +346,57 @@ fn a_renewal_is_judged_at_its_arrival_however_long_a_commit_takes() {
 
 #[test]
 fn the_time_is_committed_only_while_a_lock_has_a_ttl() {
-    let mut rig = Rig::with_policy(Policy {
+    let mut fixture = Fixture::with_policy(Policy {
         confirms_reads: false,
         slack: 1 << 20,
         resumes_rewrites: true,
     });
-    assert_eq!(rig.lock(b"job", b"a", 2500).0, Ok(1));
+    assert_eq!(fixture.lock(b"job", b"a", 2500).0, Ok(1));
     let times = [0, 1000, 2000, 3000, 9000].map(|millis| {
-        rig.millis.store(millis, Ordering::Relaxed);
-        rig.shards.with(0, Keyspace::maintain);
-        rig.commit(|_| ());
-        rig.recover().header.time
+        fixture.millis.store(millis, Ordering::Relaxed);
+        fixture.shards.with(0, Keyspace::maintain);
+        fixture.commit(|_| ());
+        fixture.recover().header.time
     });
     assert_eq!(times, [0, 1000, 2000, 3000, 3000]);
 }
 
 #[test]
 fn a_lock_within_the_horizon_is_logged_only_once_it_outlasts_it_or_the_keyspace_closes() {
-    let mut rig = Rig::new(false);
-    rig.shards
+    let mut fixture = Fixture::new(false);
+    fixture
+        .shards
         .with(0, |keyspace| keyspace.set_horizon(Duration::from_secs(3)));
-    rig.commit(|_| ());
+    fixture.commit(|_| ());
     for name in [b"a", b"b"] {
-        assert!(rig.lock(name, b"v", 3000).1.is_empty());
+        assert!(fixture.lock(name, b"v", 3000).1.is_empty());
     }
     // Once logged, a lock that is shortened is logged too.
     for ttl in [3001, 10] {
         assert!(
-            !rig.run(0, |view| view.set_ttl(
-                b"a",
-                b"v",
-                Some(Duration::from_millis(ttl))
-            ))
-            .1
-            .is_empty()
+            !fixture
+                .run(0, |view| view.set_ttl(
+                    b"a",
+                    b"v",
+                    Some(Duration::from_millis(ttl))
+                ))
+                .1
+                .is_empty()
         );
-        rig.commit(|_| ());
+        fixture.commit(|_| ());
         assert!(
-            records(&rig.recover())
+            records(&fixture.recover())
                 .values()
                 .map(|(_, record)| record.deadline())
                 .eq([ttl])
         );
     }
-    rig.millis.store(3000, Ordering::Relaxed);
+    fixture.millis.store(3000, Ordering::Relaxed);
     assert!(
-        rig.shards.access().keyspace(0).is_err(),
+        fixture.shards.access().keyspace(0).is_err(),
         "another node may have it now"
     );
-    rig.shards.with(0, Keyspace::close);
-    rig.commit(|_| ());
-    assert_eq!(records(&rig.recover()).len(), 2);
+    fixture.shards.with(0, Keyspace::close);
+    fixture.commit(|_| ());
+    assert_eq!(records(&fixture.recover()).len(), 2);
 }

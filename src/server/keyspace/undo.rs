@@ -63,7 +63,8 @@ impl Savepoint {
 
     /// The refusal for a script that has used the reserve although it has released or renewed nothing.
     pub(super) fn refusal(&self) -> Option<LockError> {
-        let is_holder = |record: &Record| record.kind() != Kind::Expiry && record.token() <= self.last_token;
+        let is_holder =
+            |record: &Record| record.kind() != Kind::Expiry && record.token() <= self.last_token;
         let is_of_holder = |(_, undo): &(Db, Undo)| match undo {
             Undo::Remove(..) => false,
             Undo::Put(record) => is_holder(record),

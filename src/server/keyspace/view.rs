@@ -56,11 +56,11 @@ impl Keyspace {
     /// Grants to the first waiters, as far as the holders allow.
     pub(super) fn serve_queue(&mut self, key: &QueueKey) {
         let (db, name) = (key.0, &key.1[..]);
-        while let Some((place, want)) = self.waiters.first(key) {
+        while let Some((position, want)) = self.waiters.first(key) {
             let own = match &want {
-                Want::Lock { value, .. } => {
-                    self.entry(db, name).and_then(|entry| entry.with_member(value))
-                }
+                Want::Lock { value, .. } => self
+                    .entry(db, name)
+                    .and_then(|entry| entry.with_member(value)),
                 Want::Item(..) => None,
             };
             let own = own.filter(|record| record.kind().is_lock()).cloned();
@@ -71,7 +71,7 @@ impl Keyspace {
                 (Want::Lock { kind, .. }, Some(own)) => own.kind().covers(*kind),
                 (Want::Lock { kind, .. }, None) => self.check_free(db, name, *kind).is_ok(),
             };
-            let Some(waiter) = is_due.then(|| self.waiters.remove(key, place)).flatten() else {
+            let Some(waiter) = is_due.then(|| self.waiters.remove(key, position)).flatten() else {
                 return;
             };
             let deadline = self.deadline(Some(waiter.ttl));
@@ -92,7 +92,10 @@ impl Keyspace {
                     .map(|()| Grant::Token(self.insert(db, name, &value, kind, deadline))),
             };
             for recipient in waiter.recipients() {
-                if let Some(receipts) = outcome.as_ref().ok().and_then(|grant| recipient.receipts(grant))
+                if let Some(receipts) = outcome
+                    .as_ref()
+                    .ok()
+                    .and_then(|grant| recipient.receipts(grant))
                 {
                     self.log_receipt(&receipts.receipt());
                 }
@@ -111,8 +114,8 @@ impl Keyspace {
             return None;
         }
         let mut cause = LockError::Held;
-        for (key, place) in std::mem::take(&mut wait.places) {
-            self.waiters.prune(&key, place);
+        for (key, position) in std::mem::take(&mut wait.positions) {
+            self.waiters.prune(&key, position);
             if !key.2 && self.entry(key.0, &key.1).is_none() && self.is_blocked(key.0, &key.1) {
                 cause = LockError::Recovering;
             }
@@ -149,13 +152,15 @@ impl Keyspace {
     }
 
     /// The holders of an entry that have not expired, each with its remaining time.
-    pub(crate) fn living<'e>(
+    pub(crate) fn unexpired<'e>(
         &self,
         entry: &'e Entry,
     ) -> impl Iterator<Item = (&'e Record, Option<i64>)> {
         let end = entry.deadline();
-        let living = entry.holders().filter(|holder| holder.deadline() > self.millis());
-        living.map(move |holder| (holder, self.remaining(holder.deadline().min(end))))
+        let unexpired = entry
+            .holders()
+            .filter(|holder| holder.deadline() > self.millis());
+        unexpired.map(move |holder| (holder, self.remaining(holder.deadline().min(end))))
     }
 
     /// The number of clients that wait for a name.
@@ -342,7 +347,9 @@ impl<'s> View<'s> {
             self.keyspace.delete(db, name);
             return true;
         };
-        let held = entry.with_member(value).filter(|record| record.kind().is_lock());
+        let held = entry
+            .with_member(value)
+            .filter(|record| record.kind().is_lock());
         held.map(Record::token)
             .is_some_and(|token| self.keyspace.remove(db, name, token))
     }
@@ -368,8 +375,10 @@ impl<'s> View<'s> {
             return false;
         };
         if entry.kind().is_lock() {
-            let renewed: SmallVec<[_; 1]> =
-                entry.iter().map(|holder| holder.with_deadline(deadline)).collect();
+            let renewed: SmallVec<[_; 1]> = entry
+                .iter()
+                .map(|holder| holder.with_deadline(deadline))
+                .collect();
             for record in renewed {
                 self.keyspace.put(self.db, record);
             }
@@ -417,13 +426,13 @@ impl<'s> View<'s> {
             // From now on, expiry has to be prompt.
             keyspace.timer.notify_one();
         }
-        let places = names.iter().map(|name| {
+        let positions = names.iter().map(|name| {
             let key = (self.db, name.to_vec(), matches!(want, Want::Item(..)));
             (key.clone(), keyspace.waiters.push(key, want, ttl, &sender))
         });
         Wait {
             served,
-            places: places.collect(),
+            positions: positions.collect(),
             writer: keyspace.writer,
             sender: Arc::downgrade(&sender),
         }

@@ -66,7 +66,7 @@ pub(crate) struct Wait {
     pub(crate) served: oneshot::Receiver<Served>,
     /// The writer ID of the keyspace, and the positions in its queues.
     pub(super) writer: u64,
-    pub(super) places: Vec<(QueueKey, u64)>,
+    pub(super) positions: Vec<(QueueKey, u64)>,
     pub(super) sender: Weak<Mutex<Option<Recipient>>>,
 }
 
@@ -123,7 +123,9 @@ impl Waiter {
     }
 
     pub(super) fn recipients(self) -> impl Iterator<Item = Recipient> {
-        self.senders.into_iter().filter_map(|sender| sender.lock().take())
+        self.senders
+            .into_iter()
+            .filter_map(|sender| sender.lock().take())
     }
 }
 
@@ -131,13 +133,13 @@ impl Waiter {
 struct Queue {
     waiters: BTreeMap<u64, Waiter>,
     /// The positions of the waiters for a lock, by their requests.
-    places: HashMap<Want, u64>,
+    positions: HashMap<Want, u64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     queues: HashMap<QueueKey, Queue>,
-    next_place: u64,
+    next_position: u64,
 }
 
 impl Waiters {
@@ -166,37 +168,40 @@ impl Waiters {
         sender: &Sender,
     ) -> u64 {
         let queue = self.queues.entry(key).or_default();
-        self.next_place += 1;
-        let place = match want {
-            Want::Item(..) => self.next_place,
-            Want::Lock { .. } => *queue.places.entry(want.clone()).or_insert(self.next_place),
+        self.next_position += 1;
+        let position = match want {
+            Want::Item(..) => self.next_position,
+            Want::Lock { .. } => *queue
+                .positions
+                .entry(want.clone())
+                .or_insert(self.next_position),
         };
         let new = || Waiter {
             want: want.clone(),
             ttl,
             senders: vec![],
         };
-        let waiter = queue.waiters.entry(place).or_insert_with(new);
+        let waiter = queue.waiters.entry(position).or_insert_with(new);
         waiter.ttl = waiter.ttl.max(ttl);
         waiter.senders.push(Arc::clone(sender));
-        place
+        position
     }
 
     /// The first waiter that still has a client, and its position.
     pub(super) fn first(&mut self, key: &QueueKey) -> Option<(u64, Want)> {
         loop {
-            let (&place, waiter) = self.queues.get_mut(key)?.waiters.iter_mut().next()?;
+            let (&position, waiter) = self.queues.get_mut(key)?.waiters.iter_mut().next()?;
             if waiter.has_clients() {
-                return Some((place, waiter.want.clone()));
+                return Some((position, waiter.want.clone()));
             }
-            self.remove(key, place);
+            self.remove(key, position);
         }
     }
 
-    pub(super) fn remove(&mut self, key: &QueueKey, place: u64) -> Option<Waiter> {
+    pub(super) fn remove(&mut self, key: &QueueKey, position: u64) -> Option<Waiter> {
         let queue = self.queues.get_mut(key)?;
-        let waiter = queue.waiters.remove(&place)?;
-        queue.places.remove(&waiter.want);
+        let waiter = queue.waiters.remove(&position)?;
+        queue.positions.remove(&waiter.want);
         if queue.waiters.is_empty() {
             self.queues.remove(key);
         }
@@ -204,13 +209,13 @@ impl Waiters {
     }
 
     /// Removes the waiter at that position, if all its clients are gone.
-    pub(super) fn prune(&mut self, key: &QueueKey, place: u64) {
+    pub(super) fn prune(&mut self, key: &QueueKey, position: u64) {
         let waiter = self
             .queues
             .get_mut(key)
-            .and_then(|queue| queue.waiters.get_mut(&place));
+            .and_then(|queue| queue.waiters.get_mut(&position));
         if waiter.is_some_and(|waiter| !waiter.has_clients()) {
-            self.remove(key, place);
+            self.remove(key, position);
         }
     }
 }

@@ -38,7 +38,10 @@ impl Watches {
             self.names
                 .retain(|_, watch| Arc::strong_count(&watch.0) > 1);
             self.names.shrink_to(2 * self.names.len());
-            let sizes = self.names.keys().map(|(_, watched)| watched.len() + OVERHEAD);
+            let sizes = self
+                .names
+                .keys()
+                .map(|(_, watched)| watched.len() + OVERHEAD);
             self.allowance = SLACK + sizes.sum::<usize>();
         }
         self.allowance = self.allowance.saturating_sub(name.len() + OVERHEAD);

@@ -116,13 +116,16 @@ impl Contents {
         };
 
         contents.journal = contents.journal.max(snapshot.journal).max(manifest.journal);
-        if let Some(number) =
-            (snapshot.journal..=contents.journal).find(|number| journals.binary_search(number).is_err())
+        if let Some(number) = (snapshot.journal..=contents.journal)
+            .find(|number| journals.binary_search(number).is_err())
         {
             contents.add_damage(Lost::Locks, &journal_path(path, number), "is missing");
         }
         let mut of_format_1 = 0;
-        for number in journals.into_iter().filter(|number| *number >= snapshot.journal) {
+        for number in journals
+            .into_iter()
+            .filter(|number| *number >= snapshot.journal)
+        {
             let file = journal_path(path, number);
             let journal = Replay::read(&read(&file)?.unwrap_or_default());
             of_format_1 += usize::from(!journal.has_header);

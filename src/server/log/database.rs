@@ -41,7 +41,7 @@ const WAL_LAYOUT: (i64, i64) = (32, 24 + 4096);
 /// One transaction deletes purged entries of `DELETE_STEP` bytes, or twice as many as it appends.
 /// On a nearly full disk, it deletes `FULL_DISK_PACE` times as much.
 const DELETE_STEP: usize = 256 << 10;
-const HURRY: usize = 16;
+const FULL_DISK_PACE: usize = 16;
 
 #[derive(Debug)]
 pub(crate) enum Write {
@@ -72,7 +72,7 @@ pub(crate) struct Database {
     /// The entries before this index are deleted.
     deleted: u64,
     /// The disk is nearly full, so the space of purged entries is needed.
-    pub(super) is_in_a_hurry: bool,
+    pub(super) is_disk_low: bool,
     mark: Mark,
     mark_file: File,
     boot: [u8; 20],
@@ -91,7 +91,9 @@ pub(crate) struct Found {
 /// `InvalidData` means damage, which needs a repair. Any other failure has its cause outside the files, and ends with it.
 fn convert(folder: &Path) -> impl Fn(rusqlite::Error) -> io::Error {
     move |error| {
-        let codes = error.sqlite_error().map(|error| (error.code, error.extended_code));
+        let codes = error
+            .sqlite_error()
+            .map(|error| (error.code, error.extended_code));
         let kind = match codes {
             Some((ErrorCode::DatabaseBusy, _)) => return in_use(folder),
             Some((ErrorCode::DiskFull, _)) => io::ErrorKind::StorageFull,
@@ -177,7 +179,7 @@ impl Database {
             runs: Runs::default(),
             last,
             deleted: 0,
-            is_in_a_hurry: false,
+            is_disk_low: false,
             mark,
             mark_file,
             boot,
@@ -349,7 +351,7 @@ impl Database {
             if state != self.state {
                 transaction.execute("UPDATE state SET bytes = ?1", [seal(0, &state)])?;
             }
-            let pace = if self.is_in_a_hurry { HURRY } else { 1 };
+            let pace = if self.is_disk_low { FULL_DISK_PACE } else { 1 };
             let deleted = self.delete_some(pace * DELETE_STEP.max(2 * size))?;
             transaction.commit().map(|()| deleted)
         });
@@ -474,7 +476,11 @@ impl Found {
     /// Reports a value whose checksum is wrong. `SQLite` does not report where a row is, so its bytes are searched.
     fn locate(&mut self, folder: &Path, value: &[u8]) {
         let (file, start) = (folder.join(ENTRIES), &value[..value.len().min(256)]);
-        let search = |bytes: Vec<u8>| bytes.windows(start.len().max(1)).position(|window| window == start);
+        let search = |bytes: Vec<u8>| {
+            bytes
+                .windows(start.len().max(1))
+                .position(|window| window == start)
+        };
         match fs::read(&file)
             .ok()
             .filter(|_| self.damage.len() < 10)

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use super::database::space::Space;
 use super::database::{Database, WAL, WRITE_FAILED, Write};
 use super::reserve::Reserve;
-use crate::server::keyspace::Room;
+use crate::server::keyspace::Capacity;
 use crate::server::stats::{Stats, Task};
 
 /// Space for the commits that are under way when the disk fills, and for the growth of `SQLite`'s
@@ -43,7 +43,7 @@ const SMALL_STEP: u64 = 256 << 10;
 const LEAST_PART: u64 = 4096;
 /// With plenty of disk space, the file keeps this many more bytes of free pages. Each round of
 /// compaction uses them again.
-const KEPT_FREE: u64 = 10 << 20;
+const RETAINED_FREE_BYTES: u64 = 10 << 20;
 /// A checkpoint of this much delays one commit by a few milliseconds.
 const CHECKPOINT: u64 = 500 * 4096;
 /// With plenty of disk space, the sizes are read again after about this many bytes. A commit writes a few pages at least.
@@ -56,7 +56,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// After the disk was full, garbage must not fill it again at once.
 const TIGHT_FOR: Duration = Duration::from_secs(120);
-const FULL: Room = Room::None("MISCONF the disk is full, so nothing can be stored: make room");
+const FULL: Capacity =
+    Capacity::None("MISCONF the disk is full, so nothing can be stored: make room");
 
 /// The state that the log's thread shares with its users.
 #[derive(Debug, Default)]
@@ -88,7 +89,7 @@ fn size_of_all(writes: &[&Write]) -> u64 {
 pub(super) struct Disk {
     pub(super) database: Database,
     reserve: Reserve,
-    room: watch::Sender<Room>,
+    capacity: watch::Sender<Capacity>,
     gauges: Arc<Gauges>,
     stats: Arc<Stats>,
     /// The bytes that were written since the last review.
@@ -105,14 +106,14 @@ impl Disk {
     /// Writes the reserve.
     pub(super) fn open(
         database: Database,
-        room: watch::Sender<Room>,
+        capacity: watch::Sender<Capacity>,
         gauges: Arc<Gauges>,
         stats: Arc<Stats>,
     ) -> io::Result<Self> {
         let mut disk = Self {
             reserve: Reserve::of(database.folder()),
             database,
-            room,
+            capacity,
             gauges,
             stats,
             written: 0,
@@ -127,11 +128,11 @@ impl Disk {
     }
 
     fn is_low(&self) -> bool {
-        self.room.borrow().is_low()
+        self.capacity.borrow().is_low()
     }
 
     fn has_plenty(&self) -> bool {
-        *self.room.borrow() == Room::Plenty
+        *self.capacity.borrow() == Capacity::Plenty
     }
 
     /// How long [`maintain`](Self::maintain) can wait.
@@ -145,20 +146,20 @@ impl Disk {
 
     /// Makes all these writes durable. It waits while the disk is full.
     pub(super) fn commit(&mut self, writes: &[&Write]) -> io::Result<()> {
-        self.database.is_in_a_hurry = !self.has_plenty();
+        self.database.is_disk_low = !self.has_plenty();
         while let Some(error) = self.write(writes)? {
             if self.gauges.is_closing.load(Ordering::Relaxed) {
                 return Err(error);
             }
-            if self.set_room(FULL) {
+            if self.set_capacity(FULL) {
                 self.warn(&error);
             }
             thread::sleep(RETRY_INTERVAL);
             // Purged entries may be what fills the disk.
             self.write(&[])?;
         }
-        if *self.room.borrow() == FULL {
-            self.set_room(Room::Scarce);
+        if *self.capacity.borrow() == FULL {
+            self.set_capacity(Capacity::Scarce);
         }
         self.written += COMMIT_COST + size_of_all(writes);
         Ok(())
@@ -250,14 +251,17 @@ impl Disk {
             space.used / 2 * 3
         };
         let excess = space.free.saturating_sub(kept + HEADROOM);
-        let is_due = self.is_shrinking || !self.has_plenty() || excess > 2 * needed + KEPT_FREE;
-        let is_due = is_due && !self.database.has_garbage() && self.knows_its_need();
+        let is_due =
+            self.is_shrinking || !self.has_plenty() || excess > 2 * needed + RETAINED_FREE_BYTES;
+        let is_due = is_due && !self.database.has_garbage() && self.is_needed_known();
         self.is_shrinking = is_due && space.can_shrink && excess >= SMALL_STEP;
         if !self.is_shrinking || Instant::now() < self.next_shrink {
             return Ok(false);
         }
         let size = excess.min(if lacks_reserve { SMALL_STEP } else { STEP });
-        let has_shrunk = self.with_reserve(|database| database.shrink(size))?.is_none();
+        let has_shrunk = self
+            .with_reserve(|database| database.shrink(size))?
+            .is_none();
         let pause = if has_shrunk {
             STEP_INTERVAL
         } else {
@@ -267,7 +271,7 @@ impl Disk {
         Ok(true)
     }
 
-    fn knows_its_need(&self) -> bool {
+    fn is_needed_known(&self) -> bool {
         self.gauges.is_needed_known.load(Ordering::Relaxed)
     }
 
@@ -285,7 +289,7 @@ impl Disk {
             .reserve
             .size()
             .saturating_sub(wanted.max(MARGIN) + HEADROOM);
-        if excess > STEP + needed && self.knows_its_need() {
+        if excess > STEP + needed && self.is_needed_known() {
             self.reserve.release(excess);
         }
         let was_low = self.is_low();
@@ -312,21 +316,27 @@ impl Disk {
         if was_low {
             self.last_low = Some(Instant::now());
         }
-        self.set_room(if !is_short || self.is_growing && !was_low {
-            let is_tight = self.last_low.is_some_and(|last_low| last_low.elapsed() < TIGHT_FOR);
-            if is_tight { Room::Tight } else { Room::Plenty }
+        self.set_capacity(if !is_short || self.is_growing && !was_low {
+            let is_tight = self
+                .last_low
+                .is_some_and(|last_low| last_low.elapsed() < TIGHT_FOR);
+            if is_tight {
+                Capacity::Tight
+            } else {
+                Capacity::Plenty
+            }
         } else if left + SMALL_STEP < needed / 4 * 3 {
             // On a full disk, a rewrite takes about three quarters of `needed`.
-            Room::Scarce
+            Capacity::Scarce
         } else {
-            Room::Low
+            Capacity::Low
         });
     }
 
     /// Returns whether the capacity has changed.
-    fn set_room(&self, room: Room) -> bool {
-        self.room
-            .send_if_modified(|current| std::mem::replace(current, room) != room)
+    fn set_capacity(&self, capacity: Capacity) -> bool {
+        self.capacity
+            .send_if_modified(|current| std::mem::replace(current, capacity) != capacity)
     }
 
     fn warn(&self, cause: &io::Error) {

@@ -18,7 +18,7 @@ use super::entry::{Entry, State};
 use super::origin::Origin;
 use super::peers::PeersFile;
 use super::runs::Synced;
-use crate::server::keyspace::Room;
+use crate::server::keyspace::Capacity;
 use crate::server::stats::Stats;
 
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -46,7 +46,7 @@ pub(crate) struct Log {
     /// written in order.
     state: Mutex<State>,
     /// The channel closes when the thread ends.
-    pub(crate) room: watch::Receiver<Room>,
+    pub(crate) capacity: watch::Receiver<Capacity>,
     pub(crate) origin: Origin,
     pub(crate) peers: PeersFile,
     shared: Arc<Shared>,
@@ -59,14 +59,15 @@ fn stopped() -> io::Error {
 }
 
 impl Log {
-    /// Blocks while it writes the reserve. `needed` is the first value of [`keep_room`](Self::keep_room).
+    /// Blocks while it writes the reserve. `needed` is the first value of [`reserve_space`](Self::reserve_space).
     pub(crate) fn start(
         directory: Directory,
         database: Database,
         needed: Option<usize>,
         stats: Arc<Stats>,
     ) -> io::Result<Self> {
-        let ((requests, queue), (sender, room)) = (mpsc::channel(), watch::channel(Room::Plenty));
+        let ((requests, queue), (sender, capacity)) =
+            (mpsc::channel(), watch::channel(Capacity::Plenty));
         let (stored, shared) = (database.state.clone(), Arc::<Shared>::default());
         *shared.synced.lock() = database.synced();
         let (folder, gauges) = (directory.log(), Arc::<Gauges>::default());
@@ -89,7 +90,7 @@ impl Log {
         Ok(Self {
             requests,
             state: Mutex::new(stored),
-            room,
+            capacity,
             origin: Origin::of(&folder),
             peers: PeersFile::of(&folder),
             shared,
@@ -140,13 +141,13 @@ impl Log {
     }
 
     /// Sets the bytes by which the log grows until it has been rewritten. The capacity is low unless the disk has them.
-    pub(crate) fn keep_room(&self, needed: usize) {
+    pub(crate) fn reserve_space(&self, needed: usize) {
         self.gauges.set_needed(needed);
     }
 
     /// False if entries of that size may fill the disk. Their write would then hold up the deletion of others.
     pub(crate) fn fits(&self, size: usize) -> bool {
-        !self.room.borrow().is_low() || self.gauges.fits(size)
+        !self.capacity.borrow().is_low() || self.gauges.fits(size)
     }
 
     /// How long the present write has taken so far.

@@ -11,7 +11,7 @@
 //! of its operations in a protected call, which is slow. So the limit is lifted while Rust code runs, and that code
 //! has to call [`Budget::reserve`] or [`Budget::check`] as it allocates.
 //!
-//! **Stopping.** A stop is a Lua error, and the budget remembers it. Every function that catches errors checks the
+//! **Stopping.** A stop is a Lua error, and the budget records it. Every function that catches errors checks the
 //! budget, and so raises the error again.
 
 use std::cell::Cell;

@@ -283,7 +283,10 @@ impl Decoder<'_> {
                     }
                     None => break "invalid unicode escape code",
                 },
-                [b'\\', rest @ ..] => match ESCAPES.iter().find(|(letter, _)| Some(letter) == rest.first()) {
+                [b'\\', rest @ ..] => match ESCAPES
+                    .iter()
+                    .find(|(letter, _)| Some(letter) == rest.first())
+                {
                     Some(&(_, byte)) => output.push(&[byte]).map(|()| 2)?,
                     None => break "invalid escape code",
                 },

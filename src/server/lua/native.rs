@@ -257,7 +257,10 @@ impl Call<'_> {
         let Some(text) = rest.and_then(|rest| rest.splitn(2, |&byte| byte == b' ').nth(1)) else {
             return Ok(Value::String(message.clone()));
         };
-        let prefix = self.position().map(|position| position.prefix).unwrap_or_default();
+        let prefix = self
+            .position()
+            .map(|position| position.prefix)
+            .unwrap_or_default();
         self.new_string(&[prefix.as_bytes(), text].concat())
     }
 }

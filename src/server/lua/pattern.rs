@@ -267,7 +267,10 @@ impl<'a> Matcher<'a> {
         let rest = &self.text[at..];
         let length = match self.items[item] {
             Item::Greedy { ref set, min, max } => {
-                let members = rest.iter().take(max).take_while(|&&byte| set.contains(byte));
+                let members = rest
+                    .iter()
+                    .take(max)
+                    .take_while(|&&byte| set.contains(byte));
                 let count = members.count();
                 self.steps += count;
                 if count > min {

@@ -159,8 +159,8 @@ fn log(call: &Call<'_>) -> Result<()> {
     let mut message = vec![];
     for value in call.args.iter().skip(1) {
         if let Some(text) = call.lua.coerce_string(value.clone())? {
-            let room = MAX_LOG.saturating_sub(message.len());
-            message.extend(text.as_bytes().iter().chain(b" ").take(room));
+            let remaining = MAX_LOG.saturating_sub(message.len());
+            message.extend(text.as_bytes().iter().chain(b" ").take(remaining));
         }
     }
     let text = message.trim_ascii_end().escape_ascii();

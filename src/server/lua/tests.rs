@@ -24,7 +24,7 @@ impl Host for Echo {
 }
 
 /// An interpreter whose time limit no test reaches.
-fn patient() -> Interpreter {
+fn without_time_limit() -> Interpreter {
     Interpreter::new(Limits {
         time: Duration::MAX,
         memory: 4 << 20,
@@ -55,7 +55,7 @@ fn lines(list: &str) -> impl Iterator<Item = &str> {
 /// Checks lines of the form `script => reply` in one interpreter. A reply that ends with `…` is a prefix.
 #[track_caller]
 fn assert_replies(is_resp3: bool, cases: &str) {
-    let mut lua = patient();
+    let mut lua = without_time_limit();
     for case in lines(cases) {
         let (source, expected) = case.split_once(" => ").unwrap();
         let (_, reply) = run_as(&mut lua, source, is_resp3);
@@ -149,18 +149,18 @@ fn errors_have_the_texts_of_redis() {
         return unpack({}, 0, 2^31 - 1) => -ERR too many results to unpack
     ",
     );
-    let (outcome, reply) = run(&mut patient(), "#!lua\n\nreturn redis.call()");
+    let (outcome, reply) = run(&mut without_time_limit(), "#!lua\n\nreturn redis.call()");
     assert_eq!(outcome, Outcome::Failed);
     assert!(reply.ends_with("on @user_script:3."), "{reply}");
     assert_eq!(
-        patient().load(b"return +").unwrap_err(),
+        without_time_limit().load(b"return +").unwrap_err(),
         "ERR Error compiling script (new function): user_script:1: unexpected symbol near '+'"
     );
 }
 
 #[test]
 fn any_number_of_keys_and_arguments_arrives() {
-    let mut lua = patient();
+    let mut lua = without_time_limit();
     let sha = lua.load(b"return {#KEYS, #ARGV, KEYS, ARGV}").unwrap();
     let words: Vec<_> = (0..200).map(|byte| [byte]).collect();
     let words: Vec<_> = words.iter().map(|word| &word[..]).collect();
@@ -181,7 +181,7 @@ fn any_number_of_keys_and_arguments_arrives() {
 
 #[test]
 fn a_shebang_sets_flags() {
-    let mut lua = patient();
+    let mut lua = without_time_limit();
     let sha = lua.load(b"#!lua flags=no-writes,allow-stale\n").unwrap();
     let flags = lua.flags(&sha).unwrap();
     assert!(flags.has_shebang && flags.no_writes && !flags.allow_oom && !flags.no_cluster);
@@ -216,7 +216,7 @@ fn the_libraries_work() {
 
 #[test]
 fn a_script_cannot_change_what_the_next_one_sees() {
-    let mut lua = patient();
+    let mut lua = without_time_limit();
     let attempts = "
         x = 1
         redis.call = nil
@@ -248,7 +248,7 @@ fn a_script_cannot_change_what_the_next_one_sees() {
 
 #[test]
 fn there_are_no_files_processes_or_bytecode() {
-    let mut lua = patient();
+    let mut lua = without_time_limit();
     for name in
         "dofile loadfile require package os io debug print getfenv setfenv newproxy".split(' ')
     {
@@ -348,7 +348,7 @@ fn a_slow_compilation_is_stopped() {
 
 #[test]
 fn nothing_escapes_the_memory_limit() {
-    assert_stopped(patient(), "--script-memory", "
+    assert_stopped(without_time_limit(), "--script-memory", "
         local s = 'x' while true do s = s .. s end
         local s = 'x' pcall(function() while true do s = s .. s end end)
         local s = 'x' coroutine.resume(coroutine.create(function() while true do s = s .. s end end))
@@ -366,17 +366,17 @@ fn nothing_escapes_the_memory_limit() {
 #[test]
 fn a_huge_reply_is_stopped() {
     let source = "local s, t = ('x'):rep(1e6), {} for i = 1, 100 do t[i] = s end return t";
-    assert_stopped(patient(), "its reply had more than", source);
+    assert_stopped(without_time_limit(), "its reply had more than", source);
 }
 
 #[test]
 fn a_script_cannot_catch_a_stop_or_a_panic_of_the_host() {
     assert_stopped(
-        patient(),
+        without_time_limit(),
         "stopped by the host",
         "pcall(redis.pcall, 'stop') redis.call('panic')",
     );
-    let mut lua = patient();
+    let mut lua = without_time_limit();
     let panics = AssertUnwindSafe(|| run(&mut lua, "pcall(redis.call, 'panic')"));
     assert!(catch_unwind(panics).is_err());
     assert_eq!(run(&mut lua, "return 1").1, ":1");
@@ -395,7 +395,7 @@ fn deep_recursion_fits_into_half_the_stack_of_a_worker() {
     ";
     let thread = std::thread::Builder::new().stack_size(1 << 20);
     let body = || {
-        let mut lua = patient();
+        let mut lua = without_time_limit();
         for source in lines(scripts) {
             assert_eq!(run(&mut lua, source).0, Outcome::Failed, "{source}");
         }
@@ -460,7 +460,7 @@ fn patterns_match_as_in_lua() {
         .set_name("@user_script")
         .into_function()
         .unwrap();
-    let mut lua = patient();
+    let mut lua = without_time_limit();
     let source = format!("return (function(...) {SOURCE} end)(unpack(ARGV))");
     let sha = lua.load(source.as_bytes()).unwrap();
     for seed in 0..1500 {
@@ -488,7 +488,8 @@ fn patterns_match_as_in_lua() {
         let mut replies = Replies::default();
         let args = words.each_ref().map(String::as_bytes);
         lua.run(&sha, &[], &args, &mut Echo, &mut replies);
-        let [found, expected] = [replies, expected].map(|replies| replies.bytes.escape_ascii().to_string());
+        let [found, expected] =
+            [replies, expected].map(|replies| replies.bytes.escape_ascii().to_string());
         assert_eq!(found, expected, "seed {seed}: {words:?}");
     }
 }

@@ -147,7 +147,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 break;
             }
-            if !session.has_room() {
+            if !session.can_read() {
                 break;
             }
             match poll_read(&mut self.stream, &mut session.input.bytes, context)? {

@@ -63,7 +63,7 @@ impl<'n> Input<'n> {
     }
 
     /// Whether the connection should read more.
-    pub(super) fn has_room(&self, is_authenticated: bool) -> bool {
+    pub(super) fn can_read(&self, is_authenticated: bool) -> bool {
         let ahead = self.limits(is_authenticated).command.min(READ_AHEAD);
         !self.may_be_complete() || self.bytes.len() < ahead && !self.node.budget.is_tight()
     }

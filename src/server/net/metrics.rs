@@ -68,7 +68,7 @@ async fn respond(mut stream: TcpStream, node: &Node) -> io::Result<()> {
         b"metrics" => ("200 OK", text(node)),
         // This takes the mutex of the commands, on the threads that run them.
         b"livez" => ("200 OK", (node.shards.access(), "ok\n".to_owned()).1),
-        b"readyz" => match node.outage(&node.census(&node.shards.access())) {
+        b"readyz" => match node.outage(&node.summary(&node.shards.access())) {
             // Only the code: the rest may name other nodes.
             Some(outage) => (
                 "503 Service Unavailable",
@@ -91,19 +91,19 @@ async fn respond(mut stream: TcpStream, node: &Node) -> io::Result<()> {
 
 #[rustfmt::skip]
 fn text(node: &Node) -> String {
-    let (stats, census) = (&node.stats, node.census(&node.shards.access()));
+    let (stats, summary) = (&node.stats, node.summary(&node.shards.access()));
     let gauges = [
-        ("tenure_ready", "1 if /readyz succeeds.", node.outage(&census).is_none().into()),
+        ("tenure_ready", "1 if /readyz succeeds.", node.outage(&summary).is_none().into()),
         ("tenure_clients", "Clients that are connected.", stats.clients.get()),
         ("tenure_waiting", "Clients that wait for a lock.", stats.waiting.get()),
-        ("tenure_locks", "Locks that are held.", census.held as u64),
-        ("tenure_shards", "Shards that this node serves; 1 for a single server or a leader.", census.shards as u64),
-        ("tenure_memory_bytes", "The estimated memory of the locks.", census.memory),
+        ("tenure_locks", "Locks that are held.", summary.held as u64),
+        ("tenure_shards", "Shards that this node serves; 1 for a single server or a leader.", summary.shards as u64),
+        ("tenure_memory_bytes", "The estimated memory of the locks.", summary.memory),
         ("tenure_memory_limit_bytes", "The memory beyond which new locks are refused.", node.config.max_memory as u64),
         ("tenure_client_memory_bytes", "The memory of the requests, transactions, replies and messages of all clients.", stats.client_memory.get()),
         ("tenure_client_memory_limit_bytes", "The memory beyond which the client that takes most is disconnected.", node.budget.limit as u64),
-        ("tenure_disk_low", "1 while the disk is nearly full; on a leader, also if the disks of a majority are.", census.is_low_on_disk.into()),
-        ("tenure_quiet", "1 while no lock is granted, after a repair.", census.is_recovering.into()),
+        ("tenure_disk_low", "1 while the disk is nearly full; on a leader, also if the disks of a majority are.", summary.is_low_on_disk.into()),
+        ("tenure_quiet", "1 while no lock is granted, after a repair.", summary.is_recovering.into()),
     ];
     let counters = [
         ("tenure_stopped_scripts_total", "Scripts that were stopped, and had no effect.", stats.stopped_scripts.get()),

@@ -144,7 +144,10 @@ impl<'n> Output<'n> {
         stream: &mut (impl AsyncWrite + Unpin),
         context: &mut Context<'_>,
     ) -> io::Result<bool> {
-        let (end, before) = (self.holds.front().map_or(self.end(), |hold| hold.at), self.sent);
+        let (end, before) = (
+            self.holds.front().map_or(self.end(), |hold| hold.at),
+            self.sent,
+        );
         while self.sent < end {
             match Pin::new(&mut *stream).poll_write(context, &self.replies.bytes[self.sent..end])? {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),

@@ -29,7 +29,9 @@ impl Remote {
     /// A pipe that is not read may fill up.
     pub(super) fn memory(&self, is_read: bool) -> usize {
         let unread = if is_read { 0 } else { WINDOW };
-        self.receipts.as_ref().map_or(0, |receipts| receipts.memory() + unread)
+        self.receipts
+            .as_ref()
+            .map_or(0, |receipts| receipts.memory() + unread)
     }
 
     /// Handles a control line, which has no reply. False for a command.

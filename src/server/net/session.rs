@@ -122,11 +122,11 @@ impl<'n> Session<'n> {
     pub(super) fn begin_turn(&mut self, context: &Context<'_>) {
         self.client.profile.inbox.register(context.waker());
         (self.output.is_tight, self.must_yield) = (false, false);
-        self.heed_budget();
+        self.apply_back_pressure();
     }
 
     /// Within a turn, back-pressure only rises. Otherwise the turn could end with work left, and nothing to wake it.
-    fn heed_budget(&mut self) {
+    fn apply_back_pressure(&mut self) {
         self.output.is_tight |= self.node.budget.is_tight();
         self.must_yield |= self.node.budget.is_overdrawn() || self.is_dropped();
     }
@@ -147,11 +147,14 @@ impl<'n> Session<'n> {
     /// The memory of the requests that are on their way to the leader, and of their answers, at either node.
     fn forwarding_memory(&self) -> usize {
         let is_polled = self.forwarded.is_empty() || !self.output.is_full();
-        let forwarder = self.forwarder.as_ref().map_or(0, |forwarder| forwarder.memory(is_polled));
+        let forwarder = self
+            .forwarder
+            .as_ref()
+            .map_or(0, |forwarder| forwarder.memory(is_polled));
         let remote = self
             .remote
             .as_ref()
-            .map_or(0, |remote| remote.memory(self.has_room()));
+            .map_or(0, |remote| remote.memory(self.can_read()));
         self.forwarded_size()
             + self.forwarded.capacity() * size_of::<Forwarded>()
             + forwarder
@@ -162,7 +165,7 @@ impl<'n> Session<'n> {
     fn charge_growth(&mut self) {
         if self.output.has_grown() {
             self.charge();
-            self.heed_budget();
+            self.apply_back_pressure();
         }
     }
 
@@ -198,13 +201,16 @@ impl<'n> Session<'n> {
 
     fn is_waiting(&self) -> bool {
         matches!(self.blocked, Some(Blocked::Wait(..)))
-            || self.forwarded.front().is_some_and(|request| request.may_wait)
+            || self
+                .forwarded
+                .front()
+                .is_some_and(|request| request.may_wait)
     }
 
     /// Whether the connection reads more input. During a wait it has to, or the client's disconnect
     /// would not be seen.
-    pub(super) fn has_room(&self) -> bool {
-        !self.must_yield && (self.input.has_room(self.client.authenticated) || self.is_waiting())
+    pub(super) fn can_read(&self) -> bool {
+        !self.must_yield && (self.input.can_read(self.client.authenticated) || self.is_waiting())
     }
 
     /// Ends a wait for another client, if this one has gone, or has sent too much meanwhile, or the server shuts down.
@@ -394,7 +400,11 @@ impl<'n> Session<'n> {
         }
         self.client.is_forwarding = !self.forwarded.is_empty();
         let access = self.node.shards.access();
-        if self.remote.as_mut().is_some_and(|remote| !remote.begin(&access)) {
+        if self
+            .remote
+            .as_mut()
+            .is_some_and(|remote| !remote.begin(&access))
+        {
             self.refuse_remote();
             return false;
         }
@@ -420,7 +430,10 @@ impl<'n> Session<'n> {
         self.proceed(next);
         if self.blocked.is_some() {
             let (copies, overhead) = BLOCKED_WORD;
-            self.blocked_words = words.iter().map(|word| copies * word.len() + overhead).sum();
+            self.blocked_words = words
+                .iter()
+                .map(|word| copies * word.len() + overhead)
+                .sum();
         }
         is_unheld
     }
@@ -435,7 +448,10 @@ impl<'n> Session<'n> {
             }
             Next::Wait(waiting) => {
                 self.node.stats.waiting.add(1);
-                let waited = self.remote.as_ref().map_or(Duration::ZERO, |remote| remote.waited);
+                let waited = self
+                    .remote
+                    .as_ref()
+                    .map_or(Duration::ZERO, |remote| remote.waited);
                 let timer = waiting
                     .timeout
                     .map(|timeout| Box::pin(sleep(timeout.saturating_sub(waited))));

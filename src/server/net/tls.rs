@@ -30,7 +30,11 @@ pub(super) fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, Se
     // A pipe can be read only once.
     if files.0.iter().all(|path| path.is_file()) {
         // The program may change its working directory.
-        let files = Files(files.0.map(|path| std::path::absolute(&path).unwrap_or(path)));
+        let files = Files(
+            files
+                .0
+                .map(|path| std::path::absolute(&path).unwrap_or(path)),
+        );
         let (sender, receiver) = watch::channel(config.cert_resolver);
         config.cert_resolver = Arc::new(Latest(receiver));
         tokio::spawn(reload(files, contents, sender));
@@ -57,17 +61,17 @@ impl ResolvesServerCert for Latest {
 /// Ends when the acceptor is dropped. `checked` is the content of the files when they were last loaded or refused.
 async fn reload(
     files: Files,
-    mut judged: Contents,
+    mut checked: Contents,
     latest: watch::Sender<Arc<dyn ResolvesServerCert>>,
 ) {
-    let mut previous = judged.clone();
+    let mut previous = checked.clone();
     while timeout(POLL_INTERVAL, latest.closed()).await.is_err() {
         let copy = files.clone();
         let Ok(contents) = spawn_blocking(move || copy.read()).await else {
             return;
         };
         // Only files that have stayed the same for an interval: half of a chain would pass for a whole one.
-        if contents == previous && contents != judged {
+        if contents == previous && contents != checked {
             match files.configure(&contents) {
                 Ok(config) => {
                     latest.send_replace(config.cert_resolver);
@@ -77,7 +81,7 @@ async fn reload(
                     tracing::warn!("the former certificate stays in use: {error}");
                 }
             }
-            judged.clone_from(&contents);
+            checked.clone_from(&contents);
         }
         previous = contents;
     }

@@ -70,8 +70,12 @@ fn check_literal(text: &str) -> Result<(), &'static str> {
 /// Whether the text is a variable that a shell, Windows or a template has not replaced.
 fn is_placeholder(text: &str) -> bool {
     let between = |open, close| text.strip_prefix(open)?.strip_suffix(close);
-    let is_variable =
-        |name: &str| name.len() > 1 && name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
+    let is_variable = |name: &str| {
+        name.len() > 1
+            && name
+                .bytes()
+                .all(|byte| byte.is_ascii_uppercase() || byte == b'_')
+    };
     let names = [between("$", ""), between("%", "%")];
     let expressions = [between("${", "}"), between("$(", ")"), between("{{", "}}")];
     text == "<no value>"

@@ -200,7 +200,9 @@ impl Entry {
     pub(crate) fn earliest(&self) -> &Record {
         let found = match (self, self.indexed()) {
             (Self::One(record), _) => return record,
-            (_, Some((index, records))) => index.deadlines.first().map(|(_, token)| &records[token]),
+            (_, Some((index, records))) => {
+                index.deadlines.first().map(|(_, token)| &records[token])
+            }
             (_, None) => self.iter().min_by_key(|record| record.deadline()),
         };
         found.unwrap_or_else(|| self.any())
@@ -229,7 +231,9 @@ impl Entry {
             return Box::new(index.ranks.range(keys).map(|(_, _, token)| &records[token]));
         }
         let few = self.holders().take(FEW);
-        let mut few: SmallVec<[_; FEW]> = few.filter(|record| ranks.contains(&record.rank())).collect();
+        let mut few: SmallVec<[_; FEW]> = few
+            .filter(|record| ranks.contains(&record.rank()))
+            .collect();
         few.sort_unstable_by_key(|record| (record.rank(), record.member()));
         Box::new(few.into_iter())
     }

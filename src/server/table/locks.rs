@@ -286,12 +286,16 @@ impl Table {
     }
 
     pub(crate) fn names(&self, db: Db) -> usize {
-        self.databases.get(&db).map_or(0, |database| database.totals.names)
+        self.databases
+            .get(&db)
+            .map_or(0, |database| database.totals.names)
     }
 
     /// The bytes of a database's records.
     pub(crate) fn size(&self, db: Db) -> usize {
-        self.databases.get(&db).map_or(0, |database| database.totals.bytes)
+        self.databases
+            .get(&db)
+            .map_or(0, |database| database.totals.bytes)
     }
 
     /// The number of holders, and that of names which are [blocked](BLOCKED).
@@ -339,7 +343,8 @@ impl Table {
 
     /// The first deadline after `time`. Of a name with several holders, only the earliest counts.
     pub(crate) fn deadline_after(&self, time: u64) -> Option<u64> {
-        let after = |database: &Database| Some(database.deadlines.range((time, u64::MAX)..).next()?.0);
+        let after =
+            |database: &Database| Some(database.deadlines.range((time, u64::MAX)..).next()?.0);
         self.databases.values().filter_map(after).min()
     }
 
@@ -390,7 +395,9 @@ impl Table {
 
     /// The bytes of a rewrite, at most.
     fn rewrite_size(&self) -> usize {
-        let live = |database: &Database| database.totals.bytes + database.totals.records * BatchWriter::OVERHEAD;
+        let live = |database: &Database| {
+            database.totals.bytes + database.totals.records * BatchWriter::OVERHEAD
+        };
         self.databases.values().map(live).sum()
     }
 
@@ -401,7 +408,7 @@ impl Table {
     }
 
     /// The bytes by which the log grows until it has been rewritten, if clients add half as much meanwhile.
-    pub(crate) fn room_to_rewrite(&self) -> usize {
+    pub(crate) fn rewrite_space(&self) -> usize {
         // At least half of each batch of a rewrite is the rewrite's.
         let is_rewriting = self.rewritten != self.logged;
         let copied = if is_rewriting { self.rewritten / 2 } else { 0 };

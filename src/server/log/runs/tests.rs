@@ -29,17 +29,30 @@ fn a_directory_includes_its_own_past_and_an_old_copy_nothing_that_came_later() {
                 lost.push(runs.present());
             }
         }
-        assert!(past.iter().chain(&lost).all(|progress| runs.include(progress)));
+        assert!(
+            past.iter()
+                .chain(&lost)
+                .all(|progress| runs.include(progress))
+        );
 
         // The copy is started, and may get further than the original before it meets a peer.
         copy.begin(random.u64(..), copy.present().synced);
         for _ in 0..40 {
             step(&mut copy, &mut random);
         }
-        assert!(past.iter().all(|progress| copy.include(progress)), "seed {seed}");
-        assert!(!lost.iter().any(|progress| copy.include(progress)), "seed {seed}");
+        assert!(
+            past.iter().all(|progress| copy.include(progress)),
+            "seed {seed}"
+        );
+        assert!(
+            !lost.iter().any(|progress| copy.include(progress)),
+            "seed {seed}"
+        );
 
         copy.begin_after(runs.present().run, 2, copy.present().synced);
-        assert!(lost.iter().all(|progress| copy.include(progress)), "seed {seed}");
+        assert!(
+            lost.iter().all(|progress| copy.include(progress)),
+            "seed {seed}"
+        );
     }
 }

@@ -28,7 +28,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::call::Call;
-use super::doubt::{Account, Answer, Doubt, LogEnd, Standing, log_end};
+use super::rejoin::{Account, Answer, LogEnd, Rejoin, Standing, log_end};
 use super::store::Store;
 use crate::server::keyspace::random;
 use crate::server::log::{Known, Members, Progress, Runs, Write};
@@ -59,13 +59,13 @@ pub(super) struct Greeting {
     account: Option<Account>,
 }
 
-pub(super) struct Memory {
+pub(super) struct History {
     node: u64,
     store: Store,
     stats: Arc<Stats>,
     state: Mutex<State>,
     /// Notified when `known` has to be stored.
-    learnt: Notify,
+    known_changed: Notify,
     /// The node has greeted the members that it could reach after its start.
     pub(super) has_greeted: watch::Sender<bool>,
 }
@@ -81,18 +81,18 @@ struct State {
     highest_run: u64,
     /// `None` until Raft has read them.
     members: Option<(LogEnd, Members)>,
-    doubt: Option<Doubt>,
+    rejoin: Option<Rejoin>,
     /// This node is a group by itself, and another group has called it as a member.
     is_displaced: bool,
     warned: HashMap<u64, Instant>,
 }
 
-impl Memory {
+impl History {
     /// Begins a run. Blocks.
     pub(super) fn open(node: u64, store: Store, runs: Runs, counters: Arc<Stats>) -> Self {
         let is_copy = store.log.origin.is_copy();
         let mut state = State {
-            doubt: (is_copy || runs.is_behind).then(Doubt::default),
+            rejoin: (is_copy || runs.is_behind).then(Rejoin::default),
             runs,
             is_stored: Arc::default(),
             known: store.log.peers.read(),
@@ -104,18 +104,18 @@ impl Memory {
         };
         state.runs.begin(random(), store.log.synced());
         state.store_runs(&store);
-        let memory = Self {
+        let history = Self {
             node,
             store,
             stats: counters,
             state: Mutex::new(state),
-            learnt: Notify::new(),
+            known_changed: Notify::new(),
             has_greeted: watch::Sender::default(),
         };
-        if let Some(obstacle) = memory.obstacle() {
+        if let Some(obstacle) = history.obstacle() {
             tracing::warn!("{obstacle}");
         }
-        memory
+        history
     }
 
     /// Locks the state, and updates the progress of the present run.
@@ -163,17 +163,18 @@ impl Memory {
     }
 
     /// Handles a node's greeting at the start of a connection. Earlier versions send none.
-    pub(super) async fn meet(
+    pub(super) async fn on_greeting(
         &self,
         founder: Option<u64>,
         greeting: Option<Greeting>,
     ) -> io::Result<()> {
         self.pin(founder).await?;
-        let Some(peer) = greeting.filter(|peer| peer.node != self.node && founder == self.founder())
+        let Some(peer) =
+            greeting.filter(|peer| peer.node != self.node && founder == self.founder())
         else {
             return Ok(());
         };
-        self.hear(&peer.known);
+        self.merge_gossip(&peer.known);
         if peer
             .account
             .as_ref()
@@ -188,9 +189,9 @@ impl Memory {
             state.unconfirmed.remove(&peer.node);
             self.learn(&mut state, peer.node, peer.runs.present());
         }
-        if let (Some(doubt), Some(account)) = (&mut state.doubt, peer.account) {
+        if let (Some(rejoin), Some(account)) = (&mut state.rejoin, peer.account) {
             let (runs, known) = (peer.runs, peer.known);
-            doubt.note(
+            rejoin.note(
                 peer.node,
                 Answer {
                     account,
@@ -209,7 +210,7 @@ impl Memory {
         state.known.clone().into_iter().chain(own).collect()
     }
 
-    pub(super) fn hear(&self, gossip: &Known) {
+    pub(super) fn merge_gossip(&self, gossip: &Known) {
         let mut state = self.state();
         for (node, progress) in gossip.iter().filter(|(node, _)| **node != self.node) {
             match state.known.get(node) {
@@ -221,12 +222,15 @@ impl Memory {
                 _ => self.learn(&mut state, *node, *progress),
             }
         }
-        let Some(own) = gossip.get(&self.node).filter(|own| !state.runs.include(own)) else {
+        let Some(own) = gossip
+            .get(&self.node)
+            .filter(|own| !state.runs.include(own))
+        else {
             return;
         };
         state.highest_run = state.highest_run.max(own.run);
         if !std::mem::replace(&mut state.runs.is_behind, true) {
-            state.doubt.get_or_insert_default();
+            state.rejoin.get_or_insert_default();
             state.store_runs(&self.store);
             self.stats.fail(Task::Restore, BEHIND);
         }
@@ -234,7 +238,7 @@ impl Memory {
 
     fn learn(&self, state: &mut State, node: u64, progress: Progress) {
         if state.known.insert(node, progress) != Some(progress) {
-            self.learnt.notify_one();
+            self.known_changed.notify_one();
         }
     }
 
@@ -269,14 +273,18 @@ impl Memory {
     /// Fails if the node must not answer this call, or make it.
     pub(super) async fn permit(&self, call: &Call) -> io::Result<()> {
         if !matches!(call, Call::Subscribers(_)) {
-            let _ = self.has_greeted.subscribe().wait_for(|has_greeted| *has_greeted).await;
+            let _ = self
+                .has_greeted
+                .subscribe()
+                .wait_for(|has_greeted| *has_greeted)
+                .await;
         }
         if self
             .state
             .lock()
-            .doubt
+            .rejoin
             .as_ref()
-            .is_none_or(|doubt| doubt.permits(call))
+            .is_none_or(|rejoin| rejoin.permits(call))
         {
             return Ok(());
         }
@@ -314,9 +322,9 @@ impl Memory {
         let Some(own) = self.account(state) else {
             return vec![];
         };
-        let doubt = state.doubt.as_ref().filter(|doubt| !doubt.has_floor());
-        let asks_all = doubt.is_some() || !*self.has_greeted.borrow();
-        let members = doubt.map_or(&own.members.1, |doubt| doubt.members(&own));
+        let rejoin = state.rejoin.as_ref().filter(|rejoin| !rejoin.has_floor());
+        let asks_all = rejoin.is_some() || !*self.has_greeted.borrow();
+        let members = rejoin.map_or(&own.members.1, |rejoin| rejoin.members(&own));
         state
             .unconfirmed
             .retain(|node, _| members.addresses.contains_key(node));
@@ -343,15 +351,15 @@ impl Memory {
         let Some(own) = own.filter(|_| *self.has_greeted.borrow() && !state.is_displaced) else {
             return false;
         };
-        let Some(doubt) = &mut state.doubt else {
+        let Some(rejoin) = &mut state.rejoin else {
             return true;
         };
-        doubt.find_floor(self.node, &own);
-        if !doubt.is_over(&own) {
-            return doubt.may_stand(&own);
+        rejoin.find_floor(self.node, &own);
+        if !rejoin.is_over(&own) {
+            return rejoin.may_campaign(&own);
         }
         let (log, synced) = (&self.store.log, state.runs.present().synced);
-        state.doubt = None;
+        state.rejoin = None;
         state.runs.begin_after(state.highest_run, random(), synced);
         state.store_runs(&self.store);
         // Like the runs, this is stored only after the entries that have ended the rejoin.
@@ -369,7 +377,7 @@ impl Memory {
     pub(super) async fn keep_stored(&self) {
         let (mut synced_runs, mut has_failed) = (vec![], false);
         loop {
-            self.learnt.notified().await;
+            self.known_changed.notified().await;
             let (file, known) = (
                 self.store.log.peers.clone(),
                 self.state.lock().known.clone(),
@@ -390,7 +398,7 @@ impl Memory {
 
 impl State {
     fn standing(&self) -> Standing {
-        match self.doubt {
+        match self.rejoin {
             None => Standing::Sure,
             Some(_) if self.runs.is_behind => Standing::Behind,
             Some(_) => Standing::Copied,
@@ -398,7 +406,7 @@ impl State {
     }
 
     fn reports(&self) -> bool {
-        self.doubt.is_none() && self.is_stored.load(Ordering::Acquire)
+        self.rejoin.is_none() && self.is_stored.load(Ordering::Acquire)
     }
 
     fn is_only_voter(&self, node: u64) -> bool {

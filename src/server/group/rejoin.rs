@@ -2,7 +2,7 @@
 //!
 //! Such a node may have lost entries that it has acknowledged, and votes that it has cast. Each of
 //! them counted in a majority, so the other nodes of that majority still have them. The node asks
-//! enough voters to intersect every majority in another node whose directory is original. If no
+//! enough voters to intersect every majority in another node that is [sure](Standing::Sure). If no
 //! node is known to be behind, the answers of all voters are enough too: the whole group has moved.
 //! The highest Raft term and the longest log among the answers are the node's *floor*.
 //!
@@ -32,6 +32,7 @@ pub(super) fn log_end(last: Option<Position>) -> LogEnd {
 /// Whether a node's directory is known to be up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Standing {
+    /// The directory is the original, and no peer has shown it to be old.
     Sure,
     /// Its files are copies, which may be complete.
     Copied,
@@ -70,13 +71,13 @@ struct Floor {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Doubt {
+pub(super) struct Rejoin {
     /// The answers that have arrived since the rejoin began, by node.
     answers: BTreeMap<u64, Answer>,
     floor: Option<Floor>,
 }
 
-impl Doubt {
+impl Rejoin {
     pub(super) fn note(&mut self, node: u64, answer: Answer) {
         self.answers.insert(node, answer);
     }
@@ -89,9 +90,13 @@ impl Doubt {
     /// answers are checked too.
     fn standing_of(&self, node: u64) -> Option<Standing> {
         let Answer { account, runs, .. } = self.answers.get(&node)?;
-        let mut known = self.answers.values().filter_map(|answer| answer.known.get(&node));
+        let mut known = self
+            .answers
+            .values()
+            .filter_map(|answer| answer.known.get(&node));
         // Its present run may have gone on since its answer.
-        let is_whole = known.all(|progress| runs.include(progress) || progress.is_of_same_run(&runs.present()));
+        let is_whole = known
+            .all(|progress| runs.include(progress) || progress.is_of_same_run(&runs.present()));
         Some(if is_whole {
             account.standing
         } else {
@@ -120,9 +125,12 @@ impl Doubt {
                     .filter(|voter| **voter != node)
                     .map(|voter| self.standing_of(*voter))
             };
-            let sure = others().filter(|standing| *standing == Some(Standing::Sure)).count();
+            let sure = others()
+                .filter(|standing| *standing == Some(Standing::Sure))
+                .count();
             let mut all = others().chain([Some(own.standing)]);
-            2 * sure >= voters.len() || all.all(|standing| standing.is_some_and(|standing| standing != Standing::Behind))
+            2 * sure >= voters.len()
+                || all.all(|standing| standing.is_some_and(|standing| standing != Standing::Behind))
         });
         // A copy that was made before the node joined has no members.
         if is_enough && (!sets.is_empty() || own.standing != Standing::Behind) {
@@ -156,7 +164,7 @@ impl Doubt {
         }
     }
 
-    pub(super) fn may_stand(&self, own: &Account) -> bool {
+    pub(super) fn may_campaign(&self, own: &Account) -> bool {
         self.floor.is_some_and(|floor| own.last >= floor.last)
     }
 
@@ -165,7 +173,7 @@ impl Doubt {
     pub(super) fn is_over(&self, own: &Account) -> bool {
         let is_decided = own.vote.is_none_or(|vote| vote.is_committed);
         let has_term = |floor: Floor| (own.term(), is_decided) > (floor.term, false);
-        self.may_stand(own) && self.floor.is_some_and(has_term)
+        self.may_campaign(own) && self.floor.is_some_and(has_term)
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::doubt::log_end;
 use super::node::Group;
+use super::rejoin::log_end;
 use super::timing::within;
 use super::types::stored_members;
 
@@ -16,7 +16,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(100);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Never returns.
-pub(super) async fn vet(group: &Group) {
+pub(super) async fn track_eligibility(group: &Group) {
     // Once Raft has answered, its metrics have the members.
     let _ = group.raft.is_initialized().await;
     note_members(group);
@@ -25,22 +25,27 @@ pub(super) async fn vet(group: &Group) {
 
 fn note_members(group: &Group) {
     let (at, members) = stored_members(&group.members());
-    group.memory.set_members(log_end(at), members);
+    group.history.set_members(log_end(at), members);
 }
 
 async fn ask(group: &Group) {
-    let addresses = group.memory.nodes_to_ask();
-    join_all(addresses.iter().map(|address| group.dialer.describe(address))).await;
+    let addresses = group.history.nodes_to_ask();
+    join_all(
+        addresses
+            .iter()
+            .map(|address| group.dialer.describe(address)),
+    )
+    .await;
 }
 
 async fn keep_asking(group: &Group) {
-    if group.memory.is_only_voter() {
+    if group.history.is_only_voter() {
         // An old copy may be from before the group has grown. Then the other nodes call within an election.
         sleep(group.timing.contact()).await;
     }
     // The node takes no part in Raft until all members have answered or failed, but for this time at most.
     within(Instant::now(), || group.timing.answer(), ask(group)).await;
-    group.memory.has_greeted.send_replace(true);
+    group.history.has_greeted.send_replace(true);
     loop {
         sleep(ASK_INTERVAL).await;
         ask(group).await;
@@ -51,8 +56,8 @@ async fn keep_reviewing(group: &Group) {
     let mut leaving = group.is_leaving.subscribe();
     loop {
         note_members(group);
-        let stands = group.memory.review() && !*leaving.borrow_and_update();
-        group.may_stand.store(stands, Ordering::Relaxed);
+        let stands = group.history.review() && !*leaving.borrow_and_update();
+        group.may_campaign.store(stands, Ordering::Relaxed);
         let _ = timeout(REVIEW_INTERVAL, leaving.changed()).await;
     }
 }
