@@ -37,7 +37,7 @@ pub(super) struct Contact {
     pub(super) pipes: Option<Arc<Pipes>>,
     pub(super) report: Option<Report>,
     /// When the connection was opened, and when the node has last answered a ping on it.
-    pub(super) opened: Option<Instant>,
+    opened: Option<Instant>,
     pub(super) answered: Option<Instant>,
     /// The latest round trips. Their median ignores a pause of either node.
     round_trips: Vec<Duration>,
@@ -106,6 +106,11 @@ impl Contacts {
 
     pub(super) fn get(&self, node: u64) -> Option<Contact> {
         self.online.borrow().get(&node).cloned()
+    }
+
+    /// When the present connection to the node was opened. `None` while it is offline.
+    pub(super) fn opened(&self, node: u64) -> Option<Instant> {
+        self.online.borrow().get(&node)?.opened
     }
 
     pub(super) fn is_online(&self, node: u64) -> bool {

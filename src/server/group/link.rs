@@ -305,15 +305,15 @@ impl Link {
             Call::Transfer(_) => timing.hand_over(),
             Call::Vote(_) | Call::Snapshot(..) | Call::Subscribers(_) => timing.commit(0),
             Call::Append(request) => {
-                let contact = self.shared.contacts.get(self.node);
-                if contact.is_some() {
+                let opened = self.shared.contacts.opened(self.node);
+                if opened.is_some() {
                     online_for = start.elapsed();
                 }
                 let (least, size) = (timing.commit(0), request.entries.iter().map(size).sum());
                 let transfer = TRANSFER_FACTOR * timing.commit(size).saturating_sub(least);
                 // The node's other connection was lost meanwhile. This one may be lost too, and TCP
                 // does not detect that while it is idle.
-                if contact.is_some_and(|contact| contact.opened > Some(start)) {
+                if opened > Some(start) {
                     return timing.of(2, 2) + transfer;
                 }
                 least + online_for.min(transfer)
