@@ -23,7 +23,9 @@ mod writer;
 
 pub(super) use self::database::{Database, Found, Write};
 pub(super) use self::directory::{Directory, TOKENS, about};
-pub(super) use self::entry::{Base, Content, Entry, GroupState, Members, Position, State, Vote};
+pub(super) use self::entry::{
+    Base, Content, Entry, GroupState, Members, Position, State, Vote, index_after,
+};
 pub(super) use self::mark::Mark;
 pub(super) use self::peers::Known;
 pub(super) use self::runs::{Progress, Runs};

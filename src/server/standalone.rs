@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::error::{ErrorKind, ServerError};
 use super::keyspace::{Capacity, Clock, Policy, Shards, Sink, serve};
-use super::log::{Base, Content, Entry, Log, Position, Write};
+use super::log::{Base, Content, Entry, Log, Position, Write, index_after};
 use super::recovery;
 use super::table::{Header, STRIPES, Table};
 
@@ -69,7 +69,7 @@ pub(super) async fn open(
             return Err(ServerError::invalid("data", cause));
         }
         table.header.time = table.header.time.max(database.time_now().unwrap_or(0));
-        let next = database.last.map_or(0, |last| last.index + 1);
+        let next = index_after(database.last);
         let log = Log::start(directory, database, Some(table.rewrite_space()), stats)?;
         if log.origin.is_copy() {
             tracing::warn!("{COPIED}");

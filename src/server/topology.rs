@@ -95,9 +95,7 @@ mod tests {
             ("{a", "{a"),
             ("{{a}}", "{a"),
         ] {
-            // `slot` of the part alone, which has no braces that count.
-            let other = [part, ""].concat();
-            assert_eq!(slot(name.as_bytes()), slot(other.as_bytes()), "{name}");
+            assert_eq!(slot(name.as_bytes()), slot(part.as_bytes()), "{name}");
         }
     }
 }

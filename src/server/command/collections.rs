@@ -66,7 +66,16 @@ pub(super) fn smembers(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The elements of a list or a sorted set from one index to another. A negative index counts from the end.
+/// Resolves an index among `count` elements. A negative one counts from the end.
+pub(super) fn from_start(index: i64, count: usize) -> i64 {
+    if index < 0 {
+        index.saturating_add_unsigned(count as u64)
+    } else {
+        index
+    }
+}
+
+/// The elements of a list or a sorted set from one [index](from_start) to another.
 pub(super) fn slice(
     collection: Option<&Entry>,
     (start, stop): (i64, i64),
@@ -76,15 +85,9 @@ pub(super) fn slice(
         return vec![];
     };
     let count = collection.count();
-    let index = |index: i64| {
-        if index < 0 {
-            index.saturating_add_unsigned(count as u64)
-        } else {
-            index
-        }
-    };
+    let (start, stop) = (from_start(start, count), from_start(stop, count));
     let bound = |index: i64| usize::try_from(index.max(0)).map_or(count, |index| index.min(count));
-    let (start, end) = (bound(index(start)), bound(index(stop).saturating_add(1)));
+    let (start, end) = (bound(start), bound(stop.saturating_add(1)));
     let length = end.saturating_sub(start);
     // Iterate from the nearer end.
     let is_near = start <= count - end;

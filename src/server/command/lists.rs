@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::arguments::{count, integer, seconds, upper};
 use super::call::{BLOCKING, Call, CommandResult};
-use super::collections::{slice, tokens};
+use super::collections::{from_start, slice, tokens};
 use super::error::{CommandError, SYNTAX};
 use crate::server::keyspace::{End, Want};
 use crate::server::table::{Entry, Kind, Record};
@@ -131,15 +131,8 @@ pub(super) fn trim(call: &mut Call<'_>) -> CommandResult {
         integer(call.args[2])?,
     );
     if let Some(list) = view.collection(name, Kind::Item)? {
-        let length = list.count() as u64;
-        let index = |index: i64| {
-            if index < 0 {
-                index.saturating_add_unsigned(length)
-            } else {
-                index
-            }
-        };
-        let (start, stop) = (index(start).max(0), index(stop));
+        let count = list.count();
+        let (start, stop) = (from_start(start, count).max(0), from_start(stop, count));
         let dropped = if start > stop {
             slice(Some(list), (0, -1), false)
         } else {

@@ -208,7 +208,7 @@ async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), Stri
     low.extend(group.is_low_on_disk().then_some(group.node));
     let has_space = |node: &u64| !low.contains(node);
     // If most disks are nearly full already, a change is the way to larger ones.
-    let had_space = is_majority(&group.members().voter_ids().collect(), &has_space);
+    let was_healthy = is_majority(&group.members().voter_ids().collect(), &has_space);
     let stored = async {
         let entry = group.raft.client_write(Batch::default()).await.ok()?.log_id;
         loop {
@@ -219,7 +219,7 @@ async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), Stri
                     .is_some_and(|matched| *matched >= Some(entry))
             };
             if is_majority(voters, &|node| {
-                has_stored(node) && (has_space(node) || !had_space)
+                has_stored(node) && (has_space(node) || !was_healthy)
             }) {
                 return Some(());
             }

@@ -135,7 +135,7 @@ pub(super) async fn carry(
     has_dialed: bool,
 ) -> io::Error {
     let (start, send_control) = (Instant::now(), |control| {
-        pipes.send_control(&encode(&control))
+        pipes.send_control(&encode(&control));
     });
     let on_event = |event| match event {
         Event::Opened(pipe, purpose) => _ = group.opened.send((pipe, purpose)),

@@ -33,7 +33,7 @@ use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
 use crate::server::keyspace::{Capacity, Shards, random};
 use crate::server::lifecycle::Lifecycle;
-use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Write};
+use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Write, index_after};
 use crate::server::recovery;
 use crate::server::standalone::close_log;
 
@@ -107,7 +107,7 @@ pub(crate) async fn open(
     let machine = Machine::new(
         store.clone(),
         Arc::clone(&shards.channels),
-        last.map_or(0, |last| last.index + 1),
+        index_after(last),
     )?;
     let history = {
         let (store, stats) = (store.clone(), Arc::clone(&shards.stats));

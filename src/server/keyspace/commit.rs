@@ -85,7 +85,7 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
                 None => sink.confirm().await?,
             }
             shards.with(number, |keyspace| {
-                keyspace.committed(batch.number, last_token)
+                keyspace.committed(batch.number, last_token);
             });
             commit_time = start.elapsed();
             shards.stats.commit_time.record(commit_time, 1);

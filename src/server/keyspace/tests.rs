@@ -325,7 +325,7 @@ fn in_a_group_a_read_waits_for_a_confirmation_that_begins_after_it() {
 }
 
 #[test]
-fn a_renewal_is_judged_at_its_arrival_however_long_a_commit_takes() {
+fn a_renewal_counts_from_its_arrival_however_long_a_commit_takes() {
     let mut fixture = Fixture::new(false);
     assert_eq!(fixture.lock(b"job", b"a", 1000).0, Ok(1));
     fixture.commit(|fixture| {

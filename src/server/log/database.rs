@@ -11,7 +11,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, ffi};
 
 use super::directory::{Directory, about, create_file, in_use};
-use super::entry::{Content, Entry, Position, State, seal, unseal};
+use super::entry::{Content, Entry, Position, State, index_after, seal, unseal};
 use super::mark::{Mark, boot, uptime};
 use super::runs::{Runs, Synced};
 use crate::server::table::{Header, Table};
@@ -233,7 +233,7 @@ impl Database {
         let mut last = state.purged;
         let scanned = found.scan(&connection, folder, &state, &mut last, &mut apply);
         found.tolerate(scanned)?;
-        let next = last.map_or(0, |last| last.index + 1);
+        let next = index_after(last);
         if found.damage.is_empty()
             && found
                 .mark
@@ -280,7 +280,7 @@ impl Database {
     }
 
     fn next(&self) -> u64 {
-        self.last.map_or(0, |last| last.index + 1)
+        index_after(self.last)
     }
 
     pub(super) fn synced(&self) -> Synced {
@@ -328,7 +328,7 @@ impl Database {
                         }
                     }
                     Write::TruncateAfter(position) => {
-                        let from = position.map_or(0, |last| last.index + 1);
+                        let from = index_after(*position);
                         transaction
                             .execute("DELETE FROM entries WHERE position >= ?1", [signed(from)])?;
                         (last, state.version) = (*position, state.version + 1);
@@ -344,7 +344,7 @@ impl Database {
                         }
                     }
                 }
-                if state.first() > last.map_or(0, |last| last.index + 1) {
+                if state.first() > index_after(last) {
                     last = state.purged;
                 }
             }

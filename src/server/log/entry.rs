@@ -15,6 +15,11 @@ pub(crate) struct Position {
     pub(crate) index: u64,
 }
 
+/// The index of the entry after `last`, or of the first entry.
+pub(crate) fn index_after(last: Option<Position>) -> u64 {
+    last.map_or(0, |last| last.index + 1)
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) position: Position,
@@ -76,7 +81,7 @@ pub(crate) struct Base {
 impl State {
     /// The index of the first entry that the log has.
     pub(crate) fn first(&self) -> u64 {
-        self.purged.map_or(0, |purged| purged.index + 1)
+        index_after(self.purged)
     }
 
     /// The index of the first entry that recovery applies.

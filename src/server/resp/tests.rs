@@ -58,7 +58,7 @@ fn an_argument_is_read_once_however_the_command_is_cut() {
 }
 
 #[test]
-fn what_is_no_command_is_refused_before_it_is_whole() {
+fn malformed_input_is_refused_before_it_is_complete() {
     for (input, error) in [
         ("*6\r\n", Malformed::Command { max: 160 }),
         ("*9223372036854775807\r\n", Malformed::Command { max: 160 }),
