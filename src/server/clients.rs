@@ -27,7 +27,7 @@ impl Clients {
         self.0
             .lock()
             .values()
-            .filter(|it| !it.inbox.is_closed())
+            .filter(|profile| !profile.inbox.is_closed())
             .cloned()
             .collect()
     }
@@ -40,7 +40,7 @@ pub(super) enum Origin {
     Peer {
         /// The client's address.
         remote: Box<str>,
-        /// As at the start. `None` for a node without pipes.
+        /// Their initial state. `None` if the other node has no pipes.
         receipts: Option<Box<Receipts>>,
     },
     Client {
@@ -49,7 +49,7 @@ pub(super) enum Origin {
     },
 }
 
-/// What other connections see of one.
+/// The state of a connection that other connections can read.
 #[derive(Debug)]
 pub(super) struct Profile {
     pub(super) id: u64,
@@ -60,7 +60,7 @@ pub(super) struct Profile {
     pub(super) activity: Mutex<Activity>,
 }
 
-/// What the client has said about itself. Each is printable, and has no space.
+/// The labels that the client has set. Each is printable, and has no space.
 #[derive(Debug, Default)]
 pub(super) struct Labels {
     pub(super) name: String,
@@ -83,9 +83,9 @@ pub(super) struct Activity {
     pub(super) db: u32,
     pub(super) is_resp3: bool,
     pub(super) is_waiting: bool,
-    /// To channels, patterns and shard channels.
+    /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
-    /// The commands of an open transaction.
+    /// The number of queued commands, if a transaction is open.
     pub(super) queued: Option<usize>,
 }
 
@@ -139,7 +139,11 @@ impl Display for Profile {
             (activity.queued.is_some(), 'x'),
             (activity.is_waiting, 'b'),
         ];
-        let flags: String = flags.iter().filter(|it| it.0).map(|it| it.1).collect();
+        let flags: String = flags
+            .iter()
+            .filter(|(is_set, _)| *is_set)
+            .map(|(_, letter)| *letter)
+            .collect();
         writeln!(
             f,
             "id={} addr={remote} laddr={local} fd=0 name={name} age={} idle={} flags={} db={} sub={channels} psub={patterns} \

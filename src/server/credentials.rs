@@ -18,14 +18,14 @@ pub(super) struct Credentials {
     pub(super) password: Option<String>,
     /// Names and passwords. An empty list is not the same as none: it may be a mistake.
     pub(super) users: Option<Vec<(String, String)>>,
-    /// The password of [`OPERATOR`]. Without one, every client may do what an operator does.
+    /// The password of [`OPERATOR`]. Without one, every client may run the operator's commands.
     pub(super) operator: Option<String>,
     /// Clients that send no password are served too.
     pub(super) are_optional: bool,
 }
 
 impl Credentials {
-    /// Refuses credentials that leave a doubt about which clients are served.
+    /// Refuses credentials that leave it unclear which clients are served.
     pub(super) fn check(&self) -> Result<(), ServerError> {
         if let Some(password) = &self.password {
             check_password(password).map_err(|cause| ServerError::invalid("password", cause))?;
@@ -62,9 +62,12 @@ impl Credentials {
             return Ok(());
         };
         check_password(operator)?;
-        let cause = if self.of_applications().any(|it| it.0 == OPERATOR) {
+        let cause = if self.of_applications().any(|(name, _)| name == OPERATOR) {
             "the list of users has one named `operator`: rename it"
-        } else if self.of_applications().any(|it| it.1 == operator) {
+        } else if self
+            .of_applications()
+            .any(|(_, password)| password == operator)
+        {
             "an application has the same password: choose another one"
         } else {
             return Ok(());
@@ -72,14 +75,22 @@ impl Credentials {
         Err(cause.to_owned())
     }
 
-    /// Names and passwords.
+    /// The names and passwords of all users but the operator.
     fn of_applications(&self) -> impl Iterator<Item = (&str, &String)> {
-        let named = self.users.iter().flatten().map(|it| (&*it.0, &it.1));
-        named.chain(self.password.iter().map(|it| (DEFAULT_USER, it)))
+        let named = self
+            .users
+            .iter()
+            .flatten()
+            .map(|(name, password)| (&**name, password));
+        named.chain(
+            self.password
+                .iter()
+                .map(|password| (DEFAULT_USER, password)),
+        )
     }
 
     fn all(&self) -> impl Iterator<Item = (&str, &String)> {
-        let operator = self.operator.iter().map(|it| (OPERATOR, it));
+        let operator = self.operator.iter().map(|password| (OPERATOR, password));
         self.of_applications().chain(operator)
     }
 
@@ -93,7 +104,7 @@ impl Credentials {
     }
 
     pub(super) fn has_user(&self, user: &[u8]) -> bool {
-        user == DEFAULT_USER.as_bytes() || self.all().any(|it| it.0.as_bytes() == user)
+        user == DEFAULT_USER.as_bytes() || self.all().any(|(name, _)| name.as_bytes() == user)
     }
 
     /// Whether a user that was [accepted](Self::accept) has sent the operator's password.

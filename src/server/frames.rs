@@ -18,7 +18,7 @@ pub(super) struct Frame {
 impl Frame {
     /// Takes the first frame off the bytes, if it is complete.
     pub(super) fn take(bytes: &mut BytesMut) -> Option<Self> {
-        let size = frame_size(bytes).filter(|it| *it <= bytes.len())?;
+        let size = frame_size(bytes).filter(|size| *size <= bytes.len())?;
         let mut reply = bytes.split_to(size);
         reply.advance(4);
         Some(Self {
@@ -34,7 +34,7 @@ pub(super) fn frame_size(bytes: &[u8]) -> Option<usize> {
     (u32::from_le_bytes(*bytes.first_chunk()?) as usize).checked_add(FRAME_HEAD)
 }
 
-/// Fills in the head of a frame that ends with these bytes.
+/// Fills in the header at the start of a complete frame.
 pub(super) fn write_frame_head(frame: &mut [u8], db: u32, is_resp3: bool) {
     let length = (frame.len() - FRAME_HEAD) as u32;
     frame[..4].copy_from_slice(&length.to_le_bytes());

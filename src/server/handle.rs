@@ -54,7 +54,9 @@ impl Server {
         let (placement, work) = backend
             .open(&mut config, local_addr, Arc::clone(&shards), lifecycle)
             .await?;
-        let recovery_wait = shards.with(0, |it| it.recovery_wait()).unwrap_or_default();
+        let recovery_wait = shards
+            .with(0, |keyspace| keyspace.recovery_wait())
+            .unwrap_or_default();
         config.listen = local_addr;
         let node = Arc::new(Node::new(config, placement, shards));
 
@@ -149,7 +151,7 @@ impl Server {
 struct Supervisor {
     node: Arc<Node>,
     listeners: Listeners,
-    /// Each of these ends at `shutdown`.
+    /// Each of these tasks ends at `shutdown`.
     background: JoinSet<()>,
     shutdown: watch::Sender<bool>,
     storage: JoinHandle<Result<(), ServerError>>,
@@ -174,7 +176,7 @@ impl Supervisor {
             () = handed_over => None,
         };
         drop(self.listeners);
-        // Subscribers hear of the successor before they are disconnected.
+        // Notify the subscribers of the successor before they are disconnected.
         announcer.announce();
         drop(announcer);
 

@@ -1,7 +1,7 @@
 //! A group as the clients of Redis Sentinel see it. The leader is the master, the other nodes are its replicas, and each
 //! node is a sentinel too.
 //!
-//! A node tells only what it knows itself, and announces changes to its own subscribers. No lock depends on that: a client
+//! A node reports only its own view, and announces changes to its own subscribers. No lock depends on that: a client
 //! that takes another node for the master has its commands forwarded.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use super::keyspace::{Shards, Tickets};
 use super::table::Message;
 use super::topology::{host_and_port, node_id};
 
-/// A new leader is announced at once. Other changes are looked for at this interval.
+/// A new leader is announced at once. Other changes are polled at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The members of a group, as one node sees them.
@@ -57,7 +57,10 @@ impl Roles {
     }
 
     pub(super) fn online(&self) -> usize {
-        self.members.values().filter(|it| **it).count()
+        self.members
+            .values()
+            .filter(|is_online| **is_online)
+            .count()
     }
 
     /// The leader, if a majority is online. A leader that was just cut off sees all others as down. If it said so, clients
@@ -72,20 +75,23 @@ impl Roles {
         self.all_but(self.leader.as_ref())
     }
 
-    /// The same for each node but this one.
+    /// The address of each node but this one, and whether it is online.
     pub(super) fn sentinels(&self) -> impl Iterator<Item = (&str, bool)> {
         self.all_but(self.myself.as_ref())
     }
 
     fn all_but(&self, excluded: Option<&String>) -> impl Iterator<Item = (&str, bool)> {
-        let others = self.members.iter().filter(move |it| Some(it.0) != excluded);
+        let others = self
+            .members
+            .iter()
+            .filter(move |(address, _)| Some(*address) != excluded);
         others.map(|(address, is_online)| (&**address, *is_online))
     }
 }
 
 /// Publishes the events of Sentinel at this node. They are not logged, and so reach no other node.
 pub(super) struct Announcer {
-    /// A server without one announces nothing.
+    /// A server without a group announces nothing.
     group: Option<Arc<Group>>,
     shards: Arc<Shards>,
     /// The last roles that had a master.
@@ -105,7 +111,7 @@ impl Announcer {
     }
 
     pub(super) async fn run(&mut self) -> Infallible {
-        let Some(mut leader) = self.group.as_ref().map(|it| it.leader.subscribe()) else {
+        let Some(mut leader) = self.group.as_ref().map(|group| group.leader.subscribe()) else {
             return pending().await;
         };
         loop {
@@ -114,7 +120,7 @@ impl Announcer {
         }
     }
 
-    /// Publishes what has changed since the last call.
+    /// Publishes the changes since the last call.
     pub(super) fn announce(&mut self) {
         let Some(group) = &self.group else { return };
         let (name, roles) = (&group.name, Roles::of(group));
@@ -178,7 +184,7 @@ impl Announcer {
     }
 }
 
-/// An address as events have it.
+/// An address in the form that events use: `HOST PORT`.
 fn words(address: &str) -> String {
     let (host, port) = host_and_port(address);
     format!("{host} {port}")

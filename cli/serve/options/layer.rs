@@ -9,7 +9,7 @@ use super::declaration::Options;
 use super::error::Error;
 use crate::secrets::redact;
 
-/// The field of a secret and this ending are the field of the secret's file.
+/// The field of a secret's file has the name of the secret's field, with this suffix.
 pub(super) const FILE_SUFFIX: &str = "_file";
 
 /// Texts under the names of the fields of [`Options`]. Each has its origin: a flag, a variable or a line.
@@ -96,7 +96,8 @@ pub(super) fn merge(declared: &[Arg], layers: &[Layer]) -> Result<Options, Error
             && let Some(value) = layers.iter().rev().find_map(|layer| layer.0.get(key))
         {
             let file = format!("{}{FILE_SUFFIX}", key.trim_end_matches(FILE_SUFFIX));
-            let is_hidden = is_secret(option) || layers.iter().any(|it| it.origin(&file).is_some());
+            let is_hidden =
+                is_secret(option) || layers.iter().any(|layer| layer.origin(&file).is_some());
             let cause = match &value.kind {
                 ValueKind::String(text) if !is_hidden && !super::values::is_content(text) => {
                     format!("invalid value {:?}: {error}", redact(text))

@@ -67,7 +67,10 @@ fn range(min: u64, max: u64) -> String {
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     // In lower case, or `5M` would be five months.
     let mut text = text.trim().trim_start_matches('+').to_lowercase();
-    if text.chars().all(|it| it.is_ascii_digit() || it == '.') {
+    if text
+        .chars()
+        .all(|character| character.is_ascii_digit() || character == '.')
+    {
         text.push('s');
     }
     // `humantime` needs a digit before the point.
@@ -136,7 +139,7 @@ pub(super) fn local_address<'de, D: Deserializer<'de>, T: From<SocketAddr>, cons
 
 /// Whether the content of a file, such as a private key, stands in the place of its name.
 pub(super) fn is_content(text: &str) -> bool {
-    // The second is the first in Base64.
+    // The second prefix is `-----BEGIN` in Base64.
     text.contains("-----BEGIN") || text.starts_with("LS0tLS1CRUdJT") || text.trim().contains('\n')
 }
 

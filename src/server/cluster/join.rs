@@ -25,7 +25,8 @@ use crate::server::lifecycle::Lifecycle;
 use crate::server::stats::Task;
 use crate::server::topology::SLOTS;
 
-/// Follows the number of shards. A node of format 1 can't read that, and does not start.
+/// The suffix of the stored number of shards. A node of format 1 can't parse it, and does not
+/// start.
 const FORMAT: &str = " shards, format 2";
 /// The store may be starting too.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -93,7 +94,8 @@ async fn reach(registry: &Registry, options: &ClusterConfig) -> Result<(), Store
     Ok(())
 }
 
-/// The value that the first node has set. It is written again, since that node's commit may have been unanswered.
+/// Returns the value that the first node has set. It is written again, since the store may not have
+/// acknowledged that node's commit.
 async fn setting(registry: &Registry, name: &str, own: &str) -> Result<String, ServerError> {
     for _ in 0..SETTING_TRIES {
         let found = registry.get(name).await.map_err(store_error)?;
@@ -137,7 +139,7 @@ async fn layout(
         .trim_end_matches(FORMAT)
         .parse()
         .ok()
-        .filter(|it| (1..=SLOTS as u32).contains(it));
+        .filter(|count| (1..=SLOTS as u32).contains(count));
     let count = count.ok_or_else(|| {
         refused(
             "store",
@@ -156,7 +158,7 @@ async fn layout(
         }
         let new = format!("{count}{FORMAT}");
         let swapped = registry.swap(&key, Some(stored.as_bytes()), new.as_bytes(), None);
-        // If another node was first, its commit may have been unanswered.
+        // If another node was first, the store may not have acknowledged its commit.
         if !swapped.await.map_err(store_error)? && setting(registry, &key, &new).await? != new {
             let cause = format!("{key} in the store has changed: start this node again");
             return Err(refused("store", cause));
@@ -252,7 +254,7 @@ async fn run(member: Arc<Member>, lifecycle: Lifecycle) -> Result<(), ServerErro
 
 type Ended = (usize, Journal, Result<(), JournalError>);
 
-/// Has one task for each shard that is open on the library's node.
+/// Runs one task for each shard that is open on the library's node.
 struct Openings<'m> {
     member: &'m Arc<Member>,
     /// `None` while a task has it.
@@ -286,7 +288,7 @@ impl<'m> Openings<'m> {
             if let Some(error) = member
                 .cluster
                 .last_error()
-                .filter(|it| !reported.as_ref().is_some_and(|old| Arc::ptr_eq(it, old)))
+                .filter(|error| !reported.as_ref().is_some_and(|old| Arc::ptr_eq(error, old)))
             {
                 member.shards.stats.fail(Task::Store, &error);
                 reported = Some(error);
@@ -302,14 +304,14 @@ impl<'m> Openings<'m> {
 
     fn open_shards(&mut self) {
         let node = self.member.cluster.node();
-        if self.member.has_stopped() || node.term_left().is_none_or(|it| it.is_zero()) {
+        if self.member.has_stopped() || node.term_left().is_none_or(|left| left.is_zero()) {
             return;
         }
         let open = node
             .shards()
             .into_iter()
-            .filter(|it| it.state == ShardState::Open);
-        for number in open.filter_map(|it| Some(it.span.as_slots()?.start as usize)) {
+            .filter(|shard| shard.state == ShardState::Open);
+        for number in open.filter_map(|shard| Some(shard.span.as_slots()?.start as usize)) {
             let Some(mut journal) = self.journals[number].take() else {
                 continue;
             };

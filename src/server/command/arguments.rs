@@ -28,7 +28,7 @@ pub(super) fn upper(word: &[u8]) -> Upper {
 }
 
 impl Upper {
-    /// The same for equal words, and quick to compare.
+    /// A number that is equal for equal words, and quick to compare.
     pub(super) fn key(self) -> u128 {
         u128::from_le_bytes(self.letters)
     }
@@ -73,7 +73,7 @@ pub(super) fn integer(word: &[u8]) -> Result<i64, CommandError> {
 
 /// A number of elements.
 pub(super) fn count(word: &[u8]) -> Result<usize, CommandError> {
-    let count = resp::integer(word).and_then(|it| u64::try_from(it).ok());
+    let count = resp::integer(word).and_then(|count| u64::try_from(count).ok());
     Ok(
         usize::try_from(count.ok_or("ERR value is out of range, must be positive")?)
             .unwrap_or(usize::MAX),
@@ -83,9 +83,11 @@ pub(super) fn count(word: &[u8]) -> Result<usize, CommandError> {
 /// A score. It may be infinite, but not by overflow.
 pub(super) fn float(word: &[u8]) -> Option<f64> {
     let number = lenient_float(word)?;
-    let mut digits = word.iter().take_while(|it| !it.eq_ignore_ascii_case(&b'e'));
+    let mut digits = word
+        .iter()
+        .take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
     let is_out_of_range =
-        (number.is_infinite() || number == 0.0) && digits.any(|it| matches!(it, b'1'..=b'9'));
+        (number.is_infinite() || number == 0.0) && digits.any(|byte| matches!(byte, b'1'..=b'9'));
     (!is_out_of_range).then_some(number)
 }
 
@@ -98,7 +100,7 @@ pub(super) fn lenient_float(word: &[u8]) -> Option<f64> {
 /// A timeout; `None` for none.
 pub(super) fn seconds(word: &[u8]) -> Result<Option<Duration>, CommandError> {
     let number = lenient_float(word).ok_or("ERR timeout is not a float or out of range")?;
-    // Redis gives the same error for a timeout that overflows.
+    // Redis gives the same error for a negative timeout and for one that overflows.
     let time = Duration::try_from_secs_f64(number)
         .ok()
         .filter(|time| i64::try_from(time.as_millis()).is_ok());

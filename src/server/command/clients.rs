@@ -8,7 +8,7 @@ use super::call::{Call, CommandResult, Next};
 use super::error::{CommandError, SYNTAX};
 use crate::server::clients::Profile;
 
-/// Of a library's name and version, this much is kept.
+/// The most bytes that are kept of a library's name or version.
 const MAX_LABEL: usize = 256;
 
 pub(super) fn name_of(word: &[u8]) -> Result<String, CommandError> {
@@ -41,7 +41,7 @@ pub(super) fn id(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Clients send it on their own, so what can't be shown is ignored.
+/// Client libraries send it by themselves, so an invalid label is ignored.
 pub(super) fn setinfo(call: &mut Call<'_>) -> CommandResult {
     let (labels, word) = (&mut *call.client.profile.labels.lock(), call.args[2]);
     let value = label(&word[..word.len().min(MAX_LABEL)]).unwrap_or_default();
@@ -63,10 +63,11 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
 /// A condition on clients.
 enum Filter<'w> {
     Id(u64),
-    /// The remote address, or the local one.
+    /// The side (0 for remote, 1 for local) and its address.
     Address(usize, &'w [u8]),
     User(&'w [u8]),
-    /// Subscribers, the others, or a type that this server does not have.
+    /// `true` for subscribers, `false` for the others, `None` for a type that this server does not
+    /// have.
     Type(Option<bool>),
 }
 
@@ -104,12 +105,12 @@ pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
         [] => {}
         [option, kind] if option.eq_ignore_ascii_case(b"TYPE") => {
             let filter = Filter::of_type(kind)?;
-            clients.retain(|it| filter.matches(it));
+            clients.retain(|client| filter.matches(client));
         }
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
-            let ids: Result<HashSet<_>, _> = ids.iter().map(|it| integer(it)).collect();
+            let ids: Result<HashSet<_>, _> = ids.iter().map(|id| integer(id)).collect();
             let ids = ids.map_err(|_| "ERR Invalid client ID")?;
-            clients.retain(|it| ids.contains(&it.id.cast_signed()));
+            clients.retain(|client| ids.contains(&client.id.cast_signed()));
         }
         _ => return Err(SYNTAX.into()),
     }
@@ -131,7 +132,7 @@ pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
             for [option, value] in pairs {
                 match (&*upper(option), &*upper(value)) {
                     (b"ID", _) => {
-                        let id = integer(value).ok().filter(|it| *it > 0);
+                        let id = integer(value).ok().filter(|id| *id > 0);
                         filters.push(Filter::Id(
                             id.ok_or("ERR client-id should be greater than 0")?
                                 .unsigned_abs(),
@@ -155,7 +156,7 @@ pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
     }
     let (mut clients, own) = (call.node.clients.all(), call.client.profile.id);
     clients.retain(|client| {
-        (client.id != own || !skips_me) && filters.iter().all(|it| it.matches(client))
+        (client.id != own || !skips_me) && filters.iter().all(|filter| filter.matches(client))
     });
     for client in &clients {
         if client.id == own {

@@ -1,4 +1,4 @@
-//! What hashes, sets, sorted sets and lists have in common, and the rest of the commands of sets.
+//! The commands that hashes, sets, sorted sets and lists share, and the other commands of sets.
 
 use super::call::{Call, CommandResult};
 use crate::server::table::{Element, Entry, Kind, Record};
@@ -50,8 +50,8 @@ pub(super) fn sadd(call: &mut Call<'_>) -> CommandResult {
     let set = view.collection(call.args[0], Kind::Member)?;
     let new = call.args[1..]
         .iter()
-        .filter(|member| set.is_none_or(|it| it.with_member(member).is_none()));
-    let new: Vec<_> = new.map(|it| Element::Member(it)).collect();
+        .filter(|member| set.is_none_or(|set| set.with_member(member).is_none()));
+    let new: Vec<_> = new.map(|member| Element::Member(member)).collect();
     call.replies.count(view.store(call.args[0], &new)?);
     Ok(())
 }
@@ -66,7 +66,16 @@ pub(super) fn smembers(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The elements of a list or a sorted set from one index to another. A negative index counts from the end.
+/// Resolves an index among `count` elements. A negative one counts from the end.
+pub(super) fn from_start(index: i64, count: usize) -> i64 {
+    if index < 0 {
+        index.saturating_add_unsigned(count as u64)
+    } else {
+        index
+    }
+}
+
+/// The elements of a list or a sorted set from one [index](from_start) to another.
 pub(super) fn slice(
     collection: Option<&Entry>,
     (start, stop): (i64, i64),
@@ -76,17 +85,11 @@ pub(super) fn slice(
         return vec![];
     };
     let count = collection.count();
-    let index = |it: i64| {
-        if it < 0 {
-            it.saturating_add_unsigned(count as u64)
-        } else {
-            it
-        }
-    };
-    let bound = |it: i64| usize::try_from(it.max(0)).map_or(count, |it| it.min(count));
-    let (start, end) = (bound(index(start)), bound(index(stop).saturating_add(1)));
+    let (start, stop) = (from_start(start, count), from_start(stop, count));
+    let bound = |index: i64| usize::try_from(index.max(0)).map_or(count, |index| index.min(count));
+    let (start, end) = (bound(start), bound(stop.saturating_add(1)));
     let length = end.saturating_sub(start);
-    // From the nearer end.
+    // Iterate from the nearer end.
     let is_near = start <= count - end;
     let (skipped, all) = (
         if is_near { start } else { count - end },
@@ -104,5 +107,5 @@ pub(super) fn slice(
 }
 
 pub(super) fn tokens(elements: &[&Record]) -> Vec<u64> {
-    elements.iter().map(|it| it.token()).collect()
+    elements.iter().map(|element| element.token()).collect()
 }

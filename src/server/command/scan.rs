@@ -19,11 +19,11 @@ use crate::server::table::{Cursor, Entry, Kind};
 const STEP: usize = 1000;
 const MAX_COUNT: usize = 10 * STEP;
 
-/// What a command has found, encoded.
+/// The results of a command so far, encoded as replies.
 #[derive(Default)]
 struct Search {
     pattern: Option<Vec<u8>>,
-    /// That of a script.
+    /// The deadline of the script that runs the command, if any.
     deadline: Option<Instant>,
     /// Ends the search, and is its reply.
     error: Option<(Limit, &'static str)>,
@@ -41,7 +41,10 @@ impl Search {
     }
 
     fn matches(&mut self, name: &[u8]) -> bool {
-        if self.deadline.is_some_and(|it| Instant::now() > it) {
+        if self
+            .deadline
+            .is_some_and(|deadline| Instant::now() > deadline)
+        {
             self.error = Some((Limit::Script, SCRIPT_TIMEOUT));
         }
         self.error.is_none()
@@ -58,7 +61,7 @@ impl Search {
         self.count += 1;
     }
 
-    /// False if the walk is over.
+    /// Adds the next names that match. False if the scan is over.
     fn add_next_names(&mut self, keyspace: &Keyspace, cursor: &mut Cursor) -> bool {
         let has_more = keyspace.scan(cursor, STEP, |entry| {
             if self.matches(entry.name()) {
@@ -86,7 +89,7 @@ impl Search {
     }
 }
 
-/// Outside of a transaction, other commands run between its steps. It then finds each name that exists all the while.
+/// Outside of a transaction, other commands run between its steps. It then finds each name that exists during the whole scan.
 pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
     let (start, mut search) = (
         Cursor::at(call.client.db.into()),
@@ -120,8 +123,9 @@ async fn walk(
                 let keyspace = access
                     .keyspace(number)
                     .ok()
-                    .filter(|it| it.writer == writer);
-                let Some(has_more) = keyspace.map(|it| search.add_next_names(&it, &mut cursor))
+                    .filter(|keyspace| keyspace.writer == writer);
+                let Some(has_more) =
+                    keyspace.map(|keyspace| search.add_next_names(&keyspace, &mut cursor))
                 else {
                     replies.error(CLOSED);
                     return (replies, Tickets::new());
@@ -146,9 +150,9 @@ fn cursor(word: &[u8]) -> Result<u64, CommandError> {
     }
     let number = str::from_utf8(word)
         .ok()
-        .and_then(|it| it.parse::<i128>().ok());
+        .and_then(|text| text.parse::<i128>().ok());
     let number = number
-        .filter(|it| it.unsigned_abs() <= u64::MAX.into())
+        .filter(|number| number.unsigned_abs() <= u64::MAX.into())
         .ok_or("ERR invalid cursor")?;
     Ok(u64::try_from(number).unwrap_or(u64::MAX))
 }
@@ -171,7 +175,9 @@ impl<'w> Options<'w> {
             match (&*upper(pair[0]), pair.get(1)) {
                 (b"MATCH", Some(pattern)) => options.pattern = Some(pattern),
                 (b"COUNT", Some(count)) => {
-                    let count = usize::try_from(integer(count)?).ok().filter(|it| *it > 0);
+                    let count = usize::try_from(integer(count)?)
+                        .ok()
+                        .filter(|count| *count > 0);
                     options.count = count.ok_or(SYNTAX)?.min(MAX_COUNT);
                 }
                 (b"TYPE", Some(kind)) if takes_type => options.kind = Some(kind),
@@ -185,7 +191,7 @@ impl<'w> Options<'w> {
 /// Passes the entries of a page to `found`, and returns the cursor of the next.
 ///
 /// A cursor has 20 bits of a keyspace's writer, its shard, and a stripe: 50 bits, which every client can hold. Another
-/// keyspace orders its names differently, so its walk begins again. A name may then come twice, as in Redis.
+/// keyspace orders its names differently, so its scan begins again. A name may then come twice, as in Redis.
 fn page(
     call: &Call<'_>,
     cursor: u64,
@@ -194,7 +200,7 @@ fn page(
 ) -> u64 {
     let position = |shard: usize, writer: u64| (writer & 0xf_ffff) << 30 | (shard as u64) << 16;
     let first = (cursor >> 16 & 0x3fff) as usize;
-    for (shard, writer) in call.access.served().filter(|it| it.0 >= first) {
+    for (shard, writer) in call.access.served().filter(|&(shard, _)| shard >= first) {
         let (mut walk, start) = (Cursor::at(call.client.db.into()), position(shard, writer));
         if cursor & !0xffff == start {
             walk.stripe = (cursor & 0xffff) as usize;
@@ -262,7 +268,7 @@ pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
         }
         let holders: Vec<_> = entry
             .into_iter()
-            .flat_map(|it| keyspace.living(it))
+            .flat_map(|entry| keyspace.unexpired(entry))
             .collect();
         search.count += 1;
         let found = &mut search.found;

@@ -1,9 +1,8 @@
 //! `EVAL` and `SCRIPT`: runs the commands of a Lua script, all within one access to the shards.
 //!
-//! | a script that | its effects |
-//! |---|---|
-//! | returns, or raises an error | stay, in one batch, as in Redis |
-//! | reaches a limit, or is refused for lack of room or during a recovery | are undone |
+//! - If a script returns or raises an error, its effects stay, in one batch, as in Redis.
+//! - If it reaches a limit, or is refused for lack of memory or disk space or during a recovery,
+//!   its effects are undone.
 //!
 //! The interpreter has compiled scripts in a cache. Those of `SCRIPT LOAD` are in the table too, so that a client which loads
 //! them once still finds them after a restart or a failover.
@@ -34,7 +33,7 @@ pub(super) fn evalsha(call: &mut Call<'_>) -> CommandResult {
     let sha = sha_of(call.args[0]).ok_or(UNKNOWN)?;
     let (count, mut interpreter) = (key_count(call)?, call.node.interpreter.lock());
     if interpreter.flags(&sha).is_none() {
-        let source = with_store(call, |it| it.script(&sha).map(<[u8]>::to_vec));
+        let source = with_store(call, |keyspace| keyspace.script(&sha).map(<[u8]>::to_vec));
         compile(
             call.node,
             &mut interpreter,
@@ -62,7 +61,7 @@ fn sha_of(word: &[u8]) -> Option<Sha> {
 /// Works on the keyspace that stores scripts. A cluster has none: its clients load them at each node.
 fn with_store<T>(call: &Call<'_>, work: impl FnOnce(&mut Keyspace) -> T) -> Option<T> {
     let keyspace = (!call.node.router.is_cluster()).then(|| call.access.keyspace(0).ok());
-    keyspace.flatten().map(|mut it| work(&mut it))
+    keyspace.flatten().map(|mut keyspace| work(&mut keyspace))
 }
 
 fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
@@ -117,22 +116,22 @@ fn run(
     access.end_script(!is_stopped);
     call.node.stats.stopped_scripts.add(is_stopped.into());
     (call.client.db, *call.replies) = (db, replies);
-    refusal.map_or(Ok(()), |it| {
-        Err(it.report(&call.node.stats.refusals).into())
+    refusal.map_or(Ok(()), |error| {
+        Err(error.report(&call.node.stats.refusals).into())
     })
 }
 
-/// A script that runs.
+/// A running script.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Script<'s, 'c> {
     call: &'s mut Call<'c>,
     is_read_only: bool,
     has_keys: bool,
-    /// It has seen a name as free that a client may hold.
+    /// The script has seen a blocked name as free, although a client may hold it.
     has_seen_blocked: bool,
     /// One of its commands has stopped it, and has reported the limit.
     is_refused: bool,
-    /// For its commands that search. The interpreter has the time of the others.
+    /// The deadline of its commands that search. The interpreter limits the time of the others.
     deadline: Option<Instant>,
 }
 
@@ -145,7 +144,7 @@ impl Host for Script<'_, '_> {
                 .map(LockError::reply)
                 .into_iter()
                 .chain([SCRIPT_TIMEOUT, TOO_LARGE]);
-            if let Some(stop) = stops.find(|it| *it == text) {
+            if let Some(stop) = stops.find(|stop| *stop == text) {
                 self.is_refused = true;
                 return Err(stop);
             }
@@ -169,7 +168,7 @@ impl Script<'_, '_> {
             && keyspace.has_blocked()
         {
             let mut view = View::new(keyspace, self.call.client.db);
-            self.has_seen_blocked |= command.keys(args).any(|it| view.is_blocked(it));
+            self.has_seen_blocked |= command.keys(args).any(|key| view.is_blocked(key));
         }
         if command.name.ends_with("PUBLISH") {
             access
@@ -218,7 +217,7 @@ impl Script<'_, '_> {
             Err("ERR This Redis command is not allowed from script".into())
         } else if self.is_read_only && (command.has(WRITE) || command.name.ends_with("PUBLISH")) {
             Err("ERR Write commands are not allowed from read-only scripts.".into())
-        } else if words.iter().any(|it| it.len() > max) {
+        } else if words.iter().any(|word| word.len() > max) {
             let text = format!(
                 "ERR an argument has more than {max} bytes: shorten it, or raise max-argument"
             );
@@ -252,7 +251,7 @@ impl Script<'_, '_> {
 
 pub(super) fn load(call: &mut Call<'_>) -> CommandResult {
     let sha = compile(call.node, &mut call.node.interpreter.lock(), call.args[1])?;
-    with_store(call, |it| it.store_script(&sha, call.args[1]));
+    with_store(call, |keyspace| keyspace.store_script(&sha, call.args[1]));
     call.replies.bulk(&sha);
     Ok(())
 }
@@ -262,7 +261,7 @@ pub(super) fn exists(call: &mut Call<'_>) -> CommandResult {
     for word in &call.args[1..] {
         let exists = sha_of(word).is_some_and(|sha| {
             call.node.interpreter.lock().flags(&sha).is_some()
-                || with_store(call, |it| it.script(&sha).is_some()) == Some(true)
+                || with_store(call, |keyspace| keyspace.script(&sha).is_some()) == Some(true)
         });
         call.replies.number(exists.into());
     }
@@ -288,7 +287,7 @@ pub(super) fn flush_functions(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// No command runs beside a script. The time limit stops one that does not end.
+/// No command runs concurrently with a script. The time limit stops one that does not end.
 pub(super) fn kill(_: &mut Call<'_>) -> CommandResult {
     Err("NOTBUSY No scripts in execution right now.".into())
 }

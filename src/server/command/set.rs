@@ -14,7 +14,7 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
     let mut view = call.view();
     let mut old = None;
     let is_set = if options.if_free && !options.get && options.ttl != Some(Duration::ZERO) {
-        // What most clients send.
+        // The fast path: most clients send this form.
         is_granted(view.grant(name, value, options.ttl, Kind::Exclusive))?
     } else {
         let (held, exists) = match view.holders(name) {
@@ -31,7 +31,7 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
             || options
                 .if_value
                 .is_some_and(|value| before.is_none_or(|held| held.value() != value));
-        // From here on a refusal is an error: nil would tell a client that has sent `GET` that it has the lock.
+        // From here on a refusal is an error: a client that has sent `GET` would take nil for a grant.
         if is_unmet {
             false
         } else if view.is_blocked(name) {
@@ -108,7 +108,7 @@ impl<'w> SetOptions<'w> {
             options.if_exists,
             options.if_value.is_some(),
         ];
-        if conditions.into_iter().filter(|it| *it).count() > 1
+        if conditions.into_iter().filter(|is_given| *is_given).count() > 1
             || options.keeps_ttl && expiry.is_some()
         {
             return Err(SYNTAX.into());

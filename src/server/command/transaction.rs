@@ -21,7 +21,7 @@ use crate::server::refusals::Limit;
 
 /// The approximate memory for a word, beside its bytes.
 const OVERHEAD: usize = 64;
-/// A transaction begins no script after this many time limits of one.
+/// A transaction starts no more scripts once it has run for this many times their time limit.
 const SCRIPT_LIMITS: u32 = 5;
 const TOO_SLOW: &str = "ERR the transaction has taken too long to run this script: split it, or raise script-time-limit";
 
@@ -52,7 +52,7 @@ impl Transaction {
         self.queued_bytes + 2 * self.watched_bytes
     }
 
-    /// The size of these words, if they fit: the queued commands and the watched keys may take as much as a batch.
+    /// The size of these words, if they fit: the queued commands and the watched keys may take as many bytes as a batch.
     fn measure(&self, words: &[&[u8]], node: &Node) -> Result<usize, CommandError> {
         let bytes = words
             .iter()
@@ -142,11 +142,11 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         .iter()
         .flat_map(|(command, words)| command.keys(&words[1..]));
     let route = node.router.route(keys)?;
-    let is_served = match route.map(|it| {
+    let is_served = match route.map(|route| {
         access
-            .keyspace(it.shard)
+            .keyspace(route.shard)
             .map(drop)
-            .map_err(|cause| unserved(node, cause, it))
+            .map_err(|cause| unserved(node, cause, route))
     }) {
         Some(Err(Some(error))) if error.0 == LOG_BEHIND => {
             (client.transaction, call.next) = (transaction, Next::Pause);
@@ -175,9 +175,11 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
     for (command, words) in &transaction.queue {
         let refusal = if replies.bytes.len() > limit {
             Some(REPLY_TOO_LARGE)
-        } else if route
-            .is_some_and(|it| access.keyspace(it.shard).is_ok_and(|it| it.is_overloaded()))
-        {
+        } else if route.is_some_and(|route| {
+            access
+                .keyspace(route.shard)
+                .is_ok_and(|keyspace| keyspace.is_overloaded())
+        }) {
             Some("OOM the transaction changes too much: split it")
         } else {
             (command.may_run_lua() && Instant::now() > deadline).then_some(TOO_SLOW)
@@ -188,7 +190,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
             continue;
         }
         let args: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();
-        let shard = route.map_or(0, |it| it.shard);
+        let shard = route.map_or(0, |route| route.shard);
         Call {
             node,
             access,
@@ -209,7 +211,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
 
 /// Whether all keys that are watched here are as they were. One whose shard has gone counts as changed.
 fn is_unchanged(transaction: &Transaction, access: &Access<'_>) -> Result<bool, LockError> {
-    // They would not be checked together with those of the leader.
+    // Local watches can't be checked atomically with those at the leader.
     if transaction.is_dirty || transaction.is_watching_remotely && !transaction.watches.is_empty() {
         return Ok(false);
     }

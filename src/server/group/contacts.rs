@@ -1,4 +1,5 @@
-//! What this node knows of the others by its lasting connections. A node is *online* while it has one.
+//! The state of the other nodes, as seen over the persistent connections to them. A node is
+//! *online* while it has one.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::doubt::LogEnd;
 use super::pipes::Pipes;
+use super::rejoin::LogEnd;
 use super::timing::Delays;
 
 /// A node's answer to a ping.
@@ -21,24 +22,24 @@ pub(super) struct Report {
     /// It is the leader, and a command would succeed there.
     pub(super) is_ready: bool,
     pub(super) last: LogEnd,
-    /// Its term, if it misses the heartbeats of a leader and has a vote.
+    /// Its Raft term, if it misses the heartbeats of a leader and may vote.
     pub(super) leaderless: Option<u64>,
     /// The members that it can't connect to.
     pub(super) offline: BTreeSet<u64>,
-    /// The entry of its committed members, if they lack the node that has asked.
+    /// The entry of its committed membership, if that lacks the node that has pinged.
     pub(super) removal: Option<LogEnd>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contact {
-    /// A node of peer protocol 2 without appendices tells no version, has no pipes, and sends no report.
+    /// A node of peer protocol 2 without appendices sends no version, has no pipes, and sends no report.
     pub(super) version: Option<String>,
     pub(super) pipes: Option<Arc<Pipes>>,
     pub(super) report: Option<Report>,
     /// When the connection was opened, and when the node has last answered a ping on it.
-    pub(super) opened: Option<Instant>,
+    opened: Option<Instant>,
     pub(super) answered: Option<Instant>,
-    /// The last ones. Their median leaves out a pause of either node.
+    /// The latest round trips. Their median ignores a pause of either node.
     round_trips: Vec<Duration>,
 }
 
@@ -48,16 +49,19 @@ impl Contact {
         sorted.sort();
         Some(Delays {
             round_trip: *sorted.get(sorted.len().checked_sub(1)? / 2)?,
-            sync: self.report.as_ref().map_or(Duration::ZERO, |it| it.sync),
+            sync: self
+                .report
+                .as_ref()
+                .map_or(Duration::ZERO, |report| report.sync),
         })
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    /// Its receivers are told when a node comes or goes.
+    /// Its receivers are notified when a node goes online or offline.
     online: watch::Sender<HashMap<u64, Contact>>,
-    /// When each of the others was last online, or was first asked about.
+    /// When each offline node was last online, or was first asked about.
     lost: Mutex<HashMap<u64, Instant>>,
 }
 
@@ -69,12 +73,13 @@ impl Contacts {
             opened: Some(Instant::now()),
             ..Contact::default()
         };
-        self.online.send_modify(|it| _ = it.insert(node, contact));
+        self.online
+            .send_modify(|online| _ = online.insert(node, contact));
     }
 
     pub(super) fn remove(&self, node: u64) {
         self.lost.lock().insert(node, Instant::now());
-        self.online.send_modify(|it| _ = it.remove(&node));
+        self.online.send_modify(|online| _ = online.remove(&node));
     }
 
     pub(super) fn offline_for(&self, node: u64) -> Duration {
@@ -103,6 +108,11 @@ impl Contacts {
         self.online.borrow().get(&node).cloned()
     }
 
+    /// When the present connection to the node was opened. `None` while it is offline.
+    pub(super) fn opened(&self, node: u64) -> Option<Instant> {
+        self.online.borrow().get(&node)?.opened
+    }
+
     pub(super) fn is_online(&self, node: u64) -> bool {
         self.online.borrow().contains_key(&node)
     }
@@ -111,11 +121,11 @@ impl Contacts {
         let _ = self
             .online
             .subscribe()
-            .wait_for(|it| it.contains_key(&node) == is_online)
+            .wait_for(|online| online.contains_key(&node) == is_online)
             .await;
     }
 
-    /// The longest of the nodes that are online, if any has answered.
+    /// The longest delays among the nodes that are online, if any has answered.
     pub(super) fn delays(&self) -> Option<Delays> {
         let contacts = self.online.borrow();
         let delays = contacts.values().filter_map(Contact::delays);
@@ -125,10 +135,12 @@ impl Contacts {
         })
     }
 
-    /// The latest entry that has removed this node, by the word of the others.
+    /// The latest entry that has removed this node, as the others report it.
     pub(super) fn removal(&self) -> Option<LogEnd> {
         let contacts = self.online.borrow();
-        let reports = contacts.values().filter_map(|it| it.report.as_ref());
-        reports.filter_map(|it| it.removal).max()
+        let reports = contacts
+            .values()
+            .filter_map(|report| report.report.as_ref());
+        reports.filter_map(|report| report.removal).max()
     }
 }

@@ -1,9 +1,10 @@
 //! Decides when this node stands for election. The timer of `openraft` is fixed: on a slow disk or link it would begin the
 //! next election before the votes of the last one have come.
 //!
-//! A follower stands after the [silence](Timing::election) of its leader. The nodes do so one after the other, the longest log
-//! first, since a split vote costs several syncs. A try begins with a pre-vote, which changes no term. The first try needs none if
-//! the reports of a majority say the same. Timing is no part of Raft's safety.
+//! A follower stands when its leader has been [silent](Timing::election) for too long. The nodes do
+//! so one after the other, the longest log first, since a split vote costs several syncs. A try
+//! begins with a pre-vote, which changes no Raft term. The first try skips it if the reports of a
+//! majority show that it would succeed. Raft's safety does not depend on timing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,8 +13,8 @@ use std::time::Duration;
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::{Instant, sleep};
 
-use super::doubt::log_end;
 use super::node::Group;
+use super::rejoin::log_end;
 use super::timing::Timing;
 use super::types::Types;
 use crate::server::keyspace::random;
@@ -23,22 +24,23 @@ use crate::server::log::Vote;
 const MAX_DOUBLINGS: u32 = 3;
 
 struct Timer {
-    /// The last sign of a leader, or the start.
+    /// When a leader was last heard, or when the node started.
     heard: Instant,
     /// The last vote for a candidate, and when it was synced.
     vote: Option<(u64, u64)>,
     voted: Option<Instant>,
-    /// The elections that this node has voted in since it has heard a leader.
+    /// The number of elections that this node has voted in since it last heard a leader.
     elections: u32,
-    /// The last try, and the first pre-vote that was granted to another node after it.
+    /// The times of the last try, and of the first pre-vote that was granted to another node after
+    /// it.
     tried: Option<Instant>,
-    supported: Option<Instant>,
+    pre_voted: Option<Instant>,
     /// From 0 to 1, and new for each try.
     jitter: f64,
 }
 
 /// Never returns.
-pub(super) async fn stand_when_due(group: Arc<Group>) {
+pub(super) async fn campaign_when_due(group: Arc<Group>) {
     let timing = &group.timing;
     let mut timer = Timer {
         heard: Instant::now(),
@@ -46,31 +48,32 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
         voted: None,
         elections: 0,
         tried: None,
-        supported: None,
+        pre_voted: None,
         jitter: jitter(),
     };
     loop {
-        let (metrics, may_stand) = (group.metrics(), group.may_stand.load(Ordering::Relaxed));
+        let (metrics, may_campaign) = (group.metrics(), group.may_campaign.load(Ordering::Relaxed));
         let is_leader = metrics.state == ServerState::Leader;
         // A leader whose hand-over has failed sends no heartbeats. Only the timer of `openraft` ends that state.
         let is_stuck = metrics
             .last_quorum_acked
-            .is_some_and(|it| it.elapsed() > timing.hand_over());
+            .is_some_and(|acked| acked.elapsed() > timing.hand_over());
         group
             .raft
             .runtime_config()
-            .elect(may_stand && is_leader && is_stuck);
+            .elect(may_campaign && is_leader && is_stuck);
         timer.observe(&group, is_leader);
-        let is_in_the_way = is_leader && timer.holds_a_minority(timing, &metrics);
-        group.raft.runtime_config().heartbeat(!is_in_the_way);
+        let pauses_heartbeats = is_leader && timer.leads_a_minority(timing, &metrics);
+        group.raft.runtime_config().heartbeat(!pauses_heartbeats);
         let rest = timer
             .due(&group, &metrics)
             .saturating_duration_since(Instant::now());
-        if may_stand && !is_leader && rest.is_zero() && !group.is_removed() {
-            let is_first = timer.elections == 0 && timer.tried.is_none_or(|it| it < timer.heard);
+        if may_campaign && !is_leader && rest.is_zero() && !group.is_removed() {
+            let is_first =
+                timer.elections == 0 && timer.tried.is_none_or(|tried| tried < timer.heard);
             let needs_pre_vote = !is_first || !would_win(&group, &metrics);
             let _ = group.raft.trigger().elect(needs_pre_vote).await;
-            (timer.tried, timer.supported, timer.jitter) = (Some(Instant::now()), None, jitter());
+            (timer.tried, timer.pre_voted, timer.jitter) = (Some(Instant::now()), None, jitter());
         }
         let longest = timing.heartbeat() / 2;
         sleep(if rest.is_zero() {
@@ -86,10 +89,14 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
 fn would_win(group: &Group, metrics: &RaftMetrics<Types>) -> bool {
     let last = log_end(group.store.last());
     let would_vote = |node: &&u64| {
-        let report = group.contacts.get(**node).and_then(|it| it.report);
+        let report = group
+            .contacts
+            .get(**node)
+            .and_then(|contact| contact.report);
         **node == group.node
-            || report
-                .is_some_and(|it| it.leaderless == Some(metrics.current_term) && it.last <= last)
+            || report.is_some_and(|report| {
+                report.leaderless == Some(metrics.current_term) && report.last <= last
+            })
     };
     let sets = metrics.membership_config.get_joint_config();
     sets.iter()
@@ -112,31 +119,36 @@ impl Timer {
         } else if group.store.is_saving_vote() {
             self.voted = Some(now);
         }
-        self.supported = self.supported.or(group.supported.lock().take());
+        self.pre_voted = self.pre_voted.or(group.pre_voted.lock().take());
         let heard = if is_leader {
             Some(now)
         } else {
-            group.heard.lock().map(|it| it.1)
+            group.heard.lock().map(|(_, at)| at)
         };
-        if let Some(heard) = heard.filter(|it| *it > self.heard) {
-            (self.heard, self.elections, self.supported) = (heard, 0, None);
+        if let Some(heard) = heard.filter(|heard| *heard > self.heard) {
+            (self.heard, self.elections, self.pre_voted) = (heard, 0, None);
         }
     }
 
-    /// Whether only a minority follows this leader. One of them may reach a majority, so the leader keeps silent for a while.
-    fn holds_a_minority(&self, timing: &Timing, metrics: &RaftMetrics<Types>) -> bool {
-        let acked = metrics.last_quorum_acked.map(|it| it.elapsed());
-        let silence = acked.or(self.voted.map(|it| it.elapsed()));
+    /// Whether only a minority follows this leader. One of its followers may reach a majority, so the leader pauses its heartbeats.
+    fn leads_a_minority(&self, timing: &Timing, metrics: &RaftMetrics<Types>) -> bool {
+        let acked = metrics.last_quorum_acked.map(|acked| acked.elapsed());
+        let silence = acked.or(self.voted.map(|voted| voted.elapsed()));
         let is_voter = |node: &u64| {
-            *node != metrics.id && metrics.membership_config.voter_ids().any(|it| it == *node)
+            *node != metrics.id
+                && metrics
+                    .membership_config
+                    .voter_ids()
+                    .any(|voter| voter == *node)
         };
         let mut followers = metrics
             .heartbeat
             .iter()
             .flatten()
-            .filter(|it| is_voter(it.0));
-        silence.is_some_and(|it| it > timing.contact() + timing.of(0, 3))
-            && followers.any(|(_, heard)| heard.is_some_and(|it| it.elapsed() < timing.contact()))
+            .filter(|(node, _)| is_voter(node));
+        silence.is_some_and(|silence| silence > timing.contact() + timing.of(0, 3))
+            && followers
+                .any(|(_, heard)| heard.is_some_and(|heard| heard.elapsed() < timing.contact()))
     }
 
     fn due(&self, group: &Group, metrics: &RaftMetrics<Types>) -> Instant {
@@ -148,8 +160,11 @@ impl Timer {
                 .contacts
                 .get(**node)
                 .filter(|_| Some(**node) != last_leader);
-            contact.is_some_and(|it| {
-                (it.report.map_or(last, |it| it.last), group.node) > (last, **node)
+            contact.is_some_and(|contact| {
+                (
+                    contact.report.map_or(last, |report| report.last),
+                    group.node,
+                ) > (last, **node)
             })
         };
         let turn = timing.heartbeat() * 3 / 2 + timing.of(1, 0);
@@ -162,9 +177,10 @@ impl Timer {
         let election = (3 * timing.heartbeat() + timing.of(2, 2))
             * (1 << self.elections.saturating_sub(1).min(MAX_DOUBLINGS));
         let later = [
-            self.tried.map(|it| it + spread(pre_vote)),
-            self.supported.map(|it| it + pre_vote + timing.of(0, 2)),
-            self.voted.map(|it| it + spread(election)),
+            self.tried.map(|tried| tried + spread(pre_vote)),
+            self.pre_voted
+                .map(|pre_voted| pre_voted + pre_vote + timing.of(0, 2)),
+            self.voted.map(|voted| voted + spread(election)),
         ];
         later
             .into_iter()

@@ -2,11 +2,13 @@
 //!
 //! The leader reads them as it reads any client's, and replies in [frames](crate::server::frames).
 //!
-//! | a request | if the leader changes, or the pipe breaks |
-//! |---|---|
-//! | was not sent, or got an empty frame | goes to the next leader; without one, it gets `CLUSTERDOWN` |
-//! | was sent, and has no answer | gets the reply that [the log](super::outcomes) has for it, or else counts as not sent |
-//! | the same, and the log does not tell in time | may have run: the client is disconnected |
+//! If the leader changes, or the pipe breaks:
+//!
+//! - A request that was not sent, or got an empty frame, goes to the next leader. Without one, it
+//!   gets `CLUSTERDOWN`.
+//! - A request that was sent and has no answer gets its reply from [the log](super::outcomes). If
+//!   the log has none, it counts as not sent.
+//! - If the log does not decide that in time, the request may have run: the client is disconnected.
 //!
 //! A leader without pipes takes a connection for each client, and logs no replies.
 
@@ -54,7 +56,7 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// `client` is its address, for the leader's log of messages.
+    /// `client` is the client's address, for the leader's log messages.
     pub(crate) fn new(group: Arc<Group>, client: &str) -> Self {
         let ((requests, incoming), (outgoing, answers)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
@@ -94,7 +96,7 @@ impl Forwarder {
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         if self.answers.is_empty() {
             self.relay
-                .take_if(|it| it.as_mut().poll(context).is_ready());
+                .take_if(|relay| relay.as_mut().poll(context).is_ready());
         }
         match self.answers.try_recv() {
             Err(_) if self.relay.is_some() => Poll::Pending,
@@ -126,16 +128,17 @@ struct Relay {
     attempts: Attempts,
 }
 
-/// What has failed since the last answer.
+/// The failures since the last answer.
 #[derive(Default)]
 struct Attempts {
-    /// The term of the last leader that has taken the requests without answering, and when it first did so.
+    /// The Raft term of the last leader that has taken the requests without answering, and when it
+    /// first did so.
     failed: Option<(u64, Instant)>,
     closings: u32,
     cause: Option<io::Error>,
 }
 
-/// The way to a leader.
+/// A connection to a leader.
 struct Route {
     leader: Leader,
     stream: Box<dyn Duplex>,
@@ -152,12 +155,15 @@ impl Relay {
                 };
                 self.queue.push_back(request);
             }
-            let since = self.attempts.failed.map_or_else(Instant::now, |it| it.1);
+            let since = self
+                .attempts
+                .failed
+                .map_or_else(Instant::now, |(_, since)| since);
             if since.elapsed() > group.timing.leader() {
                 self.refuse_all();
                 continue;
             }
-            // In boxes, so that a client does not have room for the rare steps.
+            // Boxed, so that the rare steps do not enlarge the future of every client.
             let route = within(since, || group.timing.leader(), Box::pin(self.connect())).await;
             let Some(route) = route else {
                 self.refuse_all();
@@ -170,7 +176,10 @@ impl Relay {
                 continue;
             }
             // A command that has waited for a lock has a new timeout at each failover.
-            let is_again = self.attempts.failed.is_some_and(|it| it.0 == term);
+            let is_again = self
+                .attempts
+                .failed
+                .is_some_and(|(failed, _)| failed == term);
             if is_again && start.elapsed() < group.timing.leader() {
                 let _ = timeout(RETRY_INTERVAL, self.leader.changed()).await;
             } else {
@@ -217,7 +226,9 @@ impl Relay {
         let group = Arc::clone(&self.group);
         loop {
             let leader = self.leader.borrow_and_update().clone();
-            if let Some(leader) = leader.filter(|it| it.term >= *group.outcomes.term.borrow()) {
+            if let Some(leader) =
+                leader.filter(|leader| leader.term >= *group.outcomes.term.borrow())
+            {
                 let open = async {
                     let _ = timeout(RETRY_INTERVAL, group.wait_for_pipes(&leader)).await;
                     open(&group, leader, &self.client).await
@@ -234,10 +245,10 @@ impl Relay {
         }
     }
 
-    /// Returns when the requests that are left have had no effect.
+    /// Returns `Ok` once it is certain that the remaining requests have had no effect.
     async fn relay(&mut self, route: Route) -> io::Result<()> {
         let (group, leader) = (Arc::clone(&self.group), &route.leader);
-        let session = route.session.as_ref().map(|it| &it.0);
+        let session = route.session.as_ref().map(|(session, _)| session);
         let ((mut reader, mut writer), mut upstream) =
             (tokio::io::split(route.stream), Upstream::new(session));
         let mut replaced = replaced(&group, leader, session).boxed();
@@ -247,20 +258,21 @@ impl Relay {
                 .leader
                 .borrow()
                 .as_ref()
-                .is_some_and(|it| it.is(leader))
+                .is_some_and(|current| current.is(leader))
             {
                 self.send_queued(&mut upstream);
             } else if upstream.is_idle() {
                 return Ok(());
             }
             is_flushed &= upstream.output.is_empty();
-            self.buffered.store(upstream.make_room(), Ordering::Relaxed);
+            self.buffered
+                .store(upstream.prepare_read(), Ordering::Relaxed);
             tokio::select! {
                 // The end of an idle pipe is seen before a request is sent into it.
                 biased;
                 read = reader.read_buf(&mut upstream.input) => match read {
                     Ok(0) => break Some(io::ErrorKind::UnexpectedEof.into()),
-                    Ok(_) if upstream.take_answers(|it| self.answer(it)) => {}
+                    Ok(_) if upstream.take_answers(|frame| self.answer(frame)) => {}
                     Ok(_) => {
                         self.attempts.cause = Some(io::Error::other(NOT_SERVING));
                         return Ok(());
@@ -272,11 +284,11 @@ impl Relay {
                 _ = flush(&mut writer, &mut upstream.output), if !is_flushed => is_flushed = true,
                 _ = self.leader.changed() => {}
                 is_settled = &mut replaced => {
-                    let has_receipts = self.queue.iter().take(upstream.unanswered()).all(|it| it.has_receipt);
+                    let has_receipts = self.queue.iter().take(upstream.unanswered()).all(|request| request.has_receipt);
                     if !is_settled || has_receipts || std::mem::replace(&mut has_waited, true) {
                         break (!is_settled).then(|| io::Error::other(NO_LEADER));
                     }
-                    // A leader that was told to hand over, or to remove itself, replies afterwards.
+                    // A leader that was asked to hand over, or to remove itself, replies afterwards.
                     replaced = sleep(group.timing.contact()).map(|()| true).boxed();
                 }
             }
@@ -304,7 +316,7 @@ impl Relay {
             }
             (Some(error), _) => return Err(unknown(&error)),
         }
-        let unanswered = upstream.recover(|it| self.answer(it));
+        let unanswered = upstream.recover(|frame| self.answer(frame));
         let unanswered = unanswered.ok_or_else(|| unknown(&"the log lacks a reply"))?;
         for request in self.queue.iter_mut().take(unanswered) {
             request.is_in_doubt = !request.has_receipt;
@@ -338,7 +350,7 @@ async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> 
         });
     };
     let (term, task) = (leader.term, Task::Serve(client.into()));
-    let session = group.outcomes.expect(term);
+    let session = group.outcomes.begin_session(term);
     Ok(Route {
         leader,
         stream: Box::new(pipes.open(session.number, &encode(&Opening { term, task }))),
@@ -349,10 +361,11 @@ async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> 
 /// Returns true when the session is settled, or false when the leader has been away for too long.
 async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> bool {
     let mut view = group.leader.subscribe();
-    let is_same = |it: &Option<Leader>| it.as_ref().is_some_and(|it| it.is(leader));
+    let is_same =
+        |current: &Option<Leader>| current.as_ref().is_some_and(|current| current.is(leader));
     let limit = || session.map_or(LAST_ANSWERS, |_| 2 * group.timing.failover());
     let away = async {
-        while view.wait_for(|it| !is_same(it)).await.is_ok() {
+        while view.wait_for(|current| !is_same(current)).await.is_ok() {
             let back = async { view.wait_for(is_same).await.is_ok() };
             if within(Instant::now(), limit, back).await.is_none() {
                 return;
@@ -381,7 +394,10 @@ async fn settle(group: &Group, leader: &Leader, session: &Session) {
             group.wait_for_pipes(leader).await;
             if let Ok(Some(pipes)) = group.pipes_to(leader) {
                 // The leader closes it when it has done the work, or can't.
-                let _ = pipes.open(group.outcomes.draw(), &opening).read_u8().await;
+                let _ = pipes
+                    .open(group.outcomes.next_number(), &opening)
+                    .read_u8()
+                    .await;
                 sleep(group.timing.of(2, 2)).await;
             }
             sleep(RETRY_INTERVAL).await;

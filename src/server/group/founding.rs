@@ -1,9 +1,10 @@
 //! Founds a new group.
 //!
-//! That needs every listed node to run, with the same list and in no group. So a node that has lost its disk founds no
-//! second group, even if the others are down. For the same reason a list of one founds nothing by itself. A node that has heard of a
-//! group counts as one of it, so the nodes found none either if they lose their disks in turn. The first node of the sorted
-//! list is the founder.
+//! That needs every listed node to run, with the same list and in no group. So a node that has lost
+//! its disk founds no second group, even if the others are down. For the same reason a list of one
+//! founds nothing by itself. A node that has heard of a group counts as part of it, so the nodes
+//! found none either if they lose their disks in turn. The first node of the sorted list is the
+//! founder.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,18 +29,18 @@ const ALONE: &str = "this node is in no group, and one peer founds none: it may 
 pub(super) async fn found_or_wait(group: &Group) {
     while matches!(group.raft.is_initialized().await, Ok(false)) {
         let obstacle = try_to_found(group).await.err();
-        let before = std::mem::replace(&mut *group.unfounded.lock(), obstacle.clone());
-        if let Some(obstacle) = obstacle.filter(|it| Some(it) != before.as_ref()) {
+        let before = std::mem::replace(&mut *group.founding_error.lock(), obstacle.clone());
+        if let Some(obstacle) = obstacle.filter(|obstacle| Some(obstacle) != before.as_ref()) {
             tracing::warn!("{obstacle}");
         }
         sleep(RETRY_INTERVAL).await;
     }
-    *group.unfounded.lock() = None;
+    *group.founding_error.lock() = None;
 }
 
 async fn try_to_found(group: &Group) -> Result<(), String> {
     if group.peers.len() < 2 {
-        let is_alone = group.peers.len() == 1 && group.memory.founder().is_none();
+        let is_alone = group.peers.len() == 1 && group.history.founder().is_none();
         return Err(if is_alone { ALONE } else { OUTSIDER }.to_owned());
     }
     let answers = join_all(
@@ -49,8 +50,8 @@ async fn try_to_found(group: &Group) -> Result<(), String> {
             .map(|address| group.dialer.describe(address)),
     )
     .await;
-    let founders = answers.iter().flatten().filter_map(|it| it.founder);
-    let mut founders = founders.chain(group.memory.founder());
+    let founders = answers.iter().flatten().filter_map(|peer| peer.founder);
+    let mut founders = founders.chain(group.history.founder());
     if founders.any(|founder| founder != group.node) {
         // The founder may be about to call this node.
         sleep(5 * RETRY_INTERVAL).await;
@@ -86,14 +87,19 @@ async fn try_to_found(group: &Group) -> Result<(), String> {
     Ok(())
 }
 
-/// Founds a group of one, on the operator's word that no other node has been in it.
+/// Founds a group of one. The operator vouches that no other node has been in it.
 pub(crate) async fn found_alone(group: Arc<Group>) -> Result<(), String> {
     let [address] = &group.peers[..] else {
         return Err(
             "only a node with its own address alone in --peers is founded by hand".to_owned(),
         );
     };
-    if group.raft.is_initialized().await.is_ok_and(|it| it) {
+    if group
+        .raft
+        .is_initialized()
+        .await
+        .is_ok_and(|is_founded| is_founded)
+    {
         return Err("this node is in a group already".to_owned());
     }
     let peer = group.dialer.describe(address).await;
@@ -107,9 +113,9 @@ pub(crate) async fn found_alone(group: Arc<Group>) -> Result<(), String> {
 }
 
 async fn found(group: &Group, nodes: BTreeMap<u64, BasicNode>) -> Result<(), String> {
-    let pinned = group.memory.pin(Some(group.node));
+    let pinned = group.history.pin(Some(group.node));
     pinned.await.map_err(|error| error.to_string())?;
-    if group.memory.founder() != Some(group.node) {
+    if group.history.founder() != Some(group.node) {
         return Err(OUTSIDER.to_owned());
     }
     let founded = group.raft.initialize(nodes).await;

@@ -12,21 +12,25 @@ use super::node::Group;
 use super::timing::within;
 use crate::server::stats::Task;
 
-/// A leader hands over if one write to its disk takes this long beyond those of the others, or the disk is nearly full. It
-/// does so only after it has led for the second time, since the other disks may be no better.
+/// A leader hands over if one write to its disk takes `STUCK_AFTER` longer than those of the
+/// others, or the disk is nearly full. It does so only after it has led for `SHORTEST_LEAD`, since
+/// the other disks may be no better.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 const SHORTEST_LEAD: Duration = Duration::from_secs(5);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns when the leader should hand over.
 pub(super) async fn wait_for_reason(group: &Group) {
-    let (mut leaving, mut chosen) = (group.is_leaving.subscribe(), group.chosen.subscribe());
+    let (mut leaving, mut transfer_target) = (
+        group.is_leaving.subscribe(),
+        group.transfer_target.subscribe(),
+    );
     let (since, mut reached) = (Instant::now(), Instant::now());
     loop {
         let asked = async {
             tokio::select! {
-                _ = leaving.wait_for(|it| *it) => {}
-                _ = chosen.wait_for(Option::is_some) => {}
+                _ = leaving.wait_for(|is_leaving| *is_leaving) => {}
+                _ = transfer_target.wait_for(Option::is_some) => {}
             }
         };
         if timeout(REVIEW_INTERVAL, asked).await.is_ok() {
@@ -55,58 +59,66 @@ pub(super) async fn wait_for_reason(group: &Group) {
     }
 }
 
-/// Whether the node and a majority with it can connect to each other: it for its entries, and they for their clients.
+/// Whether `node` and a majority can connect in both directions. A leader connects to send entries,
+/// and followers to forward commands.
 fn is_linked_to_majority(group: &Group, node: u64) -> bool {
     let reaches = |from: u64, to: u64| match group.contacts.get(from) {
         _ if from == group.node => group.contacts.is_online(to),
-        Some(contact) => contact.report.is_none_or(|it| !it.offline.contains(&to)),
+        Some(contact) => contact
+            .report
+            .is_none_or(|report| !report.offline.contains(&to)),
         None => false,
     };
     let voters: Vec<_> = group.members().voter_ids().collect();
     let linked = voters
         .iter()
-        .filter(|it| **it == node || reaches(node, **it) && reaches(**it, node));
+        .filter(|voter| **voter == node || reaches(node, **voter) && reaches(**voter, node));
     2 * linked.count() > voters.len()
 }
 
-/// The voter with links, room and the longest log, of those that have answered lately. `None` unless this node is the leader.
+/// The best voter of those that have answered lately: by its connections, its disk space and its
+/// log. `None` unless this node is the leader.
 fn successor(group: &Group) -> Option<u64> {
     let metrics = group.metrics();
     let (matched, heard) = (metrics.replication?, metrics.heartbeat?);
     let silence = |node: &u64| {
         let heard = heard.get(node).copied().flatten();
-        heard.map_or(Duration::MAX, |it| it.elapsed())
+        heard.map_or(Duration::MAX, |heard| heard.elapsed())
     };
     let voters = metrics
         .membership_config
         .voter_ids()
-        .filter(|it| *it != group.node && silence(it) < group.timing.answer());
-    let (low, chosen) = (
+        .filter(|voter| *voter != group.node && silence(voter) < group.timing.answer());
+    let (low, transfer_target) = (
         group.links.low_on_disk.lock().clone(),
-        *group.chosen.borrow(),
+        *group.transfer_target.borrow(),
     );
-    voters.max_by_key(|it| {
+    voters.max_by_key(|voter| {
         (
-            Some(*it) == chosen,
-            is_linked_to_majority(group, *it),
-            !low.contains(it),
-            matched.get(it).copied(),
-            Reverse(silence(it)),
+            Some(*voter) == transfer_target,
+            is_linked_to_majority(group, *voter),
+            !low.contains(voter),
+            matched.get(voter).copied(),
+            Reverse(silence(voter)),
         )
     })
 }
 
-/// The keyspace has closed.
+/// Transfers the leadership. The keyspace must be closed.
 pub(super) async fn hand_over(group: &Group) {
     let successor = successor(group);
-    scopeguard::defer!(group.chosen.send_replace(None););
+    scopeguard::defer!(group.transfer_target.send_replace(None););
     let Some(successor) = successor else {
         return;
     };
     let mut leader = group.leader.subscribe();
     let handed_over = async {
         group.raft.trigger().transfer_leader(successor).await.ok()?;
-        let other = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node));
+        let other = leader.wait_for(|leader| {
+            leader
+                .as_ref()
+                .is_some_and(|leader| leader.node != group.node)
+        });
         other.await.ok().map(drop)
     };
     if within(Instant::now(), || group.timing.hand_over(), handed_over)
@@ -121,14 +133,17 @@ pub(super) async fn hand_over(group: &Group) {
     }
 }
 
-/// Has this node hand over to the one with that address, or to the fittest.
+/// Makes this node hand over to the one with that address, or to the best successor.
 pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<(), String> {
     let node = match &to {
         None => successor(&group).ok_or("no other voter is online")?,
         Some(address) => {
             let members = group.members();
-            let is_there =
-                |node: &u64| members.get_node(node).is_some_and(|it| it.addr == *address);
+            let is_there = |node: &u64| {
+                members
+                    .get_node(node)
+                    .is_some_and(|member| member.addr == *address)
+            };
             let voter = members.voter_ids().find(is_there);
             voter.ok_or_else(|| {
                 format!("no voter has the address {address}: TENURE.GROUP STATUS lists them")
@@ -157,10 +172,11 @@ pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<()
     }
     tracing::info!("handing the leadership over, as an operator has asked");
     let (mut leader, term) = (group.leader.subscribe(), group.metrics().current_term);
-    group.chosen.send_replace(Some(node));
-    scopeguard::defer!(group.chosen.send_replace(None););
+    group.transfer_target.send_replace(Some(node));
+    scopeguard::defer!(group.transfer_target.send_replace(None););
     let next = async {
-        let next = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.term > term));
+        let next =
+            leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.term > term));
         Some(next.await.ok()?.as_ref()?.node)
     };
     match within(Instant::now(), || 2 * group.timing.failover(), next)

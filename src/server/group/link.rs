@@ -26,8 +26,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a connection is opened without a call.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
-/// An append may take that many times its usual limit, as long as the node is online.
-const PATIENCE: u32 = 8;
+/// The transfer of an append may take this many times its usual limit, as long as the node is
+/// online.
+const TRANSFER_FACTOR: u32 = 8;
 
 /// Heartbeats and elections must not wait behind entries, which wait for the other node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -45,12 +46,12 @@ pub(super) struct Links {
     pub(super) shared: Arc<Shared>,
     /// The nodes whose disks were nearly full at their last heartbeat.
     pub(super) low_on_disk: Mutex<HashSet<u64>>,
-    /// When nodes have last failed to count their subscribers.
+    /// When each node has last failed to report its subscribers.
     pub(super) silent: Mutex<HashMap<u64, Instant>>,
     queues: Mutex<HashMap<(u64, Lane), mpsc::Sender<Queued>>>,
 }
 
-/// What the tasks of the links have too.
+/// The state that the tasks of the links share.
 pub(super) struct Shared {
     node: u64,
     pub(super) dialer: Dialer,
@@ -61,7 +62,8 @@ pub(super) struct Shared {
 
 #[derive(Default)]
 struct Member {
-    /// That of the log, and the one at which it was found instead. They are read at each connection.
+    /// The address in the log, and the one at which the node was found instead. Both are read at
+    /// each connection.
     address: String,
     moved_to: Option<String>,
     logged: Option<Instant>,
@@ -72,17 +74,21 @@ impl Shared {
         let members = self.members.lock();
         let member = members
             .get(&node)
-            .map(|it| it.moved_to.as_ref().unwrap_or(&it.address));
+            .map(|member| member.moved_to.as_ref().unwrap_or(&member.address));
         member.cloned().unwrap_or_default()
     }
 
     fn note_failure(&self, node: u64, error: &io::Error) {
         let mut members = self.members.lock();
-        let is_due = |it: &&mut Member| it.logged.is_none_or(|it| it.elapsed() > LOG_INTERVAL);
+        let is_due = |member: &&mut Member| {
+            member
+                .logged
+                .is_none_or(|logged| logged.elapsed() > LOG_INTERVAL)
+        };
         let is_due = members
             .get_mut(&node)
             .filter(is_due)
-            .map(|it| it.logged = Some(Instant::now()));
+            .map(|member| member.logged = Some(Instant::now()));
         drop(members);
         match is_due {
             Some(()) => self
@@ -131,7 +137,7 @@ impl Links {
         }
     }
 
-    /// Also closes the connections to other nodes.
+    /// Also closes the connections to nodes that are no longer members.
     pub(super) fn set_members(&self, members: &StoredMembershipOf<Types>) {
         members
             .nodes()
@@ -225,14 +231,14 @@ impl Link {
             if was_connected
                 && answer
                     .as_ref()
-                    .is_err_and(|it| it.kind() != io::ErrorKind::TimedOut)
+                    .is_err_and(|error| error.kind() != io::ErrorKind::TimedOut)
             {
                 answer = self.exchange(&call).await;
             }
             let failure = answer
                 .as_ref()
                 .err()
-                .map(|it| self.shared.note_failure(self.node, it));
+                .map(|error| self.shared.note_failure(self.node, error));
             let _ = reply.send(answer);
             if failure.is_some() {
                 sleep(RETRY_INTERVAL).await;
@@ -244,7 +250,7 @@ impl Link {
     async fn wait_until_unconnected(&mut self) {
         let contacts = &self.shared.contacts;
         if let Some(stream) = &mut self.stream {
-            // No byte comes without a call. A node that was offline may have lost the connection in silence.
+            // No byte comes without a call. A node that was offline may have lost the connection without notice.
             tokio::select! {
                 _ = stream.read_u8() => {}
                 () = contacts.wait_until(self.node, false) => {}
@@ -266,14 +272,14 @@ impl Link {
             Some(stream) => stream,
             None => self.connect().await?,
         };
-        let memory = &self.shared.dialer.memory;
-        if let Err(refusal) = memory.permit(call).await {
+        let history = &self.shared.dialer.history;
+        if let Err(refusal) = history.permit(call).await {
             self.stream = Some(stream);
             return Err(refusal);
         }
         let exchange = async {
             match call {
-                Call::Heartbeat(..) => send(&mut stream, &(call, memory.gossip())).await?,
+                Call::Heartbeat(..) => send(&mut stream, &(call, history.gossip())).await?,
                 _ => send(&mut stream, call).await?,
             }
             receive_bytes(&mut stream).await
@@ -299,14 +305,15 @@ impl Link {
             Call::Transfer(_) => timing.hand_over(),
             Call::Vote(_) | Call::Snapshot(..) | Call::Subscribers(_) => timing.commit(0),
             Call::Append(request) => {
-                let contact = self.shared.contacts.get(self.node);
-                if contact.is_some() {
+                let opened = self.shared.contacts.opened(self.node);
+                if opened.is_some() {
                     online_for = start.elapsed();
                 }
                 let (least, size) = (timing.commit(0), request.entries.iter().map(size).sum());
-                let transfer = PATIENCE * timing.commit(size).saturating_sub(least);
-                // The node's other connection was lost meanwhile. So may this one be, and TCP does not tell while it is idle.
-                if contact.is_some_and(|it| it.opened > Some(start)) {
+                let transfer = TRANSFER_FACTOR * timing.commit(size).saturating_sub(least);
+                // The node's other connection was lost meanwhile. This one may be lost too, and TCP
+                // does not detect that while it is idle.
+                if opened > Some(start) {
                     return timing.of(2, 2) + transfer;
                 }
                 least + online_for.min(transfer)

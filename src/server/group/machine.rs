@@ -1,10 +1,12 @@
 //! The state machine: the table of the committed batches.
 //!
-//! | the table | a committed batch | next |
-//! |---|---|---|
-//! | is here | is applied | the leader borrows it |
-//! | is lent | is skipped: the leader has its effects already. One of another writer makes the table stale | it comes back, or is missing if it is stale or has effects that did not commit |
-//! | is missing | is skipped | [`Machine::rebuild`] reads it from the log |
+//! The table has three states:
+//!
+//! - *Here*: committed batches are applied. The leader can borrow it.
+//! - *Lent*: batches are skipped, since the leader has their effects already. A batch of another
+//!   writer makes the table stale. It comes back unless it is stale or has effects that did not
+//!   commit: then it is missing.
+//! - *Missing*: batches are skipped. [`Machine::rebuild`] reads the table from the log.
 //!
 //! A snapshot is the position before a complete rewrite, and an empty table. A follower that installs one has all locks
 //! only after it has applied that rewrite. It can't be elected without those entries, since they are committed.
@@ -34,36 +36,37 @@ pub(super) struct Machine {
     pub(super) outcomes: Arc<Outcomes>,
     /// The entries before this one were here at the start. Their messages are older than any subscription.
     first_new: u64,
-    /// A rewrite has been applied, so the log before it can go.
+    /// Notified when a rewrite has been applied, so that the log before it can be purged.
     pub(super) rewritten: Arc<Notify>,
 }
 
 #[derive(Debug)]
 struct State {
-    table: Place,
+    table: TableState,
     /// The last entry that was applied, with the members then.
     applied: SnapshotMetaOf<Types>,
-    /// The same before the last rewrite that has begun, and before the last one that is complete.
+    /// The values of `applied` before the last rewrite that has begun, and before the last complete
+    /// one.
     rewrite: Option<SnapshotMetaOf<Types>>,
     base: SnapshotMetaOf<Types>,
 }
 
 #[derive(Debug)]
-enum Place {
+enum TableState {
     Here(Table),
     Lent { writer: u64 },
     Missing,
 }
 
 fn next_index(snapshot: &SnapshotMetaOf<Types>) -> u64 {
-    snapshot.last_log_id.map_or(0, |it| it.index + 1)
+    snapshot.last_log_id.map_or(0, |last| last.index + 1)
 }
 
 impl Machine {
     pub(super) fn new(store: Store, channels: Arc<Channels>, first_new: u64) -> io::Result<Self> {
         let base = to_snapshot(store.log.state().base)?;
         let state = State {
-            table: Place::Here(Table::new(STRIPES)),
+            table: TableState::Here(Table::new(STRIPES)),
             applied: base.clone(),
             rewrite: None,
             base,
@@ -81,11 +84,12 @@ impl Machine {
     /// Makes a keyspace of the table, unless that is missing.
     pub(super) fn lend(&self, open: impl FnOnce(Table) -> Keyspace) -> Option<Keyspace> {
         let mut state = self.state.lock();
-        let Place::Here(table) = std::mem::replace(&mut state.table, Place::Missing) else {
+        let TableState::Here(table) = std::mem::replace(&mut state.table, TableState::Missing)
+        else {
             return None;
         };
         let keyspace = open(table);
-        state.table = Place::Lent {
+        state.table = TableState::Lent {
             writer: keyspace.writer,
         };
         Some(keyspace)
@@ -93,10 +97,10 @@ impl Machine {
 
     pub(super) fn take_back(&self, keyspace: Keyspace) {
         let ((table, is_settled), mut state) = (keyspace.end(), self.state.lock());
-        if is_settled && matches!(state.table, Place::Lent { .. }) {
-            state.table = Place::Here(table);
+        if is_settled && matches!(state.table, TableState::Lent { .. }) {
+            state.table = TableState::Here(table);
         } else {
-            state.table = Place::Missing;
+            state.table = TableState::Missing;
             spawn_blocking(move || drop(table));
         }
     }
@@ -104,12 +108,12 @@ impl Machine {
     /// The number of locks, their memory and their databases, if the table is here.
     pub(super) fn held(&self) -> (usize, usize, Vec<Usage>) {
         match &self.state.lock().table {
-            Place::Here(table) => (
+            TableState::Here(table) => (
                 table.held_and_blocked().0,
                 table.memory(),
                 table.databases().collect(),
             ),
-            Place::Lent { .. } | Place::Missing => (0, 0, vec![]),
+            TableState::Lent { .. } | TableState::Missing => (0, 0, vec![]),
         }
     }
 
@@ -119,14 +123,14 @@ impl Machine {
         loop {
             let end = {
                 let mut state = self.state.lock();
-                if !matches!(state.table, Place::Missing) {
+                if !matches!(state.table, TableState::Missing) {
                     return Ok(());
                 }
                 if next < next_index(&state.base) {
                     (table, next) = (Table::new(STRIPES), next_index(&state.base));
                 }
                 if next == next_index(&state.applied) {
-                    state.table = Place::Here(table);
+                    state.table = TableState::Here(table);
                     return Ok(());
                 }
                 next_index(&state.applied)
@@ -148,9 +152,9 @@ impl State {
     fn apply(&mut self, batch: &[u8]) -> io::Result<bool> {
         let (header, _) = Header::read(batch)?;
         match &mut self.table {
-            Place::Here(table) => table.apply(batch)?,
-            Place::Lent { writer } if *writer == header.writer => {}
-            place => *place = Place::Missing,
+            TableState::Here(table) => table.apply(batch)?,
+            TableState::Lent { writer } if *writer == header.writer => {}
+            other => *other = TableState::Missing,
         }
         if header.begins_rewrite {
             self.rewrite = Some(self.applied.clone());
@@ -210,8 +214,8 @@ impl RaftStateMachine<Types> for Machine {
                 yield_now().await;
             }
         }
-        if let Place::Here(table) = &self.state.lock().table {
-            self.store.log.keep_room(table.room_to_rewrite());
+        if let TableState::Here(table) = &self.state.lock().table {
+            self.store.log.reserve_space(table.rewrite_space());
         }
         Ok(())
     }
@@ -230,18 +234,18 @@ impl RaftStateMachine<Types> for Machine {
             let mut state = self.state.lock();
             (state.applied, state.base, state.rewrite) = (snapshot.clone(), snapshot.clone(), None);
             match &mut state.table {
-                Place::Here(table) => {
+                TableState::Here(table) => {
                     let old = std::mem::replace(table, Table::new(STRIPES));
                     spawn_blocking(move || drop(old));
                 }
-                place => *place = Place::Missing,
+                other => *other = TableState::Missing,
             }
-            self.store.log.keep_room(0);
+            self.store.log.reserve_space(0);
             self.store
                 .log
                 .update(|state| state.base = from_snapshot(snapshot))
         };
-        let term = snapshot.last_log_id.map_or(0, |it| it.leader_id.term);
+        let term = snapshot.last_log_id.map_or(0, |last| last.leader_id.term);
         self.outcomes.skip_to(term);
         saved.await
     }

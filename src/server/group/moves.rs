@@ -36,7 +36,7 @@ pub(super) async fn follow_moves(group: &Group) {
 async fn search(group: &Group) -> HashMap<u64, String> {
     let node_at = async |address: &str| {
         let peer = group.dialer.describe(address).await.ok()?;
-        (peer.founder == group.memory.founder()).then_some(peer.node)
+        (peer.founder == group.history.founder()).then_some(peer.node)
     };
     let members = group.members();
     if members.nodes().next().is_none() {
@@ -58,7 +58,7 @@ async fn store(group: &Group, moved: HashMap<u64, String>) {
     let members = group.members();
     let moved = moved
         .into_iter()
-        .filter(|it| members.get_node(&it.0).is_some());
+        .filter(|(node, _)| members.get_node(node).is_some());
     let nodes: BTreeMap<_, _> = moved.map(|(node, at)| (node, BasicNode::new(at))).collect();
     let change = group
         .raft

@@ -22,8 +22,8 @@ use super::store::READ_SIZE;
 use super::types::{Types, from_snapshot, size};
 use super::wire::{decode, decode_with_appendix};
 
-/// The bytes of entries in one append follow the link, so that one takes about this time. A broken connection then loses
-/// little, and heartbeats do not wait long behind it.
+/// The size of an append adapts to the link, so that one takes about this time. A broken connection
+/// then loses little, and heartbeats do not wait long behind it.
 const APPEND_TIME: Duration = Duration::from_millis(400);
 const SMALLEST_APPEND: usize = 16 << 10;
 
@@ -98,11 +98,11 @@ impl Peer {
             .call(self.node, Call::Heartbeat(request, offline));
         let answer = answer.await.and_then(|bytes| decode_with_appendix(&bytes));
         let ((answer, is_low), gossip) = answer.map_err(|error| Unreachable::new(&error))?;
-        let memory = &self.links.shared.dialer.memory;
-        memory.hear(&gossip.unwrap_or_default());
+        let history = &self.links.shared.dialer.history;
+        history.merge_gossip(&gossip.unwrap_or_default());
         // A heartbeat names the last entry that the node has acknowledged.
         if matches!(answer, Appended::Conflict) {
-            memory.warn_of(self.node);
+            history.warn_of(self.node);
         }
         let mut low = self.links.low_on_disk.lock();
         if is_low {
@@ -114,8 +114,8 @@ impl Peer {
     }
 }
 
-/// Leaves out a request that only tells of a commit, if one with entries follows in that time. Calls go one at a time, so the
-/// entries would wait for a round trip behind it.
+/// Drops a request that only announces a commit, if one with entries follows within `time`. Calls
+/// go one at a time, so the entries would wait for a round trip behind it.
 fn merge_commits(
     requests: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin,
     time: Duration,
@@ -126,7 +126,7 @@ fn merge_commits(
             let request = requests.next().await?;
             let next = requests
                 .as_mut()
-                .next_if(|it| it.prev_log_id == request.prev_log_id);
+                .next_if(|next| next.prev_log_id == request.prev_log_id);
             let next = if request.entries.is_empty() {
                 timeout(time, next).await.ok().flatten()
             } else {
@@ -147,7 +147,7 @@ impl RaftNetworkV2<Types> for Peer {
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let (before, size) = (request.prev_log_id, self.cut(&mut request));
-        let last = request.entries.last().map(|it| it.log_id).or(before);
+        let last = request.entries.last().map(|entry| entry.log_id).or(before);
         let answer = if self.sends_heartbeats {
             self.heartbeat(request).await?
         } else {

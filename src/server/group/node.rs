@@ -1,4 +1,4 @@
-//! What the tasks of a group's node share, and its view of the leader.
+//! The state that the tasks of a group's node share, and its view of the leader.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,17 +18,17 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::contacts::Contacts;
-use super::doubt::log_end;
+use super::history::History;
 use super::link::Links;
 use super::machine::Machine;
-use super::memory::Memory;
 use super::outcomes::Outcomes;
 use super::pipes::{Pipe, Pipes};
+use super::rejoin::log_end;
 use super::store::Store;
 use super::timing::Timing;
 use super::types::{Types, position};
 use super::wire::Dialer;
-use crate::server::keyspace::{Room, Shards};
+use crate::server::keyspace::{Capacity, Shards};
 use crate::server::log::Log;
 use crate::server::table::Usage;
 use crate::server::topology::{Member, Topology};
@@ -45,7 +45,7 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    /// At whichever address.
+    /// Whether both are the same node in the same Raft term, at any address.
     pub(super) fn is(&self, other: &Self) -> bool {
         (self.node, self.term) == (other.node, other.term)
     }
@@ -63,14 +63,14 @@ pub(crate) struct Group {
     pub(super) node: u64,
     pub(super) peers: Vec<String>,
     pub(super) raft: Raft<Types, Machine>,
-    /// That of the clients.
+    /// The runtime that serves the clients.
     pub(super) runtime: Handle,
-    /// That of [Raft's thread](super::thread).
+    /// The runtime of [Raft's thread](super::thread).
     pub(super) raft_runtime: Handle,
     pub(super) machine: Machine,
     pub(super) log: Arc<Log>,
     pub(super) shards: Arc<Shards>,
-    pub(super) memory: Arc<Memory>,
+    pub(super) history: Arc<History>,
     pub(super) dialer: Dialer,
     pub(super) links: Arc<Links>,
     pub(super) store: Store,
@@ -80,20 +80,20 @@ pub(crate) struct Group {
     /// The pipes from this node to itself, and those from each other process.
     pub(super) loopback: Arc<Pipes>,
     pub(super) accepted: Mutex<HashMap<u64, Weak<Pipes>>>,
-    /// The pipes that they have opened, each with its purpose.
+    /// The pipes that other nodes or this one have opened, each with its encoded purpose.
     pub(super) opened: mpsc::UnboundedSender<(Pipe, BytesMut)>,
     pub(super) incoming: tokio::sync::Mutex<mpsc::UnboundedReceiver<(Pipe, BytesMut)>>,
-    /// For the connections to a leader without pipes.
+    /// Limits the concurrent handshakes with a leader that has no pipes.
     pub(super) dials: Semaphore,
     pub(super) acceptor: TlsAcceptor,
-    /// `None` while this node is in contact with none.
+    /// `None` while this node is in contact with no leader.
     pub(crate) leader: watch::Sender<Option<Leader>>,
-    /// The highest term of a leader that has called this node, and when it did so last.
+    /// The highest Raft term of a leader that has called this node, and the time of its last call.
     pub(super) heard: Mutex<Option<(u64, Instant)>>,
     /// When this node has last granted a pre-vote.
-    pub(super) supported: Mutex<Option<Instant>>,
-    pub(super) may_stand: AtomicBool,
-    /// It has had no leader for longer than a command waits.
+    pub(super) pre_voted: Mutex<Option<Instant>>,
+    pub(super) may_campaign: AtomicBool,
+    /// This node has had no leader for longer than a command waits.
     pub(super) is_isolated: AtomicBool,
     /// The number of entries that a leader has said are committed.
     pub(super) committed: AtomicU64,
@@ -105,12 +105,12 @@ pub(crate) struct Group {
     /// The keyspace refuses all commands, or all grants.
     pub(super) is_refusing: AtomicBool,
     /// The node to which an operator has asked this one to hand over.
-    pub(super) chosen: watch::Sender<Option<u64>>,
+    pub(super) transfer_target: watch::Sender<Option<u64>>,
     pub(super) is_leaving: watch::Sender<bool>,
     /// Held during a change of the members.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// Why this node is in no group.
-    pub(super) unfounded: Mutex<Option<String>>,
+    pub(super) founding_error: Mutex<Option<String>>,
 }
 
 impl Group {
@@ -122,11 +122,12 @@ impl Group {
         Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
     }
 
-    /// The leader sends a node no entry that removes it, so the node hears of that from the others.
+    /// The leader sends a node no entry that removes it, so the node learns of that from the others.
     pub(super) fn is_removed(&self) -> bool {
         let members = self.members();
         let own = log_end(members.log_id().map(position));
-        members.get_node(&self.node).is_some() && self.contacts.removal().is_some_and(|it| it > own)
+        members.get_node(&self.node).is_some()
+            && self.contacts.removal().is_some_and(|removal| removal > own)
     }
 
     pub(super) async fn wait_for_pipes(&self, leader: &Leader) {
@@ -145,8 +146,8 @@ impl Group {
         Ok(contact.ok_or_else(offline)?.pipes)
     }
 
-    pub(super) fn hear(&self, request: &AppendEntriesRequest<Types>) {
-        let committed = request.leader_commit.map_or(0, |it| it.index + 1);
+    pub(super) fn on_leader_call(&self, request: &AppendEntriesRequest<Types>) {
+        let committed = request.leader_commit.map_or(0, |commit| commit.index + 1);
         self.committed.fetch_max(committed, Ordering::Relaxed);
         let mut heard = self.heard.lock();
         *heard = (*heard).max(Some((request.vote.leader_id.term, Instant::now())));
@@ -156,46 +157,48 @@ impl Group {
     pub(super) fn misses_leader(&self) -> bool {
         let heard = *self.heard.lock();
         let limit = 2 * self.timing.heartbeat() + self.timing.of(1, 0);
-        heard.is_some_and(|it| it.1.elapsed() > limit) && self.serving.borrow().is_none()
+        heard.is_some_and(|(_, at)| at.elapsed() > limit) && self.serving.borrow().is_none()
     }
 
-    /// The room of this node's disk. It is low also if no majority has plenty.
-    pub(super) fn room(&self) -> Room {
+    /// The capacity of this node's log. It is lower if the disks of other voters are nearly full.
+    pub(super) fn capacity(&self) -> Capacity {
         let (own, low) = (
-            *self.log.room.borrow(),
+            *self.log.capacity.borrow(),
             self.links.low_on_disk.lock().clone(),
         );
         if own.is_low() || low.is_empty() {
             return own;
         }
         let voters: Vec<_> = self.members().voter_ids().collect();
-        let fit = voters.iter().filter(|it| !low.contains(it)).count();
+        let fit = voters.iter().filter(|voter| !low.contains(voter)).count();
         if fit == voters.len() {
             own
         } else if 2 * fit > voters.len() {
-            Room::Tight
+            Capacity::Tight
         } else {
-            Room::Low
+            Capacity::Low
         }
     }
 
-    /// Tells the keyspace how much room there is, until the log ends.
-    pub(super) async fn follow_room(&self) {
-        let mut own = self.log.room.clone();
+    /// Passes the log's capacity on to the keyspace, until the log ends.
+    pub(super) async fn follow_capacity(&self) {
+        let mut own = self.log.capacity.clone();
         while !matches!(timeout(POLL_INTERVAL, own.changed()).await, Ok(Err(_))) {
-            let room = self.room();
-            self.shards.set_room(0, room);
-            let is_quiet = self.shards.with(0, |it| !it.recovery_wait().is_zero());
-            let is_refusing = is_quiet == Some(true) || matches!(room, Room::None(_));
+            let capacity = self.capacity();
+            self.shards.set_capacity(0, capacity);
+            let is_quiet = self
+                .shards
+                .with(0, |keyspace| !keyspace.recovery_wait().is_zero());
+            let is_refusing = is_quiet == Some(true) || matches!(capacity, Capacity::None(_));
             self.is_refusing.store(is_refusing, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn is_low_on_disk(&self) -> bool {
-        self.log.room.borrow().is_low()
+        self.log.capacity.borrow().is_low()
     }
 
-    /// Keeps `leader` up to date, until `openraft` stops. Returns why it has.
+    /// Keeps `leader` up to date, until `openraft` stops. Returns the cause.
     pub(super) async fn follow_leader(&self) -> String {
         let mut changes = self.raft.server_metrics();
         let (mut elected, mut progress) = ((0, Instant::now()), Progress::default());
@@ -211,25 +214,26 @@ impl Group {
             if metrics.state == ServerState::Leader && elected.0 != metrics.current_term {
                 elected = (metrics.current_term, Instant::now());
             }
-            let applied = metrics.last_applied.map_or(0, |it| it.index + 1);
+            let applied = metrics.last_applied.map_or(0, |applied| applied.index + 1);
             let reached = progress.update(applied, self.committed.load(Ordering::Relaxed));
-            let is_up_to_date = reached
-                .is_some_and(|it| it.elapsed() < self.timing.contact() + self.timing.of(0, 3));
+            let is_up_to_date = reached.is_some_and(|reached| {
+                reached.elapsed() < self.timing.contact() + self.timing.of(0, 3)
+            });
             self.is_up_to_date.store(is_up_to_date, Ordering::Relaxed);
             let members = &metrics.membership_config;
             let silence = match metrics.state {
-                ServerState::Leader if self.memory.obstacle().is_some() => None,
+                ServerState::Leader if self.history.obstacle().is_some() => None,
                 ServerState::Leader if members.voter_ids().eq([self.node]) => Some(Duration::ZERO),
                 ServerState::Leader => Some(
                     metrics
                         .last_quorum_acked
-                        .map_or(elected.1.elapsed(), |it| it.elapsed()),
+                        .map_or(elected.1.elapsed(), |acked| acked.elapsed()),
                 ),
                 _ => self.heard.lock().map(|(_, at)| at.elapsed()),
             };
             let leader = metrics
                 .current_leader
-                .filter(|_| silence.is_some_and(|it| it < self.timing.contact()));
+                .filter(|_| silence.is_some_and(|silence| silence < self.timing.contact()));
             let leader = leader.and_then(|node| {
                 Some(Leader {
                     node,
@@ -243,11 +247,13 @@ impl Group {
             let is_isolated = led.elapsed() > self.timing.failover();
             self.is_isolated.store(is_isolated, Ordering::Relaxed);
             if is_isolated {
-                // They would wait in vain for messages, which their clients can have at another node.
+                // This node gets no messages. Its subscribers can have them at another node.
                 self.shards.channels.close_all();
             }
             if *self.leader.borrow() != leader {
-                let address = leader.as_ref().map_or("not known", |it| &it.address);
+                let address = leader
+                    .as_ref()
+                    .map_or("not known", |leader| &leader.address);
                 tracing::info!(term = metrics.current_term, "the leader is {address}");
                 self.leader.send_replace(leader);
             }
@@ -259,19 +265,22 @@ impl Group {
         let limit = self.timing.ready();
         self.serving.borrow().is_some()
             && !self.is_refusing.load(Ordering::Relaxed)
-            && self.committing.lock().is_none_or(|it| it.elapsed() < limit)
+            && self
+                .committing
+                .lock()
+                .is_none_or(|since| since.elapsed() < limit)
     }
 
     /// Why clients should not be sent here. A node that lacks entries can't stand in for another that restarts.
     pub(crate) fn outage(&self) -> Option<String> {
-        let leader = self.leader.borrow().as_ref().map(|it| it.node);
+        let leader = self.leader.borrow().as_ref().map(|leader| leader.node);
         let is_ready = leader.is_some_and(|node| match self.contacts.get(node) {
             _ if node == self.node => self.is_ready_leader(),
             Some(contact) => {
                 contact
                     .answered
-                    .is_some_and(|it| it.elapsed() < self.timing.ready())
-                    && contact.report.is_none_or(|it| it.is_ready)
+                    .is_some_and(|answered| answered.elapsed() < self.timing.ready())
+                    && contact.report.is_none_or(|report| report.is_ready)
             }
             None => false,
         });
@@ -279,14 +288,14 @@ impl Group {
             return Some(self.unavailable(None));
         }
         let is_behind = leader != Some(self.node) && !self.is_up_to_date.load(Ordering::Relaxed)
-            || self.memory.obstacle().is_some();
+            || self.history.obstacle().is_some();
         is_behind.then(|| "LOADING this node is catching up".to_owned())
     }
 
     /// Whether this node is the leader, or can forward to it.
     pub(crate) fn reaches_leader(&self) -> bool {
-        let leader = self.leader.borrow().as_ref().map(|it| it.node);
-        leader.is_some_and(|it| it == self.node || self.contacts.is_online(it))
+        let leader = self.leader.borrow().as_ref().map(|leader| leader.node);
+        leader.is_some_and(|node| node == self.node || self.contacts.is_online(node))
     }
 
     /// The error for a new subscriber, if this node gets no messages.
@@ -296,15 +305,15 @@ impl Group {
             .then(|| self.unavailable(None))
     }
 
-    /// Why this node has no part in a group.
+    /// Why this node takes no part in a group, if there is a reason.
     pub(super) fn obstacle(&self) -> Option<String> {
         let obstacle = self
-            .memory
+            .history
             .obstacle()
             .or(self.is_removed().then_some(REMOVED));
         obstacle
             .map(str::to_owned)
-            .or_else(|| self.unfounded.lock().clone())
+            .or_else(|| self.founding_error.lock().clone())
     }
 
     /// The error for a client that has reached no leader, with the failure of its last try.
@@ -323,7 +332,7 @@ impl Group {
     pub(crate) fn topology(&self) -> Topology {
         let (metrics, leader) = (
             self.metrics(),
-            self.leader.borrow().as_ref().map(|it| it.node),
+            self.leader.borrow().as_ref().map(|leader| leader.node),
         );
         let members = metrics.membership_config.nodes().map(|(node, at)| Member {
             address: at.addr.clone(),
@@ -357,9 +366,10 @@ impl Group {
 /// How far a follower is behind, in time. Under load it always lacks the latest entries.
 #[derive(Default)]
 struct Progress {
-    /// A number of committed entries that it has yet to reach, and when that was known.
+    /// A number of committed entries that the follower has yet to apply, and when it learned that
+    /// number.
     target: Option<(u64, Instant)>,
-    /// It has all entries that were known to be committed then.
+    /// The follower has applied all entries that were known to be committed at this time.
     reached: Option<Instant>,
 }
 

@@ -1,6 +1,6 @@
 //! How a node learns the outcomes of forwarded commands when their replies are lost: from its own log.
 //!
-//! 1. A *session* is one client's pipe to the leader of one term. Its commands run in one keyspace of that term, or not at all.
+//! 1. A *session* is one client's pipe to the leader of one Raft term. Its commands run in one keyspace of that term, or not at all.
 //! 2. A command that changes anything commits in one batch with a receipt, which has its reply (`keyspace/receipts.rs`).
 //! 3. A session is *settled* once no further receipt of it can commit, and this node has applied all that have:
 //!    - It has applied an entry of a later term, since the terms of a log only rise.
@@ -26,16 +26,17 @@ use crate::server::table::Receipt;
 #[derive(Debug)]
 pub(super) struct Outcomes {
     sessions: Mutex<HashMap<u64, Arc<Mutex<Logged>>>>,
-    /// It begins at random, so no other node or run has the same numbers.
+    /// It begins at a random value, so no other node or run has the same numbers.
     next_session: AtomicU64,
-    /// The term of the last entry that was applied. Its receivers are also told of each last receipt.
+    /// The Raft term of the last entry that was applied. Its receivers are also notified of each
+    /// last receipt.
     pub(super) term: watch::Sender<u64>,
 }
 
-/// What the log has said of a session.
+/// The state of a session in the log.
 #[derive(Debug, Default)]
 struct Logged {
-    /// The frames that have come through the pipe. Their receipts are not kept.
+    /// The number of frames that have come through the pipe. Their receipts are not kept.
     received: u64,
     receipts: Vec<(Range<u64>, BytesMut)>,
     has_last: bool,
@@ -51,8 +52,8 @@ impl Outcomes {
         }
     }
 
-    /// Begins a session with the leader of that term.
-    pub(super) fn expect(self: &Arc<Self>, term: u64) -> Session {
+    /// Begins a session with the leader of that Raft term.
+    pub(super) fn begin_session(self: &Arc<Self>, term: u64) -> Session {
         let number = self.next_session.fetch_add(1, Ordering::Relaxed);
         let logged = Arc::default();
         self.sessions.lock().insert(number, Arc::clone(&logged));
@@ -65,16 +66,17 @@ impl Outcomes {
     }
 
     /// A number for a pipe without a session.
-    pub(super) fn draw(&self) -> u64 {
+    pub(super) fn next_number(&self) -> u64 {
         self.next_session.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Takes note of a committed entry.
+    /// Records the receipts of a committed entry.
     pub(super) fn apply(&self, term: u64, batch: &[u8]) {
         let (sessions, mut has_last) = (self.sessions.lock(), false);
         let batch = if sessions.is_empty() { &[] } else { batch };
         for receipt in Receipt::all_of(batch) {
-            let Some(mut logged) = sessions.get(&receipt.session).map(|it| it.lock()) else {
+            let Some(mut logged) = sessions.get(&receipt.session).map(|logged| logged.lock())
+            else {
                 continue;
             };
             if receipt.is_last() {
@@ -87,10 +89,10 @@ impl Outcomes {
         }
         drop(sessions);
         self.term
-            .send_if_modified(|it| std::mem::replace(it, term) != term || has_last);
+            .send_if_modified(|applied| std::mem::replace(applied, term) != term || has_last);
     }
 
-    /// Takes note of a snapshot that ends in that term.
+    /// Records that a snapshot has skipped entries, up to one of that Raft term.
     pub(super) fn skip_to(&self, term: u64) {
         for logged in self.sessions.lock().values() {
             logged.lock().has_gap = true;
@@ -108,14 +110,17 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// That many frames have come through the pipe.
+    /// Records that `received` frames have come through the pipe.
     pub(super) fn note_received(&self, received: u64) {
         let mut logged = self.logged.lock();
         logged.received = received;
-        logged.receipts.retain(|it| it.0.end > received);
+        logged
+            .receipts
+            .retain(|(numbers, _)| numbers.end > received);
     }
 
-    /// Comes before a request, if all earlier ones are answered. No earlier snapshot can have skipped its receipt.
+    /// Call it before a request, if all earlier ones are answered. No earlier snapshot can have
+    /// skipped its receipt.
     pub(super) fn begin_anew(&self) {
         self.logged.lock().has_gap = false;
     }
@@ -126,7 +131,8 @@ impl Session {
         let _ = term.wait_for(is_settled).await;
     }
 
-    /// Of a session that is settled: the receipts of the frames that are missing, in order. `None` if some may be lost.
+    /// The receipts of the missing frames of a settled session, in order. `None` if some may be
+    /// lost.
     pub(super) fn receipts(&self) -> Option<Vec<(Range<u64>, BytesMut)>> {
         let mut logged = self.logged.lock();
         (!logged.has_gap).then(|| std::mem::take(&mut logged.receipts))
@@ -148,7 +154,7 @@ mod tests {
     #[test]
     fn a_snapshot_leaves_unknown_only_the_outcomes_that_were_open() {
         let outcomes = Arc::new(Outcomes::new());
-        let (open, idle) = (outcomes.expect(1), outcomes.expect(1));
+        let (open, idle) = (outcomes.begin_session(1), outcomes.begin_session(1));
         outcomes.skip_to(1);
         assert!(open.settled().now_or_never().is_none());
         idle.begin_anew();

@@ -16,27 +16,27 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::call::Call;
 use super::contacts::Report;
-use super::doubt::log_end;
 use super::node::Group;
 use super::pipes::{Event, Pipes, WINDOW};
+use super::rejoin::log_end;
 use super::types::position;
 use super::wire::{Stream, decode, encode, receive_bytes, send};
 use crate::server::keyspace::{Query, Space};
 use crate::server::stats::Task;
 
-/// After a refused connection, which is cheap, and after any other failure.
+/// The pauses after a refused connection, which is cheap, and after any other failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Each has the time of the ping, by its sender's clock.
+/// A control message. Each has the time of the ping, by its sender's clock.
 #[derive(Serialize, Deserialize)]
-enum Note {
+enum Control {
     Ping(Duration),
     Pong(Duration, Report),
 }
 
-/// Follows the members. Never returns.
-pub(super) async fn keep_in_touch(group: Arc<Group>) {
+/// Keeps a connection to each present member. Never returns.
+pub(super) async fn connect_to_members(group: Arc<Group>) {
     let (mut tasks, mut members) = (
         JoinSet::new(),
         HashMap::<u64, (AbortHandle, Instant)>::new(),
@@ -46,7 +46,7 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
     loop {
         let present = group.members();
         group.links.set_members(&present);
-        for (&node, _) in present.nodes().filter(|it| *it.0 != group.node) {
+        for (&node, _) in present.nodes().filter(|(node, _)| **node != group.node) {
             group.links.prepare(node);
             let start = || {
                 (
@@ -56,8 +56,10 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
             };
             members.entry(node).or_insert_with(start).1 = Instant::now();
         }
-        // A leader that was removed still has replies.
-        for (_, (task, _)) in members.extract_if(|_, it| it.1.elapsed() > group.timing.failover()) {
+        // A leader that was removed may still have replies to send.
+        for (_, (task, _)) in
+            members.extract_if(|_, (_, seen)| seen.elapsed() > group.timing.failover())
+        {
             task.abort();
         }
         while tasks.try_join_next().is_some() {}
@@ -132,12 +134,14 @@ pub(super) async fn carry(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     has_dialed: bool,
 ) -> io::Error {
-    let (start, tell) = (Instant::now(), |note| pipes.note(&encode(&note)));
+    let (start, send_control) = (Instant::now(), |control| {
+        pipes.send_control(&encode(&control));
+    });
     let on_event = |event| match event {
         Event::Opened(pipe, purpose) => _ = group.opened.send((pipe, purpose)),
-        Event::Note(bytes) => match decode(&bytes) {
-            Ok(Note::Ping(sent)) => tell(Note::Pong(sent, report(group, node))),
-            Ok(Note::Pong(sent, report)) if has_dialed => {
+        Event::Control(bytes) => match decode(&bytes) {
+            Ok(Control::Ping(sent)) => send_control(Control::Pong(sent, report(group, node))),
+            Ok(Control::Pong(sent, report)) if has_dialed => {
                 measure(
                     group,
                     node,
@@ -145,14 +149,15 @@ pub(super) async fn carry(
                     Some(report),
                 );
             }
-            // A later version may have more notes.
-            Ok(Note::Pong(..)) | Err(_) => {}
+            // A later version may have more control messages.
+            Ok(Control::Pong(..)) | Err(_) => {}
         },
     };
     let ping = async {
         loop {
-            tell(Note::Ping(start.elapsed()));
-            // The other side only shows that it is there, while pings wait behind large requests.
+            send_control(Control::Ping(start.elapsed()));
+            // The accepting side pings only as a heartbeat, since its pongs may be delayed by large
+            // requests.
             sleep(group.timing.ping() * if has_dialed { 1 } else { 3 }).await;
         }
     };
@@ -162,7 +167,7 @@ pub(super) async fn carry(
     }
 }
 
-/// For a node without pipes. It answers this call in any state.
+/// Pings a node without pipes, by a call that it answers in any state.
 async fn ping_by_calls(group: &Group, node: u64, mut stream: Stream) -> io::Error {
     let call = Call::Subscribers(Query::Named(Space::Channels, vec![]));
     loop {
@@ -203,8 +208,8 @@ fn report(group: &Group, to: u64) -> Report {
             .log
             .state()
             .vote
-            .filter(|_| group.misses_leader() && group.memory.obstacle().is_none())
-            .map(|it| it.term),
+            .filter(|_| group.misses_leader() && group.history.obstacle().is_none())
+            .map(|vote| vote.term),
         offline: group.links.offline().collect(),
         removal: committed
             .get_node(&to)

@@ -3,11 +3,12 @@
 //! A packet is its kind (1 byte), a pipe's number (8), a length (4), and that many bytes. A side may send a [`WINDOW`] of bytes
 //! that the other has not read yet. So a slow reader holds up its own pipe only, and takes bounded memory.
 //!
-//! The connection is read on Raft's thread, which also writes the notes: a script must not silence it. The bytes of pipes are
-//! written by a task beside their clients, after those have had their turns. So many of them share a system call.
+//! The connection is read on Raft's thread, which also writes the control messages: a script must
+//! not delay them. The bytes of pipes are written by a task on the clients' runtime, after the
+//! ready clients have run. So many of them share a system call.
 //!
 //! One mutex guards all state, and wakers are woken after it. A pipe is *open* until either side closes it or the connection
-//! ends. Then its reader gets what has arrived, and the end. `is_open` is cleared before the other side can learn of that.
+//! ends. Then its reader gets the bytes that have arrived, and then the end of the stream. `is_open` is cleared before the other side can learn of that.
 
 use std::collections::HashMap;
 use std::io;
@@ -37,21 +38,21 @@ const DATA: u8 = 2;
 /// The number of bytes (4) that were read, and so may be sent again.
 const CREDIT: u8 = 3;
 const CLOSE: u8 = 4;
-/// A message that belongs to no pipe.
-const NOTE: u8 = 5;
+/// A control message, which belongs to no pipe.
+const CONTROL: u8 = 5;
 
-/// What the other side has sent, apart from the bytes of pipes.
+/// A packet of the other side that is not data of a pipe.
 pub(super) enum Event {
     Opened(Pipe, BytesMut),
-    Note(BytesMut),
+    Control(BytesMut),
 }
 
 /// One side of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Pipes {
     state: Mutex<State>,
-    /// For the two tasks that write.
-    has_note: Notify,
+    /// Each wakes one of the two tasks that write.
+    has_control: Notify,
     has_data: Notify,
 }
 
@@ -59,7 +60,7 @@ pub(super) struct Pipes {
 struct State {
     ends: HashMap<u64, End>,
     output: Vec<u8>,
-    /// The pipes that wait for room in `output`.
+    /// The pipes that wait until `output` has capacity.
     blocked: Vec<u64>,
     is_closed: bool,
     /// `has_data` was notified since `output` was last taken.
@@ -92,7 +93,7 @@ impl End {
         if !self
             .waker
             .as_ref()
-            .is_some_and(|it| it.will_wake(context.waker()))
+            .is_some_and(|waker| waker.will_wake(context.waker()))
         {
             self.waker = Some(context.waker().clone());
         }
@@ -104,8 +105,8 @@ impl Pipes {
     fn send(&self, state: &mut State, kind: u8, pipe: u64, body: &[u8]) {
         if state.is_closed {
             return;
-        } else if kind == NOTE {
-            self.has_note.notify_one();
+        } else if kind == CONTROL {
+            self.has_control.notify_one();
         } else if !std::mem::replace(&mut state.is_data_due, true) {
             self.has_data.notify_one();
         }
@@ -115,8 +116,8 @@ impl Pipes {
         state.output.extend_from_slice(body);
     }
 
-    pub(super) fn note(&self, note: &[u8]) {
-        self.send(&mut self.state.lock(), NOTE, 0, note);
+    pub(super) fn send_control(&self, message: &[u8]) {
+        self.send(&mut self.state.lock(), CONTROL, 0, message);
     }
 
     /// No other pipe may have had that number. If the connection has ended, the pipe is closed.
@@ -159,7 +160,7 @@ impl Pipes {
         let wakers: Vec<_> = wakers.collect();
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
-        self.has_note.notify_one();
+        self.has_control.notify_one();
     }
 
     /// Carries the pipes until the connection ends, or the other side is silent for that long. Then it closes them, also if
@@ -201,7 +202,7 @@ impl Pipes {
             Err(io::ErrorKind::TimedOut.into())
         };
         let ended: io::Result<((), (), ())> =
-            tokio::try_join!(read, self.write(&self.has_note, &writer), watch);
+            tokio::try_join!(read, self.write(&self.has_control, &writer), watch);
         ended.expect_err("each part only ends with an error")
     }
 
@@ -237,7 +238,7 @@ impl Pipes {
 
     /// Takes the complete packets off the input.
     fn receive(self: &Arc<Self>, input: &mut BytesMut) -> io::Result<Vec<Event>> {
-        // Before the lock: the drop of a pipe takes it.
+        // Declared before the guard, so dropped after it: the drop of a pipe takes the lock.
         let (mut events, mut wakers) = (vec![], vec![]);
         let mut state = self.state.lock();
         let is_valid = loop {
@@ -250,7 +251,7 @@ impl Pipes {
                 break length <= WINDOW;
             };
             match (kind, state.ends.get_mut(&number)) {
-                (NOTE, _) => events.push(Event::Note(body.into())),
+                (CONTROL, _) => events.push(Event::Control(body.into())),
                 (OPEN, None) => {
                     events.push(Event::Opened(self.add(&mut state, number), body.into()));
                 }

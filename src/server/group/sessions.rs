@@ -21,7 +21,7 @@ pub(super) const NOT_SERVING: &str =
 /// Why a pipe is opened.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Opening {
-    /// The term whose leader it is for.
+    /// The Raft term of the leader that it is for.
     pub(super) term: u64,
     pub(super) task: Task,
 }
@@ -58,7 +58,10 @@ impl Opened {
             (Task::Serve(_), None) => _ = pipe.write_all(&[0; FRAME_HEAD]).await,
             (Task::Settle(session), Some(writer)) => {
                 let access = group.shards.access();
-                for mut keyspace in access.inspect().filter(|it| it.writer == writer) {
+                for mut keyspace in access
+                    .inspect()
+                    .filter(|keyspace| keyspace.writer == writer)
+                {
                     keyspace.log_receipt(&Receipt::last(session));
                 }
             }
@@ -68,17 +71,18 @@ impl Opened {
     }
 }
 
-/// The writer of the keyspace of that term, or of any. It waits while this node begins to serve, or hands over.
+/// The writer ID of the keyspace of that Raft term, or of any. It waits while this node begins to
+/// serve, or hands over.
 pub(super) async fn wait_until_serving(group: &Group, term: Option<u64>) -> Option<u64> {
     let (mut leader, mut serving) = (group.leader.subscribe(), group.serving.subscribe());
     let decided = async {
         tokio::select! {
             _ = serving.wait_for(Option::is_some) => {}
-            _ = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node && Some(it.term) >= term)) => {}
+            _ = leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.node != group.node && Some(leader.term) >= term)) => {}
         }
     };
     within(Instant::now(), || group.timing.hand_over(), decided).await;
     let serving = (*group.serving.borrow())?;
-    term.is_none_or(|it| it == serving.term)
+    term.is_none_or(|term| term == serving.term)
         .then_some(serving.writer)
 }

@@ -13,7 +13,8 @@ use super::node::Group;
 use super::wire::decode;
 use crate::server::keyspace::{Counts, Query};
 
-/// After a node has failed to answer, `PUBLISH` does not wait for its count for this time. It still gets the messages.
+/// How long `PUBLISH` skips the count of a node that has failed to answer. That node still gets the
+/// messages.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// A node that does not answer counts as one without subscribers.
@@ -26,10 +27,10 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
             .silent
             .lock()
             .get(node)
-            .is_some_and(|it| it.elapsed() < SILENCE)
+            .is_some_and(|since| since.elapsed() < SILENCE)
     };
     let nodes = members.nodes().map(|(node, _)| *node);
-    let others = nodes.filter(|it| *it != group.node && !(may_skip && is_silent(it)));
+    let others = nodes.filter(|node| *node != group.node && !(may_skip && is_silent(node)));
     let answers = others.map(async |node| {
         let ask = async {
             loop {
@@ -40,7 +41,7 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
                 // A lock may rest on the count, so a connection that was only reset must not hide a subscriber.
                 let is_away = group.contacts.offline_for(node) > group.timing.contact();
                 if answer.is_ok() || may_skip || is_away {
-                    return answer.ok().and_then(|it| decode::<Counts>(&it).ok());
+                    return answer.ok().and_then(|bytes| decode::<Counts>(&bytes).ok());
                 }
             }
         };

@@ -4,7 +4,7 @@
 //! answer is a [`Description`] or the reason for a refusal.
 //!
 //! A message may end with an *appendix*, which earlier versions neither send nor read. That of a `Hello` and of its answer is
-//! an [`Introduction`]. That of a heartbeat and of its answer is what the node [remembers](Memory::gossip).
+//! an [`Introduction`]. That of a heartbeat and of its answer is the node's [gossip](History::gossip).
 
 use std::io;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, client};
 
-use super::memory::{Greeting, Memory};
+use super::history::{Greeting, History};
 use super::resolver::Resolver;
 use super::timing::{Timing, within};
 use crate::server::config::Config;
@@ -60,7 +60,7 @@ impl Settings {
             (self.databases != other.databases, "databases"),
             (self.max_argument != other.max_argument, "max-argument"),
         ];
-        let difference = differences.iter().find(|it| it.0);
+        let difference = differences.iter().find(|(differs, _)| *differs);
         difference.map_or(Ok(()), |(_, what)| {
             Err(format!(
                 "two nodes differ in {what}: give all the same options"
@@ -71,7 +71,7 @@ impl Settings {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Purpose {
-    /// Only for the answer.
+    /// The caller only wants the [`Description`].
     Describe,
     /// [Calls](super::call::Call) for that node, or the pipes that the introduction asks for.
     Raft(u64),
@@ -156,17 +156,17 @@ pub(super) struct Dialer {
     pub(super) tls: TlsConnector,
     pub(super) settings: Settings,
     pub(super) is_password_optional: bool,
-    pub(super) memory: Arc<Memory>,
+    pub(super) history: Arc<History>,
     pub(super) timing: Arc<Timing>,
     pub(super) resolver: Resolver,
-    /// Tells this process from one with a copy of its directory.
+    /// A random ID, which distinguishes this process from one with a copy of its directory.
     pub(super) process: u64,
 }
 
 impl Dialer {
     pub(super) fn introduction(&self, pipes_of: Option<u64>) -> Introduction {
         Introduction {
-            greeting: self.memory.greeting(),
+            greeting: self.history.greeting(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_password_optional: self.is_password_optional,
             pipes_of,
@@ -187,7 +187,7 @@ impl Dialer {
         Ok((stream, peer))
     }
 
-    /// Also returns the node's version. If it tells none, it has no pipes, and the connection takes calls.
+    /// Also returns the node's version. If it sends none, it has no pipes, and the connection takes calls.
     pub(super) async fn connect_pipes(
         &self,
         address: &str,
@@ -209,7 +209,7 @@ impl Dialer {
             let mut stream = self.open(address).await?;
             let hello = Hello {
                 purpose,
-                founder: self.memory.founder(),
+                founder: self.history.founder(),
                 settings: self.settings.clone(),
             };
             if let Purpose::Forward(_) = purpose {
@@ -220,8 +220,10 @@ impl Dialer {
             let (answer, introduction): (Result<Description, String>, Option<Introduction>) =
                 receive(&mut stream).await.map_err(explain)?;
             let peer = answer.map_err(io::Error::other)?;
-            let (greeting, version) = introduction.map(|it| (it.greeting, it.version)).unzip();
-            self.memory.meet(peer.founder, greeting).await?;
+            let (greeting, version) = introduction
+                .map(|peer| (peer.greeting, peer.version))
+                .unzip();
+            self.history.on_greeting(peer.founder, greeting).await?;
             Ok::<_, io::Error>((stream, peer, version))
         };
         let connected = within(Instant::now(), || self.timing.connect(), Box::pin(connect)).await;
@@ -249,7 +251,7 @@ fn ticket_name(address: &str) -> ServerName<'static> {
     IpAddr::from(crc32fast::hash(address.as_bytes()).to_le_bytes()).into()
 }
 
-/// Says what an error of TLS means between nodes.
+/// Rewords a TLS error for a connection between nodes.
 pub(super) fn explain(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::InvalidData => io::Error::other(format!(

@@ -1,12 +1,12 @@
 //! The subscribers of this node, and the messages that they have yet to be sent.
 //!
 //! A message goes into the [`Inbox`] of each subscriber, with the tickets of the command that has published it. So no
-//! subscriber hears of a release that a crash could still undo. A group logs its messages instead, and each node delivers
+//! subscriber is notified of a release that a crash could still undo. A group logs its messages instead, and each node delivers
 //! them when it applies their batch: a subscription does not depend on the leader.
 //!
 //! The mutex of the channels is taken after that of the shards, and before that of an inbox. A connection registers its
-//! waker before it reads `has_news` with `Acquire`. A sender stores `has_news` with `Release` before it wakes. So either
-//! the connection sees the news, or it is woken.
+//! waker before it reads `has_messages` with `Acquire`. A sender stores `has_messages` with `Release` before it wakes. So either
+//! the connection sees the message, or it is woken.
 //!
 //! A sender adds what it has allocated to `Stats::client_memory`, where a message counts once for all its subscribers. The
 //! connection takes that out again, and charges its own account with each message that it leaves in the inbox.
@@ -29,7 +29,7 @@ use crate::server::table::Message;
 /// A subscriber that is further behind is disconnected.
 const MAX_INBOX: usize = 32 << 20;
 
-/// The three kinds of subscriptions have names of their own.
+/// The three kinds of subscriptions have separate namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Space {
     Channels,
@@ -37,14 +37,14 @@ pub(crate) enum Space {
     ShardChannels,
 }
 
-/// A question about the subscribers of a node.
+/// A query about the subscribers of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
     /// The subscribers of each of these names.
     Named(Space, Vec<Vec<u8>>),
-    /// Those of each name that matches a pattern.
+    /// The subscribers of each name that matches a pattern.
     Matching(Space, Vec<u8>),
-    /// Those that get a message of this channel, also by their patterns.
+    /// The subscribers that get a message of this channel, also by their patterns.
     Receivers(Space, Vec<u8>),
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    /// The memory that it keeps alive, beside its place in a queue.
+    /// The memory that it keeps alive, beside its slot in a queue.
     fn size(&self) -> usize {
         self.message.size() + self.subscription().1.len()
     }
@@ -85,12 +85,12 @@ impl Space {
     }
 }
 
-/// What other tasks tell a connection.
+/// The messages and the close signal that other tasks send to a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     queue: Mutex<Queue>,
     budget: Option<Arc<budget::Budget>>,
-    has_news: AtomicBool,
+    has_messages: AtomicBool,
     is_closed: AtomicBool,
     /// The limit at which it was closed, and why. The connection reports it when it ends.
     pub(crate) refusal: OnceLock<(Limit, String)>,
@@ -102,7 +102,7 @@ struct Queue {
     deliveries: VecDeque<Delivery>,
     /// The sum of their sizes.
     size: usize,
-    /// The bytes that senders have added to the statistics since the connection has last looked.
+    /// The bytes that senders have added to the statistics since the connection has last charged its account.
     unseen: usize,
 }
 
@@ -129,8 +129,8 @@ impl Inbox {
         let (size, capacity) = (delivery.size(), queue.deliveries.capacity());
         queue.size += size;
         queue.deliveries.push_back(delivery);
-        let places = (queue.deliveries.capacity() - capacity) * size_of::<Delivery>();
-        let unseen = queue.unseen + places + if is_first { size } else { 0 };
+        let slots = (queue.deliveries.capacity() - capacity) * size_of::<Delivery>();
+        let unseen = queue.unseen + slots + if is_first { size } else { 0 };
         self.set_unseen(queue, unseen);
         if queue.memory() > MAX_INBOX {
             let why = "closed a subscriber that does not read its messages";
@@ -142,7 +142,7 @@ impl Inbox {
             // One script can fill all inboxes before any of their connections runs.
             budget.drop_client(self, queue.memory());
         } else {
-            self.has_news.store(true, Ordering::Release);
+            self.has_messages.store(true, Ordering::Release);
             self.waker.wake();
             return true;
         }
@@ -157,7 +157,7 @@ impl Inbox {
     }
 
     fn empty(&self, queue: &mut Queue) -> VecDeque<Delivery> {
-        self.has_news.store(false, Ordering::Relaxed);
+        self.has_messages.store(false, Ordering::Relaxed);
         self.set_unseen(queue, 0);
         std::mem::take(queue).deliveries
     }
@@ -167,7 +167,7 @@ impl Inbox {
         self.close();
     }
 
-    /// Has the connection closed at once.
+    /// Closes the connection at once.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         self.waker.wake();
@@ -183,7 +183,7 @@ impl Inbox {
 
     /// All messages.
     pub(crate) fn take(&self) -> Vec<Delivery> {
-        if !self.has_news.load(Ordering::Acquire) {
+        if !self.has_messages.load(Ordering::Acquire) {
             return vec![];
         }
         self.empty(&mut self.queue.lock()).into()
@@ -191,7 +191,7 @@ impl Inbox {
 
     /// The oldest message.
     pub(crate) fn pop(&self) -> Option<Delivery> {
-        if !self.has_news.load(Ordering::Acquire) {
+        if !self.has_messages.load(Ordering::Acquire) {
             return None;
         }
         let queue = &mut *self.queue.lock();
@@ -211,7 +211,7 @@ impl Inbox {
 
     /// The memory of its messages. The connection has to charge its account with it.
     pub(crate) fn take_charge(&self) -> usize {
-        if !self.has_news.load(Ordering::Acquire) {
+        if !self.has_messages.load(Ordering::Acquire) {
             return 0;
         }
         let queue = &mut *self.queue.lock();
@@ -264,7 +264,7 @@ impl Channels {
         let (spaces, message) = (self.0.lock(), Arc::new(message));
         let mut is_stored = false;
         let receivers = receivers(&spaces, Space::of(&message), &message.channel);
-        for (pattern, inbox) in receivers.filter(|it| !it.1.is_closed()) {
+        for (pattern, inbox) in receivers.filter(|(_, inbox)| !inbox.is_closed()) {
             let delivery = Delivery {
                 message: Arc::clone(&message),
                 pattern: pattern.cloned(),
@@ -281,13 +281,13 @@ impl Channels {
             .iter()
             .flat_map(Names::values)
             .flat_map(BTreeMap::values)
-            .for_each(|it| it.close());
+            .for_each(|inbox| inbox.close());
     }
 
     /// Delivers the messages of a committed batch.
     pub(crate) fn deliver_batch(&self, batch: &[u8]) {
         if self.sizes() != [0; 3] {
-            Message::all_of(batch).for_each(|it| self.deliver(it, &Tickets::new()));
+            Message::all_of(batch).for_each(|message| self.deliver(message, &Tickets::new()));
         }
     }
 
@@ -321,14 +321,17 @@ impl Channels {
     }
 }
 
-/// Each with the pattern by which it gets the channel, if any. The subscribers of a pattern that takes too long to match are
-/// disconnected, since they may miss the message.
+/// The inboxes that get a message of the channel, each with the pattern that has matched, if any.
+/// The subscribers of a pattern that takes too long to match are disconnected, since they may miss
+/// the message.
 fn receivers<'s>(
     spaces: &'s [Names; 3],
     space: Space,
     channel: &'s [u8],
 ) -> impl Iterator<Item = (Option<&'s Arc<[u8]>>, &'s Arc<Inbox>)> {
-    let named = spaces[space as usize].get(channel).map(|it| (None, it));
+    let named = spaces[space as usize]
+        .get(channel)
+        .map(|subscribers| (None, subscribers));
     let patterns = (space == Space::Channels).then(|| &spaces[Space::Patterns as usize]);
     let mut budget = Budget::new();
     let matching = patterns
@@ -336,7 +339,7 @@ fn receivers<'s>(
         .flatten()
         .filter(move |(pattern, subscribers)| {
             budget.matches(pattern, channel).unwrap_or_else(|| {
-                for inbox in subscribers.values().filter(|it| !it.is_closed()) {
+                for inbox in subscribers.values().filter(|inbox| !inbox.is_closed()) {
                     inbox.refuse(
                         Limit::Pattern,
                         "closed a subscriber whose pattern takes too long to match",
@@ -347,6 +350,6 @@ fn receivers<'s>(
         });
     let all = named
         .into_iter()
-        .chain(matching.map(|(pattern, it)| (Some(pattern), it)));
-    all.flat_map(|(pattern, subscribers)| subscribers.values().map(move |it| (pattern, it)))
+        .chain(matching.map(|(pattern, subscribers)| (Some(pattern), subscribers)));
+    all.flat_map(|(pattern, subscribers)| subscribers.values().map(move |inbox| (pattern, inbox)))
 }

@@ -1,4 +1,4 @@
-//! What commands do with hashes, sets, sorted sets and lists.
+//! The operations on hashes, sets, sorted sets and lists.
 //!
 //! An element gets a token when it appears, and keeps it while its value or score changes. So a holder of a reentrant lock
 //! or of a semaphore has one token from its grant to its release, however long the key lives.
@@ -18,7 +18,7 @@ const RECORD_HEAD: usize = 24;
 fn size_of_records(name: &[u8], elements: &[Element<'_>]) -> usize {
     let sizes = elements
         .iter()
-        .map(|it| RECORD_HEAD + name.len() + it.size());
+        .map(|element| RECORD_HEAD + name.len() + element.size());
     sizes.fold(0, usize::saturating_add)
 }
 
@@ -32,32 +32,39 @@ impl End {
 }
 
 impl Keyspace {
-    /// The last element takes the name and its TTL with it.
+    /// Removing the last element also deletes the name and its TTL.
     fn remove_element(&mut self, db: Db, name: &[u8], token: u64) {
-        if self.table.get(db, name).is_some_and(|it| it.count() == 1) {
+        if self
+            .table
+            .get(db, name)
+            .is_some_and(|entry| entry.count() == 1)
+        {
             self.delete(db, name);
         } else {
             self.remove(db, name, token);
         }
     }
 
-    /// A new score or count needs no room, since that is how holders renew and release.
+    /// A new score or count is accepted even at the limits of memory and disk, since that is how
+    /// holders renew and release.
     fn store(&mut self, db: Db, name: &[u8], elements: &[Element<'_>]) -> Result<usize, LockError> {
         self.admit_changes(size_of_records(name, elements))?;
         let entry = self.entry(db, name);
-        let growth =
-            |element: &Element<'_>| match entry.and_then(|it| it.with_member(element.member())) {
-                Some(old)
-                    if element.size()
-                        <= old.value().len().max(4 + old.member().len() + COUNTER_SIZE) =>
-                {
-                    0
-                }
-                Some(old) => element.size() - old.value().len(),
-                None => RECORD_HEAD + name.len() + element.size(),
-            };
-        let growths = elements.iter().map(growth).filter(|it| *it > 0);
-        let (growth, count) = growths.fold((0, 0), |(sum, count), it| (sum + it, count + 1));
+        let growth = |element: &Element<'_>| match entry
+            .and_then(|entry| entry.with_member(element.member()))
+        {
+            Some(old)
+                if element.size()
+                    <= old.value().len().max(4 + old.member().len() + COUNTER_SIZE) =>
+            {
+                0
+            }
+            Some(old) => element.size() - old.value().len(),
+            None => RECORD_HEAD + name.len() + element.size(),
+        };
+        let growths = elements.iter().map(growth).filter(|growth| *growth > 0);
+        let (growth, count) =
+            growths.fold((0, 0), |(sum, count), growth| (sum + growth, count + 1));
         let is_new = entry.is_none();
         if growth > 0 {
             if is_new && self.is_blocked(db, name) {
@@ -70,8 +77,8 @@ impl Keyspace {
             let old = self
                 .table
                 .get(db, name)
-                .and_then(|it| it.with_member(element.member()));
-            let record = match old.map(|it| (it, element.record(name, it.token()))) {
+                .and_then(|entry| entry.with_member(element.member()));
+            let record = match old.map(|old| (old, element.record(name, old.token()))) {
                 Some((old, new)) if *old == new => {
                     self.touch(db, name);
                     continue;
@@ -88,7 +95,7 @@ impl Keyspace {
     }
 
     fn push(&mut self, db: Db, name: &[u8], end: End, items: &[&[u8]]) -> Result<(), LockError> {
-        let last = self.entry(db, name).and_then(|it| end.of(it));
+        let last = self.entry(db, name).and_then(|list| end.of(list));
         let first = last.map_or(rank_of(0.0), Record::rank);
         let rank = |step| match end {
             End::Left => first.wrapping_sub(step),
@@ -102,20 +109,21 @@ impl Keyspace {
         self.store(db, name, &items).map(drop)
     }
 
-    /// The source is a list, or is free.
+    /// The source must be a list, or not exist.
     pub(super) fn shift(
         &mut self,
         db: Db,
         (source, from): (&[u8], End),
         (destination, to): (&[u8], End),
     ) -> Result<Option<Vec<u8>>, LockError> {
-        let first = self.entry(db, source).and_then(|it| from.of(it));
-        let Some((item, token)) = first.map(|it| (it.member().to_vec(), it.token())) else {
+        let first = self.entry(db, source).and_then(|list| from.of(list));
+        let Some((item, token)) = first.map(|record| (record.member().to_vec(), record.token()))
+        else {
             return Ok(None);
         };
         if self
             .entry(db, destination)
-            .is_some_and(|it| it.kind() != Kind::Item)
+            .is_some_and(|entry| entry.kind() != Kind::Item)
         {
             return Err(LockError::WrongType);
         }
@@ -125,7 +133,7 @@ impl Keyspace {
         Ok(Some(item))
     }
 
-    /// The name is a list, or is free.
+    /// The name must be a list, or not exist.
     pub(super) fn pop(&mut self, db: Db, name: &[u8], end: End) -> Option<Vec<u8>> {
         let record = end.of(self.entry(db, name)?)?;
         let (item, token) = (record.member().to_vec(), record.token());
@@ -155,7 +163,7 @@ impl View<'_> {
     ) -> Result<Option<&Record>, WrongType> {
         Ok(self
             .collection(name, kind)?
-            .and_then(|it| it.with_member(member)))
+            .and_then(|entry| entry.with_member(member)))
     }
 
     /// Adds or changes all these elements, or none. Returns how many are new.
@@ -183,10 +191,10 @@ impl View<'_> {
             self.remove(name, None);
         }
         self.store(name, elements)?;
-        let kept: HashSet<_> = elements.iter().map(|it| it.member()).collect();
+        let kept: HashSet<_> = elements.iter().map(|element| element.member()).collect();
         let all = self.entry(name).into_iter().flat_map(Entry::holders);
         let others: Vec<_> = all
-            .filter(|it| !kept.contains(it.member()))
+            .filter(|record| !kept.contains(record.member()))
             .map(Record::token)
             .collect();
         self.remove_elements(name, &others);
@@ -201,14 +209,14 @@ impl View<'_> {
             self.keyspace.remove_element(self.db, name, token);
             Some(())
         };
-        members.iter().filter_map(|it| remove(it)).count()
+        members.iter().filter_map(|member| remove(member)).count()
     }
 
-    /// Each token is that of another element.
+    /// The tokens must be those of distinct elements.
     pub(crate) fn remove_elements(&mut self, name: &[u8], tokens: &[u64]) {
         if self
             .entry(name)
-            .is_some_and(|it| it.count() == tokens.len())
+            .is_some_and(|entry| entry.count() == tokens.len())
         {
             return self.keyspace.delete(self.db, name);
         }

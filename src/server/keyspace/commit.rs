@@ -1,4 +1,4 @@
-//! The work behind a keyspace: group commit, expiry and compaction.
+//! The background work of a keyspace: group commit, expiry and compaction.
 //!
 //! One batch at a time is in flight. The commands that run meanwhile make the next one.
 
@@ -18,11 +18,11 @@ const MAX_GATHERING: Duration = Duration::from_millis(1);
 
 /// Where the batches of a keyspace commit.
 pub(crate) trait Sink {
-    /// Returns when every later keyspace of this table will have the batch. After an error that is unknown.
+    /// Returns when every later keyspace of this table will have the batch. After an error, the outcome is unknown.
     fn commit(&mut self, batch: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Comes before a commit, with the bytes by which the log grows until it has been rewritten.
-    fn keep_room(&mut self, _needed: usize) {}
+    /// Called before a commit, with the bytes by which the log grows until it has been rewritten.
+    fn reserve_space(&mut self, _needed: usize) {}
 
     /// Succeeds only if no later keyspace of this table had been opened when it was called.
     fn confirm(&mut self) -> impl Future<Output = io::Result<()>> + Send {
@@ -40,16 +40,19 @@ impl Sink for () {
 /// Runs until the keyspace is closed and its last batch has committed. The caller then takes it out of the shards, also
 /// after an error or a cancellation.
 pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) -> io::Result<()> {
-    let signals = shards.with(number, |it| {
+    let signals = shards.with(number, |keyspace| {
         (
-            it.journal.as_ref().map(|it| Arc::clone(&it.work)),
-            Arc::clone(&it.timer),
+            keyspace
+                .journal
+                .as_ref()
+                .map(|journal| Arc::clone(&journal.work)),
+            Arc::clone(&keyspace.timer),
         )
     });
     let Some((work, timer)) = signals else {
         return Ok(());
     };
-    let is_open = || shards.with(number, |it| !it.is_closed) == Some(true);
+    let is_open = || shards.with(number, |keyspace| !keyspace.is_closed) == Some(true);
     let maintain = async {
         while is_open() {
             match shards.with(number, Keyspace::maintain) {
@@ -76,12 +79,14 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
                 continue;
             };
             let start = Instant::now();
-            sink.keep_room(batch.room_to_rewrite);
+            sink.reserve_space(batch.rewrite_space);
             match batch.bytes {
                 Some(bytes) => sink.commit(bytes).await?,
                 None => sink.confirm().await?,
             }
-            shards.with(number, |it| it.committed(batch.number, last_token));
+            shards.with(number, |keyspace| {
+                keyspace.committed(batch.number, last_token);
+            });
             commit_time = start.elapsed();
             shards.stats.commit_time.record(commit_time, 1);
             shards.stats.compactions.add(batch.ends_rewrite.into());
@@ -93,7 +98,11 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
 /// Lets the clients that are ready get into the open batch, for as long as it grows. A sync takes as much CPU time as ten
 /// commands, so fewer batches are faster. It never waits for a client.
 async fn gather(shards: &Shards, number: usize, limit: Duration) {
-    let size = || shards.with(number, |it| it.journal.as_ref().map(Journal::size));
+    let size = || {
+        shards.with(number, |keyspace| {
+            keyspace.journal.as_ref().map(Journal::size)
+        })
+    };
     let start = Instant::now();
     // The first round may only send the replies of the last batch.
     yield_now().await;

@@ -1,6 +1,7 @@
 //! All keyspaces of a server, behind the one mutex that makes commands and transactions atomic.
 //!
-//! A cluster node has a place for each shard. Any other server has one place. Nothing waits for I/O under the mutex.
+//! A cluster node has up to one keyspace for each shard. Any other server has one. Nothing waits
+//! for I/O under the mutex.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::sync::Arc;
@@ -8,20 +9,20 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
+use super::capacity::Capacity;
 use super::channels::Channels;
 use super::error::LockError;
 use super::journal::Policy;
-use super::room::Room;
 use super::state::{Clock, Keyspace};
 use super::ticket::Tickets;
 use crate::server::stats::Stats;
 use crate::server::table::{Message, Table};
 
-type Places = Vec<Option<RefCell<Keyspace>>>;
+type Keyspaces = Vec<Option<RefCell<Keyspace>>>;
 
 #[derive(Debug)]
 pub(crate) struct Shards {
-    places: Mutex<Places>,
+    by_shard: Mutex<Keyspaces>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) channels: Arc<Channels>,
     max_memory: usize,
@@ -30,7 +31,7 @@ pub(crate) struct Shards {
 impl Shards {
     pub(crate) fn new(max_memory: usize) -> Self {
         Self {
-            places: Mutex::default(),
+            by_shard: Mutex::default(),
             stats: Arc::default(),
             channels: Arc::default(),
             max_memory,
@@ -50,14 +51,14 @@ impl Shards {
 
     /// Serves a shard. [`serve`](super::serve) has to run for it.
     pub(crate) fn open(&self, number: usize, keyspace: Keyspace) {
-        let mut places = self.places.lock();
-        let count = places.len().max(number + 1);
-        places.resize_with(count, || None);
-        places[number] = Some(RefCell::new(keyspace));
+        let mut by_shard = self.by_shard.lock();
+        let count = by_shard.len().max(number + 1);
+        by_shard.resize_with(count, || None);
+        by_shard[number] = Some(RefCell::new(keyspace));
     }
 
     pub(crate) fn take(&self, number: usize) -> Option<Keyspace> {
-        Some(self.places.lock().get_mut(number)?.take()?.into_inner())
+        Some(self.by_shard.lock().get_mut(number)?.take()?.into_inner())
     }
 
     /// Runs work other than a command on a keyspace, also if that is closed.
@@ -67,18 +68,18 @@ impl Shards {
         work: impl FnOnce(&mut Keyspace) -> T,
     ) -> Option<T> {
         Some(work(
-            self.places.lock().get_mut(number)?.as_mut()?.get_mut(),
+            self.by_shard.lock().get_mut(number)?.as_mut()?.get_mut(),
         ))
     }
 
-    pub(crate) fn set_room(&self, number: usize, room: Room) {
-        self.with(number, |keyspace| keyspace.set_room(room));
+    pub(crate) fn set_capacity(&self, number: usize, capacity: Capacity) {
+        self.with(number, |keyspace| keyspace.set_capacity(capacity));
     }
 
     /// Begins a command.
     pub(crate) fn access(&self) -> Access<'_> {
         Access {
-            places: self.places.lock(),
+            by_shard: self.by_shard.lock(),
             used: RefCell::default(),
             channels: &self.channels,
             messages: RefCell::default(),
@@ -99,7 +100,7 @@ pub(crate) enum Unserved {
 
 /// Exclusive access to all keyspaces, for one command or transaction.
 pub(crate) struct Access<'s> {
-    places: MutexGuard<'s, Places>,
+    by_shard: MutexGuard<'s, Keyspaces>,
     used: RefCell<SmallVec<[usize; 1]>>,
     channels: &'s Channels,
     /// For the subscribers of this node, when the command has ended.
@@ -109,7 +110,7 @@ pub(crate) struct Access<'s> {
     script: Cell<Option<Script>>,
 }
 
-/// The script that runs.
+/// The running script.
 #[derive(Clone, Copy)]
 struct Script {
     /// The number of messages before it.
@@ -120,9 +121,9 @@ struct Script {
 impl Access<'_> {
     /// The keyspace of a shard, if it is served. It then stays so during this access. The reply will depend on it.
     pub(crate) fn keyspace(&self, number: usize) -> Result<RefMut<'_, Keyspace>, Unserved> {
-        let place = self.places.get(number).and_then(Option::as_ref);
+        let cell = self.by_shard.get(number).and_then(Option::as_ref);
         let (mut keyspace, mut used) = (
-            place.ok_or(Unserved::Absent)?.borrow_mut(),
+            cell.ok_or(Unserved::Absent)?.borrow_mut(),
             self.used.borrow_mut(),
         );
         if !used.contains(&number) {
@@ -149,27 +150,28 @@ impl Access<'_> {
 
     /// Lets the script use the reserves of memory and disk, so that it is not refused half-way.
     pub(crate) fn open_reserve(&self) {
-        self.script.set(self.script.get().map(|it| Script {
+        self.script.set(self.script.get().map(|script| Script {
             has_written: true,
-            ..it
+            ..script
         }));
     }
 
     /// Whether the changes of the script are more than a batch may have.
     pub(crate) fn is_script_too_large(&self) -> bool {
-        self.used().any(|it| it.has_changed_too_much())
+        self.used().any(|keyspace| keyspace.has_changed_too_much())
     }
 
     /// The error for a script that has ended, if it has used the reserve for new locks alone.
     pub(crate) fn script_refusal(&self) -> Option<LockError> {
-        self.used().find_map(|it| it.script_refusal())
+        self.used().find_map(|keyspace| keyspace.script_refusal())
     }
 
     pub(crate) fn end_script(&self, is_kept: bool) {
         if let Some(script) = self.script.take().filter(|_| !is_kept) {
             self.messages.borrow_mut().truncate(script.messages);
         }
-        self.used().for_each(|mut it| it.end_savepoint(is_kept));
+        self.used()
+            .for_each(|mut keyspace| keyspace.end_savepoint(is_kept));
     }
 
     /// Sends a message to the subscribers of this node. They get it when all that this command has seen has committed.
@@ -179,35 +181,35 @@ impl Access<'_> {
 
     fn used(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
         let numbers = self.used.borrow().clone().into_iter();
-        numbers.filter_map(|number| Some(self.places[number].as_ref()?.borrow_mut()))
+        numbers.filter_map(|number| Some(self.by_shard[number].as_ref()?.borrow_mut()))
     }
 
     /// The keyspaces that are served.
     pub(crate) fn keyspaces(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
-        (0..self.places.len()).filter_map(|number| self.keyspace(number).ok())
+        (0..self.by_shard.len()).filter_map(|number| self.keyspace(number).ok())
     }
 
     /// The error of a keyspace that is open, and takes no commands.
     pub(crate) fn refusal(&self) -> Option<&'static str> {
-        self.inspect().find_map(|it| it.refusal())
+        self.inspect().find_map(|keyspace| keyspace.refusal())
     }
 
-    /// Their numbers and writers.
+    /// The shard number and the writer ID of each keyspace that is served.
     pub(crate) fn served(&self) -> impl Iterator<Item = (usize, u64)> {
-        (0..self.places.len())
+        (0..self.by_shard.len())
             .filter_map(|number| Some((number, self.keyspace(number).ok()?.writer)))
     }
 
     /// The keyspaces that are open, for statistics: no reply waits for them.
     pub(crate) fn inspect(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
-        self.places
+        self.by_shard
             .iter()
             .flatten()
             .map(RefCell::borrow_mut)
-            .filter(|it| !it.is_closed)
+            .filter(|keyspace| !keyspace.is_closed)
     }
 
-    /// Ends the command. Returns what its reply has to wait for, and whether the client's next command should wait too.
+    /// Ends the command. Returns the tickets of its reply, and whether the client's next command should wait too.
     pub(crate) fn finish(self) -> (Tickets, bool) {
         let (mut tickets, mut is_congested) = (Tickets::new(), false);
         for mut keyspace in self.used() {
@@ -225,7 +227,8 @@ impl Access<'_> {
 }
 
 impl Drop for Access<'_> {
-    /// After a panic in a script. Its savepoint must not stay, or a later undo would take back other clients' changes.
+    /// Undoes a script that has panicked. Its savepoint must not stay, or a later undo would take
+    /// back other clients' changes.
     fn drop(&mut self) {
         if self.script.get().is_some() {
             self.end_script(false);

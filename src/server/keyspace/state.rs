@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
+use super::capacity::Capacity;
 use super::error::LockError;
 use super::journal::{Closed, Journal, Policy};
-use super::room::Room;
 use super::ticket::Ticket;
 use super::undo::{Savepoint, Undo};
 use super::waiters::{QueueKey, Waiters};
@@ -19,7 +19,7 @@ use crate::server::table::{
     millis_up,
 };
 
-/// While locks with a TTL are out, the time is committed this often, in milliseconds. Else a server that restarts again
+/// While locks with a TTL are held, the time is committed this often, in milliseconds. Else a server that restarts again
 /// and again would never let them end.
 const TICK: u64 = 1000;
 /// Unless a client waits, expired locks are dropped together at this interval. No command sees them meanwhile.
@@ -30,9 +30,9 @@ const SWEEP_STEP: usize = 500;
 const UNLOGGED_TOKENS: u64 = 1 << 24;
 /// The most by which one command raises the tokens, so that a mistake does not use them up.
 const MAX_RAISE: u64 = 1 << 48;
-/// Scripts that release or renew may exceed the memory limit by this part of it, since they often add a key.
+/// Scripts that release or renew may exceed the memory limit by one part in this many, since they often add a key.
 const RESERVE: usize = 16;
-/// The memory of a record beside its bytes, with its place in an index.
+/// The memory of a record beside its bytes, with its entry in an index.
 const RECORD_OVERHEAD: usize = 208;
 
 /// The most that a transaction, the records of one name, or the open batch at the start of a command may take. A batch is
@@ -81,7 +81,7 @@ pub(crate) struct Keyspace {
     pub(super) unblocked: Vec<QueueKey>,
     are_all_unblocked: bool,
     pub(super) watches: Watches,
-    /// While a script runs.
+    /// `Some` while a script runs.
     savepoint: Option<Savepoint>,
     pub(super) stats: Arc<Stats>,
     pub(crate) writer: u64,
@@ -92,19 +92,19 @@ pub(crate) struct Keyspace {
     pub(super) now: Duration,
     millis: u64,
     last_token: u64,
-    /// That of the last committed batch.
+    /// The last token of the last committed batch.
     committed_token: u64,
     /// The end of a cluster node's lease on this shard. Locks that end by then are not logged.
     horizon: Option<u64>,
-    room: Room,
+    capacity: Capacity,
     pub(super) is_closed: bool,
     max_memory: usize,
     /// This table's part of the sum in `stats`.
     memory: usize,
-    /// No record has an earlier deadline. The timer has to be woken if one gets it.
+    /// No record has an earlier deadline. The timer has to be woken if a record gets one.
     alarm: u64,
     pub(super) timer: Arc<Notify>,
-    /// The waiters have yet to be told that the recovery wait is over.
+    /// The waiters have yet to be served at the end of the recovery wait.
     was_recovering: bool,
 }
 
@@ -119,7 +119,7 @@ impl Keyspace {
     ) -> Self {
         let now = Duration::from_millis(table.header.time);
         let mut keyspace = Self {
-            journal: policy.map(|it| Journal::new(it, &mut table)),
+            journal: policy.map(|policy| Journal::new(policy, &mut table)),
             waiters: Waiters::default(),
             unblocked: vec![],
             are_all_unblocked: false,
@@ -134,7 +134,7 @@ impl Keyspace {
             last_token: table.header.last_token,
             committed_token: 0,
             horizon: None,
-            room: Room::Plenty,
+            capacity: Capacity::Plenty,
             is_closed: false,
             max_memory,
             memory: 0,
@@ -147,7 +147,7 @@ impl Keyspace {
         keyspace
     }
 
-    /// Returns the table, and whether it is as the log gives it. Replies that still wait for a commit are lost.
+    /// Returns the table, and whether it equals the one that the log gives. Replies that still wait for a commit are lost.
     pub(crate) fn end(mut self) -> (Table, bool) {
         let is_settled = self.journal.as_ref().is_none_or(Journal::is_settled);
         (
@@ -164,15 +164,17 @@ impl Keyspace {
         self.journal.is_some()
     }
 
-    pub(crate) fn room(&self) -> Room {
-        self.room
+    pub(crate) fn capacity(&self) -> Capacity {
+        self.capacity
     }
 
-    /// An idle keyspace begins the rewrite that is due with this room.
-    pub(super) fn set_room(&mut self, room: Room) {
-        self.room = room;
+    /// Also wakes the committer of an idle keyspace, if a rewrite is due at this capacity.
+    pub(super) fn set_capacity(&mut self, capacity: Capacity) {
+        self.capacity = capacity;
         let journal = self.journal.as_ref();
-        if let Some(journal) = journal.filter(|it| it.needs_rewrite(&self.table, room)) {
+        if let Some(journal) =
+            journal.filter(|journal| journal.needs_rewrite(&self.table, capacity))
+        {
             journal.work.notify_one();
         }
     }
@@ -180,13 +182,13 @@ impl Keyspace {
     pub(crate) fn is_overloaded(&self) -> bool {
         self.journal
             .as_ref()
-            .is_some_and(|it| it.size() > max_batch(self.max_memory))
+            .is_some_and(|journal| journal.size() > max_batch(self.max_memory))
     }
 
     /// The error for all commands, if there is one.
     pub(crate) fn refusal(&self) -> Option<&'static str> {
-        match self.room {
-            Room::None(refusal) => Some(refusal),
+        match self.capacity {
+            Capacity::None(refusal) => Some(refusal),
             _ => self.is_overloaded().then_some(LOG_BEHIND),
         }
     }
@@ -195,10 +197,10 @@ impl Keyspace {
     pub(super) fn is_congested(&self) -> bool {
         self.journal
             .as_ref()
-            .is_some_and(|it| it.is_congested(self.room))
+            .is_some_and(|journal| journal.is_congested(self.capacity))
     }
 
-    /// Refuses all later commands, and sends the waiters away. The effects so far still commit, with the present time.
+    /// Refuses all later commands, and drops the waiters. The effects so far still commit, with the present time.
     pub(crate) fn close(&mut self) {
         if std::mem::replace(&mut self.is_closed, true) {
             return;
@@ -206,10 +208,11 @@ impl Keyspace {
         (self.waiters, self.watches) = Default::default();
         if let Some(horizon) = self.horizon.take() {
             let ending = self.table.ending_by(horizon);
-            let records = ending.flat_map(|(db, entry)| entry.iter().map(move |it| (db, it)));
+            let records =
+                ending.flat_map(|(db, entry)| entry.iter().map(move |record| (db, record)));
             let unlogged: Vec<_> = records
-                .filter(|(_, it)| !it.is_logged())
-                .map(|(db, it)| (db, it.clone()))
+                .filter(|(_, record)| !record.is_logged())
+                .map(|(db, record)| (db, record.clone()))
                 .collect();
             for (db, record) in unlogged {
                 self.put(db, record);
@@ -264,15 +267,16 @@ impl Keyspace {
             .update(&mut self.memory, self.table.memory());
     }
 
-    /// Begins one, if there is none.
+    /// The savepoint of the running script. The first call begins it.
     pub(super) fn savepoint(&mut self) -> &mut Savepoint {
         self.savepoint
             .get_or_insert_with(|| Savepoint::new(self.journal.as_ref(), self.last_token))
     }
 
     pub(super) fn has_changed_too_much(&self) -> bool {
-        self.savepoint.as_ref().is_some_and(|it| {
-            it.added > max_batch(self.max_memory) || it.size > max_changes(self.max_memory)
+        self.savepoint.as_ref().is_some_and(|savepoint| {
+            savepoint.added > max_batch(self.max_memory)
+                || savepoint.size > max_changes(self.max_memory)
         })
     }
 
@@ -332,7 +336,7 @@ impl Keyspace {
         self.stats.expired.add(1);
     }
 
-    /// Whether there is room for new records of that many bytes.
+    /// Fails unless the memory and the disk can take new records of `size` bytes.
     pub(super) fn admit(&mut self, size: usize) -> Result<(), LockError> {
         let others = (self.stats.memory.get() as usize).saturating_sub(self.memory);
         let excess = (others + self.table.memory() + size).saturating_sub(self.max_memory);
@@ -341,27 +345,31 @@ impl Keyspace {
         } else if size > max_batch(self.max_memory) {
             return Err(LockError::TooLarge.report(&self.stats.refusals));
         }
-        let refusal = if self.room.is_low() {
+        let refusal = if self.capacity.is_low() {
             Some(LockError::Disk)
         } else {
             (excess > 0).then_some(LockError::Memory)
         };
         if let Some(refusal) = refusal {
-            let savepoint = self.savepoint.as_mut().filter(|it| it.has_reserve);
+            let savepoint = self
+                .savepoint
+                .as_mut()
+                .filter(|savepoint| savepoint.has_reserve);
             let savepoint = savepoint.ok_or_else(|| refusal.report(&self.stats.refusals))?;
             savepoint.overdraft = Some(refusal);
         }
         self.admit_tokens()
     }
 
-    /// Whether there are tokens for one command.
+    /// Fails unless enough tokens are left for one command.
     pub(super) fn admit_tokens(&self) -> Result<(), LockError> {
         (self.last_token < MAX_TOKEN - UNLOGGED_TOKENS)
             .then_some(())
             .ok_or(LockError::Tokens)
     }
 
-    /// Whether there is room for `count` records that join those of a name. One command may have to log all of them.
+    /// As `admit_many`, for records that are added to those of a name. One command may have to log
+    /// all records of a name.
     pub(super) fn admit_to(
         &mut self,
         db: Db,
@@ -372,19 +380,20 @@ impl Keyspace {
         if self
             .table
             .get(db, name)
-            .is_some_and(|it| it.size() + size > max_batch(self.max_memory))
+            .is_some_and(|entry| entry.size() + size > max_batch(self.max_memory))
         {
             return Err(LockError::TooManyHolders.report(&self.stats.refusals));
         }
         self.admit_many(size, count)
     }
 
-    /// Whether there is room for `count` new records of that many bytes in all. Small ones take much more than their bytes.
+    /// As `admit`, for `count` new records of `size` bytes in all. Small ones take much more memory
+    /// than their bytes.
     pub(super) fn admit_many(&mut self, size: usize, count: usize) -> Result<(), LockError> {
         self.admit(size.saturating_add(count.saturating_sub(1) * RECORD_OVERHEAD))
     }
 
-    /// Whether one command may write that many bytes, also if they only replace others.
+    /// Fails unless one command may write `size` bytes, even if they only replace others.
     pub(super) fn admit_changes(&self, size: usize) -> Result<(), LockError> {
         if size > max_changes(self.max_memory) {
             return Err(LockError::TooLarge.report(&self.stats.refusals));
@@ -435,7 +444,7 @@ impl Keyspace {
             let old = self
                 .table
                 .get(db, record.name())
-                .and_then(|it| it.with_member(record.value()));
+                .and_then(|entry| entry.with_member(record.value()));
             old.is_some_and(Record::is_logged)
         };
         record.set_logged(!is_short || was_logged());
@@ -506,12 +515,12 @@ impl Keyspace {
         }
     }
 
-    /// It rises with each effect that is logged.
+    /// A counter that rises with each effect that is logged.
     pub(crate) fn changes(&self) -> u64 {
-        self.journal.as_ref().map_or(0, |it| it.changes)
+        self.journal.as_ref().map_or(0, |journal| journal.changes)
     }
 
-    /// Tells the watches and the waiters of a name about a change.
+    /// Notifies the watches and the waiters of a name of a change.
     pub(super) fn touch(&mut self, db: Db, name: &[u8]) {
         match &mut self.savepoint {
             Some(savepoint) => savepoint.touched.extend(self.watches.get(db, name)),
@@ -532,12 +541,12 @@ impl Keyspace {
             .matching(|of, name| is_selected(of) && self.table.get(of, name).is_some());
         match &mut self.savepoint {
             Some(savepoint) => savepoint.touched.extend(touched),
-            None => touched.for_each(|it| it.set()),
+            None => touched.for_each(|watch| watch.set()),
         }
         let selected: Vec<_> = self
             .table
             .databases()
-            .map(|it| it.db)
+            .map(|usage| usage.db)
             .filter(|of| is_selected(*of))
             .collect();
         for of in selected {
@@ -567,7 +576,8 @@ impl Keyspace {
         Some(self.table.get(SCRIPTS, sha)?.first().value())
     }
 
-    /// Keeps a script for later servers. Without room it does not: clients load a script again that is missing.
+    /// Stores a script for later servers, unless a limit is reached: clients load a missing script
+    /// again.
     pub(crate) fn store_script(&mut self, sha: &[u8], source: &[u8]) {
         if self.script(sha).is_none()
             && self.table.size(SCRIPTS) + source.len() <= max_batch(self.max_memory)
@@ -585,13 +595,13 @@ impl Keyspace {
     pub(crate) fn sweep(&mut self) -> bool {
         for _ in 0..SWEEP_STEP {
             // A larger batch would use up the reserve of a full disk.
-            if self.room != Room::Plenty && self.is_congested() {
+            if self.capacity != Capacity::Plenty && self.is_congested() {
                 break;
             }
             let Some((db, record)) = self
                 .table
                 .earliest()
-                .filter(|(_, it)| it.deadline() <= self.millis())
+                .filter(|(_, record)| record.deadline() <= self.millis())
             else {
                 return false;
             };
@@ -603,7 +613,7 @@ impl Keyspace {
 
     /// Does the work that is due. Returns the time until there is more.
     pub(super) fn maintain(&mut self) -> Duration {
-        if !self.begin() || matches!(self.room, Room::None(_)) || self.is_congested() {
+        if !self.begin() || matches!(self.capacity, Capacity::None(_)) || self.is_congested() {
             return SWEEP_INTERVAL;
         }
         let has_more = self.sweep();
@@ -616,7 +626,10 @@ impl Keyspace {
         if self.is_tick_due() {
             self.journal.as_mut().map(Journal::write_soon);
         }
-        let earliest = self.table.earliest().map_or(NEVER, |(_, it)| it.deadline());
+        let earliest = self
+            .table
+            .earliest()
+            .map_or(NEVER, |(_, record)| record.deadline());
         let recovery_end = if self.was_recovering {
             self.table.header.recovery_end
         } else {
@@ -633,12 +646,12 @@ impl Keyspace {
 
     fn is_tick_due(&self) -> bool {
         let age = self.millis().saturating_sub(self.table.header.time);
-        // A cluster's store keeps every write for a while. So there a lock may grow by an eighth of its rest.
+        // A cluster's store keeps every write for a while. So the time is committed less often, and a failover may extend a lock by an eighth of its remaining TTL.
         let interval = match self.horizon {
             Some(horizon) => self
                 .table
                 .deadline_after(horizon)
-                .map(|it| it.saturating_sub(self.millis()) / 8),
+                .map(|deadline| deadline.saturating_sub(self.millis()) / 8),
             None => (self.was_recovering || self.table.earliest().is_some()).then_some(0),
         };
         interval.is_some_and(|interval| age >= interval.max(TICK))
@@ -655,15 +668,15 @@ impl Keyspace {
             ..Header::default()
         };
         let journal = self.journal.as_mut()?;
-        let room = (!self.is_closed).then_some(self.room);
-        let batch = journal.close(&mut self.table, header, room)?;
+        let capacity = (!self.is_closed).then_some(self.capacity);
+        let batch = journal.close(&mut self.table, header, capacity)?;
         Some((batch, self.table.header.last_token))
     }
 
     /// The log has the batches up to that number, and the last of them has that token.
     pub(super) fn committed(&mut self, number: u64, last_token: u64) {
         self.committed_token = last_token;
-        if self.room != Room::Plenty {
+        if self.capacity != Capacity::Plenty {
             // The sweep may be waiting for this.
             self.timer.notify_one();
         }

@@ -1,4 +1,4 @@
-//! What commands do with names: the rules of grants, renewals and releases.
+//! The operations on names: the rules of grants, renewals and releases.
 
 use std::cell::RefMut;
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ impl Keyspace {
             && (self.entry(db | BLOCKED, name).is_some() || !self.recovery_wait().is_zero())
     }
 
-    /// Whether any name is.
+    /// Whether any name is blocked.
     pub(crate) fn has_blocked(&self) -> bool {
         self.table.has_blocked() || self.table.header.recovery_end > self.millis()
     }
@@ -35,7 +35,7 @@ impl Keyspace {
         !self.waiters.is_empty() && self.waiters.first(&(db, name.to_vec(), false)).is_some()
     }
 
-    /// Whether the holders of the name let in another one of that kind.
+    /// Fails unless the holders of the name are compatible with a new one of that kind.
     fn check_free(&mut self, db: Db, name: &[u8], kind: Kind) -> Result<(), LockError> {
         let fits = self
             .entry(db, name)
@@ -56,22 +56,22 @@ impl Keyspace {
     /// Grants to the first waiters, as far as the holders allow.
     pub(super) fn serve_queue(&mut self, key: &QueueKey) {
         let (db, name) = (key.0, &key.1[..]);
-        while let Some((place, want)) = self.waiters.first(key) {
+        while let Some((position, want)) = self.waiters.first(key) {
             let own = match &want {
-                Want::Lock { value, .. } => {
-                    self.entry(db, name).and_then(|it| it.with_member(value))
-                }
+                Want::Lock { value, .. } => self
+                    .entry(db, name)
+                    .and_then(|entry| entry.with_member(value)),
                 Want::Item(..) => None,
             };
-            let own = own.filter(|it| it.kind().is_lock()).cloned();
+            let own = own.filter(|record| record.kind().is_lock()).cloned();
             let is_due = match (&want, &own) {
                 (Want::Item(..), _) => self
                     .entry(db, name)
-                    .is_some_and(|it| it.kind() == Kind::Item),
+                    .is_some_and(|entry| entry.kind() == Kind::Item),
                 (Want::Lock { kind, .. }, Some(own)) => own.kind().covers(*kind),
                 (Want::Lock { kind, .. }, None) => self.check_free(db, name, *kind).is_ok(),
             };
-            let Some(waiter) = is_due.then(|| self.waiters.remove(key, place)).flatten() else {
+            let Some(waiter) = is_due.then(|| self.waiters.remove(key, position)).flatten() else {
                 return;
             };
             let deadline = self.deadline(Some(waiter.ttl));
@@ -92,7 +92,10 @@ impl Keyspace {
                     .map(|()| Grant::Token(self.insert(db, name, &value, kind, deadline))),
             };
             for recipient in waiter.recipients() {
-                if let Some(receipts) = outcome.as_ref().ok().and_then(|it| recipient.receipts(it))
+                if let Some(receipts) = outcome
+                    .as_ref()
+                    .ok()
+                    .and_then(|grant| recipient.receipts(grant))
                 {
                     self.log_receipt(&receipts.receipt());
                 }
@@ -104,15 +107,15 @@ impl Keyspace {
         }
     }
 
-    /// Ends a wait whose channel is closed. The error says whether another client is in the way, or the recovery is. `None` if
+    /// Ends a wait whose channel is closed. The error says whether another client or the recovery has prevented the grant. `None` if
     /// the wait was one of an earlier keyspace.
     pub(crate) fn cancel(&mut self, wait: &mut Wait) -> Option<LockError> {
         if wait.writer != self.writer {
             return None;
         }
         let mut cause = LockError::Held;
-        for (key, place) in std::mem::take(&mut wait.places) {
-            self.waiters.prune(&key, place);
+        for (key, position) in std::mem::take(&mut wait.positions) {
+            self.waiters.prune(&key, position);
             if !key.2 && self.entry(key.0, &key.1).is_none() && self.is_blocked(key.0, &key.1) {
                 cause = LockError::Recovering;
             }
@@ -121,7 +124,7 @@ impl Keyspace {
         Some(cause)
     }
 
-    /// Passes the next entries of a database to `found`, about `count` of them. False if the walk is over.
+    /// Passes the next entries of a database to `found`, about `count` of them. False if the scan is over.
     pub(crate) fn scan<'k>(
         &'k self,
         cursor: &mut Cursor,
@@ -136,7 +139,7 @@ impl Keyspace {
             seen += stripe.len();
             stripe
                 .iter()
-                .filter(|it| it.deadline() > self.millis())
+                .filter(|entry| entry.deadline() > self.millis())
                 .for_each(&mut found);
         }
         cursor.db == db
@@ -149,13 +152,15 @@ impl Keyspace {
     }
 
     /// The holders of an entry that have not expired, each with its remaining time.
-    pub(crate) fn living<'e>(
+    pub(crate) fn unexpired<'e>(
         &self,
         entry: &'e Entry,
     ) -> impl Iterator<Item = (&'e Record, Option<i64>)> {
         let end = entry.deadline();
-        let living = entry.holders().filter(|it| it.deadline() > self.millis());
-        living.map(move |it| (it, self.remaining(it.deadline().min(end))))
+        let unexpired = entry
+            .holders()
+            .filter(|holder| holder.deadline() > self.millis());
+        unexpired.map(move |holder| (holder, self.remaining(holder.deadline().min(end))))
     }
 
     /// The number of clients that wait for a name.
@@ -267,7 +272,7 @@ impl<'s> View<'s> {
         Ok(keyspace.insert(db, name, value, kind, deadline))
     }
 
-    /// Gives each name its value, or none of them. A client that writes the present value again keeps its token. Any
+    /// Sets the values of all these names, or of none. A client that writes the present value again keeps its token. Any
     /// other holder is revoked.
     pub(crate) fn replace(
         &mut self,
@@ -298,12 +303,12 @@ impl<'s> View<'s> {
         Ok(())
     }
 
-    /// The same for one name, which keeps its deadline. A counter that exists needs no room: it may be a semaphore that a
-    /// client releases.
+    /// As [`replace`](Self::replace) for one name, which keeps its deadline. An existing counter is
+    /// changed even at the limits of memory and disk: it may be a semaphore that a client releases.
     pub(crate) fn overwrite(&mut self, name: &[u8], value: &[u8]) -> Result<(), LockError> {
         let Some((deadline, size)) = self
             .entry(name)
-            .map(|it| (it.deadline(), it.first().value().len()))
+            .map(|entry| (entry.deadline(), entry.first().value().len()))
         else {
             return self.replace(&[[name, value]], None);
         };
@@ -322,7 +327,7 @@ impl<'s> View<'s> {
 
     fn is_only_holder(&mut self, name: &[u8], value: &[u8]) -> bool {
         let holders = self.holders(name).ok().flatten();
-        holders.is_some_and(|it| it.count() == 1 && it.first().value() == value)
+        holders.is_some_and(|entry| entry.count() == 1 && entry.first().value() == value)
     }
 
     /// Removes the lock of the client with that value, or all that the name has. False if nothing was there.
@@ -342,7 +347,9 @@ impl<'s> View<'s> {
             self.keyspace.delete(db, name);
             return true;
         };
-        let held = entry.with_member(value).filter(|it| it.kind().is_lock());
+        let held = entry
+            .with_member(value)
+            .filter(|record| record.kind().is_lock());
         held.map(Record::token)
             .is_some_and(|token| self.keyspace.remove(db, name, token))
     }
@@ -355,7 +362,7 @@ impl<'s> View<'s> {
             .holder(name, value)
             .ok()
             .flatten()
-            .map(|it| it.with_deadline(deadline));
+            .map(|holder| holder.with_deadline(deadline));
         renewed
             .map(|record| self.keyspace.put(self.db, record))
             .is_some()
@@ -368,8 +375,10 @@ impl<'s> View<'s> {
             return false;
         };
         if entry.kind().is_lock() {
-            let renewed: SmallVec<[_; 1]> =
-                entry.iter().map(|it| it.with_deadline(deadline)).collect();
+            let renewed: SmallVec<[_; 1]> = entry
+                .iter()
+                .map(|holder| holder.with_deadline(deadline))
+                .collect();
             for record in renewed {
                 self.keyspace.put(self.db, record);
             }
@@ -384,8 +393,8 @@ impl<'s> View<'s> {
         true
     }
 
-    /// Renews the lock of the client with that value, if it has the first of the tokens. All later ones are above the
-    /// second.
+    /// Renews the lock of the client with that value, if it has `token`. All later tokens are above
+    /// `minimum`.
     pub(crate) fn raise(
         &mut self,
         name: &[u8],
@@ -397,7 +406,7 @@ impl<'s> View<'s> {
             .holder(name, value)
             .ok()
             .flatten()
-            .is_none_or(|it| it.token() != token)
+            .is_none_or(|holder| holder.token() != token)
         {
             return Ok(false);
         }
@@ -417,13 +426,13 @@ impl<'s> View<'s> {
             // From now on, expiry has to be prompt.
             keyspace.timer.notify_one();
         }
-        let places = names.iter().map(|name| {
+        let positions = names.iter().map(|name| {
             let key = (self.db, name.to_vec(), matches!(want, Want::Item(..)));
             (key.clone(), keyspace.waiters.push(key, want, ttl, &sender))
         });
         Wait {
             served,
-            places: places.collect(),
+            positions: positions.collect(),
             writer: keyspace.writer,
             sender: Arc::downgrade(&sender),
         }
@@ -434,7 +443,7 @@ impl<'s> View<'s> {
         self.keyspace.watches.watch(self.db, name)
     }
 
-    /// Tells the watches of the name about a write.
+    /// Notifies the watches of the name of a write.
     pub(crate) fn touch(&mut self, name: &[u8]) {
         self.keyspace.touch(self.db, name);
     }

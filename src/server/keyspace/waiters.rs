@@ -17,7 +17,7 @@ use super::ticket::Ticket;
 use crate::server::resp::Replies;
 use crate::server::table::{Db, Kind};
 
-/// What a client waits for.
+/// The lock or item that a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Want {
     Lock {
@@ -35,7 +35,7 @@ pub(crate) enum End {
     Right,
 }
 
-/// What a client has waited for.
+/// The result of a successful wait.
 #[derive(Clone, Debug)]
 pub(crate) enum Grant {
     Token(u64),
@@ -64,9 +64,9 @@ pub(crate) struct Served {
 #[derive(Debug)]
 pub(crate) struct Wait {
     pub(crate) served: oneshot::Receiver<Served>,
-    /// The keyspace, and the places in its queues.
+    /// The writer ID of the keyspace, and the positions in its queues.
     pub(super) writer: u64,
-    pub(super) places: Vec<(QueueKey, u64)>,
+    pub(super) positions: Vec<(QueueKey, u64)>,
     pub(super) sender: Weak<Mutex<Option<Recipient>>>,
 }
 
@@ -91,10 +91,10 @@ pub(super) struct Recipient {
 
 impl Recipient {
     fn is_waiting(&self) -> bool {
-        !self.served.is_closed() && self.remote.as_ref().is_none_or(|it| it.0.is_open())
+        !self.served.is_closed() && self.remote.as_ref().is_none_or(|remote| remote.0.is_open())
     }
 
-    /// Those of a client of another node, with the reply for that grant.
+    /// For a client of another node: its receipts, with the reply for that grant.
     pub(super) fn receipts(&self, grant: &Grant) -> Option<Receipts> {
         let (receipts, db, is_resp3) = self.remote.as_deref()?;
         Some(receipts.with(*db, *is_resp3, |replies| grant.write(replies)))
@@ -118,26 +118,28 @@ impl Waiter {
     /// Drops the clients that are gone or served. False if none is left.
     fn has_clients(&mut self) -> bool {
         self.senders
-            .retain(|it| it.lock().as_ref().is_some_and(Recipient::is_waiting));
+            .retain(|sender| sender.lock().as_ref().is_some_and(Recipient::is_waiting));
         !self.senders.is_empty()
     }
 
     pub(super) fn recipients(self) -> impl Iterator<Item = Recipient> {
-        self.senders.into_iter().filter_map(|it| it.lock().take())
+        self.senders
+            .into_iter()
+            .filter_map(|sender| sender.lock().take())
     }
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     waiters: BTreeMap<u64, Waiter>,
-    /// The places of those that wait for a lock.
-    places: HashMap<Want, u64>,
+    /// The positions of the waiters for a lock, by their requests.
+    positions: HashMap<Want, u64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     queues: HashMap<QueueKey, Queue>,
-    next_place: u64,
+    next_position: u64,
 }
 
 impl Waiters {
@@ -150,14 +152,14 @@ impl Waiters {
     }
 
     pub(super) fn count(&self, key: &QueueKey) -> usize {
-        self.queues.get(key).map_or(0, |it| it.waiters.len())
+        self.queues.get(key).map_or(0, |queue| queue.waiters.len())
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &QueueKey> {
         self.queues.keys()
     }
 
-    /// Returns the waiter's place.
+    /// Returns the waiter's position.
     pub(super) fn push(
         &mut self,
         key: QueueKey,
@@ -166,51 +168,54 @@ impl Waiters {
         sender: &Sender,
     ) -> u64 {
         let queue = self.queues.entry(key).or_default();
-        self.next_place += 1;
-        let place = match want {
-            Want::Item(..) => self.next_place,
-            Want::Lock { .. } => *queue.places.entry(want.clone()).or_insert(self.next_place),
+        self.next_position += 1;
+        let position = match want {
+            Want::Item(..) => self.next_position,
+            Want::Lock { .. } => *queue
+                .positions
+                .entry(want.clone())
+                .or_insert(self.next_position),
         };
         let new = || Waiter {
             want: want.clone(),
             ttl,
             senders: vec![],
         };
-        let waiter = queue.waiters.entry(place).or_insert_with(new);
+        let waiter = queue.waiters.entry(position).or_insert_with(new);
         waiter.ttl = waiter.ttl.max(ttl);
         waiter.senders.push(Arc::clone(sender));
-        place
+        position
     }
 
-    /// The first waiter that still has a client, and its place.
+    /// The first waiter that still has a client, and its position.
     pub(super) fn first(&mut self, key: &QueueKey) -> Option<(u64, Want)> {
         loop {
-            let (&place, waiter) = self.queues.get_mut(key)?.waiters.iter_mut().next()?;
+            let (&position, waiter) = self.queues.get_mut(key)?.waiters.iter_mut().next()?;
             if waiter.has_clients() {
-                return Some((place, waiter.want.clone()));
+                return Some((position, waiter.want.clone()));
             }
-            self.remove(key, place);
+            self.remove(key, position);
         }
     }
 
-    pub(super) fn remove(&mut self, key: &QueueKey, place: u64) -> Option<Waiter> {
+    pub(super) fn remove(&mut self, key: &QueueKey, position: u64) -> Option<Waiter> {
         let queue = self.queues.get_mut(key)?;
-        let waiter = queue.waiters.remove(&place)?;
-        queue.places.remove(&waiter.want);
+        let waiter = queue.waiters.remove(&position)?;
+        queue.positions.remove(&waiter.want);
         if queue.waiters.is_empty() {
             self.queues.remove(key);
         }
         Some(waiter)
     }
 
-    /// Removes the waiter at that place, if all its clients are gone.
-    pub(super) fn prune(&mut self, key: &QueueKey, place: u64) {
+    /// Removes the waiter at that position, if all its clients are gone.
+    pub(super) fn prune(&mut self, key: &QueueKey, position: u64) {
         let waiter = self
             .queues
             .get_mut(key)
-            .and_then(|queue| queue.waiters.get_mut(&place));
+            .and_then(|queue| queue.waiters.get_mut(&position));
         if waiter.is_some_and(|waiter| !waiter.has_clients()) {
-            self.remove(key, place);
+            self.remove(key, position);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::server::table::Db;
 
-/// Is set by the next change of its name, or by the end of its keyspace.
+/// A flag that is set by the next change of its name, or by the end of its keyspace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Watch(Arc<AtomicBool>);
 
@@ -38,7 +38,10 @@ impl Watches {
             self.names
                 .retain(|_, watch| Arc::strong_count(&watch.0) > 1);
             self.names.shrink_to(2 * self.names.len());
-            let sizes = self.names.keys().map(|it| it.1.len() + OVERHEAD);
+            let sizes = self
+                .names
+                .keys()
+                .map(|(_, watched)| watched.len() + OVERHEAD);
             self.allowance = SLACK + sizes.sum::<usize>();
         }
         self.allowance = self.allowance.saturating_sub(name.len() + OVERHEAD);

@@ -1,4 +1,4 @@
-//! Reads the files, and checks that its files are whole and belong together. Changes nothing.
+//! Reads the files, and checks that they are intact and belong together. Changes nothing.
 
 use std::fs;
 use std::io;
@@ -31,7 +31,7 @@ pub(crate) struct Contents {
     pub(crate) damage: Vec<Damage>,
     /// The highest number that a journal has had.
     journal: u64,
-    /// Keeps out a running server of format 1, which does not lock the directory.
+    /// Locks out a running server of format 1, which does not lock the directory.
     reservation: Option<File>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Damage {
     pub(crate) text: String,
 }
 
-/// The knowledge that is lost with a file.
+/// The information that is lost with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lost {
     Tokens,
@@ -106,7 +106,7 @@ impl Contents {
         let manifest = match manifest.as_deref().map(Manifest::read) {
             Some(Some(manifest)) if format == 1 || manifest.journal >= snapshot.journal => manifest,
             // Format 1 has none before its first lock with a TTL.
-            None if format == 1 && snapshot.locks.held.iter().all(|it| it.left.is_none()) => {
+            None if format == 1 && snapshot.locks.held.iter().all(|lock| lock.left.is_none()) => {
                 Manifest::default()
             }
             unread => {
@@ -116,13 +116,16 @@ impl Contents {
         };
 
         contents.journal = contents.journal.max(snapshot.journal).max(manifest.journal);
-        if let Some(number) =
-            (snapshot.journal..=contents.journal).find(|it| journals.binary_search(it).is_err())
+        if let Some(number) = (snapshot.journal..=contents.journal)
+            .find(|number| journals.binary_search(number).is_err())
         {
             contents.add_damage(Lost::Locks, &journal_path(path, number), "is missing");
         }
         let mut of_format_1 = 0;
-        for number in journals.into_iter().filter(|it| *it >= snapshot.journal) {
+        for number in journals
+            .into_iter()
+            .filter(|number| *number >= snapshot.journal)
+        {
             let file = journal_path(path, number);
             let journal = Replay::read(&read(&file)?.unwrap_or_default());
             of_format_1 += usize::from(!journal.has_header);
@@ -164,7 +167,7 @@ impl Contents {
         self.damage.push(Damage { lost, text });
     }
 
-    /// Notes that the file of tokens does not open.
+    /// Records that the file of tokens does not open.
     fn lose_tokens(&mut self, path: &Path) {
         if !self.has_lost(Lost::Tokens) {
             let file = path.join(TOKENS);

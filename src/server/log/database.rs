@@ -11,7 +11,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, ffi};
 
 use super::directory::{Directory, about, create_file, in_use};
-use super::entry::{Content, Entry, Position, State, seal, unseal};
+use super::entry::{Content, Entry, Position, State, index_after, seal, unseal};
 use super::mark::{Mark, boot, uptime};
 use super::runs::{Runs, Synced};
 use crate::server::table::{Header, Table};
@@ -33,13 +33,15 @@ const TABLES: &str = "
 /// Only a group's node has it, and earlier versions ignore it.
 const RUNS_TABLE: &str = "CREATE TABLE IF NOT EXISTS runs (bytes BLOB NOT NULL); DELETE FROM runs";
 const PAGE: u64 = 4096;
-/// The kind of the error if a write has failed, and no sync. The transaction has had no effect.
+/// The kind of the error if a write has failed, as opposed to a sync. The transaction has had no
+/// effect.
 pub(super) const WRITE_FAILED: io::ErrorKind = io::ErrorKind::WriteZero;
 /// The sizes of the header of `SQLite`'s log, and of one frame.
 const WAL_LAYOUT: (i64, i64) = (32, 24 + 4096);
-/// One transaction deletes purged entries of this many bytes, or twice as many as it appends. In a hurry, that many times more.
+/// One transaction deletes purged entries of `DELETE_STEP` bytes, or twice as many as it appends.
+/// On a nearly full disk, it deletes `FULL_DISK_PACE` times as much.
 const DELETE_STEP: usize = 256 << 10;
-const HURRY: usize = 16;
+const FULL_DISK_PACE: usize = 16;
 
 #[derive(Debug)]
 pub(crate) enum Write {
@@ -63,20 +65,20 @@ pub(crate) struct Database {
     connection: Connection,
     folder: PathBuf,
     pub(crate) state: State,
-    /// As they were at the start.
+    /// The runs as they were at the start.
     pub(crate) runs: Runs,
     /// The position of the last entry, even if that is purged.
     pub(crate) last: Option<Position>,
     /// The entries before this index are deleted.
     deleted: u64,
-    /// The disk is nearly full, so the room of purged entries is needed.
-    pub(super) is_in_a_hurry: bool,
+    /// The disk is nearly full, so the space of purged entries is needed.
+    pub(super) is_disk_low: bool,
     mark: Mark,
     mark_file: File,
     boot: [u8; 20],
 }
 
-/// What a start has found in a log.
+/// The result of checking a log at a start.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// `None` if there is damage.
@@ -86,10 +88,12 @@ pub(crate) struct Found {
     pub(crate) damage: Vec<String>,
 }
 
-/// `InvalidData` means damage, which needs a repair. No other failure does: it ends with its cause, outside the files.
+/// `InvalidData` means damage, which needs a repair. Any other failure has its cause outside the files, and ends with it.
 fn convert(folder: &Path) -> impl Fn(rusqlite::Error) -> io::Error {
     move |error| {
-        let codes = error.sqlite_error().map(|it| (it.code, it.extended_code));
+        let codes = error
+            .sqlite_error()
+            .map(|error| (error.code, error.extended_code));
         let kind = match codes {
             Some((ErrorCode::DatabaseBusy, _)) => return in_use(folder),
             Some((ErrorCode::DiskFull, _)) => io::ErrorKind::StorageFull,
@@ -116,7 +120,7 @@ fn connect(folder: &Path, first: &str) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(folder.join(ENTRIES), flags)?;
     connection.busy_timeout(std::time::Duration::ZERO)?;
-    // Until the log has passed its checks, nothing may change: a checkpoint would delete what a repair needs.
+    // Until the log has passed its checks, nothing may change: a checkpoint would delete data that a repair needs.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.execute_batch(first)?;
     connection.execute_batch(SETTINGS)?;
@@ -175,7 +179,7 @@ impl Database {
             runs: Runs::default(),
             last,
             deleted: 0,
-            is_in_a_hurry: false,
+            is_disk_low: false,
             mark,
             mark_file,
             boot,
@@ -208,7 +212,7 @@ impl Database {
             connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0));
         if let Some(fault) = found
             .tolerate(check.map_err(convert(folder)))?
-            .filter(|it| it != "ok")
+            .filter(|verdict| verdict != "ok")
         {
             found.report(
                 &folder.join(ENTRIES),
@@ -229,19 +233,19 @@ impl Database {
         let mut last = state.purged;
         let scanned = found.scan(&connection, folder, &state, &mut last, &mut apply);
         found.tolerate(scanned)?;
-        let next = last.map_or(0, |it| it.index + 1);
+        let next = index_after(last);
         if found.damage.is_empty()
             && found
                 .mark
-                .is_some_and(|it| (it.version, it.next) > (state.version, next))
+                .is_some_and(|mark| (mark.version, mark.next) > (state.version, next))
         {
             let frames = connection.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| {
                 row.get::<_, i64>(1)
             });
             let offset = frames
                 .ok()
-                .filter(|it| *it > 0)
-                .map_or(0, |it| WAL_LAYOUT.0 + it * WAL_LAYOUT.1);
+                .filter(|frames| *frames > 0)
+                .map_or(0, |frames| WAL_LAYOUT.0 + frames * WAL_LAYOUT.1);
             let fault = if had_wal {
                 format!("is damaged at offset {offset} or in the next transaction")
             } else {
@@ -276,7 +280,7 @@ impl Database {
     }
 
     fn next(&self) -> u64 {
-        self.last.map_or(0, |it| it.index + 1)
+        index_after(self.last)
     }
 
     pub(super) fn synced(&self) -> Synced {
@@ -318,13 +322,13 @@ impl Database {
                                 // Rounded up, so that the time since then is not overestimated.
                                 (mark.boot, mark.uptime) = (
                                     self.boot,
-                                    uptime().map_or(0, |it| it.as_millis() as u64 + 1),
+                                    uptime().map_or(0, |uptime| uptime.as_millis() as u64 + 1),
                                 );
                             }
                         }
                     }
                     Write::TruncateAfter(position) => {
-                        let from = position.map_or(0, |it| it.index + 1);
+                        let from = index_after(*position);
                         transaction
                             .execute("DELETE FROM entries WHERE position >= ?1", [signed(from)])?;
                         (last, state.version) = (*position, state.version + 1);
@@ -340,14 +344,14 @@ impl Database {
                         }
                     }
                 }
-                if state.first() > last.map_or(0, |it| it.index + 1) {
+                if state.first() > index_after(last) {
                     last = state.purged;
                 }
             }
             if state != self.state {
                 transaction.execute("UPDATE state SET bytes = ?1", [seal(0, &state)])?;
             }
-            let pace = if self.is_in_a_hurry { HURRY } else { 1 };
+            let pace = if self.is_disk_low { FULL_DISK_PACE } else { 1 };
             let deleted = self.delete_some(pace * DELETE_STEP.max(2 * size))?;
             transaction.commit().map(|()| deleted)
         });
@@ -469,10 +473,14 @@ impl Found {
         }
     }
 
-    /// Reports a value whose checksum is wrong. `SQLite` does not tell where a row is, so its bytes are searched.
+    /// Reports a value whose checksum is wrong. `SQLite` does not report where a row is, so its bytes are searched.
     fn locate(&mut self, folder: &Path, value: &[u8]) {
         let (file, start) = (folder.join(ENTRIES), &value[..value.len().min(256)]);
-        let search = |bytes: Vec<u8>| bytes.windows(start.len().max(1)).position(|it| it == start);
+        let search = |bytes: Vec<u8>| {
+            bytes
+                .windows(start.len().max(1))
+                .position(|window| window == start)
+        };
         match fs::read(&file)
             .ok()
             .filter(|_| self.damage.len() < 10)

@@ -1,17 +1,20 @@
-//! Keeps room on the disk for the log, and gives back what the log does not need. Every call blocks.
+//! Keeps disk space for the log, and frees the space that the log does not need. Every call blocks.
 //!
-//! Releases add to the log, and only a rewrite shortens it. That needs room for a second copy of all locks. So new locks are
-//! granted only while the *spare* room, which is the reserve and the free pages of the database, has room for that and for
-//! [`MARGIN`] more.
+//! Releases add to the log, and only a rewrite shortens it. That needs space for a second copy of
+//! all locks. So new locks are granted only while the *spare* space, which is the reserve and the
+//! free pages of the database, is enough for that and for [`MARGIN`] more. The [`Capacity`] is:
 //!
-//! | the disk | then | [`Room`] |
-//! |---|---|---|
-//! | lets the reserve grow with the locks | | `Plenty` |
-//! | does not | a write that finds it full gets a part of the reserve. The log is rewritten early, and the file shrinks | `Low` |
-//! | has had room again for a short time only | the log is still rewritten early, and the file shrinks | `Tight` |
-//! | has too little spare room for a rewrite | none begins until enough locks have ended | `Scarce` |
-//! | is full, and the reserve is used up | the write is repeated until it succeeds | `None` |
-//! | fails in another way | the log ends, and so does the server: after a failed sync, what the disk has is unknown | |
+//! - `Plenty` while the reserve can grow with the locks.
+//! - `Low` when it can't. A write that finds the disk full gets a part of the reserve. The log is
+//!   rewritten early, and the file shrinks.
+//! - `Tight` for a short time after that. The log is still rewritten early, and the file shrinks.
+//! - `Scarce` if the spare space is too small for a rewrite. None begins until enough locks have
+//!   ended.
+//! - `None` if the disk is full, and the reserve is used up. The write is repeated until it
+//!   succeeds.
+//!
+//! Any other failure ends the log, and so the server: after a failed sync, the content of the disk
+//! is unknown.
 
 use std::io;
 use std::sync::Arc;
@@ -24,24 +27,26 @@ use tokio::sync::watch;
 use super::database::space::Space;
 use super::database::{Database, WAL, WRITE_FAILED, Write};
 use super::reserve::Reserve;
-use crate::server::keyspace::Room;
+use crate::server::keyspace::Capacity;
 use crate::server::stats::{Stats, Task};
 
-/// For the commits that are under way when the disk fills, and for the growth of `SQLite`'s log.
+/// Space for the commits that are under way when the disk fills, and for the growth of `SQLite`'s
+/// log.
 const MARGIN: u64 = 4 << 20;
 /// The reserve grows by this much more than it has to, so that the next write does not make it too small again.
 const HEADROOM: u64 = 1 << 20;
 /// The reserve grows and the file shrinks by this much between two commits.
 const STEP: u64 = 2 << 20;
-/// The same without a reserve, since the pages that move need room in `SQLite`'s log.
+/// The step without a reserve, since the pages that move need space in `SQLite`'s log.
 const SMALL_STEP: u64 = 256 << 10;
 /// The least part of the reserve that a write gets: one page.
 const LEAST_PART: u64 = 4096;
-/// A file with plenty of room keeps this many more free pages. Each round of compaction uses them again.
-const KEPT_FREE: u64 = 10 << 20;
+/// With plenty of disk space, the file keeps this many more bytes of free pages. Each round of
+/// compaction uses them again.
+const RETAINED_FREE_BYTES: u64 = 10 << 20;
 /// A checkpoint of this much delays one commit by a few milliseconds.
 const CHECKPOINT: u64 = 500 * 4096;
-/// With plenty of room, the sizes are read again after about this many bytes. A commit writes a few pages at least.
+/// With plenty of disk space, the sizes are read again after about this many bytes. A commit writes a few pages at least.
 const REVIEW_AFTER: u64 = 128 << 10;
 const COMMIT_COST: u64 = 3 * 4096;
 
@@ -51,15 +56,16 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// After the disk was full, garbage must not fill it again at once.
 const TIGHT_FOR: Duration = Duration::from_secs(120);
-const FULL: Room = Room::None("MISCONF the disk is full, so nothing can be stored: make room");
+const FULL: Capacity =
+    Capacity::None("MISCONF the disk is full, so nothing can be stored: make room");
 
-/// What the log's thread shares with its users.
+/// The state that the log's thread shares with its users.
 #[derive(Debug, Default)]
 pub(super) struct Gauges {
     pub(super) is_closing: AtomicBool,
     /// The bytes that the log takes until it has been rewritten.
     needed: AtomicU64,
-    /// A group's node knows that only once it has applied the log.
+    /// A group's node knows `needed` only once it has applied the log.
     is_needed_known: AtomicBool,
     spare: AtomicU64,
 }
@@ -70,20 +76,20 @@ impl Gauges {
         self.is_needed_known.store(true, Ordering::Relaxed);
     }
 
-    /// Whether an entry fits into both of `SQLite`'s files, and leaves room to delete others.
+    /// Whether an entry fits into both of `SQLite`'s files, and leaves space to delete others.
     pub(super) fn fits(&self, size: usize) -> bool {
         self.spare.load(Ordering::Relaxed) >= 2 * size as u64 + SMALL_STEP
     }
 }
 
 fn size_of_all(writes: &[&Write]) -> u64 {
-    writes.iter().map(|it| it.size() as u64).sum()
+    writes.iter().map(|write| write.size() as u64).sum()
 }
 
 pub(super) struct Disk {
     pub(super) database: Database,
     reserve: Reserve,
-    room: watch::Sender<Room>,
+    capacity: watch::Sender<Capacity>,
     gauges: Arc<Gauges>,
     stats: Arc<Stats>,
     /// The bytes that were written since the last review.
@@ -100,14 +106,14 @@ impl Disk {
     /// Writes the reserve.
     pub(super) fn open(
         database: Database,
-        room: watch::Sender<Room>,
+        capacity: watch::Sender<Capacity>,
         gauges: Arc<Gauges>,
         stats: Arc<Stats>,
     ) -> io::Result<Self> {
         let mut disk = Self {
             reserve: Reserve::of(database.folder()),
             database,
-            room,
+            capacity,
             gauges,
             stats,
             written: 0,
@@ -122,11 +128,11 @@ impl Disk {
     }
 
     fn is_low(&self) -> bool {
-        self.room.borrow().is_low()
+        self.capacity.borrow().is_low()
     }
 
     fn has_plenty(&self) -> bool {
-        *self.room.borrow() == Room::Plenty
+        *self.capacity.borrow() == Capacity::Plenty
     }
 
     /// How long [`maintain`](Self::maintain) can wait.
@@ -140,20 +146,20 @@ impl Disk {
 
     /// Makes all these writes durable. It waits while the disk is full.
     pub(super) fn commit(&mut self, writes: &[&Write]) -> io::Result<()> {
-        self.database.is_in_a_hurry = !self.has_plenty();
+        self.database.is_disk_low = !self.has_plenty();
         while let Some(error) = self.write(writes)? {
             if self.gauges.is_closing.load(Ordering::Relaxed) {
                 return Err(error);
             }
-            if self.set_room(FULL) {
+            if self.set_capacity(FULL) {
                 self.warn(&error);
             }
             thread::sleep(RETRY_INTERVAL);
             // Purged entries may be what fills the disk.
             self.write(&[])?;
         }
-        if *self.room.borrow() == FULL {
-            self.set_room(Room::Scarce);
+        if *self.capacity.borrow() == FULL {
+            self.set_capacity(Capacity::Scarce);
         }
         self.written += COMMIT_COST + size_of_all(writes);
         Ok(())
@@ -163,14 +169,14 @@ impl Disk {
     fn write(&mut self, writes: &[&Write]) -> io::Result<Option<io::Error>> {
         match self.database.write(writes) {
             Err(error) if self.is_full(&error) => {
-                // Then `SQLite`'s log begins again, and needs room for this transaction only. It ignores zeros at its end.
-                self.with_reserve(|it| it.checkpoint())?;
+                // Then `SQLite`'s log begins again, and needs space for this transaction only. It ignores zeros at its end.
+                self.with_reserve(|database| database.checkpoint())?;
                 let size = size_of_all(writes);
                 let _ = self.reserve.extend(
                     &self.database.folder().join(WAL),
                     size + size / 8 + 4 * COMMIT_COST,
                 );
-                self.with_reserve(|it| it.write(writes))
+                self.with_reserve(|database| database.write(writes))
             }
             written => written.map(|()| None),
         }
@@ -183,7 +189,7 @@ impl Disk {
     ) -> io::Result<Option<io::Error>> {
         let before = self.reserve.size();
         loop {
-            // Another program may take what the change leaves.
+            // Release little at a time: another program may take the space that the change leaves.
             let part = (before.saturating_sub(self.reserve.size()) / 4)
                 .max(1)
                 .next_multiple_of(LEAST_PART);
@@ -199,7 +205,7 @@ impl Disk {
         }
     }
 
-    /// `SQLite` reports an exhausted quota as any other failed write. A write to the reserve tells them apart.
+    /// `SQLite` reports an exhausted quota as any other failed write. A write to the reserve distinguishes them.
     fn is_full(&mut self, error: &io::Error) -> bool {
         if error.kind() != WRITE_FAILED {
             return error.kind() == io::ErrorKind::StorageFull;
@@ -208,7 +214,7 @@ impl Disk {
         let probe = self.reserve.grow(SMALL_STEP);
         self.reserve
             .release(self.reserve.size().saturating_sub(before));
-        probe.is_err_and(|it| it.kind() == io::ErrorKind::QuotaExceeded)
+        probe.is_err_and(|error| error.kind() == io::ErrorKind::QuotaExceeded)
     }
 
     /// Runs between commits, and after a pause without one.
@@ -222,7 +228,7 @@ impl Disk {
         let mut space = self.database.space()?;
         let has_shrunk = self.shrink(space)?;
         if has_shrunk || space.uncopied >= CHECKPOINT {
-            self.with_reserve(|it| it.checkpoint())?;
+            self.with_reserve(|database| database.checkpoint())?;
             space = self.database.space()?;
         }
         // Purged entries are about to become free pages.
@@ -237,7 +243,7 @@ impl Disk {
     fn shrink(&mut self, space: Space) -> io::Result<bool> {
         let lacks_reserve = self.is_low() && self.reserve.size() < MARGIN;
         let needed = self.gauges.needed.load(Ordering::Relaxed);
-        // On a full disk, another program may take what the file gives back. So it keeps enough for the rewrite after one
+        // On a full disk, another program may take the space that the file frees. So it keeps enough for the rewrite after one
         // that is under way, too.
         let kept = if self.has_plenty() {
             needed
@@ -245,14 +251,17 @@ impl Disk {
             space.used / 2 * 3
         };
         let excess = space.free.saturating_sub(kept + HEADROOM);
-        let is_due = self.is_shrinking || !self.has_plenty() || excess > 2 * needed + KEPT_FREE;
-        let is_due = is_due && !self.database.has_garbage() && self.knows_its_need();
+        let is_due =
+            self.is_shrinking || !self.has_plenty() || excess > 2 * needed + RETAINED_FREE_BYTES;
+        let is_due = is_due && !self.database.has_garbage() && self.is_needed_known();
         self.is_shrinking = is_due && space.can_shrink && excess >= SMALL_STEP;
         if !self.is_shrinking || Instant::now() < self.next_shrink {
             return Ok(false);
         }
         let size = excess.min(if lacks_reserve { SMALL_STEP } else { STEP });
-        let has_shrunk = self.with_reserve(|it| it.shrink(size))?.is_none();
+        let has_shrunk = self
+            .with_reserve(|database| database.shrink(size))?
+            .is_none();
         let pause = if has_shrunk {
             STEP_INTERVAL
         } else {
@@ -262,11 +271,11 @@ impl Disk {
         Ok(true)
     }
 
-    fn knows_its_need(&self) -> bool {
+    fn is_needed_known(&self) -> bool {
         self.gauges.is_needed_known.load(Ordering::Relaxed)
     }
 
-    /// Brings the reserve closer to its size, by `step` at most, and tells how much room there is.
+    /// Brings the reserve closer to its size, by `step` at most, and publishes the capacity.
     fn keep_reserve(&mut self, space: Space, step: u64) {
         let needed = self.gauges.needed.load(Ordering::Relaxed);
         // The free pages of a file that can't shrink are all that it can offer.
@@ -280,7 +289,7 @@ impl Disk {
             .reserve
             .size()
             .saturating_sub(wanted.max(MARGIN) + HEADROOM);
-        if excess > STEP + needed && self.knows_its_need() {
+        if excess > STEP + needed && self.is_needed_known() {
             self.reserve.release(excess);
         }
         let was_low = self.is_low();
@@ -307,21 +316,27 @@ impl Disk {
         if was_low {
             self.last_low = Some(Instant::now());
         }
-        self.set_room(if !is_short || self.is_growing && !was_low {
-            let is_tight = self.last_low.is_some_and(|it| it.elapsed() < TIGHT_FOR);
-            if is_tight { Room::Tight } else { Room::Plenty }
+        self.set_capacity(if !is_short || self.is_growing && !was_low {
+            let is_tight = self
+                .last_low
+                .is_some_and(|last_low| last_low.elapsed() < TIGHT_FOR);
+            if is_tight {
+                Capacity::Tight
+            } else {
+                Capacity::Plenty
+            }
         } else if left + SMALL_STEP < needed / 4 * 3 {
-            // On a full disk, a rewrite takes that part of what is kept for it.
-            Room::Scarce
+            // On a full disk, a rewrite takes about three quarters of `needed`.
+            Capacity::Scarce
         } else {
-            Room::Low
+            Capacity::Low
         });
     }
 
-    /// True if that is a change.
-    fn set_room(&self, room: Room) -> bool {
-        self.room
-            .send_if_modified(|it| std::mem::replace(it, room) != room)
+    /// Returns whether the capacity has changed.
+    fn set_capacity(&self, capacity: Capacity) -> bool {
+        self.capacity
+            .send_if_modified(|current| std::mem::replace(current, capacity) != capacity)
     }
 
     fn warn(&self, cause: &io::Error) {

@@ -1,4 +1,4 @@
-//! What the log stores: format 3 of the data directory. These types do not change with those of `openraft`.
+//! The types that the log stores: format 3 of the data directory. These types do not change with those of `openraft`.
 //!
 //! A stored value is a CRC-32 and then its bytes, in postcard. The checksum of an entry covers its index too.
 
@@ -8,11 +8,16 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A single server has term 0.
+/// A single server has Raft term 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) term: u64,
     pub(crate) index: u64,
+}
+
+/// The index of the entry after `last`, or of the first entry.
+pub(crate) fn index_after(last: Option<Position>) -> u64 {
+    last.map_or(0, |last| last.index + 1)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,9 +56,10 @@ pub(crate) struct State {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupState {
     pub(crate) name: String,
-    /// Drawn at random with the directory. So a node with a wiped disk is another node, and has no vote.
+    /// A random ID, chosen when the directory is created. So a node with a wiped disk is another
+    /// node, and has no vote.
     pub(crate) node: u64,
-    /// The node that has founded the group. It tells two groups of one name apart.
+    /// The node that has founded the group. It distinguishes two groups of one name.
     pub(crate) founder: Option<u64>,
 }
 
@@ -75,12 +81,12 @@ pub(crate) struct Base {
 impl State {
     /// The index of the first entry that the log has.
     pub(crate) fn first(&self) -> u64 {
-        self.purged.map_or(0, |it| it.index + 1)
+        index_after(self.purged)
     }
 
     /// The index of the first entry that recovery applies.
     pub(crate) fn start(&self) -> u64 {
-        self.base.as_ref().map_or(0, |it| it.position.index + 1)
+        self.base.as_ref().map_or(0, |base| base.position.index + 1)
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) struct Reserve {
 impl Reserve {
     pub(super) fn of(folder: &Path) -> Self {
         let path = folder.join("reserve");
-        let size = fs::metadata(&path).map_or(0, |it| it.len());
+        let size = fs::metadata(&path).map_or(0, |metadata| metadata.len());
         Self { path, size }
     }
 
@@ -43,7 +43,7 @@ impl Reserve {
         written.map_err(about(&self.path))
     }
 
-    /// Fills another file with zeros up to that length, with room of the reserve. Another program has hardly any time to
+    /// Fills another file with zeros up to that length, with space from the reserve. Another program has hardly any time to
     /// take it in between.
     pub(super) fn extend(&mut self, path: &Path, length: u64) -> io::Result<()> {
         let (mut file, zeros) = (
@@ -61,7 +61,7 @@ impl Reserve {
         let (before, file) = (self.size, OpenOptions::new().write(true).open(&self.path));
         self.size = before.saturating_sub(size);
         // On a full disk, a file system that copies on write may refuse to cut a file, and still delete it.
-        if file.and_then(|it| it.set_len(self.size)).is_err() {
+        if file.and_then(|file| file.set_len(self.size)).is_err() {
             let _ = fs::remove_file(&self.path);
             self.size = 0;
         }

@@ -18,7 +18,7 @@ use super::entry::{Entry, State};
 use super::origin::Origin;
 use super::peers::PeersFile;
 use super::runs::Synced;
-use crate::server::keyspace::Room;
+use crate::server::keyspace::Capacity;
 use crate::server::stats::Stats;
 
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -34,7 +34,7 @@ struct Shared {
     synced: Mutex<Synced>,
     /// When the present write began.
     busy_since: Mutex<Option<Instant>>,
-    /// The times of the last commits.
+    /// The durations of the last commits.
     times: Mutex<[Duration; 4]>,
 }
 
@@ -42,10 +42,11 @@ struct Shared {
 #[derive(Debug)]
 pub(crate) struct Log {
     requests: mpsc::Sender<Request>,
-    /// With all changes that were submitted. Locked while one is, so that they are written in their order.
+    /// The state with all submitted changes. It is locked during a submission, so that they are
+    /// written in order.
     state: Mutex<State>,
-    /// It closes when the thread ends.
-    pub(crate) room: watch::Receiver<Room>,
+    /// The channel closes when the thread ends.
+    pub(crate) capacity: watch::Receiver<Capacity>,
     pub(crate) origin: Origin,
     pub(crate) peers: PeersFile,
     shared: Arc<Shared>,
@@ -58,14 +59,15 @@ fn stopped() -> io::Error {
 }
 
 impl Log {
-    /// Blocks while it writes the reserve. `needed` is the first value of [`keep_room`](Self::keep_room).
+    /// Blocks while it writes the reserve. `needed` is the first value of [`reserve_space`](Self::reserve_space).
     pub(crate) fn start(
         directory: Directory,
         database: Database,
         needed: Option<usize>,
         stats: Arc<Stats>,
     ) -> io::Result<Self> {
-        let ((requests, queue), (sender, room)) = (mpsc::channel(), watch::channel(Room::Plenty));
+        let ((requests, queue), (sender, capacity)) =
+            (mpsc::channel(), watch::channel(Capacity::Plenty));
         let (stored, shared) = (database.state.clone(), Arc::<Shared>::default());
         *shared.synced.lock() = database.synced();
         let (folder, gauges) = (directory.log(), Arc::<Gauges>::default());
@@ -88,7 +90,7 @@ impl Log {
         Ok(Self {
             requests,
             state: Mutex::new(stored),
-            room,
+            capacity,
             origin: Origin::of(&folder),
             peers: PeersFile::of(&folder),
             shared,
@@ -138,14 +140,14 @@ impl Log {
         *self.shared.synced.lock()
     }
 
-    /// Sets the bytes by which the log grows until it has been rewritten. The room is low unless the disk has them.
-    pub(crate) fn keep_room(&self, needed: usize) {
+    /// Sets the bytes by which the log grows until it has been rewritten. The capacity is low unless the disk has them.
+    pub(crate) fn reserve_space(&self, needed: usize) {
         self.gauges.set_needed(needed);
     }
 
     /// False if entries of that size may fill the disk. Their write would then hold up the deletion of others.
     pub(crate) fn fits(&self, size: usize) -> bool {
-        !self.room.borrow().is_low() || self.gauges.fits(size)
+        !self.capacity.borrow().is_low() || self.gauges.fits(size)
     }
 
     /// How long the present write has taken so far.
@@ -176,7 +178,7 @@ impl Log {
             .thread
             .lock()
             .take()
-            .filter(|it| it.thread().id() != thread::current().id());
+            .filter(|handle| handle.thread().id() != thread::current().id());
         thread.map_or(Ok(()), |thread| {
             thread.join().unwrap_or_else(|_| Err(stopped()))
         })
@@ -205,7 +207,7 @@ impl Writer {
             };
             let (is_idle, mut writes) = (next.is_none(), vec![]);
             while let Some(Request::Write(write, done)) =
-                next.take_if(|it| matches!(it, Request::Write(..)))
+                next.take_if(|request| matches!(request, Request::Write(..)))
             {
                 writes.push((write, done));
                 next = queue.try_recv().ok();

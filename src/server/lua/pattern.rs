@@ -200,7 +200,7 @@ pub(super) struct Matcher<'a> {
     text: &'a [u8],
     items: Vec<Item>,
     choices: Vec<Choice>,
-    /// Those of the latest match.
+    /// The captures of the latest match.
     pub(super) captures: Vec<Capture>,
     steps: usize,
     may_go_on: &'a dyn Fn() -> bool,
@@ -267,7 +267,10 @@ impl<'a> Matcher<'a> {
         let rest = &self.text[at..];
         let length = match self.items[item] {
             Item::Greedy { ref set, min, max } => {
-                let members = rest.iter().take(max).take_while(|&&it| set.contains(it));
+                let members = rest
+                    .iter()
+                    .take(max)
+                    .take_while(|&&byte| set.contains(byte));
                 let count = members.count();
                 self.steps += count;
                 if count > min {

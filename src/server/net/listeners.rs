@@ -31,8 +31,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed `accept`.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// A node of a group takes this many connections beyond its limit of clients, since they may be of other nodes. Each has
-/// that time to show it.
+/// A node of a group accepts `SPARE_CONNECTIONS` beyond its limit of clients, since they may come
+/// from other nodes. Each has `SPARE_TIMEOUT` to send the preamble.
 const SPARE_CONNECTIONS: u64 = 32;
 const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -98,7 +98,7 @@ enum Accepted {
     Tcp(TcpStream, SocketAddr),
     #[cfg(unix)]
     Unix(tokio::net::UnixStream),
-    /// It takes no descriptor, and the other node has counted its client.
+    /// A pipe takes no descriptor, and the other node has counted its client.
     Pipe(Opened),
 }
 
@@ -167,7 +167,7 @@ impl Listeners {
                                 .config
                                 .unix_socket
                                 .as_ref()
-                                .map(|it| it.0.as_os_str().as_encoded_bytes());
+                                .map(|(path, _)| path.as_os_str().as_encoded_bytes());
                             let address = format!("{}:0", path.unwrap_or_default().escape_ascii())
                                 .replace(' ', "\\x20");
                             let origin = Origin::Client {
@@ -210,7 +210,7 @@ impl Listeners {
 async fn serve_pipe(pipe: Opened, node: Arc<Node>, mut shutdown: Shutdown) {
     let accepted = tokio::select! {
         accepted = async { pipe.accept(node.router.group()?).await } => accepted,
-        _ = shutdown.wait_for(|it| *it) => None,
+        _ = shutdown.wait_for(|is_due| *is_due) => None,
     };
     if let Some((pipe, remote, receipts)) = accepted {
         let receipts = Some(Box::new(receipts));
@@ -243,12 +243,12 @@ async fn serve_tcp(
         };
         let has_spoken = tokio::select! {
             peeked = timeout(limit, stream.peek(&mut first)) => matches!(peeked, Ok(Ok(1))),
-            _ = shutdown.wait_for(|it| *it) => false,
+            _ = shutdown.wait_for(|is_due| *is_due) => false,
         };
         if first[0] == PREAMBLE[0] {
             let forwarded = tokio::select! {
                 forwarded = Box::pin(group::accept(group, stream, admission, !is_spare)) => forwarded,
-                _ = shutdown.wait_for(|it| *it) => None,
+                _ = shutdown.wait_for(|is_due| *is_due) => None,
             };
             if let Some((stream, _admission)) = forwarded {
                 let (remote, receipts) = ("another node".into(), None);
@@ -275,7 +275,7 @@ async fn serve_tcp(
     let Some(tls) = tls else {
         return serve(stream, &node, shutdown, origin).await;
     };
-    // In a box, so that a connection without TLS does not have room for it.
+    // Boxed, so that TLS does not enlarge the future of a connection without it.
     Box::pin(async {
         match timeout(HANDSHAKE_TIMEOUT, handshake(&tls, stream, &node, peer)).await {
             Ok(Ok(stream)) => serve(stream, &node, shutdown, origin).await,

@@ -1,6 +1,6 @@
-//! The commands of one client, in their order: runs each here, waits for it, or has the leader run it.
+//! The commands of one client, in their order: runs each here, waits for it, or forwards it to the leader.
 //!
-//! A command does not wait for the commit of the one before it. So it is judged at its arrival, also on a connection that
+//! A command does not wait for the commit of the one before it. So its result depends on its time of arrival, also on a connection that
 //! many tasks share.
 
 use std::collections::VecDeque;
@@ -35,7 +35,7 @@ const TIME_SLICE: Duration = Duration::from_millis(5);
 /// A command that has met a full batch is tried again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The memory of a blocked command's word: so many copies, and so many bytes beside them.
+/// The memory of a blocked command's word: the number of copies, and the overhead in bytes.
 const BLOCKED_WORD: (usize, usize) = (3, 64);
 
 /// The last reply to a client that the budget has dropped.
@@ -70,9 +70,10 @@ pub(super) struct Session<'n> {
     /// The next command has to wait: for the leader's answers, or for the commit of a large batch.
     awaits_answers: bool,
     awaits_commit: bool,
-    /// It has used up its time slice, or the budget is overdrawn. This lasts until its next turn.
+    /// The connection has used up its time slice, or the budget is overdrawn. This lasts until its
+    /// next turn.
     pub(super) must_yield: bool,
-    /// Its next command waits for the throttle, or for room in the open batch.
+    /// The next command waits for the throttle, or until the open batch has capacity.
     pause: Option<Pin<Box<Sleep>>>,
     /// No more commands run. The connection closes after the last reply.
     pub(super) is_closing: bool,
@@ -117,20 +118,20 @@ impl<'n> Session<'n> {
         }
     }
 
-    /// Prepares for one poll of the connection's task.
+    /// Prepares for a *turn*: one poll of the connection's task.
     pub(super) fn begin_turn(&mut self, context: &Context<'_>) {
         self.client.profile.inbox.register(context.waker());
         (self.output.is_tight, self.must_yield) = (false, false);
-        self.heed_budget();
+        self.apply_back_pressure();
     }
 
     /// Within a turn, back-pressure only rises. Otherwise the turn could end with work left, and nothing to wake it.
-    fn heed_budget(&mut self) {
+    fn apply_back_pressure(&mut self) {
         self.output.is_tight |= self.node.budget.is_tight();
         self.must_yield |= self.node.budget.is_overdrawn() || self.is_dropped();
     }
 
-    /// Tells the budget of all memory that the client makes this node hold.
+    /// Charges the budget with all memory that the client makes this node hold.
     pub(super) fn charge(&mut self) {
         let blocked = match &self.blocked {
             None => 0,
@@ -146,22 +147,25 @@ impl<'n> Session<'n> {
     /// The memory of the requests that are on their way to the leader, and of their answers, at either node.
     fn forwarding_memory(&self) -> usize {
         let is_polled = self.forwarded.is_empty() || !self.output.is_full();
-        let forwarder = self.forwarder.as_ref().map_or(0, |it| it.memory(is_polled));
+        let forwarder = self
+            .forwarder
+            .as_ref()
+            .map_or(0, |forwarder| forwarder.memory(is_polled));
         let remote = self
             .remote
             .as_ref()
-            .map_or(0, |it| it.memory(self.has_room()));
+            .map_or(0, |remote| remote.memory(self.can_read()));
         self.forwarded_size()
             + self.forwarded.capacity() * size_of::<Forwarded>()
             + forwarder
             + remote
     }
 
-    /// Follows each addition to the output. A few bytes of requests can make any amount of replies within one turn.
+    /// Call it after each addition to the output. A few bytes of requests can make any amount of replies within one turn.
     fn charge_growth(&mut self) {
         if self.output.has_grown() {
             self.charge();
-            self.heed_budget();
+            self.apply_back_pressure();
         }
     }
 
@@ -197,12 +201,16 @@ impl<'n> Session<'n> {
 
     fn is_waiting(&self) -> bool {
         matches!(self.blocked, Some(Blocked::Wait(..)))
-            || self.forwarded.front().is_some_and(|it| it.may_wait)
+            || self
+                .forwarded
+                .front()
+                .is_some_and(|request| request.may_wait)
     }
 
-    /// Whether more input fits. During a wait it has to, or the client's disconnect would not be seen.
-    pub(super) fn has_room(&self) -> bool {
-        !self.must_yield && (self.input.has_room(self.client.authenticated) || self.is_waiting())
+    /// Whether the connection reads more input. During a wait it has to, or the client's disconnect
+    /// would not be seen.
+    pub(super) fn can_read(&self) -> bool {
+        !self.must_yield && (self.input.can_read(self.client.authenticated) || self.is_waiting())
     }
 
     /// Ends a wait for another client, if this one has gone, or has sent too much meanwhile, or the server shuts down.
@@ -281,7 +289,7 @@ impl<'n> Session<'n> {
                 self.close();
             }
             self.pause
-                .take_if(|it| it.as_mut().poll(context).is_ready());
+                .take_if(|pause| pause.as_mut().poll(context).is_ready());
             let has_answers = self.poll_blocked(context) | self.poll_forwarded(context);
             let has_run = self.execute();
             if !has_run && !has_answers {
@@ -318,7 +326,7 @@ impl<'n> Session<'n> {
     }
 
     fn forwarded_size(&self) -> usize {
-        self.forwarded.iter().map(|it| it.size).sum()
+        self.forwarded.iter().map(|request| request.size).sum()
     }
 
     /// Runs the commands that are complete. True if there was one, or a pause has begun.
@@ -349,7 +357,7 @@ impl<'n> Session<'n> {
                     }
                     let ranges = parser.arguments.iter();
                     let words: SmallVec<[&[u8]; 8]> =
-                        ranges.map(|it| &command[it.clone()]).collect();
+                        ranges.map(|range| &command[range.clone()]).collect();
                     unheld += u64::from(self.run(&words, since));
                     self.charge_growth();
                     if !self.awaits_answers && self.pause.is_none() {
@@ -377,7 +385,7 @@ impl<'n> Session<'n> {
         self.must_yield |= is_used_up;
         if is_used_up && self.client.may_have_run_lua() {
             let turn = self.node.throttle.charge(since, now);
-            self.pause = turn.map(|it| Box::pin(sleep_until(it.into())));
+            self.pause = turn.map(|turn| Box::pin(sleep_until(turn.into())));
         }
     }
 
@@ -386,17 +394,21 @@ impl<'n> Session<'n> {
         if self
             .remote
             .as_mut()
-            .is_some_and(|it| it.take_line(words, &mut self.client))
+            .is_some_and(|remote| remote.take_line(words, &mut self.client))
         {
             return false;
         }
         self.client.is_forwarding = !self.forwarded.is_empty();
         let access = self.node.shards.access();
-        if self.remote.as_mut().is_some_and(|it| !it.begin(&access)) {
+        if self
+            .remote
+            .as_mut()
+            .is_some_and(|remote| !remote.begin(&access))
+        {
             self.refuse_remote();
             return false;
         }
-        // Those that were published before this command come before its reply.
+        // The messages that were published before this command come before its reply.
         for delivery in self.client.profile.inbox.take() {
             self.write_message(delivery);
         }
@@ -418,7 +430,10 @@ impl<'n> Session<'n> {
         self.proceed(next);
         if self.blocked.is_some() {
             let (copies, overhead) = BLOCKED_WORD;
-            self.blocked_words = words.iter().map(|it| copies * it.len() + overhead).sum();
+            self.blocked_words = words
+                .iter()
+                .map(|word| copies * word.len() + overhead)
+                .sum();
         }
         is_unheld
     }
@@ -433,7 +448,10 @@ impl<'n> Session<'n> {
             }
             Next::Wait(waiting) => {
                 self.node.stats.waiting.add(1);
-                let waited = self.remote.as_ref().map_or(Duration::ZERO, |it| it.waited);
+                let waited = self
+                    .remote
+                    .as_ref()
+                    .map_or(Duration::ZERO, |remote| remote.waited);
                 let timer = waiting
                     .timeout
                     .map(|timeout| Box::pin(sleep(timeout.saturating_sub(waited))));
@@ -558,7 +576,7 @@ impl<'n> Session<'n> {
                     Poll::Pending
                         if timer
                             .as_mut()
-                            .is_some_and(|it| it.as_mut().poll(context).is_ready()) =>
+                            .is_some_and(|timer| timer.as_mut().poll(context).is_ready()) =>
                     {
                         None
                     }
@@ -594,7 +612,7 @@ impl<'n> Session<'n> {
         let refusal = access
             .keyspace(waiting.shard)
             .ok()
-            .and_then(|mut it| it.cancel(&mut waiting.wait));
+            .and_then(|mut keyspace| keyspace.cancel(&mut waiting.wait));
         let ticket = access.finish().0.pop();
         let served = waiting.wait.served.try_recv().ok();
         served.or(refusal.map(|refusal| Served {

@@ -1,13 +1,18 @@
-//! What the nodes remember of each other, so that one with a wiped or restored directory is found out.
+//! The progress that the nodes store of each other, to detect one with a wiped or restored
+//! directory.
 //!
-//! 1. Each node reports its [`Progress`], but only what is synced. Heartbeats spread the reports, and every node stores them.
-//!    A new run is taken only from the node itself, with the runs before it: hearsay of a restored node would replace what
-//!    proves it old.
-//! 2. A connection begins with a [`Greeting`] in each direction. So a node has seen all that a peer remembers of it before
-//!    it answers that peer or counts its vote. After a start, it first greets all members that it can reach.
-//! 3. A node whose runs do not include what a peer remembers is *behind*. It stores that, and is in [`Doubt`]. So is a node
-//!    whose files are copies. It reports nothing meanwhile.
-//! 4. When the doubt is over, it begins a run that supersedes the lost ones.
+//! 1. Each node reports its [`Progress`], as far as it is synced. Heartbeats spread the reports,
+//!    and every node stores them. A new run is accepted only from the node itself, with the runs
+//!    before it: gossip about a restored node would overwrite the evidence that it is old.
+//! 2. A connection begins with a [`Greeting`] in each direction. So a node has seen all that a peer
+//!    has stored of it before it answers that peer or counts its vote. After a start, it first
+//!    greets all members that it can reach.
+//! 3. A node whose runs do not include the progress that a peer has stored is *behind*. It stores
+//!    that fact, and begins a [`Rejoin`]. So does a node whose files are copies. It reports nothing
+//!    meanwhile.
+//! 4. When the rejoin is over, it begins a run that supersedes the lost ones.
+//! 5. A node in no group stores the first founder that it hears of, and then founds no group
+//!    itself.
 //! 5. A node in no group stores the first founder that it hears of, and then founds no group itself.
 
 use std::collections::hash_map::{Entry, HashMap};
@@ -23,7 +28,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::call::Call;
-use super::doubt::{Account, Answer, Doubt, LogEnd, Standing, log_end};
+use super::rejoin::{Account, Answer, LogEnd, Rejoin, Standing, log_end};
 use super::store::Store;
 use crate::server::keyspace::random;
 use crate::server::log::{Known, Members, Progress, Runs, Write};
@@ -47,20 +52,20 @@ const DISPLACED: &str = "another group of this name has a member at this address
 pub(super) struct Greeting {
     pub(super) node: u64,
     runs: Runs,
-    /// Whether peers may remember the present run.
+    /// Whether peers may store the present run.
     reports: bool,
     known: Known,
     /// `None` in the first moments after a start.
     account: Option<Account>,
 }
 
-pub(super) struct Memory {
+pub(super) struct History {
     node: u64,
     store: Store,
     stats: Arc<Stats>,
     state: Mutex<State>,
-    /// `known` has to be stored.
-    learnt: Notify,
+    /// Notified when `known` has to be stored.
+    known_changed: Notify,
     /// The node has greeted the members that it could reach after its start.
     pub(super) has_greeted: watch::Sender<bool>,
 }
@@ -70,24 +75,24 @@ struct State {
     /// Whether the present run is synced.
     is_stored: Arc<AtomicBool>,
     known: Known,
-    /// The nodes of which a later run was heard, and when to ask them.
+    /// The nodes for which gossip has named a later run, and when to ask them.
     unconfirmed: HashMap<u64, Instant>,
-    /// The highest of this node's runs that a peer remembers.
+    /// The highest of this node's runs that a peer has stored.
     highest_run: u64,
     /// `None` until Raft has read them.
     members: Option<(LogEnd, Members)>,
-    doubt: Option<Doubt>,
+    rejoin: Option<Rejoin>,
     /// This node is a group by itself, and another group has called it as a member.
     is_displaced: bool,
     warned: HashMap<u64, Instant>,
 }
 
-impl Memory {
+impl History {
     /// Begins a run. Blocks.
     pub(super) fn open(node: u64, store: Store, runs: Runs, counters: Arc<Stats>) -> Self {
         let is_copy = store.log.origin.is_copy();
         let mut state = State {
-            doubt: (is_copy || runs.is_behind).then(Doubt::default),
+            rejoin: (is_copy || runs.is_behind).then(Rejoin::default),
             runs,
             is_stored: Arc::default(),
             known: store.log.peers.read(),
@@ -99,21 +104,21 @@ impl Memory {
         };
         state.runs.begin(random(), store.log.synced());
         state.store_runs(&store);
-        let memory = Self {
+        let history = Self {
             node,
             store,
             stats: counters,
             state: Mutex::new(state),
-            learnt: Notify::new(),
+            known_changed: Notify::new(),
             has_greeted: watch::Sender::default(),
         };
-        if let Some(obstacle) = memory.obstacle() {
+        if let Some(obstacle) = history.obstacle() {
             tracing::warn!("{obstacle}");
         }
-        memory
+        history
     }
 
-    /// The state, with the present run as far as it has come.
+    /// Locks the state, and updates the progress of the present run.
     fn state(&self) -> parking_lot::MutexGuard<'_, State> {
         let mut state = self.state.lock();
         state.runs.advance(self.store.log.synced());
@@ -157,35 +162,36 @@ impl Memory {
         }
     }
 
-    /// Takes note of a node at the start of a connection. Earlier versions send no greeting.
-    pub(super) async fn meet(
+    /// Handles a node's greeting at the start of a connection. Earlier versions send none.
+    pub(super) async fn on_greeting(
         &self,
         founder: Option<u64>,
         greeting: Option<Greeting>,
     ) -> io::Result<()> {
         self.pin(founder).await?;
-        let Some(peer) = greeting.filter(|it| it.node != self.node && founder == self.founder())
+        let Some(peer) =
+            greeting.filter(|peer| peer.node != self.node && founder == self.founder())
         else {
             return Ok(());
         };
-        self.hear(&peer.known);
+        self.merge_gossip(&peer.known);
         if peer
             .account
             .as_ref()
-            .is_some_and(|it| it.standing == Standing::Behind)
+            .is_some_and(|account| account.standing == Standing::Behind)
         {
             self.warn_of(peer.node);
         }
         let mut state = self.state();
-        // The peer may not have seen yet what this node remembers of it.
+        // The peer may be behind, and not have seen this node's greeting yet.
         let known = state.known.get(&peer.node);
-        if peer.reports && known.is_none_or(|it| peer.runs.include(it)) {
+        if peer.reports && known.is_none_or(|known| peer.runs.include(known)) {
             state.unconfirmed.remove(&peer.node);
             self.learn(&mut state, peer.node, peer.runs.present());
         }
-        if let (Some(doubt), Some(account)) = (&mut state.doubt, peer.account) {
+        if let (Some(rejoin), Some(account)) = (&mut state.rejoin, peer.account) {
             let (runs, known) = (peer.runs, peer.known);
-            doubt.note(
+            rejoin.note(
                 peer.node,
                 Answer {
                     account,
@@ -197,14 +203,14 @@ impl Memory {
         Ok(())
     }
 
-    /// For a heartbeat or its answer: all that this node remembers, and its own progress.
+    /// For a heartbeat or its answer: the stored progress of all other nodes, and this node's own.
     pub(super) fn gossip(&self) -> Known {
         let state = self.state();
         let own = state.reports().then(|| (self.node, state.runs.present()));
         state.known.clone().into_iter().chain(own).collect()
     }
 
-    pub(super) fn hear(&self, gossip: &Known) {
+    pub(super) fn merge_gossip(&self, gossip: &Known) {
         let mut state = self.state();
         for (node, progress) in gossip.iter().filter(|(node, _)| **node != self.node) {
             match state.known.get(node) {
@@ -216,12 +222,15 @@ impl Memory {
                 _ => self.learn(&mut state, *node, *progress),
             }
         }
-        let Some(own) = gossip.get(&self.node).filter(|it| !state.runs.include(it)) else {
+        let Some(own) = gossip
+            .get(&self.node)
+            .filter(|own| !state.runs.include(own))
+        else {
             return;
         };
         state.highest_run = state.highest_run.max(own.run);
         if !std::mem::replace(&mut state.runs.is_behind, true) {
-            state.doubt.get_or_insert_default();
+            state.rejoin.get_or_insert_default();
             state.store_runs(&self.store);
             self.stats.fail(Task::Restore, BEHIND);
         }
@@ -229,7 +238,7 @@ impl Memory {
 
     fn learn(&self, state: &mut State, node: u64, progress: Progress) {
         if state.known.insert(node, progress) != Some(progress) {
-            self.learnt.notify_one();
+            self.known_changed.notify_one();
         }
     }
 
@@ -242,7 +251,7 @@ impl Memory {
             let address = state
                 .members
                 .as_ref()
-                .and_then(|it| it.1.addresses.get(&node));
+                .and_then(|(_, members)| members.addresses.get(&node));
             self.stats.fail(
                 Task::Restore,
                 format_args!(
@@ -253,7 +262,7 @@ impl Memory {
         }
     }
 
-    /// Another group has called this node as its member. A group of one may be the past of that group, from a backup.
+    /// Another group has called this node as its member. If this node is a group of one, it may be an old backup of that group.
     pub(super) fn note_other_group(&self) {
         let mut state = self.state();
         if state.is_only_voter(self.node) && !std::mem::replace(&mut state.is_displaced, true) {
@@ -264,14 +273,18 @@ impl Memory {
     /// Fails if the node must not answer this call, or make it.
     pub(super) async fn permit(&self, call: &Call) -> io::Result<()> {
         if !matches!(call, Call::Subscribers(_)) {
-            let _ = self.has_greeted.subscribe().wait_for(|it| *it).await;
+            let _ = self
+                .has_greeted
+                .subscribe()
+                .wait_for(|has_greeted| *has_greeted)
+                .await;
         }
         if self
             .state
             .lock()
-            .doubt
+            .rejoin
             .as_ref()
-            .is_none_or(|it| it.permits(call))
+            .is_none_or(|rejoin| rejoin.permits(call))
         {
             return Ok(());
         }
@@ -289,7 +302,7 @@ impl Memory {
         }
     }
 
-    /// Takes note of the present members, and forgets other nodes.
+    /// Sets the present members, and drops the progress of other nodes.
     pub(super) fn set_members(&self, at: LogEnd, members: Members) {
         let mut state = self.state.lock();
         state
@@ -302,16 +315,16 @@ impl Memory {
         self.state.lock().is_only_voter(self.node)
     }
 
-    /// The addresses of the nodes that this one has to hear now.
+    /// The addresses of the nodes that this one has to ask now.
     pub(super) fn nodes_to_ask(&self) -> Vec<String> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let Some(own) = self.account(state) else {
             return vec![];
         };
-        let doubt = state.doubt.as_ref().filter(|it| !it.has_floor());
-        let asks_all = doubt.is_some() || !*self.has_greeted.borrow();
-        let members = doubt.map_or(&own.members.1, |it| it.members(&own));
+        let rejoin = state.rejoin.as_ref().filter(|rejoin| !rejoin.has_floor());
+        let asks_all = rejoin.is_some() || !*self.has_greeted.borrow();
+        let members = rejoin.map_or(&own.members.1, |rejoin| rejoin.members(&own));
         state
             .unconfirmed
             .retain(|node, _| members.addresses.contains_key(node));
@@ -319,8 +332,8 @@ impl Memory {
             let due = state
                 .unconfirmed
                 .get_mut(node)
-                .filter(|it| **it <= Instant::now());
-            due.map(|it| *it = Instant::now() + CONFIRM_INTERVAL)
+                .filter(|due| **due <= Instant::now());
+            due.map(|due| *due = Instant::now() + CONFIRM_INTERVAL)
                 .is_some()
         };
         let asked = members
@@ -330,7 +343,7 @@ impl Memory {
         asked.map(|(_, address)| address.clone()).collect()
     }
 
-    /// Takes the doubt as far as it goes. Returns whether the node may stand for election.
+    /// Advances the rejoin, if there is one. Returns whether the node may stand for election.
     pub(super) fn review(&self) -> bool {
         let mut guard = self.state();
         let state = &mut *guard;
@@ -338,18 +351,18 @@ impl Memory {
         let Some(own) = own.filter(|_| *self.has_greeted.borrow() && !state.is_displaced) else {
             return false;
         };
-        let Some(doubt) = &mut state.doubt else {
+        let Some(rejoin) = &mut state.rejoin else {
             return true;
         };
-        doubt.find_floor(self.node, &own);
-        if !doubt.is_over(&own) {
-            return doubt.may_stand(&own);
+        rejoin.find_floor(self.node, &own);
+        if !rejoin.is_over(&own) {
+            return rejoin.may_campaign(&own);
         }
         let (log, synced) = (&self.store.log, state.runs.present().synced);
-        state.doubt = None;
+        state.rejoin = None;
         state.runs.begin_after(state.highest_run, random(), synced);
         state.store_runs(&self.store);
-        // Like the runs, this is stored only after the entries that have ended the doubt.
+        // Like the runs, this is stored only after the entries that have ended the rejoin.
         let origin = log.origin.clone();
         log.submit(Write::Append(vec![]), move |result| {
             if result.is_ok() {
@@ -364,12 +377,12 @@ impl Memory {
     pub(super) async fn keep_stored(&self) {
         let (mut synced_runs, mut has_failed) = (vec![], false);
         loop {
-            self.learnt.notified().await;
+            self.known_changed.notified().await;
             let (file, known) = (
                 self.store.log.peers.clone(),
                 self.state.lock().known.clone(),
             );
-            let runs: Vec<_> = known.values().map(|it| it.id).collect();
+            let runs: Vec<_> = known.values().map(|progress| progress.id).collect();
             let must_sync = runs != synced_runs;
             let written = spawn_blocking(move || file.write(&known, must_sync)).await;
             match &written {
@@ -385,7 +398,7 @@ impl Memory {
 
 impl State {
     fn standing(&self) -> Standing {
-        match self.doubt {
+        match self.rejoin {
             None => Standing::Sure,
             Some(_) if self.runs.is_behind => Standing::Behind,
             Some(_) => Standing::Copied,
@@ -393,15 +406,15 @@ impl State {
     }
 
     fn reports(&self) -> bool {
-        self.doubt.is_none() && self.is_stored.load(Ordering::Acquire)
+        self.rejoin.is_none() && self.is_stored.load(Ordering::Acquire)
     }
 
     fn is_only_voter(&self, node: u64) -> bool {
         let members = self.members.as_ref();
-        members.is_some_and(|(_, it)| it.voters.iter().flatten().eq([&node]))
+        members.is_some_and(|(_, members)| members.voters.iter().flatten().eq([&node]))
     }
 
-    /// No later vote or entry is synced before this.
+    /// Stores the runs. No later vote or entry is synced before them.
     fn store_runs(&mut self, store: &Store) {
         self.is_stored = Arc::default();
         let is_stored = Arc::clone(&self.is_stored);

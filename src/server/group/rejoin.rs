@@ -1,14 +1,16 @@
-//! What a node may do while its directory may be an old copy.
+//! The rules for a node that *rejoins* its group with a directory that may be an old copy.
 //!
-//! Such a node has forgotten entries that it has acknowledged, and votes that it has cast. Each of them counted in a
-//! majority, so the others of that majority have them still. The node asks enough voters to meet every majority in another
-//! node that is sure of its own directory. If no node is known to be behind, the answers of all voters do too: the group has
-//! moved. The highest term and the longest log among the answers are the node's *floor*.
+//! Such a node may have lost entries that it has acknowledged, and votes that it has cast. Each of
+//! them counted in a majority, so the other nodes of that majority still have them. The node asks
+//! enough voters to intersect every majority in another node that is [sure](Standing::Sure). If no
+//! node is known to be behind, the answers of all voters are enough too: the whole group has moved.
+//! The highest Raft term and the longest log among the answers are the node's *floor*.
 //!
-//! | state | follows a leader | votes, also for itself | next |
-//! |---|---|---|---|
-//! | without a floor | no | no | enough voters have answered |
-//! | with a floor | of the floor's term or later | in a later term, for a log as long as the floor's | its own log and vote have reached the floor |
+//! - Until enough voters have answered, it has no floor. It follows no leader, and does not vote,
+//!   not even for itself.
+//! - With a floor, it follows a leader of the floor's term or a later one. It votes only in a later
+//!   term, for a log as long as the floor's.
+//! - The rejoin ends when its own log and vote have reached the floor.
 //!
 //! `tests/model/clusters/restore.pml` fails if one of these conditions is left out.
 
@@ -24,36 +26,37 @@ use crate::server::log::{Known, Members, Position, Runs, Vote};
 pub(super) type LogEnd = Option<(u64, u64)>;
 
 pub(super) fn log_end(last: Option<Position>) -> LogEnd {
-    last.map(|it| (it.term, it.index))
+    last.map(|last| (last.term, last.index))
 }
 
-/// What is known of a node's directory.
+/// Whether a node's directory is known to be up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Standing {
+    /// The directory is the original, and no peer has shown it to be old.
     Sure,
     /// Its files are copies, which may be complete.
     Copied,
-    /// A peer remembers more of it.
+    /// A peer has seen more progress of the node than the directory has.
     Behind,
 }
 
-/// A node's state in Raft, as it tells it to others.
+/// A node's Raft state, as it reports it to others.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Account {
     pub(super) standing: Standing,
     pub(super) vote: Option<Vote>,
     pub(super) last: LogEnd,
-    /// With the entry that has them.
+    /// The members, with the entry that has set them.
     pub(super) members: (LogEnd, Members),
 }
 
 impl Account {
     fn term(&self) -> u64 {
-        self.vote.map_or(0, |it| it.term)
+        self.vote.map_or(0, |vote| vote.term)
     }
 }
 
-/// What a peer has told a node in doubt.
+/// A peer's answer to a rejoining node.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) account: Account,
@@ -68,27 +71,32 @@ struct Floor {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Doubt {
-    /// Those that have arrived since the doubt began.
+pub(super) struct Rejoin {
+    /// The answers that have arrived since the rejoin began, by node.
     answers: BTreeMap<u64, Answer>,
     floor: Option<Floor>,
 }
 
-impl Doubt {
+impl Rejoin {
     pub(super) fn note(&mut self, node: u64, answer: Answer) {
         self.answers.insert(node, answer);
     }
 
     fn accounts(&self) -> impl Iterator<Item = &Account> {
-        self.answers.values().map(|it| &it.account)
+        self.answers.values().map(|answer| &answer.account)
     }
 
-    /// `None` if the node has not answered. It may be behind and not have met yet the peer that knows.
+    /// `None` if the node has not answered. It may be behind without knowing it, so the other
+    /// answers are checked too.
     fn standing_of(&self, node: u64) -> Option<Standing> {
         let Answer { account, runs, .. } = self.answers.get(&node)?;
-        let mut known = self.answers.values().filter_map(|it| it.known.get(&node));
+        let mut known = self
+            .answers
+            .values()
+            .filter_map(|answer| answer.known.get(&node));
         // Its present run may have gone on since its answer.
-        let is_whole = known.all(|it| runs.include(it) || it.is_of_same_run(&runs.present()));
+        let is_whole = known
+            .all(|progress| runs.include(progress) || progress.is_of_same_run(&runs.present()));
         Some(if is_whole {
             account.standing
         } else {
@@ -102,30 +110,33 @@ impl Doubt {
 
     /// The latest members that are known. The node's own may be as old as its directory.
     pub(super) fn members<'a>(&'a self, own: &'a Account) -> &'a Members {
-        let all = self.accounts().map(|it| &it.members);
+        let all = self.accounts().map(|account| &account.members);
         let latest = all.fold(&own.members, |a, b| if b.0 > a.0 { b } else { a });
         &latest.1
     }
 
-    /// Fixes the floor once enough voters have answered. It does not follow the log, which the node would never catch.
+    /// Fixes the floor once enough voters have answered. It does not rise afterwards, or the node might never reach it.
     pub(super) fn find_floor(&mut self, node: u64, own: &Account) {
         let sets = &self.members(own).voters;
         let is_enough = sets.iter().all(|voters| {
             let others = || {
                 voters
                     .iter()
-                    .filter(|it| **it != node)
-                    .map(|it| self.standing_of(*it))
+                    .filter(|voter| **voter != node)
+                    .map(|voter| self.standing_of(*voter))
             };
-            let sure = others().filter(|it| *it == Some(Standing::Sure)).count();
+            let sure = others()
+                .filter(|standing| *standing == Some(Standing::Sure))
+                .count();
             let mut all = others().chain([Some(own.standing)]);
-            2 * sure >= voters.len() || all.all(|it| it.is_some_and(|it| it != Standing::Behind))
+            2 * sure >= voters.len()
+                || all.all(|standing| standing.is_some_and(|standing| standing != Standing::Behind))
         });
-        // A copy from before the node has joined knows no members.
+        // A copy that was made before the node joined has no members.
         if is_enough && (!sets.is_empty() || own.standing != Standing::Behind) {
             let floor = Floor {
                 term: self.accounts().map(Account::term).max().unwrap_or(0),
-                last: self.accounts().filter_map(|it| it.last).max(),
+                last: self.accounts().filter_map(|account| account.last).max(),
             };
             self.floor.get_or_insert(floor);
         }
@@ -141,7 +152,8 @@ impl Doubt {
                 to_vote(&request.vote).term >= floor.term
             }
             Call::Snapshot(vote, _) => to_vote(vote).term >= floor.term,
-            // A pre-vote binds no node, and lets a candidate with an old term find the present one.
+            // A pre-vote commits no node to anything, and lets a candidate with an old term find
+            // the present one.
             Call::Vote(request) | Call::PreVote(request) => {
                 log_end(request.last_log_id.map(position)) >= floor.last
                     && (to_vote(&request.vote).term > floor.term
@@ -152,15 +164,16 @@ impl Doubt {
         }
     }
 
-    pub(super) fn may_stand(&self, own: &Account) -> bool {
+    pub(super) fn may_campaign(&self, own: &Account) -> bool {
         self.floor.is_some_and(|floor| own.last >= floor.last)
     }
 
-    /// Whether Raft's own rules refuse all that the floor does. A node that follows a leader votes no more in that term.
+    /// Whether Raft's own rules now refuse all that the floor refuses. A node that follows a leader
+    /// casts no more votes in that term.
     pub(super) fn is_over(&self, own: &Account) -> bool {
-        let is_decided = own.vote.is_none_or(|it| it.is_committed);
+        let is_decided = own.vote.is_none_or(|vote| vote.is_committed);
         let has_term = |floor: Floor| (own.term(), is_decided) > (floor.term, false);
-        self.may_stand(own) && self.floor.is_some_and(has_term)
+        self.may_campaign(own) && self.floor.is_some_and(has_term)
     }
 }
 
