@@ -85,16 +85,16 @@ mod tests {
 
     #[test]
     fn slots_are_those_of_a_redis_cluster() {
-        for (name, expected) in [("123456789", 12739), ("foo", 12182), ("", 0)] {
+        for (name, expected) in [
+            ("123456789", 12739),
+            ("foo", 12182),
+            ("", 0),
+            ("{}a", 10875),
+            ("{a", 10276),
+        ] {
             assert_eq!(slot(name.as_bytes()), expected, "{name}");
         }
-        for (name, part) in [
-            ("{a}.b", "a"),
-            ("x{a}", "a"),
-            ("{}a", "{}a"),
-            ("{a", "{a"),
-            ("{{a}}", "{a"),
-        ] {
+        for (name, part) in [("{a}.b", "a"), ("x{a}", "a"), ("{{a}}", "{a")] {
             assert_eq!(slot(name.as_bytes()), slot(part.as_bytes()), "{name}");
         }
     }

@@ -1,4 +1,4 @@
-/* A node of a group that comes back from an old copy (src/server/group/doubt.rs): three nodes, up to TERMS terms and
+/* A node of a group that comes back from an old copy (src/server/group/rejoin.rs): three nodes, up to TERMS terms and
  * ENTRIES entries. Node 0 is backed up once, and restored once.
  *
  * What is checked:
@@ -9,7 +9,7 @@
  *  - A log: the terms of its entries. A leader sends its whole log, and a follower drops only entries that conflict.
  *  - An election: a candidate asks one other node, which is a majority. It may count that vote at any later time.
  *  - A deposed leader: it goes on until it meets a higher term.
- *  - The doubt: it begins with the restore. How a node finds out is in memory.rs, and is left out.
+ *  - The doubt: it begins with the restore. How a node finds out is in history.rs, and is left out.
  *  - The answers of the other nodes: each is taken at its own time.
  *
  * Ghosts: `leader_of`, `committed`.
