@@ -13,19 +13,6 @@
 //!     target/release/instructions pair 100000
 //! ```
 
-#[path = "node/everyday/calls.rs"]
-mod calls;
-#[path = "node/crowds/cases.rs"]
-mod cases;
-#[path = "node/crowds/crowd.rs"]
-#[allow(dead_code)]
-mod crowd;
-#[path = "node/nodes.rs"]
-#[allow(dead_code)]
-mod nodes;
-#[path = "node/real/rows.rs"]
-mod rows;
-
 use std::env;
 use std::error::Error;
 use std::future::Future;
@@ -41,9 +28,10 @@ use tenure::{
     Acquire, FencingToken, HashSeed, KeyHash, Lease, LockManager, ManualClock, Mode, OwnerId,
 };
 
-use calls::{Call, Locks};
-use nodes::{Meter, Numbers};
-use rows::{RealNode, Row};
+use tenure_harness::calls::{Call, Locks};
+use tenure_harness::measure::{Meter, Numbers};
+use tenure_harness::real::rows::{self, Loaded, Row};
+use tenure_harness::{crowds, nodes};
 
 const TTL: Duration = Duration::from_secs(60);
 const ME: OwnerId = OwnerId(1);
@@ -143,7 +131,7 @@ const CALLS: [(&str, Call, u64); 22] = [
 ];
 
 /// The rows "one more among…" of the benchmark `node`, in their order. Each is an operation `crowd_NAME`.
-const CROWDS: [&str; cases::CASES.len()] = [
+const CROWDS: [&str; crowds::CASES.len()] = [
     "range",
     "position",
     "over_positions",
@@ -156,9 +144,6 @@ const CROWDS: [&str; cases::CASES.len()] = [
 
 /// The size of their crowds.
 const CROWD: u64 = 10_000;
-
-/// A count does not depend on the time that it takes.
-const PATIENCE: Duration = Duration::MAX;
 
 /// An operation or an everyday call.
 struct Entry {
@@ -187,7 +172,7 @@ fn entries() -> impl Iterator<Item = Entry> {
     };
     let crowds = CROWDS
         .iter()
-        .zip(cases::CASES)
+        .zip(crowds::CASES)
         .map(|(name, (_, case))| Entry {
             name: format!("crowd_{name}"),
             repetitions: RARELY,
@@ -270,11 +255,11 @@ fn warmed(locks: LockManager) -> Result<LockManager, Box<dyn Error>> {
 }
 
 /// Under a clock that stands still, so that no member of the crowd is renewed meanwhile.
-fn in_crowd(case: cases::Case, times: u64) -> Done {
+fn in_crowd(case: crowds::Case, times: u64) -> Done {
     let builder = LockManager::builder().hash_seed(SEED).driver(false);
     let locks = builder.clock(ManualClock::new()).build()?;
-    let mut operation = case(&locks, CROWD).map_err(|it| it.to_string())?;
-    let mut repeat = |times| (0..times).all(|it| operation(cases::scattered(it, CROWD)));
+    let mut operation = case(&locks, CROWD);
+    let mut repeat = |times| (0..times).all(|number| operation(crowds::scattered(number, CROWD)));
     let succeeded = repeat(times / 5) && measured(|| repeat(times));
     // Ending a crowd takes longer than all the rest.
     std::mem::forget(operation);
@@ -316,8 +301,8 @@ fn on_real_node<const BY_CALLER: bool>(
     times: u64,
 ) -> Done {
     let locks = LockManager::builder().hash_seed(SEED).driver(false);
-    let real = RealNode::<BY_CALLER>::new(routing, locks.key_hash(KeyHash::Xxh3), out as usize);
-    wake_clock(&real.node);
+    let real = Loaded::<_, BY_CALLER>::node(routing, locks.key_hash(KeyHash::Xxh3), out as usize);
+    wake_clock(&real.table.0);
     let all_succeeded = real.repeat(row, Times(times));
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
 }
@@ -431,7 +416,7 @@ fn pair_upgraded(times: u64) -> Done {
     })
 }
 
-/// With a subscriber to the manager's events, who reads them.
+/// With a subscriber to the manager's events, which reads them.
 fn pair_subscribed(times: u64) -> Done {
     let locks = &manager()?;
     let mut events = locks.events(100);
@@ -448,19 +433,16 @@ fn pair_subscribed(times: u64) -> Done {
 }
 
 /// A node that serves each of its [`SHARDS`] slots as a shard.
-fn node(routing: Routing) -> Result<Node, Box<dyn Error>> {
+fn node(routing: Routing) -> Node {
     let locks = LockManager::builder().hash_seed(SEED);
-    let node = Node::builder("bench", routing).locks(locks).build()?;
-    for slot in 0..SHARDS {
-        node.open(slot, 1)?;
-    }
+    let node = nodes::of_slots(nodes::builder(routing).locks(locks), SHARDS);
     wake_clock(&node);
-    Ok(node)
+    node
 }
 
 /// On one shard after the other, which the caller names.
 fn node_pair(times: u64) -> Done {
-    let node = &node(Routing::Caller { slots: SHARDS })?;
+    let node = &node(Routing::Caller { slots: SHARDS });
     let (ttl, mask) = black_box((TTL, SHARDS - 1));
     measured(move || {
         for key in 0..times {
@@ -473,7 +455,7 @@ fn node_pair(times: u64) -> Done {
 
 /// On the shard of each key's hash.
 fn node_pair_hashed(times: u64) -> Done {
-    let node = &node(Routing::Hashed { slots: SHARDS })?;
+    let node = &node(Routing::Hashed { slots: SHARDS });
     let ttl = black_box(TTL);
     measured(move || {
         for key in 0..times {
@@ -485,7 +467,7 @@ fn node_pair_hashed(times: u64) -> Done {
 
 /// The same in shards with a journal, without its cuts.
 fn node_pair_journaled(times: u64) -> Done {
-    let node = &node(Routing::Hashed { slots: SHARDS })?;
+    let node = &node(Routing::Hashed { slots: SHARDS });
     let spans: Vec<_> = node.shards().into_iter().map(|shard| shard.span).collect();
     node.close_all(&spans)?;
     let journal = tenure::node::Journal::new(node);

@@ -1,15 +1,8 @@
-//! The time of each public operation, measured with criterion.
+//! The time of single operations, measured with Criterion.
 //!
-//! ```text
-//! cargo bench -p tenure-benches --bench operations             all of them, and the changes since the last run
-//! cargo bench -p tenure-benches --bench operations -- renew    only those whose name contains "renew"
-//! cargo bench -p tenure-benches --bench operations -- --test   each of them once, unmeasured
-//! ```
-//!
-//! One thread calls, and every iteration leaves the manager as it was. For ratios to other lock tables, and for
-//! several threads, see `versus`.
+//! One thread calls, and every iteration leaves the manager as it was. Refusals, large tables, batches and hand-overs are in
+//! `versus` and `node`, beside other lock tables.
 
-use std::cell::LazyCell;
 use std::future::Future;
 use std::hint::black_box;
 use std::pin::pin;
@@ -36,64 +29,14 @@ fn main() {
         .warm_up_time(Duration::from_millis(500))
         .measurement_time(Duration::from_secs(2))
         .configure_from_args();
-    acquire_release(&mut criterion);
     modes(&mut criterion);
     renew(&mut criterion);
     by_token(&mut criterion);
     sessions(&mut criterion);
-    several_keys(&mut criterion);
-    waiting(&mut criterion);
     observers(&mut criterion);
     deadlocks(&mut criterion);
     fenced(&mut criterion);
     criterion.final_summary();
-}
-
-/// A manager on which the keys from 0 up to `leases` are held. Made at its first use, so not if a filter leaves out
-/// the benchmark.
-fn with_leases(leases: u64) -> LazyCell<LockManager, impl FnOnce() -> LockManager> {
-    LazyCell::new(move || {
-        let locks = LockManager::new();
-        for key in 0..leases {
-            locks.try_acquire(key, OTHER, TTL).expect("free").detach();
-        }
-        locks
-    })
-}
-
-fn acquire_release(criterion: &mut Criterion) {
-    let mut group = criterion.benchmark_group("acquire_release");
-    let locks = LockManager::new();
-    let pair = |locks: &LockManager, key: u64| {
-        let lease = locks.try_acquire(black_box(key), ME, TTL).expect("free");
-        black_box(lease).release().expect("live");
-    };
-    group.bench_function("same_key", |bencher| bencher.iter(|| pair(&locks, KEY)));
-    let mut key = 0;
-    group.bench_function("another_key", |bencher| {
-        bencher.iter(|| {
-            key += 1;
-            pair(&locks, key);
-        });
-    });
-    let (full, mut key) = (with_leases(1_000_000), 1_000_000);
-    group.bench_function("among_a_million", |bencher| {
-        let locks = &*full;
-        bencher.iter(|| {
-            key += 1;
-            pair(locks, key);
-        });
-    });
-    group.finish();
-
-    criterion.bench_function("refused", |bencher| {
-        let _held = locks.try_acquire(KEY, OTHER, TTL).expect("free");
-        bencher.iter(|| {
-            locks
-                .try_acquire(black_box(KEY), ME, TTL)
-                .expect_err("held")
-        });
-    });
 }
 
 fn modes(criterion: &mut Criterion) {
@@ -101,6 +44,9 @@ fn modes(criterion: &mut Criterion) {
     let acquire = || locks.acquire(black_box(KEY), ME, TTL);
     let release = |lease: Lease<'_>| black_box(lease).release().expect("live");
     let mut group = criterion.benchmark_group("acquire_release");
+    group.bench_function("same_key", |bencher| {
+        bencher.iter(|| release(locks.try_acquire(black_box(KEY), ME, TTL).expect("free")));
+    });
     group.bench_function("shared", |bencher| {
         bencher.iter(|| release(acquire().shared().try_now().expect("free")));
     });
@@ -198,40 +144,6 @@ fn sessions(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn several_keys(criterion: &mut Criterion) {
-    let locks = LockManager::new();
-    criterion.bench_function("acquire_all/4_keys", |bencher| {
-        bencher.iter(|| {
-            let all = locks
-                .acquire_all(black_box([1_u64, 2, 3, 4]), ME, TTL)
-                .wait();
-            all.expect("free").release().expect("live");
-        });
-    });
-    criterion.bench_function("try_acquire_many/16_keys", |bencher| {
-        bencher.iter(|| {
-            let granted = locks.try_acquire_many(black_box(0_u64..16), ME, TTL);
-            Lease::release_many(granted.into_iter().flatten())
-        });
-    });
-}
-
-/// From a grant to the end of the next one, for which a task waits meanwhile. No runtime takes part: the benchmark polls
-/// the task.
-fn waiting(criterion: &mut Criterion) {
-    let locks = LockManager::new();
-    criterion.bench_function("hand_over", |bencher| {
-        let mut context = Context::from_waker(Waker::noop());
-        bencher.iter(|| {
-            let held = locks.try_acquire(black_box(KEY), OTHER, TTL).expect("free");
-            let mut next = pin!(locks.acquire(black_box(KEY), ME, TTL));
-            assert!(next.as_mut().poll(&mut context).is_pending());
-            held.release().expect("live");
-            assert!(next.as_mut().poll(&mut context).is_ready());
-        });
-    });
-}
-
 fn observers(criterion: &mut Criterion) {
     let locks = LockManager::new();
     criterion.bench_function("lost", |bencher| {
@@ -252,18 +164,19 @@ fn observers(criterion: &mut Criterion) {
             }
         });
     });
-    let held = with_leases(1_000);
+    let locks = LockManager::new();
+    for key in 0..1_000_u64 {
+        locks.try_acquire(key, OTHER, TTL).expect("free").detach();
+    }
     criterion.bench_function("snapshot/1000_leases", |bencher| {
-        let locks = &*held;
         bencher.iter(|| locks.snapshot());
     });
     criterion.bench_function("checkpoint/1000_leases", |bencher| {
-        let locks = &*held;
         bencher.iter(|| locks.checkpoint());
     });
 }
 
-/// The lock that closes a deadlock of so many transactions, and what looking for one costs an acquisition that waits.
+/// The lock that closes a deadlock of so many transactions, and what the search for one costs an acquisition that waits.
 fn deadlocks(criterion: &mut Criterion) {
     let mut context = Context::from_waker(Waker::noop());
     for owners in [2, 8, 32] {
@@ -277,7 +190,7 @@ fn deadlocks(criterion: &mut Criterion) {
         let mut others: Vec<_> = (1..owners).map(begin).collect();
         let waits = others.iter_mut().zip(2..);
         let mut waits: Vec<_> = waits
-            .map(|(it, next)| Box::pin(it.lock(next, Mode::Exclusive)))
+            .map(|(other, next)| Box::pin(other.lock(next, Mode::Exclusive)))
             .collect();
         for wait in &mut waits {
             assert!(wait.as_mut().poll(&mut context).is_pending());

@@ -1,15 +1,14 @@
 //! The everyday calls, uncontended, on a manager and on the shards of a node, each beside its peer.
 
-mod calls;
 mod peers;
 
 use tenure::{LockManager, Node};
-use tenure_benches::measure::{Kind, Lane};
-
-use crate::plan::Target::{self, AtLeast};
-use crate::plan::{Plan, Table};
-use crate::rounds::{self, COLUMNS, geometric_mean};
-use calls::{Call, Locks};
+use tenure_harness::calls::{Call, Locks};
+use tenure_harness::measure::Lane;
+use tenure_harness::plan::{Pace, Plan};
+use tenure_harness::table::Target::AtLeast;
+use tenure_harness::table::{Table, Target};
+use tenure_harness::turns::geometric_mean;
 
 /// A name, a call, and the target for the peer's time over that of `tenure`.
 type Row = (&'static str, Call, Target);
@@ -52,6 +51,8 @@ const HEADLINE: [Row; 18] = [
     ),
 ];
 
+const COLUMNS: [&str; 3] = ["tenure, ns", "peer, ns", "ratio"];
+
 const MEAN: Target = AtLeast(1.2);
 
 /// Other forms of the calls above. They don't count for the mean.
@@ -74,13 +75,13 @@ pub(crate) fn run(plan: &Plan) {
     headline::<Node, true>(plan, "everyday, shards");
     for (threads, label) in [(1, "1 thread"), (2, "2 threads")] {
         let name = format!("transactions by size, {label}");
-        let mut table = Table::new(plan, &name, COLUMNS);
+        let mut table = Table::new(plan, &name, &COLUMNS);
         compare::<LockManager, false>(plan, &mut table, &SIZES, threads);
     }
 }
 
 fn headline<L: Locks + 'static, const SHARDED: bool>(plan: &Plan, name: &str) {
-    let mut table = Table::new(plan, name, COLUMNS);
+    let mut table = Table::new(plan, name, &COLUMNS);
     let ratios = compare::<L, SHARDED>(plan, &mut table, &HEADLINE, 1);
     if ratios.len() == HEADLINE.len() {
         let name = format!("geometric mean of these {}", ratios.len());
@@ -102,13 +103,9 @@ fn compare<L: Locks + 'static, const SHARDED: bool>(
             continue;
         }
         let locks: L = call.build(LockManager::builder());
-        let tenure = Lane {
-            name: "tenure",
-            kind: Kind::Tenure,
-            run: Box::new(move |seat| call.repeat(&locks, seat)),
-        };
+        let tenure = Lane::tenure(move |seat| call.repeat(&locks, seat));
         let lanes = [tenure, peers::lane::<SHARDED>(call)];
-        let figures = rounds::compare(plan, name, &lanes, threads);
+        let figures = plan.compare(name, &lanes, threads, Pace::BRIEF);
         table.print(name, &figures, target);
         ratios.push(figures[2]);
     }

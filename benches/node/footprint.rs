@@ -6,29 +6,33 @@
 use std::fs;
 
 use tenure::Node;
-
-use crate::nodes::{self, Long, Name, Numbers, shard_of};
-use crate::plan::{Plan, Target, print_head, print_row};
+use tenure_harness::measure::Numbers;
+use tenure_harness::nodes::{self, Long, Name, shard_of};
+use tenure_harness::plan::Plan;
+use tenure_harness::table::{Table, Target};
 
 const SHARDS: u32 = 10_000;
 
+/// The reason for a row without figures, if there is no [`usage`].
+pub(crate) const NO_STATUS: &str = "there is no /proc/self/status";
+
 pub(crate) fn run(plan: &Plan) {
-    let table = format!("idle node of {SHARDS} shards");
-    if !plan.wants(&table) {
+    let name = format!("idle node of {SHARDS} shards");
+    if !plan.wants(&name) {
         return;
     }
+    let table = &mut Table::new(plan, &name, &["value"]);
     if usage().is_none() {
-        println!("\n{table}: not measured, because there is no /proc/self/status");
-        return;
+        return table.skip("all rows", NO_STATUS);
     }
-    print_head(&table, [""; 3]);
     // All are kept, so that none reuses the memory of another.
     let _nodes = [
-        weigh("Caller", nodes::by_caller, |node, key| {
+        weigh(table, "Caller", nodes::by_caller, |node, key| {
             nodes::pair_in(node, shard_of(key, SHARDS), key)
         }),
-        weigh("Hashed", nodes::hashed, |node, key| key.pair(node)),
+        weigh(table, "Hashed", nodes::hashed, |node, key| key.pair(node)),
         weigh(
+            table,
             "Ranges, 40-byte keys",
             nodes::of_ranges::<Long>,
             |node, key| Long::of(key).pair(node),
@@ -37,16 +41,21 @@ pub(crate) fn run(plan: &Plan) {
 }
 
 /// Builds a node, uses its shards, and prints what the process has grown by.
-fn weigh(name: &str, build: fn(u32) -> Node, pair: fn(&Node, u64) -> bool) -> Node {
+fn weigh(
+    table: &mut Table<'_>,
+    name: &str,
+    build: fn(u32) -> Node,
+    pair: fn(&Node, u64) -> bool,
+) -> Node {
     let before = usage();
     let node = build(SHARDS);
     let mut numbers = Numbers::new(0, 0);
     assert!((0..4 * SHARDS).all(|_| pair(&node, numbers.draw())));
     let (before, after) = before.zip(usage()).expect("read before");
     let threads = after.threads - before.threads;
-    print_row(&format!("{name}: threads"), &[threads], Target::AtMost(4.0));
+    table.print(&format!("{name}: threads"), &[threads], Target::AtMost(4.0));
     let bytes = (after.kibibytes - before.kibibytes) * 1024.0 / f64::from(SHARDS);
-    print_row(
+    table.print(
         &format!("{name}: bytes a shard"),
         &[bytes],
         Target::AtMost(1024.0),

@@ -6,15 +6,14 @@ use std::time::{Duration, Instant};
 
 use tenure::node::{Journal, Routing, Span};
 use tenure::{Mode, Node};
-use tenure_benches::measure::statistics::quantile;
-use tenure_benches::measure::{Budget, Kind, Lane, interleave};
+use tenure_harness::measure::{Lane, Meter};
+use tenure_harness::nodes::{self, Long, Name, OWNER, SHARDS, TTL, shard_of, ten};
+use tenure_harness::plan::{Pace, Plan};
+use tenure_harness::table::{Table, Target};
+use tenure_harness::turns::quantile;
 
 use crate::footprint::usage;
-use crate::nodes::{self, Long, Name, Numbers, OWNER, TTL, shard_of};
-use crate::plan::{Plan, Table, Target};
-use crate::rounds::Calm;
 
-const SHARDS: u32 = 256;
 const BY_CALLER: Routing = Routing::Caller { slots: SHARDS };
 const BETWEEN_CUTS: Duration = Duration::from_millis(1);
 
@@ -53,7 +52,7 @@ impl Replica {
 /// The result has to be kept, so that no later measurement reuses its memory.
 pub(crate) fn weigh(plan: &Plan) -> impl Sized + use<> {
     const SHARDS: u32 = 10_000;
-    let mut table = Table::new(plan, "journal, idle shard", ["", "", "bytes"]);
+    let mut table = Table::new(plan, "journal, idle shard", &["bytes"]);
     let routing = Routing::Caller { slots: SHARDS };
     let mut measure = |name: &str, build: &dyn Fn() -> Replica| {
         let before = usage().filter(|_| table.wants(name))?;
@@ -62,7 +61,6 @@ pub(crate) fn weigh(plan: &Plan) -> impl Sized + use<> {
         table.print(name, &[bytes], Target::AtMost(2048.0));
         Some(replica)
     };
-    let log = std::cell::RefCell::new(vec![]);
     let leader = measure("on its leader", &|| {
         let replica = Replica::new(routing);
         for shard in 0..SHARDS {
@@ -77,11 +75,11 @@ pub(crate) fn weigh(plan: &Plan) -> impl Sized + use<> {
     });
     let snapshots =
         (0..SHARDS).filter_map(|shard| leader.as_ref()?.journal.snapshot_of(shard).ok());
-    log.borrow_mut().extend(snapshots);
+    let log: Vec<_> = snapshots.collect();
     let follower = leader.as_ref().and_then(|_| {
         measure("on a follower", &|| {
             let replica = Replica::new(routing);
-            for entry in log.borrow().iter() {
+            for entry in &log {
                 replica.journal.apply(entry).expect("a snapshot");
             }
             replica
@@ -97,7 +95,7 @@ pub(crate) fn run(plan: &Plan) {
 
 fn pairs(plan: &Plan) {
     let columns = ["with, ns", "without, ns", "speed"];
-    let mut table = Table::new(plan, "journal, cuts each millisecond", columns);
+    let mut table = Table::new(plan, "journal, cuts each millisecond", &columns);
     let by_caller = |node: &Node, key| nodes::pair_in(node, shard_of(key, SHARDS), key);
     let target = Target::AtLeast(0.6);
     for threads in [1, 2] {
@@ -136,13 +134,6 @@ fn pairs(plan: &Plan) {
     }
 }
 
-fn ten(node: &Node, number: u64) -> bool {
-    let mut transaction = node.shard(shard_of(number, SHARDS)).transaction(OWNER, TTL);
-    let mut keys = (0..10).map(|row| number ^ row << 8);
-    keys.all(|key| transaction.try_lock(key, Mode::Exclusive).is_ok())
-        && transaction.commit().is_ok()
-}
-
 /// A call for a random number. Each gets a loop of its own, in which it is inlined.
 trait Operation {
     /// The nanoseconds with a journal and without one, and the speed of the first as a part of that of the second.
@@ -151,11 +142,6 @@ trait Operation {
 
 impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
     fn compare(&self, plan: &Plan, threads: u64, leader: &Replica, bare: &Node) -> [f64; 3] {
-        let (rounds, budget) = if plan.test {
-            (1, Budget::Operations(100))
-        } else {
-            (61, Budget::Time(Duration::from_millis(20)))
-        };
         // The thread that cuts runs only during the turns of its node, and so slows down no other.
         let (running, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
         thread::scope(|scope| {
@@ -170,22 +156,20 @@ impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
                 }
             });
             let (running, cutter) = (&running, cutter.thread());
-            let lanes = [(&leader.node, 1), (bare, 0)].map(|(node, cutters)| Lane {
-                name: "tenure",
-                kind: Kind::Tenure,
-                run: Box::new(move |seat| {
+            let lanes = [(&leader.node, 1), (bare, 0)].map(|(node, cutters)| {
+                Lane::tenure(move |seat| {
                     running.fetch_add(cutters, Ordering::Release);
                     cutter.unpark();
-                    let mut numbers = Numbers::new(seat.thread, seat.round);
+                    let mut numbers = seat.numbers();
                     let measured = seat.measure(|| self(node, numbers.draw()));
                     running.fetch_sub(cutters, Ordering::Release);
                     measured
-                }),
+                })
             });
-            let tracks = interleave(&lanes, threads, rounds, budget);
+            let figures = plan.compare("journal", &lanes, threads, Pace::millis(61, 20));
             is_done.store(true, Ordering::Release);
             cutter.unpark();
-            Calm::new("journal", &tracks).compare(&tracks[0], &tracks[1])
+            figures
         })
     }
 }
@@ -193,7 +177,7 @@ impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
 /// From the call of `lead` until its first delta is applied, on a follower that has never led.
 fn takeovers(plan: &Plan) {
     type Acquire = fn(&Node, u64);
-    let mut table = Table::new(plan, "journal, takeover", ["", "longest, ms", "median, ms"]);
+    let mut table = Table::new(plan, "journal, takeover", &["longest, ms", "median, ms"]);
     let (all, target) = (Span::keys("", ""), Target::AtMost(50.0));
     let rows: [(&str, u64, Acquire, Target); 3] = [
         ("10,000 leases, 40-byte keys", 10_000, lease, target),
@@ -204,10 +188,7 @@ fn takeovers(plan: &Plan) {
         if !table.wants(name) {
             continue;
         }
-        let (leader, count) = (
-            Replica::new(Routing::Ranges),
-            if plan.test { 100 } else { count },
-        );
+        let (leader, count) = (Replica::new(Routing::Ranges), plan.size(count, 100));
         leader.journal.lead(&all, 1).expect("closed");
         (0..count).for_each(|number| acquire(&leader.node, number));
         leader.commit(&[]);
@@ -224,7 +205,7 @@ fn takeovers(plan: &Plan) {
             assert_eq!(follower.node.len() as u64, count);
             time.as_secs_f64() * 1e3
         };
-        let times: Vec<f64> = (0..if plan.test { 1 } else { 11 }).map(take_over).collect();
+        let times: Vec<f64> = (0..plan.rounds(11)).map(take_over).collect();
         table.print(
             name,
             &[quantile(&times, 1.0), quantile(&times, 0.5)],

@@ -6,38 +6,38 @@ mod shard_move;
 
 use std::time::Duration;
 
+use tenure::Node;
 use tenure::node::{NodeBuilder, Routing};
-use tenure::{Mode, Node};
-use tenure_benches::measure::{Budget, Kind, Lane, interleave};
+use tenure_harness::measure::{Lane, Meter};
+use tenure_harness::nodes::{self, Long, Name, SHARDS, shard_of, ten};
+use tenure_harness::plan::{Pace, Plan};
+use tenure_harness::table::{Table, Target};
 
 pub(crate) use self::apart::run_if_child;
-use crate::nodes::{self, Long, Name, Numbers, OWNER, TTL, shard_of};
-use crate::plan::{Plan, Table, Target};
-use crate::rounds::Calm;
 
-const SHARDS: u32 = 256;
 const BY_CALLER: Routing = Routing::Caller { slots: SHARDS };
 /// Much shorter than the TTL, as in a cluster.
 const TERM: Duration = Duration::from_secs(10);
 
-pub(crate) fn run(plan: &Plan) {
-    apart::join(plan);
+pub(crate) fn run(plan: &Plan, runs: Option<u64>) {
+    apart::join(plan, runs);
     terms(plan);
     apart::freeze(plan);
     shard_move::run(plan);
-    many_shards::run(plan);
+    many_shards::run(plan, runs);
     index(plan);
 }
 
 fn terms(plan: &Plan) {
     let columns = ["without, ns", "with, ns", "multiple"];
-    let mut table = Table::new(plan, "lasting locks, transaction of 10", columns);
+    let mut table = Table::new(plan, "lasting locks, transaction of 10", &columns);
     let mut row = |name: &str, option: fn(NodeBuilder) -> NodeBuilder, extend: fn(&Node)| {
         if table.wants(name) {
             let without = nodes::by_caller(SHARDS);
             let with = nodes::of_slots(option(nodes::builder(BY_CALLER)), SHARDS);
             let lanes = [lane(&without, |_| (), ten), lane(&with, extend, ten)];
-            table.print(name, &compare(plan, name, &lanes), Target::AtMost(1.1));
+            let figures = plan.compare(name, &lanes, 1, Pace::USUAL);
+            table.print(name, &figures, Target::AtMost(1.1));
         }
     };
     row("a term of the node", NodeBuilder::with_term, |node| {
@@ -55,17 +55,9 @@ fn terms(plan: &Plan) {
     );
 }
 
-/// A transaction of 10 locks in a random shard.
-fn ten(node: &Node, number: u64) -> bool {
-    let mut transaction = node.shard(shard_of(number, SHARDS)).transaction(OWNER, TTL);
-    let mut keys = (0..10).map(|row| number ^ row << 8);
-    keys.all(|key| transaction.try_lock(key, Mode::Exclusive).is_ok())
-        && transaction.commit().is_ok()
-}
-
 fn index(plan: &Plan) {
     let columns = ["without, ns", "with, ns", "multiple"];
-    let mut table = Table::new(plan, "lasting locks, cost of index_shards", columns);
+    let mut table = Table::new(plan, "lasting locks, cost of index_shards", &columns);
     let by_caller = |node: &Node, key| nodes::pair_in(node, shard_of(key, SHARDS), key);
     index_row(plan, &mut table, "pair, Caller", BY_CALLER, by_caller);
     let (name, routing) = ("pair, Hashed", Routing::Hashed { slots: SHARDS });
@@ -96,7 +88,8 @@ fn index_row(
         _ => nodes::of_slots(builder, SHARDS),
     });
     let lanes = nodes.each_ref().map(|node| lane(node, |_| (), operation));
-    table.print(name, &compare(plan, name, &lanes), Target::None);
+    let figures = plan.compare(name, &lanes, 1, Pace::USUAL);
+    table.print(name, &figures, Target::None);
 }
 
 /// A contender that runs `prepare` before each round, and then `operation` on random numbers.
@@ -105,24 +98,9 @@ fn lane<'n>(
     prepare: fn(&Node),
     operation: impl Fn(&Node, u64) -> bool + Sync + 'n,
 ) -> Lane<'n> {
-    Lane {
-        name: "tenure",
-        kind: Kind::Tenure,
-        run: Box::new(move |seat| {
-            prepare(node);
-            let mut numbers = Numbers::new(seat.thread, seat.round);
-            seat.measure(|| operation(node, numbers.draw()))
-        }),
-    }
-}
-
-/// The nanoseconds of both contenders on one thread, and the time of the second over that of the first.
-fn compare(plan: &Plan, name: &str, lanes: &[Lane<'_>; 2]) -> [f64; 3] {
-    let (rounds, budget) = if plan.test {
-        (1, Budget::Operations(100))
-    } else {
-        (61, Budget::Time(Duration::from_millis(4)))
-    };
-    let tracks = interleave(lanes, 1, rounds, budget);
-    Calm::new(name, &tracks).compare(&tracks[0], &tracks[1])
+    Lane::tenure(move |seat| {
+        prepare(node);
+        let mut numbers = seat.numbers();
+        seat.measure(|| operation(node, numbers.draw()))
+    })
 }

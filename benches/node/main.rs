@@ -1,14 +1,7 @@
 //! The headline figures: calls on a node as a database has it. Then everyday calls, hand-overs, cost by size and TPC-C; the
 //! time of a pair by the number of shards, the move of a shard, locks that last through terms and moves, and a cluster on etcd.
 //!
-//! ```text
-//! cargo bench -p tenure-benches --bench node                        everything
-//! cargo bench -p tenure-benches --bench node -- everyday            only the tables whose name contains that
-//! cargo bench -p tenure-benches --bench node -- manager auto_renew  one row of a headline table
-//! cargo bench -p tenure-benches --bench node -- --test              everything once, small, unmeasured
-//! ```
-//!
-//! The contenders take turns, and ratios are taken within a round: see [`tenure_benches::measure`].
+//! docs/benchmarks.md says how to run it.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]
@@ -20,31 +13,52 @@ mod hand_over;
 mod journal;
 mod lasting;
 mod moves;
-mod nodes;
 mod pairs;
-mod plan;
-mod real;
-mod rounds;
 mod store;
-mod tpcc;
 
-use plan::Plan;
+use std::path::PathBuf;
+
+use clap::Parser;
+use tenure_harness::plan::{Plan, fail};
+use tenure_harness::{plot, real, tpcc};
+
+/// Measures a node of tenure beside its peers, in one process and in turns.
+#[derive(Parser)]
+struct Options {
+    #[command(flatten)]
+    plan: Plan,
+
+    /// How often a member joins, and a node hands over many shards
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    runs: Option<u64>,
+
+    /// Draw the tables "real node" into that SVG file; Cargo runs benchmarks in benches/
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
+}
 
 fn main() {
     lasting::run_if_child();
-    let plan = Plan::from_args();
+    let options = Options::parse();
+    let plan = options.plan.of_bench();
     // First, while the process has no freed memory that would hide its growth.
     let weighed = journal::weigh(&plan);
     footprint::run(&plan);
     drop(weighed);
-    real::run(&plan);
+    let panels = real::run_peer(&plan);
+    if let Some(path) = options.plot.filter(|_| !panels.is_empty())
+        && let Err(error) = plot::write(&path, "the peer's time over that of tenure", &panels)
+    {
+        fail(format!("{} can't be written: {error}", path.display()));
+    }
     everyday::run(&plan);
     hand_over::run(&plan);
     crowds::run(&plan);
-    tpcc::run(&plan);
+    tpcc::run(&plan, Vec::new);
     pairs::run(&plan);
     moves::run(&plan);
-    lasting::run(&plan);
+    lasting::run(&plan, options.runs);
     journal::run(&plan);
     store::run(&plan);
+    plan.finish();
 }

@@ -12,11 +12,11 @@ use hdrhistogram::Histogram;
 use scopeguard::defer;
 use tenure::Node;
 use tenure::node::{Export, Routing};
-use tenure_benches::measure::statistics::quantile;
-use tenure_benches::measure::waited;
-
-use crate::nodes::{self, Numbers, OWNER, TTL, shard_of};
-use crate::plan::{Plan, Target, print_head, print_row};
+use tenure_harness::measure::{Numbers, waited};
+use tenure_harness::nodes::{self, OWNER, TTL, shard_of};
+use tenure_harness::plan::Plan;
+use tenure_harness::table::{Table, Target};
+use tenure_harness::turns::quantile;
 
 /// The shards that stay are those below this one.
 const MOVING: u32 = 100;
@@ -41,7 +41,7 @@ const BUSY: usize = 2;
 const OVER: usize = 4;
 
 pub(crate) fn run(plan: &Plan) {
-    let (leases, moves) = if plan.test { (100, 2) } else { (10_000, 21) };
+    let (leases, moves) = plan.size((10_000, 21), (100, 2));
     let table = format!(
         "move of {leases} leases beside {}",
         leases * u64::from(MOVING)
@@ -71,7 +71,7 @@ pub(crate) fn run(plan: &Plan) {
     for (key, token) in (0..leases).zip(tokens) {
         shard.validate(key, token).expect("moved with its token");
     }
-    print(&table, &times, &latencies);
+    print(plan, &table, &times, &latencies);
 }
 
 /// A node with so many leases in each of the shards that stay.
@@ -144,28 +144,29 @@ fn time_pairs(nodes: &[Node; 2], phase: &Phase) -> [Histogram<u64>; 2] {
     }
 }
 
-fn print(table: &str, times: &[Vec<Duration>], [calm, busy]: &[Histogram<u64>; 2]) {
-    let row = |name: &str, of: &dyn Fn(&[Duration]) -> Duration, target| {
+fn print(plan: &Plan, name: &str, times: &[Vec<Duration>], [calm, busy]: &[Histogram<u64>; 2]) {
+    let mut table = Table::new(plan, &format!("{name}, ms"), &["least", "most", "median"]);
+    let mut row = |name: &str, of: &dyn Fn(&[Duration]) -> Duration, target| {
         let millis: Vec<f64> = times
             .iter()
             .map(|steps| of(steps).as_secs_f64() * 1e3)
             .collect();
-        print_row(
+        table.print(
             name,
             &[0.0, 1.0, 0.5].map(|share| quantile(&millis, share)),
             target,
         );
     };
-    print_head(&format!("{table}, ms"), ["least", "most", "median"]);
     for (at, step) in STEPS.iter().enumerate() {
         row(step, &|steps| steps[at], Target::None);
     }
     let unserved = |steps: &[Duration]| steps[..STEPS.len() - 1].iter().sum();
     row("from freeze to import", &unserved, Target::AtMost(50.0));
 
-    print_head(
+    let mut table = Table::new(
+        plan,
         "pairs on other shards meanwhile",
-        ["calm, ns", "moving, ns", "ratio"],
+        &["calm, ns", "moving, ns", "ratio"],
     );
     for (name, share, target) in [
         ("p50", 0.5, Target::None),
@@ -174,6 +175,6 @@ fn print(table: &str, times: &[Vec<Duration>], [calm, busy]: &[Histogram<u64>; 2
         ("longest", 1.0, Target::None),
     ] {
         let [calm, busy] = [calm, busy].map(|nanos| nanos.value_at_quantile(share) as f64);
-        print_row(name, &[calm, busy, busy / calm], target);
+        table.print(name, &[calm, busy, busy / calm], target);
     }
 }

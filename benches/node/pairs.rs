@@ -1,15 +1,14 @@
 //! An acquisition and its release, each pair with a new key on a random shard, beside the peer.
 
-use std::time::Duration;
-
 use tenure::LockManager;
 use tenure::node::Routing;
-use tenure_benches::measure::{Budget, Kind, Lane, Track, interleave};
 
-use crate::nodes::{self, Long, Name, Numbers, OWNER, TTL, shard_of};
-use crate::plan::{Plan, Target, print_head, print_row};
-use crate::rounds::Calm;
-use tenure_benches::peer::{self, Peer, UNLIMITED};
+use tenure_harness::measure::{Lane, Meter, NS};
+use tenure_harness::nodes::{self, Long, Name, OWNER, TTL, shard_of};
+use tenure_harness::peer::{self, Peer, UNLIMITED};
+use tenure_harness::plan::{Pace, Plan};
+use tenure_harness::table::{Table, Target};
+use tenure_harness::turns::{Kind, Track};
 
 /// A number of shards, and the target for the ratio to the peer there.
 type Size = (u32, Target);
@@ -24,19 +23,14 @@ const WITH_TARGETS: [Size; 5] = [
     (10_000, Target::None),
 ];
 
-const WITHOUT_TARGETS: [Size; 2] = [(16, Target::None), (4_096, Target::None)];
+const NO_TARGETS: [Size; 2] = [(16, Target::None), (4_096, Target::None)];
 
 /// The target for the cost at the most shards, as a multiple of that at one.
 const LEVEL: Target = Target::AtMost(1.3);
 
 pub(crate) fn run(plan: &Plan) {
     compare(plan, "Caller", &WITH_TARGETS, |shards| {
-        let node = nodes::by_caller(shards);
-        let pair = move |key| nodes::pair_in(&node, shard_of(key, shards), key);
-        [
-            lane(shards, Kind::Tenure, pair),
-            peer_by_caller(shards, UNLIMITED),
-        ]
+        by_caller(shards, None)
     });
     compare(plan, "Hashed", &WITH_TARGETS, |shards| {
         let (node, peer) = (nodes::hashed(shards), Peer::<_>::new(shards, UNLIMITED));
@@ -58,33 +52,21 @@ pub(crate) fn run(plan: &Plan) {
             peer_by_caller(shards, UNLIMITED),
         ]
     });
-    compare(
-        plan,
-        "Ranges, integer keys",
-        &WITHOUT_TARGETS,
-        ranges::<u64>,
-    );
-    compare(
-        plan,
-        "Ranges, 40-byte keys",
-        &WITHOUT_TARGETS,
-        ranges::<Long>,
-    );
-    compare(
-        plan,
-        "Caller, max_leases_per_shard",
-        &WITHOUT_TARGETS,
-        |shards| {
-            const LIMIT: usize = 1_000;
-            let builder = nodes::builder(Routing::Caller { slots: shards });
-            let node = nodes::of_slots(builder.max_leases_per_shard(LIMIT), shards);
-            let pair = move |key| nodes::pair_in(&node, shard_of(key, shards), key);
-            [
-                lane(shards, Kind::Tenure, pair),
-                peer_by_caller(shards, LIMIT),
-            ]
-        },
-    );
+    compare(plan, "Ranges, integer keys", &NO_TARGETS, ranges::<u64>);
+    compare(plan, "Ranges, 40-byte keys", &NO_TARGETS, ranges::<Long>);
+    let limited = |shards| by_caller(shards, Some(1_000));
+    compare(plan, "Caller, max_leases_per_shard", &NO_TARGETS, limited);
+}
+
+fn by_caller(shards: u32, limit: Option<usize>) -> [Lane<'static>; 2] {
+    let mut builder = nodes::builder(Routing::Caller { slots: shards });
+    if let Some(limit) = limit {
+        builder = builder.max_leases_per_shard(limit);
+    }
+    let node = nodes::of_slots(builder, shards);
+    let pair = move |key| nodes::pair_in(&node, shard_of(key, shards), key);
+    let peer = peer_by_caller(shards, limit.unwrap_or(UNLIMITED));
+    [lane(shards, Kind::Tenure, pair), peer]
 }
 
 fn peer_by_caller(shards: u32, limit: usize) -> Lane<'static> {
@@ -110,15 +92,15 @@ fn ranges<K: Name + 'static>(shards: u32) -> [Lane<'static>; 2] {
 
 /// A contender that makes a `pair` of each random number.
 fn lane(shards: u32, kind: Kind, pair: impl Fn(u64) -> bool + Sync + 'static) -> Lane<'static> {
-    Lane {
-        name: if kind == Kind::Tenure {
+    Lane::new(
+        if kind == Kind::Tenure {
             "tenure"
         } else {
             "peer"
         },
         kind,
-        run: Box::new(move |seat| {
-            let (pair, mut numbers) = (&pair, Numbers::new(seat.thread, seat.round));
+        move |seat| {
+            let (pair, mut numbers) = (&pair, seat.numbers());
             // The usual warm-up is too short to bring thousands of the peer's shards back into the cache.
             let mut warm_up = 4 * shards;
             let mut next = move || pair(numbers.draw());
@@ -126,8 +108,8 @@ fn lane(shards: u32, kind: Kind, pair: impl Fn(u64) -> bool + Sync + 'static) ->
                 warm_up -= 1;
             }
             seat.measure(next)
-        }),
-    }
+        },
+    )
 }
 
 /// Prints a table for one thread and one for two. `contenders` makes `tenure` and the peer with so many shards.
@@ -138,11 +120,6 @@ fn compare(
     sizes: &[Size],
     contenders: impl Fn(u32) -> [Lane<'static>; 2],
 ) {
-    let (rounds, budget) = if plan.test {
-        (1, Budget::Operations(100))
-    } else {
-        (61, Budget::Time(Duration::from_millis(4)))
-    };
     let mut lanes = vec![];
     for (threads, label) in [(1, "1 thread"), (2, "2 threads")] {
         let table = format!("pair, {name}, {label}");
@@ -152,23 +129,20 @@ fn compare(
         if lanes.is_empty() {
             lanes.extend(sizes.iter().flat_map(|(shards, _)| contenders(*shards)));
         }
-        let tracks = interleave(&lanes, threads, rounds, budget);
-        print(&table, sizes, &tracks);
+        let tracks = plan.measure(&table, &lanes, threads, Pace::USUAL);
+        print(plan, &table, sizes, &tracks);
     }
 }
 
-/// Prints medians over the calmest third of the rounds.
-fn print(table: &str, sizes: &[Size], tracks: &[Track]) {
-    let calm = Calm::new(table, tracks);
-    print_head(table, ["tenure, ns", "peer, ns", "ratio"]);
+fn print(plan: &Plan, name: &str, sizes: &[Size], tracks: &[Track]) {
+    let mut table = Table::new(plan, name, &["tenure, ns", "peer, ns", "ratio"]);
     let (pairs, _) = tracks.as_chunks();
     for ((shards, target), [tenure, peer]) in sizes.iter().zip(pairs) {
-        let figures = calm.compare(tenure, peer);
-        print_row(&format!("a random shard of {shards}"), &figures, *target);
+        let figures = tenure.beside(peer, NS);
+        table.print(&format!("a random shard of {shards}"), &figures, *target);
     }
     if let ([(1, _), .., (most, _)], [[at_one, _], .., [at_most, _]]) = (sizes, pairs) {
         let name = format!("tenure's cost at {most} over its cost at 1");
-        let [.., ratio] = calm.compare(at_one, at_most);
-        print_row(&name, &[ratio], LEVEL);
+        table.print(&name, &[at_most.ratio(at_one, NS)], LEVEL);
     }
 }

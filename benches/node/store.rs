@@ -7,19 +7,20 @@
 mod durable;
 #[cfg(all(feature = "etcd", target_os = "linux"))]
 mod etcd;
+mod tables;
 
 use std::env;
 use std::process::Command;
 
-use crate::plan::Plan;
-
-const AT_REST: &str = "etcd: three members at rest";
-const FAILOVER: &str = "etcd: a member with 3,000 shards is killed";
-const DURABLE: &str = "etcd: durable locks from 64 tasks";
-const TABLES: [&str; 3] = [AT_REST, FAILOVER, DURABLE];
+use tables::{AT_REST, DURABLE, FAILOVER};
+use tenure_harness::plan::Plan;
+use tenure_harness::table::Table;
 
 pub(crate) fn run(plan: &Plan) {
-    if !TABLES.iter().any(|table| plan.wants(table)) {
+    if ![AT_REST, FAILOVER, DURABLE]
+        .iter()
+        .any(|table| plan.wants(table))
+    {
         return;
     }
     let runs = |program: &str| Command::new(program).arg("--version").output().is_ok();
@@ -36,16 +37,17 @@ pub(crate) fn run(plan: &Plan) {
     } else if !runs(&env::var("PROTOC").unwrap_or_else(|_| "protoc".to_owned())) {
         "there is no `protoc`: apt-get install protobuf-compiler libprotobuf-dev"
     } else {
-        return forward(plan);
+        return forward();
     };
-    println!("\netcd: NOT MEASURED, {obstacle}");
+    Table::new(plan, "etcd", &[]).skip("all tables", obstacle);
 }
 
-fn forward(plan: &Plan) {
+fn forward() {
     let status = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args("bench --package tenure-benches --features etcd --bench node --".split(' '))
         .arg("etcd:")
-        .args(plan.words())
+        // Cargo adds this word itself.
+        .args(env::args().skip(1).filter(|arg| arg != "--bench"))
         .status();
     assert!(
         status.expect("Cargo runs").success(),

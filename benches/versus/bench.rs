@@ -1,16 +1,10 @@
 //! Measures the rows.
 
-use tenure_benches::measure::{Budget, Kind, Lane, interleave};
+use tenure_harness::measure::{Budget, Lane, interleave, keep_calmest};
+use tenure_harness::turns::{Trial, take_turns};
 
 use crate::options::Options;
-use crate::rows::{Row, Series, series_of};
-
-/// A contender at a task that is done once in a round: it returns its measurements.
-pub(crate) struct Trial<'t> {
-    pub(crate) name: &'static str,
-    pub(crate) kind: Kind,
-    pub(crate) run: Box<dyn FnMut(u64) -> Vec<(&'static str, f64)> + 't>,
-}
+use crate::rows::Row;
 
 /// A run.
 pub(crate) struct Bench {
@@ -40,7 +34,7 @@ impl Bench {
         };
         let tracks = interleave(lanes, threads, self.options.rounds(), budget);
         self.rows
-            .push(Row::new(name, operation, &series_of(&tracks)));
+            .push(Row::new(name, operation, &keep_calmest(tracks)));
     }
 
     /// Measures longer tasks. The contenders take turns, so many rounds.
@@ -49,29 +43,10 @@ impl Bench {
         name: &str,
         operation: &'static str,
         rounds: u64,
-        mut trials: Vec<Trial<'_>>,
+        trials: Vec<Trial<'_>>,
     ) {
         eprintln!("Measuring {name}");
-        let mut series: Vec<Series> = vec![];
-        for round in 0..rounds {
-            for turn in 0..trials.len() {
-                let index = (turn + round as usize) % trials.len();
-                let trial = &mut trials[index];
-                for (metric, value) in (trial.run)(round) {
-                    let same =
-                        |one: &&mut Series| one.contender == trial.name && one.metric == metric;
-                    match series.iter_mut().find(same) {
-                        Some(series) => series.values.push(value),
-                        None => series.push(Series {
-                            contender: trial.name,
-                            kind: trial.kind,
-                            metric,
-                            values: vec![value],
-                        }),
-                    }
-                }
-            }
-        }
-        self.rows.push(Row::new(name, operation, &series));
+        self.rows
+            .push(Row::new(name, operation, &take_turns(trials, rounds)));
     }
 }

@@ -2,11 +2,9 @@
 
 use std::hint::black_box;
 
-use crate::contenders::LeaseTable;
-use crate::tasks::TTL;
+use tenure_harness::nodes::BRIEF_TTL;
 
-/// Their owner.
-const HOLDER: u64 = 1;
+use crate::contenders::{HOLDER, LeaseTable};
 
 /// A table with a number of leases out, in the order of their grants.
 pub(crate) struct Churn<'table, T: LeaseTable> {
@@ -18,7 +16,7 @@ pub(crate) struct Churn<'table, T: LeaseTable> {
 }
 
 impl<'table, T: LeaseTable> Churn<'table, T> {
-    /// With room for so many leases, and none of them out. The memory for their guards is allocated.
+    /// With capacity for so many leases, and none of them out. The memory for their guards is allocated.
     pub(crate) fn new(table: &'table T, leases: u64) -> Self {
         Self {
             table,
@@ -38,7 +36,9 @@ impl<'table, T: LeaseTable> Churn<'table, T> {
     /// A new key is granted, and the oldest lease released.
     #[inline(always)]
     pub(crate) fn next(&mut self) {
-        let granted = self.table.acquire(black_box(self.next_key), HOLDER, TTL);
+        let granted = self
+            .table
+            .acquire(0, &black_box(self.next_key), HOLDER, BRIEF_TTL);
         let Ok(lease) = granted else {
             panic!("key {} was refused, though it is new", self.next_key)
         };

@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use foldhash::fast::RandomState;
 use tenure::{Clock, CoarseClock};
-use tenure_benches::measure::{Kind, Lane, Sample, Seat};
+use tenure_harness::measure::{Lane, Sample, Seat};
+use tenure_harness::turns::Kind;
 
 use crate::keys::{Keys, Skewed, Spread, Uniform};
 use crate::tasks::Universe;
@@ -47,11 +48,7 @@ fn pair(word: &AtomicU64) -> bool {
 }
 
 fn lane(name: &'static str, run: impl Fn(Seat<'_>) -> Sample + Sync + 'static) -> Lane<'static> {
-    Lane {
-        name,
-        kind: Kind::Floor,
-        run: Box::new(run),
-    }
+    Lane::new(name, Kind::Floor, run)
 }
 
 /// The floor of a pair in a small table.

@@ -1,27 +1,6 @@
 //! Compares `tenure` with its alternatives and with the lower bounds of the hardware.
 //!
-//! ```text
-//! cargo bench -p tenure-benches --bench versus                         everything, as Markdown tables
-//! cargo bench -p tenure-benches --bench versus -- --json               everything, as JSON
-//! cargo bench -p tenure-benches --bench versus -- -w pair/shared -t 1  only these rows, of one thread
-//! cargo bench -p tenure-benches --bench versus -- -w storm -c scc      only tenure and scc, at one workload
-//! cargo bench -p tenure-benches --bench versus -- --help               all options
-//! ```
-//!
-//! `--markdown results/versus.md --plots plots` also replaces the recorded results. Paths are relative to benches/.
-//!
-//! `rocksdb` is a contender only if it is built in, against the system's library (here Debian's librocksdb-dev,
-//! and libclang-dev for the binding):
-//!
-//! ```text
-//! ROCKSDB_LIB_DIR=/usr/lib/x86_64-linux-gnu ROCKSDB_INCLUDE_DIR=/usr/include \
-//!     cargo bench -p tenure-benches --features rocksdb --bench versus
-//! ```
-//!
-//! `redis` is one where there is `redis-server` to start, or a server that `TENURE_TEST_REDIS` names.
-//!
-//! Contenders run in one process and take turns; a ratio is the median of the ratios within a round: see
-//! [`tenure_benches::measure`].
+//! docs/benchmarks.md says how to run it.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss)]
@@ -29,6 +8,7 @@
 mod bench;
 mod churn;
 mod contenders;
+mod field;
 mod floors;
 mod honesty;
 mod keys;

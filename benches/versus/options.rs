@@ -40,7 +40,7 @@ pub(crate) struct Options {
     pub(crate) json: bool,
 
     /// Also write the tables into that Markdown file, between the lines "<!-- versus: begin -->" and
-    /// "<!-- versus: end -->". Cargo runs benchmarks in benches/, so the recorded results are results/versus.md.
+    /// "<!-- versus: end -->". Cargo runs benchmarks in benches/.
     #[arg(long, value_name = "FILE")]
     pub(crate) markdown: Option<PathBuf>,
 
@@ -48,7 +48,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DIR", requires = "markdown")]
     pub(crate) plots: Option<PathBuf>,
 
-    /// Name the workloads and contenders, and measure nothing.
+    /// Name the workloads, and measure nothing.
     #[arg(long)]
     pub(crate) list: bool,
 

@@ -3,7 +3,6 @@
 mod format;
 mod machine;
 mod markdown;
-mod plot;
 mod sections;
 
 use std::error::Error;
@@ -37,14 +36,17 @@ impl Report {
         if options.json {
             println!("{}", serde_json::to_string_pretty(self)?);
         } else {
-            println!("{}", markdown::text(self, |_| Ok(String::new()))?);
+            println!(
+                "{}",
+                markdown::text(&self.run, &self.rows, |_| Ok(String::new()))?
+            );
         }
         // A test writes the file too, to see that it can.
         let test = options
             .test
             .then(|| Path::new(env!("CARGO_TARGET_TMPDIR")).join("versus.md"));
         if let Some(file) = options.markdown.clone().or(test) {
-            markdown::write(self, &file, options.plots.as_deref())?;
+            markdown::write(&self.run, &self.rows, &file, options.plots.as_deref())?;
             eprintln!("The tables are in {}", file.display());
         }
         Ok(())

@@ -1,17 +1,7 @@
 //! Measurements and their statistics.
 
 use serde::Serialize;
-use tenure_benches::measure::statistics::{calmest, quantile};
-use tenure_benches::measure::{Kind, Track};
-
-/// Nanoseconds of one thread for an operation.
-pub(crate) const NS: &str = "ns";
-/// Operations of all threads in a microsecond, by the wall clock.
-pub(crate) const PER_US: &str = "per_us";
-/// The share of operations that said yes.
-pub(crate) const SUCCEEDED: &str = "succeeded_percent";
-/// The share of the time that threads waited for a processor or were not together.
-pub(crate) const DISTURBED: &str = "disturbed_percent";
+use tenure_harness::turns::{Kind, Track, quantile};
 
 /// One measurement of several contenders.
 #[derive(Clone, Debug, Serialize)]
@@ -28,7 +18,7 @@ pub(crate) struct Row {
 pub(crate) struct Entry {
     pub(crate) contender: &'static str,
     pub(crate) kind: Kind,
-    /// The name of the number, with its unit: [`NS`], for example.
+    /// The name of the number, with its unit: `ns`, for example.
     pub(crate) metric: &'static str,
     /// Over the rounds that count.
     pub(crate) median: f64,
@@ -42,77 +32,39 @@ pub(crate) struct Entry {
     pub(crate) to_floor: Option<f64>,
 }
 
-/// The values of one number of one contender, by round.
-#[derive(Clone, Debug)]
-pub(crate) struct Series {
-    pub(crate) contender: &'static str,
-    pub(crate) kind: Kind,
-    pub(crate) metric: &'static str,
-    pub(crate) values: Vec<f64>,
-}
-
-impl Series {
-    fn median(&self) -> f64 {
-        quantile(&self.values, 0.5)
-    }
-
-    /// The median of the ratios to `other`, each of them within a round.
-    fn ratio(&self, other: &Self) -> f64 {
-        let rounds = self.values.iter().zip(&other.values);
-        let ratios: Vec<f64> = rounds.map(|(mine, its)| mine / its).collect();
-        quantile(&ratios, 0.5)
-    }
-}
-
-/// The series of operations that took turns: of their calmest third of rounds.
-pub(crate) fn series_of(tracks: &[Track]) -> Vec<Series> {
-    let calm = calmest(tracks);
-    let of = |track: &Track, metric, values: &[f64]| Series {
-        contender: track.name,
-        kind: track.kind,
-        metric,
-        values: calm.iter().map(|round| values[*round]).collect(),
-    };
-    tracks
-        .iter()
-        .flat_map(|track| {
-            let percent =
-                |shares: &[f64]| -> Vec<f64> { shares.iter().map(|share| 100.0 * share).collect() };
-            [
-                of(track, NS, &track.nanos),
-                of(track, PER_US, &track.rates),
-                of(track, SUCCEEDED, &percent(&track.success_rates)),
-                of(track, DISTURBED, &percent(&track.disturbances)),
-            ]
-        })
-        .collect()
-}
-
 impl Row {
-    pub(crate) fn new(name: &str, operation: &'static str, series: &[Series]) -> Self {
-        let of_kind = |kind: Kind, metric: &str| {
-            let mut all = series.iter();
-            all.find(|series| series.kind == kind && series.metric == metric)
-        };
-        let entries = series.iter().map(|one| {
-            let tenure = of_kind(Kind::Tenure, one.metric);
-            let floor = of_kind(Kind::Floor, one.metric);
+    pub(crate) fn new(name: &str, operation: &'static str, tracks: &[Track]) -> Self {
+        let entry = |track: &Track, metric| {
+            let ratio = |kind| {
+                let has = |other: &&Track| other.kind == kind && other.metrics().contains(&metric);
+                Some(track.ratio(tracks.iter().find(has)?, metric))
+            };
+            let values = track.values(metric);
             Entry {
-                contender: one.contender,
-                kind: one.kind,
-                metric: one.metric,
-                median: one.median(),
-                lower_quartile: quantile(&one.values, 0.25),
-                upper_quartile: quantile(&one.values, 0.75),
-                rounds: one.values.len(),
-                to_tenure: tenure.map(|tenure| one.ratio(tenure)),
-                to_floor: floor.map(|floor| one.ratio(floor)),
+                contender: track.name,
+                kind: track.kind,
+                metric,
+                median: quantile(&values, 0.5),
+                lower_quartile: quantile(&values, 0.25),
+                upper_quartile: quantile(&values, 0.75),
+                rounds: values.len(),
+                to_tenure: ratio(Kind::Tenure),
+                to_floor: ratio(Kind::Floor),
             }
-        });
+        };
+        let mut entries = vec![];
+        for track in tracks {
+            entries.extend(
+                track
+                    .metrics()
+                    .into_iter()
+                    .map(|metric| entry(track, metric)),
+            );
+        }
         Self {
             name: name.to_owned(),
             operation,
-            entries: entries.collect(),
+            entries,
         }
     }
 

@@ -3,16 +3,25 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-use tenure_benches::measure::{Sample, Seat};
+use tenure_harness::measure::{Sample, Seat};
+use tenure_harness::nodes::BRIEF_TTL;
 
-use crate::contenders::{Held, LeaseTable};
+use crate::contenders::{HELD_TTL, LeaseTable};
 use crate::keys::{Keys, Skewed, Spread, Uniform};
 
-/// The TTL of the leases that are acquired and released.
-pub(crate) const TTL: Duration = Duration::from_secs(10);
+/// The tokens of the leases that are held all the time.
+#[derive(Debug, Default)]
+pub(crate) struct Held {
+    pub(crate) first: u64,
+    pub(crate) tokens: Vec<u64>,
+}
 
-/// The TTL of leases that stay out while others are measured.
-pub(crate) const HELD_TTL: Duration = Duration::from_secs(24 * 3600);
+impl Held {
+    #[inline(always)]
+    fn token(&self, key: u64) -> u64 {
+        self.tokens[(key - self.first) as usize]
+    }
+}
 
 /// The keys that the threads of a slice use.
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +97,7 @@ fn owner(seat: Seat<'_>) -> u64 {
 }
 
 fn pairs<T: LeaseTable>(table: &T, seat: Seat<'_>, mut keys: impl Keys) -> Sample {
-    let (ttl, owner) = (black_box(TTL), owner(seat));
+    let (ttl, owner) = (black_box(BRIEF_TTL), owner(seat));
     if T::PAIRS_AT_ONCE > 1 {
         let mut batch = vec![0; T::PAIRS_AT_ONCE];
         return seat.measure_many(batch.len() as u64, move || {
@@ -96,7 +105,7 @@ fn pairs<T: LeaseTable>(table: &T, seat: Seat<'_>, mut keys: impl Keys) -> Sampl
             table.pairs(&batch, owner, ttl)
         });
     }
-    seat.measure(move || match table.acquire(keys.next(), owner, ttl) {
+    seat.measure(move || match table.acquire(0, &keys.next(), owner, ttl) {
         Ok(lease) => {
             black_box(T::token(&lease));
             table.release(lease)
@@ -109,8 +118,8 @@ fn pairs<T: LeaseTable>(table: &T, seat: Seat<'_>, mut keys: impl Keys) -> Sampl
 }
 
 fn refusals<T: LeaseTable>(table: &T, seat: Seat<'_>, mut keys: impl Keys) -> Sample {
-    let (ttl, owner) = (black_box(TTL), owner(seat));
-    seat.measure(move || match table.acquire(keys.next(), owner, ttl) {
+    let (ttl, owner) = (black_box(BRIEF_TTL), owner(seat));
+    seat.measure(move || match table.acquire(0, &keys.next(), owner, ttl) {
         Ok(lease) => {
             table.keep(lease);
             panic!("a held key was granted")
@@ -123,14 +132,15 @@ fn refusals<T: LeaseTable>(table: &T, seat: Seat<'_>, mut keys: impl Keys) -> Sa
 }
 
 fn renewals<T: LeaseTable>(table: &T, seat: Seat<'_>, later: Duration) -> Sample {
-    let Ok(lease) = table.acquire(1, owner(seat), TTL) else {
+    let key = &black_box(1);
+    let Ok(lease) = table.acquire(0, key, owner(seat), BRIEF_TTL) else {
         panic!("the key to renew is held by another")
     };
-    let mut ttl = black_box(TTL);
+    let mut ttl = black_box(BRIEF_TTL);
     let held = &lease;
     let sample = seat.measure(move || {
         ttl += later;
-        table.renew(held, ttl)
+        table.renew_lease(key, held, ttl)
     });
     assert!(table.release(lease), "the lease was lost under renewal");
     sample
@@ -147,6 +157,6 @@ fn renewals_by_key<T: LeaseTable>(
     seat.measure(move || {
         ttl += Duration::from_millis(2);
         let key = keys.next();
-        table.renew_by_key(key, held.token(key), ttl)
+        table.renew(0, &key, held.token(key), ttl) == Some(true)
     })
 }

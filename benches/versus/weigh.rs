@@ -1,15 +1,12 @@
 //! Weighs one contender: see [`weights`]. `versus` runs it.
 
 // It uses only a part of the modules that it shares with `versus`.
-#![allow(dead_code, unused_imports)]
+#![allow(dead_code)]
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss)]
 
 mod churn;
 mod contenders;
-mod keys;
-mod options;
-mod tasks;
 mod weights;
 
 use std::alloc::System;
@@ -18,7 +15,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use cap::Cap;
-use tenure_benches::measure::Kind;
+use tenure_harness::turns::Kind;
 
 use churn::Churn;
 use contenders::{LeaseTable, Visit, each, granted};
@@ -77,7 +74,7 @@ fn held<T: LeaseTable>(leases: u64, new: impl Fn() -> T) -> Weight {
 }
 
 fn churn<T: LeaseTable>(leases: u64, keys: u64, length: Duration, new: impl Fn() -> T) -> Weight {
-    /// Between two looks at the clock and at memory.
+    /// Between two readings of the clock and the memory.
     const CHUNK: u64 = 1 << 16;
     let earlier = now();
     let table = new();

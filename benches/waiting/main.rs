@@ -1,93 +1,67 @@
 //! The time of a hand-over between waiting threads and tasks, and of a grant with each kind of reservation.
 //!
-//! ```text
-//! cargo bench -p tenure-benches --bench waiting             everything
-//! cargo bench -p tenure-benches --bench waiting -- threads  only the tables whose name contains that
-//! cargo bench -p tenure-benches --bench waiting -- --test   everything once, small, unmeasured
-//! ```
-//!
-//! The contenders take turns, and ratios are taken within a round, as in `versus`: see
-//! [`tenure_benches::measure`] and [`turns`].
+//! See [`tenure_harness::hand_over`]. Ratios are to the first contender of a table.
 
 mod reservations;
 
-use std::env;
 use std::time::Duration;
 
-use tenure_benches::measure::statistics::{calmest, quantile};
-use tenure_benches::measure::{Budget, Track, interleave};
-use tenure_benches::turns::{self, Lane};
-
-/// The command line.
-struct Plan {
-    test: bool,
-    only: String,
-}
-
-impl Plan {
-    fn from_args() -> Self {
-        let args: Vec<String> = env::args().skip(1).collect();
-        let flag = |name: &str| args.iter().any(|arg| arg == name);
-        let word = args.iter().find(|arg| !arg.starts_with('-'));
-        Self {
-            test: flag("--test") || !flag("--bench"),
-            only: word.cloned().unwrap_or_default(),
-        }
-    }
-
-    fn turns(&self, name: &str, lanes: &[Lane<'_>]) {
-        // Hand-overs are slow, and their latencies need a sample.
-        let (rounds, slice) = if self.test { (1, 1) } else { (61, 25) };
-        if name.contains(&self.only) {
-            let slice = Duration::from_millis(slice);
-            turns::print(name, &turns::interleave(lanes, rounds, slice));
-        }
-    }
-
-    fn reservations(&self) {
-        let (rounds, budget) = if self.test {
-            (1, Budget::Operations(100))
-        } else {
-            (201, Budget::Time(Duration::from_millis(3)))
-        };
-        let name = "reservations, pair";
-        if name.contains(&self.only) {
-            print(name, &interleave(&reservations::lanes(), 1, rounds, budget));
-        }
-    }
-}
-
-/// Prints medians over the calmest third of the rounds, with the ratios to the first contender.
-fn print(task: &str, tracks: &[Track]) {
-    println!("\n{task:<34}{:>10}{:>10}", "ns", "ratio");
-    let calm = calmest(tracks);
-    for track in tracks {
-        let median = |value: &dyn Fn(usize) -> f64| {
-            let values: Vec<f64> = calm.iter().map(|round| value(*round)).collect();
-            quantile(&values, 0.5)
-        };
-        let nanos = median(&|round| track.nanos[round]);
-        let ratio = median(&|round| track.nanos[round] / tracks[0].nanos[round]);
-        println!("  {:<32}{nanos:>10.1}{ratio:>10.2}", track.name);
-    }
-}
+use clap::Parser;
+use tenure_harness::hand_over::{HAND_OVERS, P50, P99, TURNS, tasks, threads};
+use tenure_harness::measure::NS;
+use tenure_harness::plan::{Pace, Plan};
+use tenure_harness::table::{Table, Target};
+use tenure_harness::turns::{Trial, take_turns};
 
 fn main() {
-    let plan = Plan::from_args();
-    println!("medians over interleaved rounds; ratios to the first of each table, within a round");
+    let plan = &Plan::parse().of_bench();
+    // Hand-overs are slow, and their latencies need a sample.
+    let slice = Duration::from_millis(plan.size(25, 1));
     for hold in [Duration::ZERO, Duration::from_micros(20)] {
         for threads in [2, 4] {
-            let name = format!("{threads} threads, held for {hold:?}");
-            let case = turns::threads::Case { threads, hold };
-            plan.turns(&name, &turns::threads::lanes(case));
+            let trials = threads::trials(threads::Case { threads, hold }, slice);
+            hand_overs(
+                plan,
+                &format!("{threads} threads, held for {hold:?}"),
+                trials,
+            );
         }
     }
-    for (threads, place) in [(2, "2 threads"), (0, "1 thread")] {
-        let runtime = turns::tasks::runtime(threads);
-        for tasks in [2, 16] {
-            let name = format!("{tasks} tasks on {place}");
-            plan.turns(&name, &turns::tasks::lanes(&runtime, tasks));
+    for (threads, workers) in [(2, "2 threads"), (0, "1 thread")] {
+        let runtime = tasks::runtime(threads);
+        for count in [2, 16] {
+            let trials = tasks::trials(&runtime, count, slice);
+            hand_overs(plan, &format!("{count} tasks on {workers}"), trials);
         }
     }
-    plan.reservations();
+    let name = "reservations, pair";
+    if plan.wants(name) {
+        let tracks = plan.measure(name, &reservations::lanes(), 1, Pace::millis(201, 3));
+        let mut table = Table::new(plan, name, &["ns", "ratio"]);
+        for track in &tracks {
+            table.print(track.name, &tracks[0].beside(track, NS)[1..], Target::None);
+        }
+    }
+    plan.finish();
+}
+
+fn hand_overs(plan: &Plan, name: &str, trials: Vec<Trial<'_>>) {
+    if !plan.wants(name) {
+        return;
+    }
+    let tracks = take_turns(trials, plan.rounds(61));
+    let columns = [
+        "p50, us",
+        "p99, us",
+        "hand-offs/s",
+        "turns/s",
+        "p50 ratio",
+        "rate ratio",
+    ];
+    let mut table = Table::new(plan, name, &columns);
+    for track in &tracks {
+        let medians = [P50, P99, HAND_OVERS, TURNS].map(|metric| track.median(metric));
+        let ratios = [P50, HAND_OVERS].map(|metric| track.ratio(&tracks[0], metric));
+        table.print(track.name, &[&medians[..], &ratios].concat(), Target::None);
+    }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tenure::LockManager;
 use tenure::reservation::{File, Memory, Reservation};
-use tenure_benches::measure::{Kind, Lane};
+use tenure_harness::measure::Lane;
+use tenure_harness::turns::Kind;
 
 /// A manager with those tokens, never dropped.
 fn manager(tokens: impl Reservation) -> &'static LockManager {
@@ -15,18 +16,14 @@ fn manager(tokens: impl Reservation) -> &'static LockManager {
 
 /// Pairs on a thousand keys in turn.
 fn pairs(name: &'static str, locks: &'static LockManager) -> Lane<'static> {
-    Lane {
-        name,
-        kind: Kind::Tenure,
-        run: Box::new(move |seat| {
-            let mut key = 0_u64;
-            seat.measure(|| {
-                key = (key + 1) % 1_000;
-                let lease = locks.try_acquire(key, seat.thread, Duration::from_secs(10));
-                lease.is_ok_and(|lease| lease.release().is_ok())
-            })
-        }),
-    }
+    Lane::new(name, Kind::Tenure, move |seat| {
+        let mut key = 0_u64;
+        seat.measure(|| {
+            key = (key + 1) % 1_000;
+            let lease = locks.try_acquire(key, seat.thread, Duration::from_secs(10));
+            lease.is_ok_and(|lease| lease.release().is_ok())
+        })
+    })
 }
 
 /// Servers are those that `TENURE_TEST_ETCD` and `TENURE_TEST_POSTGRES` name, if the features are on.

@@ -1,14 +1,10 @@
-//! Measuring several contenders against each other on a machine that has other things to do.
+//! Measuring short operations on a machine that has other things to do.
 //!
 //! Criterion runs one benchmark after the other, so a disturbance of ten seconds is charged to one
-//! contender. Here the contenders take turns in slices of a few milliseconds, and a
-//! ratio is taken within each round, where both sides met the same machine. A disturbed slice, whose
+//! contender. Here the contenders take [turns](crate::turns) in slices of a few milliseconds. A disturbed slice, whose
 //! threads had to wait for a processor or did not run at the same time, is repeated a few times for
 //! a calm one; waiting doesn't count as the contender's time; and the report says how much
 //! disturbance was left.
-
-pub mod cpu_time;
-pub mod statistics;
 
 use std::fs;
 use std::hint::black_box;
@@ -18,8 +14,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
 use tenure::{Clock, CoarseClock};
+
+use crate::turns::{Kind, Metrics, Track, Trial, take_turns};
+
+/// Nanoseconds of one thread for an operation, without the time that it waited for a processor.
+pub const NS: &str = "ns";
+/// Operations of all threads in a microsecond, by the wall clock.
+pub const PER_US: &str = "per_us";
+/// The share of operations that said yes.
+pub const SUCCEEDED: &str = "succeeded_percent";
+/// The share of the time that threads waited for a processor or were not together.
+pub const DISTURBED: &str = "disturbed_percent";
 
 /// How long a slice goes on.
 #[derive(Clone, Copy, Debug)]
@@ -80,13 +86,13 @@ pub struct Seat<'slice> {
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     /// Operations done.
-    pub operations: u64,
+    operations: u64,
     /// How many of them said yes.
-    pub succeeded: u64,
+    succeeded: u64,
     /// When they began.
     start: Instant,
     /// The time from then to the end.
-    pub elapsed: Duration,
+    elapsed: Duration,
     /// How much of it the thread was ready to run and had no processor.
     waited: Duration,
 }
@@ -146,14 +152,63 @@ impl Seat<'_> {
     }
 }
 
+/// Random numbers of keys, by Knuth's linear congruential generator. No two threads get the same.
+pub struct Numbers {
+    state: u64,
+    thread: u64,
+}
+
+impl Numbers {
+    /// The same for all contenders of a round.
+    #[inline]
+    pub fn new(thread: u64, round: u64) -> Self {
+        let state = (round << 8 | thread).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        Self { state, thread }
+    }
+
+    /// The next one.
+    #[inline(always)]
+    pub fn draw(&mut self) -> u64 {
+        let product = self.state.wrapping_mul(6_364_136_223_846_793_005);
+        self.state = product.wrapping_add(1_442_695_040_888_963_407);
+        self.state & !0xFF | self.thread
+    }
+}
+
+/// Repeats an operation, and measures its time or counts its instructions.
+pub trait Meter {
+    /// The result of a measurement.
+    type Reading;
+
+    /// Random numbers for the keys.
+    fn numbers(&self) -> Numbers;
+
+    /// The operation says whether it succeeded.
+    fn repeat(self, operation: impl FnMut() -> bool) -> Self::Reading;
+}
+
+impl Meter for Seat<'_> {
+    type Reading = Sample;
+
+    #[inline]
+    fn numbers(&self) -> Numbers {
+        Numbers::new(self.thread, self.round)
+    }
+
+    #[inline(always)]
+    fn repeat(self, operation: impl FnMut() -> bool) -> Sample {
+        self.measure(operation)
+    }
+}
+
 /// How long calls are repeated.
 #[derive(Clone, Copy, Debug)]
 struct Stretch {
-    /// That often at least, before the first look at the clocks.
+    /// That often at least, before the first reading of the clocks.
     calls: u64,
     /// And for that long.
     time: Duration,
-    /// How many calls to make then before the next look.
+    /// How many calls to make then before the next reading.
     chunk: u64,
 }
 
@@ -166,9 +221,9 @@ fn repeat<F: FnMut() -> u64>(
     at_once: u64,
     stretch: Stretch,
 ) -> (Sample, u64, F) {
-    /// The most calls between two looks at the clocks, which cost as much as one fast operation.
+    /// The most calls between two readings of the clocks, which cost as much as one fast operation.
     const CHUNK: u64 = 256;
-    /// Slow calls are fewer between two looks: the slice would not end in time.
+    /// Slow calls are fewer between two readings: the slice would not end in time.
     const AMPLE: Duration = Duration::from_micros(50);
     let mut call = call;
     let waited_before = waited();
@@ -201,41 +256,38 @@ fn repeat<F: FnMut() -> u64>(
     }
 }
 
-/// The kind of a contender, to choose the one to compare with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Kind {
-    /// The crate.
-    Tenure,
-    /// The crate by another way: single calls instead of batches, say.
-    TenureOtherwise,
-    /// Hand-rolled, with the crate's coarse clock.
-    Coarse,
-    /// Hand-rolled, with `Instant::now`.
-    Instant,
-    /// A product with its own idea of time, or none.
-    Product,
-    /// A lower bound of the hardware.
-    Floor,
+/// A contender at a short operation.
+pub struct Lane<'table> {
+    name: &'static str,
+    kind: Kind,
+    run: Box<dyn Fn(Seat<'_>) -> Sample + Sync + 'table>,
 }
 
-/// One contender at one task.
-pub struct Lane<'table> {
-    /// For reports.
-    pub name: &'static str,
-    pub kind: Kind,
-    /// One thread's part of a slice.
-    pub run: Box<dyn Fn(Seat<'_>) -> Sample + Sync + 'table>,
+impl<'table> Lane<'table> {
+    /// `run` is one thread's part of a slice.
+    pub fn new(
+        name: &'static str,
+        kind: Kind,
+        run: impl Fn(Seat<'_>) -> Sample + Sync + 'table,
+    ) -> Self {
+        let run = Box::new(run);
+        Self { name, kind, run }
+    }
+
+    /// A lane of the crate.
+    pub fn tenure(run: impl Fn(Seat<'_>) -> Sample + Sync + 'table) -> Self {
+        Self::new("tenure", Kind::Tenure, run)
+    }
 }
 
 /// One slice of one contender on `threads` threads.
 #[derive(Debug)]
-pub struct Slice {
+struct Slice {
     parts: Vec<Sample>,
 }
 
 impl Slice {
-    pub fn run(lane: &Lane<'_>, threads: u64, round: u64, budget: Budget) -> Self {
+    fn run(lane: &Lane<'_>, threads: u64, round: u64, budget: Budget) -> Self {
         let gate = Gate {
             missing: AtomicU64::new(threads),
         };
@@ -284,6 +336,15 @@ impl Slice {
         calmest
     }
 
+    fn metrics(&self) -> Metrics {
+        vec![
+            (NS, self.mean(Sample::nanos_per_operation)),
+            (PER_US, self.rate()),
+            (SUCCEEDED, 100.0 * self.mean(Sample::success_rate)),
+            (DISTURBED, 100.0 * self.disturbance()),
+        ]
+    }
+
     /// The mean over the threads.
     fn mean(&self, of: impl FnMut(&Sample) -> f64) -> f64 {
         self.parts.iter().map(of).sum::<f64>() / self.parts.len() as f64
@@ -320,52 +381,32 @@ impl Slice {
     }
 }
 
-/// The measurements of a contender, by round.
-#[derive(Clone, Debug)]
-pub struct Track {
-    pub name: &'static str,
-    pub kind: Kind,
-    /// Nanoseconds for each operation of one thread, by round, without the time that it waited for a
-    /// processor.
-    pub nanos: Vec<f64>,
-    /// Operations of all threads in a microsecond of the clock on the wall, by round.
-    pub rates: Vec<f64>,
-    /// The share of operations that said yes, by round.
-    pub success_rates: Vec<f64>,
-    /// The share of the time that the threads waited or were not together, by round.
-    pub disturbances: Vec<f64>,
+/// Lets the lanes take turns on so many threads.
+pub fn interleave(lanes: &[Lane<'_>], threads: u64, rounds: u64, budget: Budget) -> Vec<Track> {
+    let trials = lanes.iter().map(|lane| {
+        let turn = move |round| Slice::calm(lane, threads, round, budget).metrics();
+        Trial::new(lane.name, lane.kind, turn)
+    });
+    take_turns(trials, rounds)
 }
 
-/// The runner of all comparisons. Each round gives every contender a turn, and starts with the next one. Returns the outcomes
-/// of each contender.
-pub fn take_turns<C, O>(contenders: &[C], rounds: u64, run: impl Fn(&C, u64) -> O) -> Vec<Vec<O>> {
-    let mut outcomes: Vec<_> = contenders.iter().map(|_| vec![]).collect();
-    for round in 0..rounds {
-        for turn in 0..contenders.len() {
-            let at = (turn + round as usize) % contenders.len();
-            outcomes[at].push(run(&contenders[at], round));
+/// Keeps the third of the rounds that was calmest, the same for all contenders: in which their threads were
+/// least disturbed, and all together fastest. (The second shows a disturbance that the statistics of the
+/// system don't: another virtual machine on the same core.)
+pub fn keep_calmest(mut tracks: Vec<Track>) -> Vec<Track> {
+    let mut scores = vec![0.0; tracks.first().map_or(0, |track| track.rounds.len())];
+    for track in &tracks {
+        let (median, nanos, disturbed) =
+            (track.median(NS), track.values(NS), track.values(DISTURBED));
+        for (round, score) in scores.iter_mut().enumerate() {
+            *score += disturbed[round] / 100.0 + nanos[round] / median;
         }
     }
-    outcomes
-}
-
-/// Measures the operations of the contenders in turns.
-pub fn interleave(lanes: &[Lane<'_>], threads: u64, rounds: u64, budget: Budget) -> Vec<Track> {
-    let run = |lane: &Lane<'_>, round| Slice::calm(lane, threads, round, budget);
-    let track = |(lane, slices): (&Lane<'_>, Vec<Slice>)| {
-        let each = |figure: fn(&Slice) -> f64| slices.iter().map(figure).collect();
-        Track {
-            name: lane.name,
-            kind: lane.kind,
-            nanos: each(|slice| slice.mean(Sample::nanos_per_operation)),
-            rates: each(Slice::rate),
-            success_rates: each(|slice| slice.mean(Sample::success_rate)),
-            disturbances: each(Slice::disturbance),
-        }
-    };
-    lanes
-        .iter()
-        .zip(take_turns(lanes, rounds, run))
-        .map(track)
-        .collect()
+    let mut calm: Vec<_> = (0..scores.len()).collect();
+    calm.sort_by(|a, b| scores[*a].total_cmp(&scores[*b]));
+    calm.truncate(scores.len().div_ceil(3));
+    for Track { rounds, .. } in &mut tracks {
+        *rounds = calm.iter().map(|round| rounds[*round].clone()).collect();
+    }
+    tracks
 }

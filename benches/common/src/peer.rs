@@ -1,10 +1,12 @@
-//! The peer: mutexes over hash tables of owner, token and deadline. Unless a row says otherwise, it reads the coarse clock
+//! The peer: mutexes over hash tables of owner, token and deadline. It reads the coarse clock
 //! that `tenure` reads.
 //!
 //! In its favour: it has no waiters, and intention locks are only a count; a shard has no state, term or epoch to check;
 //! a key is hashed once for a pair, by `foldhash`, and stored inline up to 48 bytes; a release reads no clock and compares
 //! no key; no timer reclaims expired leases; and no two shards share a cache line. Its search among ranges compares the
 //! first 16 bytes as a number.
+
+pub(crate) mod routed;
 
 use std::hash::{BuildHasher, Hash};
 use std::hint::black_box;
@@ -15,11 +17,9 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
+use tenure::{Clock, CoarseClock};
 
-use crate::time::{Coarse, Time};
-
-/// Longer than any run.
-pub const TTL: Duration = Duration::from_secs(3_600);
+use crate::nodes::{TTL, shard_of};
 
 /// This bit is in no owner. With it, the others count the intention locks of a key.
 const INTENDED: u64 = 1 << 63;
@@ -29,9 +29,12 @@ pub const UNLIMITED: usize = usize::MAX;
 
 /// A key as the caller has it, and as the table stores it.
 pub trait PeerKey: Hash + Ord {
+    /// The form in the table.
     type Stored: Send + Sync;
 
+    /// Copies the key.
     fn store(&self) -> Self::Stored;
+    /// The key again.
     fn of(stored: &Self::Stored) -> &Self;
 
     /// A number in the order of the keys, if it is quicker to compare than they are.
@@ -77,31 +80,33 @@ impl PeerKey for [u8] {
     }
 }
 
-pub struct Peer<K: PeerKey + ?Sized, T: Time = Coarse> {
-    time: T,
+/// A mutex and a hash table for each shard.
+pub struct Peer<K: PeerKey + ?Sized> {
+    clock: CoarseClock,
     hasher: RandomState,
-    shards: Box<[Line<K::Stored, T::Point>]>,
+    shards: Box<[Line<K::Stored>]>,
     /// Empty unless the shards are ranges.
     boundaries: Box<[K::Stored]>,
     abbreviations: Box<[u128]>,
     max_leases_per_shard: usize,
     /// Allocated between the tables of the shards, to keep these apart.
-    _spacers: Vec<HashTable<Record<K::Stored, T::Point>>>,
+    _spacers: Vec<HashTable<Record<K::Stored>>>,
 }
 
 /// One cache line. Padding to two would leave half of a cache's sets unused.
 #[repr(align(64))]
-struct Line<K, P>(Mutex<Shard<K, P>>);
+struct Line<K>(Mutex<Shard<K>>);
 
-struct Shard<K, P> {
-    leases: HashTable<Record<K, P>>,
+struct Shard<K> {
+    leases: HashTable<Record<K>>,
     last_token: u64,
 }
 
-struct Record<K, P> {
+struct Record<K> {
     key: K,
     token: u64,
-    deadline: P,
+    /// In nanoseconds of the clock.
+    deadline: u64,
     /// Or [`INTENDED`] with a count.
     owner: u64,
 }
@@ -109,29 +114,27 @@ struct Record<K, P> {
 /// A refusal. All is zero if the shard is full.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HeldBy {
+    /// The holder.
     pub owner: u64,
+    /// Of its lease.
     pub token: u64,
+    /// Until its deadline.
     pub remaining: Duration,
-}
-
-/// The high bits of a number choose one of so many shards.
-#[inline(always)]
-pub fn shard_of(number: u64, shards: u32) -> u32 {
-    (((number >> 32) * u64::from(shards)) >> 32) as u32
 }
 
 /// The shard of a key, and its hash.
 #[derive(Clone, Copy)]
-pub struct Place(usize, u64);
+pub struct Slot(usize, u64);
 
 /// A lease. It is not released when it is dropped.
-pub struct Guard<'p, K: PeerKey + ?Sized, T: Time = Coarse> {
-    shard: &'p Mutex<Shard<K::Stored, T::Point>>,
+pub struct Guard<'p, K: PeerKey + ?Sized> {
+    shard: &'p Mutex<Shard<K::Stored>>,
     hash: u64,
     token: u64,
 }
 
-impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
+impl<K: PeerKey + ?Sized> Peer<K> {
+    /// An empty table.
     pub fn new(shards: u32, max_leases_per_shard: usize) -> Self {
         let table = || HashTable::with_capacity(2);
         let line = |leases| {
@@ -142,7 +145,7 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
         };
         let (lines, spacers): (Vec<_>, _) = (0..shards).map(|_| (line(table()), table())).unzip();
         Self {
-            time: T::new(),
+            clock: CoarseClock::shared(),
             hasher: RandomState::default(),
             shards: lines.into(),
             boundaries: Box::default(),
@@ -160,7 +163,7 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
         Self {
             abbreviations: boundaries
                 .iter()
-                .filter_map(|it| K::of(it).abbreviated())
+                .filter_map(|start| K::of(start).abbreviated())
                 .collect(),
             boundaries,
             ..Self::new(shards, UNLIMITED)
@@ -169,64 +172,66 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
 
     /// In a shard that the caller names.
     #[inline(always)]
-    pub fn in_shard(&self, shard: u32, key: &K) -> Place {
-        Place(shard as usize, self.hasher.hash_one(key))
+    pub fn in_shard(&self, shard: u32, key: &K) -> Slot {
+        Slot(shard as usize, self.hasher.hash_one(key))
     }
 
+    /// In the shard of its hash.
     #[inline(always)]
-    pub fn by_hash(&self, key: &K) -> Place {
+    pub fn by_hash(&self, key: &K) -> Slot {
         let hash = self.hasher.hash_one(key);
-        // `HashTable` takes the lowest bits for the place and the highest seven for the tag.
-        Place(shard_of(hash << 7, self.shards.len() as u32) as usize, hash)
+        // `HashTable` takes the lowest bits for the bucket and the highest seven for the tag.
+        Slot(shard_of(hash << 7, self.shards.len() as u32) as usize, hash)
     }
 
+    /// In the shard of its range.
     #[inline(always)]
-    pub fn by_range(&self, key: &K) -> Place {
+    pub fn by_range(&self, key: &K) -> Slot {
         let is_passed = |start: &K::Stored| K::of(start) <= key;
         let shard = match key.abbreviated() {
             Some(own) => {
-                let first = self.abbreviations.partition_point(|&it| it < own);
+                let first = self.abbreviations.partition_point(|&start| start < own);
                 let rest = self.abbreviations.iter().zip(&self.boundaries).skip(first);
                 first
                     + rest
-                        .take_while(|(it, start)| **it == own && is_passed(start))
+                        .take_while(|(number, start)| **number == own && is_passed(start))
                         .count()
             }
             None => self.boundaries.partition_point(is_passed),
         };
-        Place(shard, self.hasher.hash_one(key))
+        Slot(shard, self.hasher.hash_one(key))
     }
 
     /// An exclusive lease for [`TTL`].
     #[inline(always)]
-    pub fn acquire(&self, place: Place, key: &K) -> Option<Guard<'_, K, T>> {
+    pub fn acquire(&self, slot: Slot, key: &K) -> Option<Guard<'_, K>> {
         // A refusal names the holder.
-        (self.grant(place, key, 1, TTL))
+        (self.grant(slot, key, 1, TTL))
             .map_err(|held| black_box(held.owner))
             .ok()
     }
 
     /// An intention lock. All of a key have the token and the deadline of the first.
     #[inline(always)]
-    pub fn intend(&self, place: Place, key: &K) -> Option<Guard<'_, K, T>> {
-        self.grant(place, key, INTENDED + 1, TTL).ok()
+    pub fn intend(&self, slot: Slot, key: &K) -> Option<Guard<'_, K>> {
+        self.grant(slot, key, INTENDED + 1, TTL).ok()
     }
 
     #[inline(always)]
-    pub fn grant(
+    fn grant(
         &self,
-        Place(shard, hash): Place,
+        Slot(shard, hash): Slot,
         key: &K,
         owner: u64,
         ttl: Duration,
-    ) -> Result<Guard<'_, K, T>, HeldBy> {
-        let now = self.time.now();
+    ) -> Result<Guard<'_, K>, HeldBy> {
+        let now = self.clock.now().as_nanos();
         let shard = &self.shards[shard].0;
         let Shard { leases, last_token } = &mut *shard.lock();
         if leases.len() >= self.max_leases_per_shard {
             return Err(HeldBy::default());
         }
-        let hash_of = |lease: &Record<K::Stored, _>| self.hasher.hash_one(K::of(&lease.key));
+        let hash_of = |lease: &Record<K::Stored>| self.hasher.hash_one(K::of(&lease.key));
         let mut entry = leases.entry(hash, |lease| K::of(&lease.key) == key, hash_of);
         if let Entry::Occupied(held) = &mut entry {
             let held = held.get_mut();
@@ -236,7 +241,7 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
                 return Ok(Guard { shard, hash, token });
             }
             if held.deadline > now {
-                let (owner, remaining) = (held.owner, T::between(now, held.deadline));
+                let (owner, remaining) = (held.owner, Duration::from_nanos(held.deadline - now));
                 return Err(HeldBy {
                     owner,
                     token,
@@ -249,7 +254,7 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
         entry.insert(Record {
             key: key.store(),
             token,
-            deadline: T::after(now, ttl),
+            deadline: now + ttl.as_nanos() as u64,
             owner,
         });
         Ok(Guard { shard, hash, token })
@@ -257,12 +262,12 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
 
     /// Renews by key and token, and says whether the lease was live.
     #[inline(always)]
-    pub fn renew(&self, Place(shard, hash): Place, key: &K, token: u64, ttl: Duration) -> bool {
-        let now = self.time.now();
+    fn renew(&self, Slot(shard, hash): Slot, key: &K, token: u64, ttl: Duration) -> bool {
+        let now = self.clock.now().as_nanos();
         let leases = &mut self.shards[shard].0.lock().leases;
         match leases.find_mut(hash, |lease| K::of(&lease.key) == key) {
             Some(lease) if lease.token == token && lease.deadline > now => {
-                lease.deadline = lease.deadline.max(T::after(now, ttl));
+                lease.deadline = lease.deadline.max(now + ttl.as_nanos() as u64);
                 true
             }
             _ => false,
@@ -271,8 +276,8 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
 
     /// Ends the leases that have expired, and returns their number.
     pub fn sweep(&self) -> u64 {
-        let now = self.time.now();
-        let sweep = |Line(shard): &Line<_, _>| {
+        let now = self.clock.now().as_nanos();
+        let sweep = |Line(shard): &Line<_>| {
             let leases = &mut shard.lock().leases;
             let before = leases.len();
             leases.retain(|lease| lease.deadline > now);
@@ -282,11 +287,7 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
     }
 }
 
-impl<K: PeerKey + ?Sized, T: Time> Guard<'_, K, T> {
-    pub fn token(&self) -> u64 {
-        self.token
-    }
-
+impl<K: PeerKey + ?Sized> Guard<'_, K> {
     /// Releases the lease, and says whether it was still in the table.
     #[inline(always)]
     pub fn release(self) -> bool {

@@ -1,171 +1,129 @@
-//! Taking turns on one lock: how long it takes from a release until the next holder runs.
-//!
-//! The holder keeps the lock until another wants it, writes down the time, and releases; the next one looks
-//! at the clock first thing when it holds the lock. (Otherwise a thread that happens to run alone
-//! would take a million turns without waiting.) A hand-off is a turn after another thread's or task's. An unfair
-//! lock may give the next turn to the same one: that is counted, but has no latency.
+//! The runner of all comparisons: contenders take turns, and a ratio is taken within each round,
+//! where both sides met the same machine.
 
-pub mod tasks;
-pub mod threads;
+use serde::Serialize;
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-
-use crate::measure::statistics::quantile;
-use crate::measure::take_turns;
-
-/// The state that the threads or tasks share. Only the holder of the lock writes it, except `present`.
-#[derive(Debug)]
-pub struct Meeting {
-    start: Instant,
-    length: u64,
-    last: AtomicU64,
-    released: AtomicU64,
-    /// How many hold the lock or want it; written by all.
-    present: AtomicU64,
+/// The kind of a contender, to choose the one to compare with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// The crate.
+    Tenure,
+    /// The crate by another way: single calls instead of batches, say.
+    TenureOtherwise,
+    /// Hand-rolled, with the crate's coarse clock.
+    Coarse,
+    /// A product with its own idea of time, or none.
+    Product,
+    /// A lower bound of the hardware.
+    Floor,
 }
 
-/// The turns of one thread or task.
-#[derive(Debug, Default)]
-pub struct Tally {
-    turns: u64,
-    /// Of the hand-offs, in nanoseconds.
-    latencies: Vec<f64>,
-}
+/// The measurements of one turn. The name of each has its unit.
+pub type Metrics = Vec<(&'static str, f64)>;
 
-impl Meeting {
-    pub fn new(length: Duration) -> Self {
-        Self {
-            start: Instant::now(),
-            length: length.as_nanos() as u64,
-            last: AtomicU64::new(u64::MAX),
-            released: AtomicU64::new(0),
-            present: AtomicU64::new(0),
-        }
-    }
-
-    fn now(&self) -> u64 {
-        self.start.elapsed().as_nanos() as u64
-    }
-
-    /// Comes before the lock is asked for.
-    #[inline]
-    pub fn want(&self) {
-        self.present.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// The first thing with the lock held.
-    #[inline]
-    pub fn begin(&self, me: u64, tally: &mut Tally) {
-        let now = self.now();
-        let released = self.released.load(Ordering::Relaxed);
-        let last = self.last.swap(me, Ordering::Relaxed);
-        if last != me && last != u64::MAX {
-            tally.latencies.push(now.saturating_sub(released) as f64);
-        }
-        tally.turns += 1;
-    }
-
-    #[inline]
-    pub fn is_over(&self) -> bool {
-        self.now() >= self.length
-    }
-
-    /// Whether the holder may release.
-    #[inline]
-    pub fn may_end(&self) -> bool {
-        self.present.load(Ordering::Relaxed) > 1 || self.is_over()
-    }
-
-    /// The last thing with the lock held.
-    #[inline]
-    pub fn end(&self) {
-        self.present.fetch_sub(1, Ordering::Relaxed);
-        self.released.store(self.now(), Ordering::Relaxed);
-    }
-}
-
-/// One slice of one contender.
-#[derive(Clone, Copy, Debug)]
-pub struct Outcome {
-    /// The median latency of a hand-off, in nanoseconds.
-    pub median: f64,
-    /// The latency that one of a hundred hand-offs exceeds.
-    pub late: f64,
-    /// Hand-offs in a second.
-    pub handoffs: f64,
-    /// Turns in a second.
-    pub turns: f64,
-}
-
-impl Outcome {
-    pub fn new(tallies: impl Iterator<Item = Tally>, meeting: &Meeting) -> Self {
-        let seconds = meeting.now() as f64 / 1e9;
-        let (mut turns, mut latencies) = (0, vec![]);
-        for tally in tallies {
-            turns += tally.turns;
-            latencies.extend(tally.latencies);
-        }
-        Self {
-            median: quantile(&latencies, 0.5),
-            late: quantile(&latencies, 0.99),
-            handoffs: latencies.len() as f64 / seconds,
-            turns: turns as f64 / seconds,
-        }
-    }
-}
-
-/// One contender: runs a slice of that length.
-pub struct Lane<'l, O = Outcome> {
+/// A contender at a task.
+pub struct Trial<'t> {
+    /// For reports.
     pub name: &'static str,
-    pub run: Box<dyn Fn(Duration) -> O + 'l>,
+    /// For ratios.
+    pub kind: Kind,
+    /// Its turn in the round of that number.
+    pub run: Box<dyn FnMut(u64) -> Metrics + 't>,
 }
 
-/// The outcomes of a contender, by round.
-#[derive(Debug)]
-pub struct Track<O = Outcome> {
+impl<'t> Trial<'t> {
+    /// Boxes `run`.
+    pub fn new(name: &'static str, kind: Kind, run: impl FnMut(u64) -> Metrics + 't) -> Self {
+        let run = Box::new(run);
+        Self { name, kind, run }
+    }
+}
+
+/// The measurements of a contender.
+#[derive(Clone, Debug)]
+pub struct Track {
+    /// Of its [`Trial`].
     pub name: &'static str,
-    pub outcomes: Vec<O>,
+    /// Of its [`Trial`].
+    pub kind: Kind,
+    /// A round may lack a metric: one without a hand-over has no latency.
+    pub rounds: Vec<Metrics>,
 }
 
-impl<O> Track<O> {
-    /// The median over the rounds.
-    pub fn median(&self, of: impl Fn(&O) -> f64) -> f64 {
-        let values: Vec<f64> = self.outcomes.iter().map(of).collect();
-        quantile(&values, 0.5)
+impl Track {
+    /// The names of its metrics, in their order.
+    pub fn metrics(&self) -> Vec<&'static str> {
+        let mut names = vec![];
+        for (name, _) in self.rounds.iter().flatten() {
+            if !names.contains(name) {
+                names.push(*name);
+            }
+        }
+        names
+    }
+
+    /// The values of a metric, in the rounds that have it.
+    pub fn values(&self, metric: &str) -> Vec<f64> {
+        let values = self.rounds.iter().map(|round| value(round, metric));
+        values.flatten().collect()
+    }
+
+    /// Over the rounds.
+    pub fn median(&self, metric: &str) -> f64 {
+        quantile(&self.values(metric), 0.5)
+    }
+
+    /// The median of its values over those of `other`, each within a round.
+    pub fn ratio(&self, other: &Self, metric: &str) -> f64 {
+        let ratio = |(own, others)| Some(value(own, metric)? / value(others, metric)?);
+        let ratios = self.rounds.iter().zip(&other.rounds).filter_map(ratio);
+        quantile(&ratios.collect::<Vec<_>>(), 0.5)
+    }
+
+    /// Its median, that of `other`, and the ratio of the other's values to its own.
+    pub fn beside(&self, other: &Self, metric: &str) -> [f64; 3] {
+        [
+            self.median(metric),
+            other.median(metric),
+            other.ratio(self, metric),
+        ]
     }
 }
 
-/// Runs the contenders in turns, each for a slice of that length.
-pub fn interleave<O>(lanes: &[Lane<'_, O>], rounds: usize, slice: Duration) -> Vec<Track<O>> {
-    let outcomes = take_turns(lanes, rounds as u64, |lane, _| (lane.run)(slice));
-    let names = lanes.iter().map(|lane| lane.name);
-    let track = |(name, outcomes)| Track { name, outcomes };
-    names.zip(outcomes).map(track).collect()
+fn value(round: &Metrics, metric: &str) -> Option<f64> {
+    let found = round.iter().find(|(name, _)| *name == metric);
+    found.map(|(_, value)| *value)
 }
 
-/// Prints the medians of the contenders, and the ratios to the first of them within a round.
-pub fn print(name: &str, tracks: &[Track]) {
-    println!();
-    println!(
-        "{name:<34}{:>10}{:>10}{:>14}{:>14}{:>12}{:>12}",
-        "p50, us", "p99, us", "hand-offs/s", "turns/s", "p50 ratio", "rate ratio"
-    );
-    for track in tracks {
-        let ratio = |of: fn(&Outcome) -> f64| {
-            let rounds = track.outcomes.iter().zip(&tracks[0].outcomes);
-            let ratios: Vec<f64> = rounds.map(|(its, first)| of(its) / of(first)).collect();
-            quantile(&ratios, 0.5)
-        };
-        println!(
-            "  {:<32}{:>10.2}{:>10.2}{:>14.0}{:>14.0}{:>12.2}{:>12.2}",
-            track.name,
-            track.median(|outcome| outcome.median) / 1e3,
-            track.median(|outcome| outcome.late) / 1e3,
-            track.median(|outcome| outcome.handoffs),
-            track.median(|outcome| outcome.turns),
-            ratio(|outcome| outcome.median),
-            ratio(|outcome| outcome.handoffs),
-        );
+/// Each round gives every contender a turn, and starts with the next one.
+pub fn take_turns<'t>(trials: impl IntoIterator<Item = Trial<'t>>, rounds: u64) -> Vec<Track> {
+    let mut trials: Vec<_> = trials.into_iter().collect();
+    let track = |trial: &Trial<'_>| Track {
+        name: trial.name,
+        kind: trial.kind,
+        rounds: vec![],
+    };
+    let mut tracks: Vec<_> = trials.iter().map(track).collect();
+    for round in 0..rounds {
+        for turn in 0..trials.len() {
+            let at = (turn + round as usize) % trials.len();
+            tracks[at].rounds.push((trials[at].run)(round));
+        }
     }
+    tracks
+}
+
+/// The value below which that share of `values` lies. Not a number if there are none.
+pub fn quantile(values: &[f64], share: f64) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let at = (sorted.len().saturating_sub(1) as f64 * share).round();
+    sorted.get(at as usize).copied().unwrap_or(f64::NAN)
+}
+
+/// The mean of ratios.
+pub fn geometric_mean(ratios: impl ExactSizeIterator<Item = f64>) -> f64 {
+    let count = ratios.len() as f64;
+    (ratios.map(f64::ln).sum::<f64>() / count).exp()
 }

@@ -7,14 +7,14 @@ use std::array;
 
 use lock_db::{LockMode, ResourceId, TxnId};
 use tenure::Mode;
-use tenure_benches::measure::{Kind, Lane, Sample, Seat};
-
-use super::calls::{
+use tenure_harness::calls::{
     Call, MAX_KEYS, MAX_LEASES_PER_SHARD, SESSION_MODES, TABLE, Texts, bytes_of, each_number,
     oldest_first, tuple_of,
 };
-use crate::nodes::{Meter, SHARDS, shard_of};
-use tenure_benches::peer::{Guard, Peer, PeerKey, Place, UNLIMITED, released};
+use tenure_harness::measure::{Lane, Meter, Sample, Seat};
+use tenure_harness::nodes::{SHARDS, shard_of};
+use tenure_harness::peer::{Guard, Peer, PeerKey, Slot, UNLIMITED, released};
+use tenure_harness::turns::Kind;
 
 /// The mutexes of a peer that stands in for a manager.
 const STRIPES: u32 = 64;
@@ -56,7 +56,7 @@ pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
             })
         }),
         Call::Intention => with_peer::<SHARDED, _>(UNLIMITED, |peer, seat| {
-            let intend = move || peer.intend(place::<SHARDED, _>(peer, TABLE, &TABLE), &TABLE);
+            let intend = move || peer.intend(slot::<SHARDED, _>(peer, TABLE, &TABLE), &TABLE);
             let others: Vec<_> = (0..64).map(|_| intend()).collect();
             let mut numbers = seat.numbers();
             let sample = seat.repeat(move || {
@@ -78,11 +78,7 @@ fn with_peer<const SHARDED: bool, K: PeerKey + ?Sized + 'static>(
     run: impl Fn(&Peer<K>, Seat<'_>) -> Sample + Sync + 'static,
 ) -> Lane<'static> {
     let peer = Peer::new(if SHARDED { SHARDS } else { STRIPES }, limit);
-    Lane {
-        name: "peer",
-        kind: Kind::Coarse,
-        run: Box::new(move |seat| run(&peer, seat)),
-    }
+    Lane::new("peer", Kind::Coarse, move |seat| run(&peer, seat))
 }
 
 #[inline(always)]
@@ -91,11 +87,11 @@ fn acquire<'p, const SHARDED: bool, K: PeerKey + ?Sized>(
     at: u64,
     key: &K,
 ) -> Option<Guard<'p, K>> {
-    peer.acquire(place::<SHARDED, _>(peer, at, key), key)
+    peer.acquire(slot::<SHARDED, _>(peer, at, key), key)
 }
 
 #[inline(always)]
-fn place<const SHARDED: bool, K: PeerKey + ?Sized>(peer: &Peer<K>, at: u64, key: &K) -> Place {
+fn slot<const SHARDED: bool, K: PeerKey + ?Sized>(peer: &Peer<K>, at: u64, key: &K) -> Slot {
     if SHARDED {
         peer.in_shard(shard_of(at, SHARDS), key)
     } else {
@@ -135,23 +131,19 @@ fn transaction<const SHARDED: bool>(
 
 fn lock_db_transactions() -> Lane<'static> {
     let locks = lock_db::LockManager::new();
-    Lane {
-        name: "lock-db",
-        kind: Kind::Product,
-        run: Box::new(move |seat| {
-            let (locks, mut numbers) = (&locks, seat.numbers());
-            seat.repeat(move || {
-                let id = TxnId::new(numbers.draw());
-                let lock = |&mode| {
-                    let mode = match mode {
-                        Mode::Shared => LockMode::Shared,
-                        _ => LockMode::Exclusive,
-                    };
-                    let key = ResourceId::new(numbers.draw());
-                    locks.try_acquire(id, key, mode).is_ok()
+    Lane::new("lock-db", Kind::Product, move |seat| {
+        let (locks, mut numbers) = (&locks, seat.numbers());
+        seat.repeat(move || {
+            let id = TxnId::new(numbers.draw());
+            let lock = |&mode| {
+                let mode = match mode {
+                    Mode::Shared => LockMode::Shared,
+                    _ => LockMode::Exclusive,
                 };
-                SESSION_MODES.iter().all(lock) && locks.release_all(id) == SESSION_MODES.len()
-            })
-        }),
-    }
+                let key = ResourceId::new(numbers.draw());
+                locks.try_acquire(id, key, mode).is_ok()
+            };
+            SESSION_MODES.iter().all(lock) && locks.release_all(id) == SESSION_MODES.len()
+        })
+    })
 }

@@ -10,10 +10,11 @@ use scopeguard::defer;
 use tenure::node::Routing;
 use tenure::node::cluster::{Cluster, Memory};
 use tenure::{Mode, Transaction};
+use tenure_harness::nodes::{self, Long, Name, OWNER, TTL};
+use tenure_harness::plan::Plan;
+use tenure_harness::table::{Table, Target};
 
-use crate::footprint::usage;
-use crate::nodes::{self, Long, Name, OWNER, TTL};
-use crate::plan::{Plan, Table, Target};
+use crate::footprint::{NO_STATUS, usage};
 
 /// The first argument of such a process. The name of its job and the number of locks follow.
 const CHILD: &str = "--apart";
@@ -48,7 +49,7 @@ fn finish(figures: &[f64]) -> ! {
 
 /// The figures of one run.
 fn run_apart(plan: &Plan, job: &str) -> Vec<f64> {
-    let locks = if plan.test { "1000" } else { "1000000" };
+    let locks = plan.size("1000000", "1000");
     let mut command = Command::new(env::current_exe().expect("this program"));
     let output = command.args([CHILD, job, locks]).stderr(Stdio::inherit());
     let output = output.output().expect("this program runs");
@@ -58,18 +59,18 @@ fn run_apart(plan: &Plan, job: &str) -> Vec<f64> {
     text.lines().map(figure).collect()
 }
 
-pub(super) fn join(plan: &Plan) {
+pub(super) fn join(plan: &Plan, runs: Option<u64>) {
     let columns = ["runs", "longest, s", "locks lost"];
-    let mut table = Table::new(plan, "lasting locks, a member joins", columns);
+    let mut table = Table::new(plan, "lasting locks, a member joins", &columns);
     let name = "beside a million locks, on a loaded machine";
     if table.wants(name) {
-        let runs = plan.runs.unwrap_or(if plan.test { 1 } else { 20 });
+        let runs = runs.unwrap_or(plan.rounds(20));
         let (mut longest, mut lost) = (0.0_f64, 0.0);
         for figures in (0..runs).map(|_| run_apart(plan, "join")) {
             longest = longest.max(figures[0]);
             lost += figures[1];
         }
-        table.print(name, &[runs.into(), longest, lost], Target::AtMost(0.0));
+        table.print(name, &[runs as f64, longest, lost], Target::AtMost(0.0));
     }
 }
 
@@ -128,15 +129,15 @@ fn under_load<R>(work: impl FnOnce() -> R) -> R {
 
 pub(super) fn freeze(plan: &Plan) {
     let columns = ["before, MB", "then, MB", "multiple"];
-    let mut table = Table::new(plan, "lasting locks, memory of a million", columns);
+    let mut table = Table::new(plan, "lasting locks, memory of a million", &columns);
     for (job, label) in [("freeze", "no index"), ("freeze-indexed", "index_shards")] {
         let [frozen, thawed] =
-            ["while frozen", "after the thaw"].map(|it| format!("{it}, {label}"));
+            ["while frozen", "after the thaw"].map(|time| format!("{time}, {label}"));
         if !table.wants(&frozen) && !table.wants(&thawed) {
             continue;
         }
         if usage().is_none() {
-            table.print_failure(&frozen, "there is no /proc/self/status", Target::None);
+            table.skip(&frozen, NO_STATUS);
             continue;
         }
         let figures = run_apart(plan, job);

@@ -1,22 +1,18 @@
-//! A node hands over all its shards, 200 or 2,000, and gets them back. Ten times the shards should take ten times as long,
-//! whichever holders their locks have.
+//! A node hands over all its shards, 200 or 2,000, and gets them back. Ten times the shards should take ten times as long.
+//! Each shard has a space with one lock.
 
 use std::time::{Duration, Instant};
 
 use tenure::node::{Routing, Span};
-use tenure::{HolderId, Key, Mode, Node, Transaction};
-use tenure_benches::measure::statistics::quantile;
-use tenure_benches::measure::waited;
-
-use crate::nodes::{self, OWNER, TTL};
-use crate::plan::{Plan, Table, Target};
+use tenure::{Mode, Node, Transaction};
+use tenure_harness::measure::waited;
+use tenure_harness::nodes::{self, OWNER, TTL};
+use tenure_harness::plan::Plan;
+use tenure_harness::table::{Table, Target};
+use tenure_harness::turns::{Kind, Trial, take_turns};
 
 const BY_CALLER: Routing = Routing::Caller { slots: 2_000 };
 const COLUMNS: [&str; 3] = ["200, ms", "2,000, ms", "multiple"];
-const KEYS_A_SHARD: u64 = 10;
-
-/// Takes locks in so many shards, and returns their guards.
-type Fill = fn(&Node, u32) -> Vec<Transaction<'_>>;
 
 #[derive(Clone, Copy)]
 struct Case {
@@ -24,13 +20,10 @@ struct Case {
     is_indexed: bool,
     /// So many shards freeze and close together.
     at_once: usize,
-    fill: Fill,
-    /// The guards send a heartbeat after the first way, which is not answered.
-    has_calls: bool,
 }
 
-pub(super) fn run(plan: &Plan) {
-    let mut table = Table::new(plan, "lasting locks, shards with a space each", COLUMNS);
+pub(super) fn run(plan: &Plan, runs: Option<u64>) {
+    let mut table = Table::new(plan, "lasting locks, shards with a space each", &COLUMNS);
     for (label, routing) in [("Caller", BY_CALLER), ("Ranges", Routing::Ranges)] {
         for (way, is_indexed, at_once) in [
             ("all at once", false, usize::MAX),
@@ -41,66 +34,22 @@ pub(super) fn run(plan: &Plan) {
                 routing,
                 is_indexed,
                 at_once,
-                ..Case::of(spaces)
             };
-            case.print(plan, &mut table, &format!("{label}, {way}"));
+            let name = format!("{label}, {way}");
+            if table.wants(&name) {
+                let trials = plan.size([200, 2_000], [2, 20]).map(|shards| {
+                    Trial::new("tenure", Kind::Tenure, move |_| {
+                        vec![("ms", case.hand_over(shards))]
+                    })
+                });
+                let tracks = take_turns(trials, plan.size(runs.unwrap_or(plan.rounds(9)), 1));
+                table.print(&name, &tracks[0].beside(&tracks[1], "ms"), Target::None);
+            }
         }
-    }
-    let mut table = Table::new(plan, "lasting locks, holders in all shards", COLUMNS);
-    for (name, case) in [
-        ("one transaction", Case::of(guard)),
-        (
-            "the same with unanswered calls",
-            Case {
-                has_calls: true,
-                ..Case::of(guard)
-            },
-        ),
-        ("one transaction with auto_renew", Case::of(renewed)),
-        ("one transaction by id", Case::of(by_id)),
-        ("the same after a rollback", Case::of(rolled_back)),
-        ("one session by id", Case::of(session)),
-        (
-            "a transaction for each key, one owner",
-            Case::of(of_one_owner),
-        ),
-    ] {
-        case.print(plan, &mut table, name);
     }
 }
 
 impl Case {
-    fn of(fill: Fill) -> Self {
-        Self {
-            routing: BY_CALLER,
-            is_indexed: false,
-            at_once: usize::MAX,
-            fill,
-            has_calls: false,
-        }
-    }
-
-    fn print(self, plan: &Plan, table: &mut Table<'_>, name: &str) {
-        if !table.wants(name) {
-            return;
-        }
-        let (sizes, rounds) = if plan.test {
-            ([2, 20], 1)
-        } else {
-            ([200, 2_000], plan.runs.unwrap_or(9))
-        };
-        let round = |_| sizes.map(|shards| self.hand_over(shards));
-        let times: Vec<_> = (0..rounds).map(round).collect();
-        let median =
-            |of: fn(&[f64; 2]) -> f64| quantile(&times.iter().map(of).collect::<Vec<_>>(), 0.5);
-        let figures = [
-            median(|[few, _]| *few),
-            median(|[_, many]| *many),
-            median(|[few, many]| many / few),
-        ];
-        table.print(name, &figures, Target::None);
-    }
-
     fn node(self) -> Node {
         let mut builder = nodes::builder(self.routing);
         if self.is_indexed {
@@ -126,7 +75,7 @@ impl Case {
         for span in &spans {
             home.open(span, 1).expect("a new shard");
         }
-        let guards = (self.fill)(&home, shards);
+        let _guards = spaces(&home, shards);
         let (locks, start, waited_before) = (home.len(), Instant::now(), waited());
         for (from, to, epoch) in [(&home, &other, 2), (&other, &home, 3)] {
             for spans in spans.chunks(self.at_once) {
@@ -137,9 +86,6 @@ impl Case {
                 }
                 from.close_all(spans).expect("frozen");
             }
-            for guard in guards.iter().filter(|_| self.has_calls) {
-                assert_eq!(guard.keep_alive().is_ok(), other.is_empty());
-            }
         }
         let time = start
             .elapsed()
@@ -149,7 +95,6 @@ impl Case {
     }
 }
 
-/// Each shard has a space with one lock.
 fn spaces(node: &Node, shards: u32) -> Vec<Transaction<'_>> {
     let lock = |shard| {
         let position = u64::from(shard);
@@ -163,65 +108,4 @@ fn spaces(node: &Node, shards: u32) -> Vec<Transaction<'_>> {
         transaction
     };
     (0..shards).map(lock).collect()
-}
-
-fn keys(node: &Node, shards: u32) -> impl Iterator<Item = Key> {
-    (0..shards).flat_map(move |shard| (0..KEYS_A_SHARD).map(move |row| node.shard(shard).key(row)))
-}
-
-fn holding(
-    mut transaction: Transaction<'_>,
-    keys: impl IntoIterator<Item = Key>,
-) -> Transaction<'_> {
-    for key in keys {
-        transaction.try_lock(key, Mode::Exclusive).expect("free");
-    }
-    transaction
-}
-
-fn guard(node: &Node, shards: u32) -> Vec<Transaction<'_>> {
-    vec![holding(
-        node.transaction(OWNER, TTL).with_age(1),
-        keys(node, shards),
-    )]
-}
-
-fn renewed(node: &Node, shards: u32) -> Vec<Transaction<'_>> {
-    vec![holding(
-        node.transaction(OWNER, TTL).auto_renew(10 * TTL),
-        keys(node, shards),
-    )]
-}
-
-fn of_one_owner(node: &Node, shards: u32) -> Vec<Transaction<'_>> {
-    let begin = |(age, key)| holding(node.transaction(OWNER, TTL).with_age(age), [key]);
-    (0..).zip(keys(node, shards)).map(begin).collect()
-}
-
-/// Every other lock is of step 1.
-fn by_id(node: &Node, shards: u32) -> Vec<Transaction<'_>> {
-    for (number, key) in (0..).zip(keys(node, shards)) {
-        let part = node
-            .transaction_by_id(HolderId::new(OWNER, 1), TTL)
-            .at_step(number % 2);
-        part.try_lock(key, Mode::Exclusive).expect("free");
-    }
-    vec![]
-}
-
-fn rolled_back(node: &Node, shards: u32) -> Vec<Transaction<'_>> {
-    let guards = by_id(node, shards);
-    let part = node.transaction_by_id(HolderId::new(OWNER, 1), TTL);
-    part.rollback(1..2).wait().expect("it runs");
-    guards
-}
-
-fn session(node: &Node, shards: u32) -> Vec<Transaction<'_>> {
-    let session = node
-        .session_by_id(HolderId::new(OWNER, 1), TTL)
-        .expect("there is room");
-    for key in keys(node, shards) {
-        session.try_acquire(key).expect("free").detach();
-    }
-    vec![]
 }

@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tenure::Node;
 use tenure::node::{Routing, Span};
-use tenure_benches::measure::{Budget, Kind, Lane, interleave};
-
-use crate::nodes::{self, Long, Name, OWNER, TTL};
-use crate::plan::{Plan, Table, Target};
-use crate::rounds::Calm;
+use tenure_harness::measure::{Budget, Lane};
+use tenure_harness::nodes::{self, Long, Name, OWNER, TTL};
+use tenure_harness::plan::{Pace, Plan};
+use tenure_harness::table::{Table, Target};
 
 const LEASES: u64 = 100;
 /// The numbers of the keys that move begin here.
@@ -17,12 +16,8 @@ const MOVING: u64 = 1 << 63;
 
 pub(super) fn run(plan: &Plan) {
     let columns = ["10,000, µs", "million, µs", "multiple"];
-    let mut table = Table::new(plan, "lasting locks, move of 100 beside others", columns);
-    let (others, rounds) = if plan.test {
-        ([10, 1_000], 1)
-    } else {
-        ([10_000, 1_000_000], 31)
-    };
+    let mut table = Table::new(plan, "lasting locks, move of 100 beside others", &columns);
+    let others = plan.size([10_000, 1_000_000], [10, 1_000]);
     let routings = [
         ("Caller", Routing::Caller { slots: 2 }),
         ("Ranges, 40-byte keys", Routing::Ranges),
@@ -35,9 +30,8 @@ pub(super) fn run(plan: &Plan) {
             let name = format!("{label}, {index}");
             if table.wants(&name) {
                 let lanes = others.map(|others| lane(routing, is_indexed, others));
-                let tracks = interleave(&lanes, 1, rounds, Budget::Operations(moves));
-                let [few, many, multiple] =
-                    Calm::new(&name, &tracks).compare(&tracks[0], &tracks[1]);
+                let pace = Pace(31, Budget::Operations(moves));
+                let [few, many, multiple] = plan.compare(&name, &lanes, 1, pace);
                 table.print(&name, &[few / 1e3, many / 1e3, multiple], target);
             }
         }
@@ -62,21 +56,17 @@ fn lane(routing: Routing, is_indexed: bool, others: u64) -> Lane<'static> {
     });
     fill(&nodes[0], &moving, MOVING..MOVING + LEASES);
     let done = AtomicU64::new(0);
-    Lane {
-        name: "tenure",
-        kind: Kind::Tenure,
-        run: Box::new(move |seat| {
-            seat.measure(|| {
-                let done = done.fetch_add(1, Ordering::Relaxed);
-                let (from, to) = (&nodes[done as usize % 2], &nodes[1 - done as usize % 2]);
-                from.freeze(&moving).expect("open");
-                let export = from.export(&moving, done + 2).expect("frozen");
-                to.import(&export, done + 2).expect("a new epoch");
-                from.close(&moving).expect("frozen");
-                to.len() as u64 == others + LEASES
-            })
-        }),
-    }
+    Lane::tenure(move |seat| {
+        seat.measure(|| {
+            let done = done.fetch_add(1, Ordering::Relaxed);
+            let (from, to) = (&nodes[done as usize % 2], &nodes[1 - done as usize % 2]);
+            from.freeze(&moving).expect("open");
+            let export = from.export(&moving, done + 2).expect("frozen");
+            to.import(&export, done + 2).expect("a new epoch");
+            from.close(&moving).expect("frozen");
+            to.len() as u64 == others + LEASES
+        })
+    })
 }
 
 /// Opens a shard with leases on the keys of these numbers.

@@ -8,24 +8,22 @@ use std::time::{Duration, Instant};
 use etcd_client::{Client, Compare, CompareOp, PutOptions, Txn, TxnOp};
 use tenure::node::cluster::{Cluster, Etcd};
 use tenure::node::{Node, Routing};
-use tenure_benches::measure::statistics::quantile;
+use tenure_harness::plan::Plan;
+use tenure_harness::table::{Table, Target};
+use tenure_harness::turns::{Kind, Metrics, Trial, quantile, take_turns};
 use tokio::task::JoinSet;
 
-use super::DURABLE;
-use crate::plan::{Plan, Target, print_head, print_row};
+use super::tables::DURABLE;
 
 const TASKS: u64 = 64;
 const TTL: Duration = Duration::from_secs(30);
 
-/// Locks a second, and the median and the 99th percentile of a lock in milliseconds.
-type Figures = [f64; 3];
+const RATE: &str = "locks a second";
+const MEDIAN: &str = "milliseconds until durable, median";
+const P99: &str = "milliseconds until durable, p99";
 
 pub(super) fn run(plan: &Plan, endpoint: &str) {
-    let (rounds, period) = if plan.test {
-        (1, Duration::from_millis(300))
-    } else {
-        (7, Duration::from_secs(2))
-    };
+    let period = Duration::from_millis(plan.size(2_000, 300));
     let node = Node::builder("durable", Routing::Hashed { slots: 1024 });
     let store = Etcd::new([endpoint], "durable").expect("a name");
     let joining = Cluster::builder(node, store, "a").with_journal().join();
@@ -37,33 +35,31 @@ pub(super) fn run(plan: &Plan, endpoint: &str) {
     let client = runtime
         .block_on(Client::connect([endpoint], None))
         .expect("etcd");
-    let round = |_| {
-        [
-            runtime.block_on(with_journal(&member, period)),
-            runtime.block_on(with_transactions(client.clone(), period)),
-        ]
-    };
+    let trials = [
+        Trial::new("Cluster", Kind::Tenure, |_| {
+            runtime.block_on(with_journal(&member, period))
+        }),
+        Trial::new("etcd", Kind::Product, |_| {
+            runtime.block_on(with_transactions(client.clone(), period))
+        }),
+    ];
+    let mut tracks = take_turns(trials, plan.rounds(7) + 1);
     // The first round warms both up.
-    let rounds: Vec<_> = (0..=rounds).map(round).collect();
-    let median = |value: &dyn Fn(&[Figures; 2]) -> f64| {
-        quantile(&rounds[1..].iter().map(value).collect::<Vec<_>>(), 0.5)
-    };
-    print_head(DURABLE, ["Cluster", "a txn each", "ratio"]);
-    for (column, name, target) in [
-        (0, "locks a second", Target::AtLeast(10.0)),
-        (1, "milliseconds until durable, median", Target::None),
-        (2, "milliseconds until durable, p99", Target::AtMost(1.0)),
+    for track in &mut tracks {
+        track.rounds.remove(0);
+    }
+    let mut table = Table::new(plan, DURABLE, &["Cluster", "a txn each", "ratio"]);
+    for (metric, target) in [
+        (RATE, Target::AtLeast(10.0)),
+        (MEDIAN, Target::None),
+        (P99, Target::AtMost(1.0)),
     ] {
-        let figures = [
-            median(&|[ours, _]| ours[column]),
-            median(&|[_, theirs]| theirs[column]),
-            median(&|[ours, theirs]| ours[column] / theirs[column]),
-        ];
-        print_row(name, &figures, target);
+        let [theirs, ours, ratio] = tracks[1].beside(&tracks[0], metric);
+        table.print(metric, &[ours, theirs, ratio], target);
     }
 }
 
-async fn with_journal(member: &Cluster, period: Duration) -> Figures {
+async fn with_journal(member: &Cluster, period: Duration) -> Metrics {
     let lock = |node: Node, task: u64, key: String| async move {
         let lease = node.try_acquire(&key, task, TTL).expect("the key is free");
         lease.durable().await.expect("the lock is stored");
@@ -73,7 +69,7 @@ async fn with_journal(member: &Cluster, period: Duration) -> Figures {
     measure(period, member.node(), lock).await
 }
 
-async fn with_transactions(mut client: Client, period: Duration) -> Figures {
+async fn with_transactions(mut client: Client, period: Duration) -> Metrics {
     let seconds = TTL.as_secs().cast_signed();
     let lease = client
         .lease_grant(seconds, None)
@@ -104,7 +100,7 @@ async fn measure<H, F>(
     period: Duration,
     handle: &H,
     lock: impl Fn(H, u64, String) -> F + Copy + Send + 'static,
-) -> Figures
+) -> Metrics
 where
     H: Clone + Send + 'static,
     F: Future<Output = H> + Send,
@@ -130,5 +126,9 @@ where
     }
     let millis = tasks.join_all().await.concat();
     let rate = millis.len() as f64 / begin.elapsed().as_secs_f64();
-    [rate, quantile(&millis, 0.5), quantile(&millis, 0.99)]
+    vec![
+        (RATE, rate),
+        (MEDIAN, quantile(&millis, 0.5)),
+        (P99, quantile(&millis, 0.99)),
+    ]
 }

@@ -11,10 +11,12 @@ use std::{env, fs};
 
 use tenure::node::cluster::{Cluster, Etcd};
 use tenure::node::{Node, Routing};
+use tenure_harness::plan::Plan;
+use tenure_harness::table::{Table, Target};
 use tenure_test_support::servers;
 
-use super::{AT_REST, DURABLE, FAILOVER, durable};
-use crate::plan::{Plan, Target, print_head, print_row};
+use super::durable;
+use super::tables::{AT_REST, DURABLE, FAILOVER};
 
 /// The endpoint, the cluster, its shards, and the member's address.
 const MEMBER: &str = "TENURE_BENCH_MEMBER";
@@ -41,7 +43,7 @@ pub(super) fn run(plan: &Plan) {
 }
 
 fn at_rest(plan: &Plan, endpoint: &str) {
-    let period = if plan.test { TERM / 4 } else { TERM * 5 };
+    let period = plan.size(TERM * 5, TERM / 4);
     // etcd has a connection to itself.
     let own = connections(endpoint);
     let [few, many] = [10, 10_000].map(|shards| {
@@ -69,24 +71,24 @@ fn at_rest(plan: &Plan, endpoint: &str) {
             threads as f64,
         ]
     });
-    print_head(AT_REST, ["10 shards", "10,000", "ratio"]);
+    let mut table = Table::new(plan, AT_REST, &["10 shards", "10,000", "ratio"]);
     // A request may fall on either side of the period's ends.
     for (row, name, most) in [
         (0, "requests a second and member, term 2 s", 1.05),
         (1, "connections of a member", 1.0),
     ] {
-        print_row(
+        table.print(
             name,
             &[few[row], many[row], many[row] / few[row]],
             Target::AtMost(most),
         );
     }
-    print_row(
+    table.print(
         "new revisions, both runs",
         &[few[2] + many[2]],
         Target::AtMost(0.0),
     );
-    print_row(
+    table.print(
         "most threads of a member",
         &[few[3].max(many[3])],
         Target::AtMost(4.0),
@@ -94,7 +96,7 @@ fn at_rest(plan: &Plan, endpoint: &str) {
 }
 
 fn failover(plan: &Plan, endpoint: &str) {
-    let (rounds, shards) = if plan.test { (1, 30) } else { (5, 9_000) };
+    let (rounds, shards) = plan.size((5, 9_000), (1, 30));
     let round = |round: u32| {
         let cluster = servers::unique("failover");
         let victim = Process::start(endpoint, &cluster, shards, VICTIM);
@@ -129,8 +131,8 @@ fn failover(plan: &Plan, endpoint: &str) {
     };
     let mut times: Vec<f64> = (0..rounds).map(round).collect();
     times.sort_by(f64::total_cmp);
-    print_head(FAILOVER, ["least", "median", "most"]);
-    print_row(
+    let mut table = Table::new(plan, FAILOVER, &["least", "median", "most"]);
+    table.print(
         "seconds until each grants again, term 2 s",
         &[times[0], times[times.len() / 2], times[times.len() - 1]],
         Target::AtMost(TERM.as_secs_f64() + 2.0),
@@ -234,7 +236,7 @@ fn connections(endpoint: &str) -> usize {
     let port: u16 = endpoint
         .rsplit(':')
         .next()
-        .and_then(|it| it.parse().ok())
+        .and_then(|port| port.parse().ok())
         .expect("a port");
     let local = format!(":{port:04X}");
     let table = fs::read_to_string("/proc/net/tcp").expect("the table of sockets");

@@ -7,32 +7,30 @@
 use std::time::Duration;
 
 use lockable::LockPool;
+use tenure_harness::Contender;
 
-use super::LeaseTable;
+use super::table::LeaseTable;
 
 /// One mutex for each key that is locked.
+#[derive(Default)]
 pub(crate) struct Lockable(LockPool<u64>);
-
-impl Lockable {
-    /// An empty pool.
-    pub(crate) fn new() -> Self {
-        Self(LockPool::new())
-    }
-}
 
 /// The key is locked. The pool does not know its holder.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Locked;
 
-impl LeaseTable for Lockable {
+impl Contender<u64> for Lockable {
     type Lease<'table> = <LockPool<u64> as lockable::Lockable<u64, ()>>::Guard<'table>;
     type Refusal = Locked;
 
-    const CAN_RENEW: bool = false;
-    const CAN_EXPIRE: bool = false;
-
     #[inline(always)]
-    fn acquire(&self, key: u64, _owner: u64, _ttl: Duration) -> Result<Self::Lease<'_>, Locked> {
+    fn acquire(
+        &self,
+        _: u32,
+        &key: &u64,
+        _owner: u64,
+        _ttl: Duration,
+    ) -> Result<Self::Lease<'_>, Locked> {
         self.0.try_lock(key).ok_or(Locked)
     }
 
@@ -41,4 +39,9 @@ impl LeaseTable for Lockable {
         drop(lease);
         true
     }
+}
+
+impl LeaseTable for Lockable {
+    const CAN_RENEW: bool = false;
+    const CAN_EXPIRE: bool = false;
 }

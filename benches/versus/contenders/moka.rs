@@ -10,23 +10,33 @@ use foldhash::fast::RandomState;
 use moka::Expiry;
 use moka::ops::compute::{CompResult, Op};
 use moka::sync::Cache;
+use tenure_harness::Contender;
+use tenure_harness::peer::HeldBy;
 
-use super::{Handle, HeldBy, LeaseTable, Precise, Record, Tokens};
+use super::table::{Handle, LeaseTable, Tokens};
 
 /// One entry for each lease that is out.
 pub(crate) struct Moka {
-    entries: Cache<u64, Record<Instant>, RandomState>,
+    entries: Cache<u64, Record, RandomState>,
     tokens: Tokens,
+}
+
+/// A lease. The cache measures time in `Instant`s.
+#[derive(Clone, Copy)]
+struct Record {
+    token: u64,
+    owner: u64,
+    deadline: Instant,
 }
 
 /// Entries expire at the deadline that stands in them.
 struct AtDeadline;
 
-impl Expiry<u64, Record<Instant>> for AtDeadline {
+impl Expiry<u64, Record> for AtDeadline {
     fn expire_after_create(
         &self,
         _key: &u64,
-        record: &Record<Instant>,
+        record: &Record,
         created_at: Instant,
     ) -> Option<Duration> {
         Some(record.deadline.saturating_duration_since(created_at))
@@ -35,7 +45,7 @@ impl Expiry<u64, Record<Instant>> for AtDeadline {
     fn expire_after_update(
         &self,
         _key: &u64,
-        record: &Record<Instant>,
+        record: &Record,
         updated_at: Instant,
         _until_expiry: Option<Duration>,
     ) -> Option<Duration> {
@@ -55,21 +65,28 @@ impl Moka {
     }
 }
 
-impl LeaseTable for Moka {
+impl Contender<u64> for Moka {
     type Lease<'table> = Handle;
     type Refusal = HeldBy;
 
-    /// Ten million would take a minute, and several gigabytes.
-    const MOST_HELD: u64 = 1_000_000;
-
-    fn acquire(&self, key: u64, owner: u64, ttl: Duration) -> Result<Handle, HeldBy> {
+    fn acquire(&self, _: u32, &key: &u64, owner: u64, ttl: Duration) -> Result<Handle, HeldBy> {
         let now = Instant::now();
         let mut outcome = Err(None);
         self.entries.entry(key).and_compute_with(|entry| {
             if let Some(entry) = entry
-                && let Some(held) = entry.value().refusal::<Precise>(now)
+                && let &Record {
+                    token,
+                    owner,
+                    deadline,
+                } = entry.value()
+                && deadline > now
             {
-                outcome = Err(Some(held));
+                let remaining = deadline - now;
+                outcome = Err(Some(HeldBy {
+                    owner,
+                    token,
+                    remaining,
+                }));
                 return Op::Nop;
             }
             let token = self.tokens.next();
@@ -87,25 +104,20 @@ impl LeaseTable for Moka {
         lease.token
     }
 
-    fn renew(&self, lease: &Handle, ttl: Duration) -> bool {
+    fn renew(&self, _: u32, key: &u64, token: u64, ttl: Duration) -> Option<bool> {
         let now = Instant::now();
         let mut live = false;
-        self.entries.entry(lease.key).and_compute_with(|entry| {
+        self.entries.entry(*key).and_compute_with(|entry| {
             let Some(entry) = entry else { return Op::Nop };
-            let mut record = *entry.value();
-            let before = record.deadline;
-            live = record.renew::<Precise>(lease.token, now, ttl);
-            if record.deadline == before {
-                Op::Nop
+            let (record, deadline) = (*entry.value(), now + ttl);
+            live = record.token == token && record.deadline > now;
+            if live && deadline > record.deadline {
+                Op::Put(Record { deadline, ..record })
             } else {
-                Op::Put(record)
+                Op::Nop
             }
         });
-        live
-    }
-
-    fn renew_by_key(&self, key: u64, token: u64, ttl: Duration) -> bool {
-        LeaseTable::renew(self, &Handle { key, token }, ttl)
+        Some(live)
     }
 
     fn release(&self, lease: Handle) -> bool {
@@ -116,6 +128,11 @@ impl LeaseTable for Moka {
         });
         matches!(result, CompResult::Removed(_))
     }
+}
+
+impl LeaseTable for Moka {
+    /// Ten million would take a minute, and several gigabytes.
+    const MOST_HELD: u64 = 1_000_000;
 
     /// Runs the maintenance that the cache does now and then on its own, in portions.
     fn sweep(&self) -> u64 {

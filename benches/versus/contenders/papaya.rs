@@ -11,12 +11,15 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use papaya::{HashMap, ResizeMode};
+use tenure::{Clock, CoarseClock};
+use tenure_harness::Contender;
+use tenure_harness::peer::HeldBy;
 
-use super::{Handle, HeldBy, LeaseTable, Time};
+use super::table::{Handle, LeaseTable};
 
 /// One entry for each key ever seen.
-pub(crate) struct Papaya<T: Time> {
-    time: T,
+pub(crate) struct Papaya {
+    clock: CoarseClock,
     entries: HashMap<u64, Slot, RandomState>,
 }
 
@@ -157,11 +160,11 @@ impl Slot {
     }
 }
 
-impl<T: Time> Papaya<T> {
+impl Papaya {
     /// An empty table.
     pub(crate) fn new() -> Self {
         Self {
-            time: T::new(),
+            clock: CoarseClock::shared(),
             entries: HashMap::builder()
                 .hasher(RandomState::default())
                 .resize_mode(ResizeMode::Blocking)
@@ -170,18 +173,13 @@ impl<T: Time> Papaya<T> {
     }
 }
 
-impl<T: Time> LeaseTable for Papaya<T> {
-    type Lease<'table>
-        = Handle
-    where
-        Self: 'table;
+impl Contender<u64> for Papaya {
+    type Lease<'table> = Handle;
     type Refusal = HeldBy;
 
-    const KEEPS_ENTRIES: bool = true;
-
     #[inline(always)]
-    fn acquire(&self, key: u64, owner: u64, ttl: Duration) -> Result<Handle, HeldBy> {
-        let now = self.time.nanos();
+    fn acquire(&self, _: u32, &key: &u64, owner: u64, ttl: Duration) -> Result<Handle, HeldBy> {
+        let now = self.clock.now().as_nanos();
         let guard = self.entries.guard();
         // The entry is there except the first time, and `get` is the shorter path to it.
         let slot = match self.entries.get(&key, &guard) {
@@ -198,16 +196,11 @@ impl<T: Time> LeaseTable for Papaya<T> {
     }
 
     #[inline(always)]
-    fn renew(&self, lease: &Handle, ttl: Duration) -> bool {
-        let now = self.time.nanos();
+    fn renew(&self, _: u32, key: &u64, token: u64, ttl: Duration) -> Option<bool> {
+        let now = self.clock.now().as_nanos();
         let guard = self.entries.guard();
-        let slot = self.entries.get(&lease.key, &guard);
-        slot.is_some_and(|slot| slot.renew(lease.token, now, ttl))
-    }
-
-    #[inline(always)]
-    fn renew_by_key(&self, key: u64, token: u64, ttl: Duration) -> bool {
-        LeaseTable::renew(self, &Handle { key, token }, ttl)
+        let slot = self.entries.get(key, &guard);
+        Some(slot.is_some_and(|slot| slot.renew(token, now, ttl)))
     }
 
     #[inline(always)]
@@ -216,9 +209,13 @@ impl<T: Time> LeaseTable for Papaya<T> {
         let slot = self.entries.get(&lease.key, &guard);
         slot.is_some_and(|slot| slot.release(lease.token))
     }
+}
+
+impl LeaseTable for Papaya {
+    const KEEPS_ENTRIES: bool = true;
 
     fn sweep(&self) -> u64 {
-        let now = self.time.nanos();
+        let now = self.clock.now().as_nanos();
         let guard = self.entries.guard();
         let slots = self.entries.values(&guard);
         slots.map(|slot| u64::from(slot.expire(now))).sum()

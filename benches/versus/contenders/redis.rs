@@ -20,8 +20,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use redis::{Client, Cmd, Connection, Pipeline, Script, cmd};
+use tenure_harness::Contender;
 
-use super::{Handle, LeaseTable, Tokens};
+use super::table::{Handle, LeaseTable, Tokens};
 
 /// One connection for each thread that is making a call, each call a round trip.
 pub(crate) struct Redis {
@@ -111,15 +112,11 @@ impl Redis {
     }
 }
 
-impl LeaseTable for Redis {
+impl Contender<u64> for Redis {
     type Lease<'table> = Handle;
     type Refusal = Held;
 
-    const CAN_EXPIRE: bool = false;
-    /// A million would take a minute.
-    const MOST_HELD: u64 = 10_000;
-
-    fn acquire(&self, key: u64, _owner: u64, ttl: Duration) -> Result<Handle, Held> {
+    fn acquire(&self, _: u32, &key: &u64, _owner: u64, ttl: Duration) -> Result<Handle, Held> {
         let token = self.tokens.next();
         let set = self.set(key, token, ttl);
         let granted = self.with_connection(|connection| set.query(connection));
@@ -134,16 +131,12 @@ impl LeaseTable for Redis {
         lease.token
     }
 
-    fn renew(&self, lease: &Handle, ttl: Duration) -> bool {
+    fn renew(&self, _: u32, key: &u64, token: u64, ttl: Duration) -> Option<bool> {
         let milliseconds = ttl.as_millis() as u64;
-        self.with_connection(|connection| {
-            let mut renew = self.renew.key(&self.name(lease.key));
-            renew.arg(lease.token).arg(milliseconds).invoke(connection)
-        })
-    }
-
-    fn renew_by_key(&self, key: u64, token: u64, ttl: Duration) -> bool {
-        LeaseTable::renew(self, &Handle { key, token }, ttl)
+        Some(self.with_connection(|connection| {
+            let mut renew = self.renew.key(&self.name(*key));
+            renew.arg(token).arg(milliseconds).invoke(connection)
+        }))
     }
 
     fn release(&self, lease: Handle) -> bool {
@@ -156,11 +149,13 @@ impl LeaseTable for Redis {
     fn keep(&self, lease: Handle) {
         self.kept.lock().push(lease.key);
     }
+}
 
-    /// The server does it when it sees fit.
-    fn sweep(&self) -> u64 {
-        0
-    }
+impl LeaseTable for Redis {
+    /// The server ends leases when it sees fit.
+    const CAN_EXPIRE: bool = false;
+    /// A million would take a minute.
+    const MOST_HELD: u64 = 10_000;
 }
 
 impl Drop for Redis {
@@ -186,18 +181,32 @@ impl Pipelined {
     }
 }
 
-impl LeaseTable for Pipelined {
+impl Contender<u64> for Pipelined {
     type Lease<'table> = Handle;
     type Refusal = Held;
 
+    fn acquire(&self, _: u32, &key: &u64, owner: u64, ttl: Duration) -> Result<Handle, Held> {
+        self.0.acquire(0, &key, owner, ttl)
+    }
+
+    fn token(lease: &Handle) -> u64 {
+        lease.token
+    }
+
+    fn release(&self, lease: Handle) -> bool {
+        self.0.release(lease)
+    }
+
+    fn keep(&self, lease: Handle) {
+        self.0.keep(lease);
+    }
+}
+
+impl LeaseTable for Pipelined {
     const CAN_RENEW: bool = false;
     const CAN_EXPIRE: bool = false;
     const MOST_HELD: u64 = 0;
     const PAIRS_AT_ONCE: usize = 64;
-
-    fn acquire(&self, key: u64, owner: u64, ttl: Duration) -> Result<Handle, Held> {
-        self.0.acquire(key, owner, ttl)
-    }
 
     fn pairs(&self, keys: &[u64], _owner: u64, ttl: Duration) -> u64 {
         let mut pipeline = Pipeline::with_capacity(2 * keys.len());
@@ -212,30 +221,6 @@ impl LeaseTable for Pipelined {
             .with_connection(|connection| pipeline.query(connection));
         let both = |pair: &&[bool]| pair.iter().all(|yes| *yes);
         answers.chunks_exact(2).filter(both).count() as u64
-    }
-
-    fn token(lease: &Handle) -> u64 {
-        lease.token
-    }
-
-    fn renew(&self, lease: &Handle, ttl: Duration) -> bool {
-        self.0.renew(lease, ttl)
-    }
-
-    fn renew_by_key(&self, key: u64, token: u64, ttl: Duration) -> bool {
-        self.0.renew_by_key(key, token, ttl)
-    }
-
-    fn release(&self, lease: Handle) -> bool {
-        self.0.release(lease)
-    }
-
-    fn keep(&self, lease: Handle) {
-        self.0.keep(lease);
-    }
-
-    fn sweep(&self) -> u64 {
-        self.0.sweep()
     }
 }
 

@@ -5,47 +5,41 @@ use std::time::Duration;
 
 use dashmap::{DashMap, Entry};
 use foldhash::fast::RandomState;
+use tenure::{Clock, CoarseClock};
+use tenure_harness::Contender;
+use tenure_harness::peer::HeldBy;
 
-use super::{Handle, HeldBy, LeaseTable, Record, SHARDS, Time, Tokens};
+use super::table::{Handle, LeaseTable, Record, SHARDS, Tokens};
 
 /// One entry for each lease that is out.
-pub(crate) struct Removed<T: Time> {
-    time: T,
-    entries: DashMap<u64, Record<T::Point>, RandomState>,
+pub(crate) struct Removed {
+    clock: CoarseClock,
+    entries: DashMap<u64, Record, RandomState>,
     tokens: Tokens,
 }
 
-impl<T: Time> Removed<T> {
+impl Removed {
     /// An empty table.
     pub(crate) fn new() -> Self {
         Self {
-            time: T::new(),
+            clock: CoarseClock::shared(),
             entries: DashMap::with_hasher_and_shard_amount(RandomState::default(), SHARDS),
             tokens: Tokens::default(),
         }
     }
 }
 
-impl<T: Time> LeaseTable for Removed<T> {
-    type Lease<'table>
-        = Handle
-    where
-        T: 'table;
+impl Contender<u64> for Removed {
+    type Lease<'table> = Handle;
     type Refusal = HeldBy;
 
     #[inline(always)]
-    fn acquire(&self, key: u64, owner: u64, ttl: Duration) -> Result<Handle, HeldBy> {
-        let now = self.time.now();
-        let granted = |token| Record {
-            token,
-            owner,
-            deadline: T::after(now, ttl),
-        };
+    fn acquire(&self, _: u32, &key: &u64, owner: u64, ttl: Duration) -> Result<Handle, HeldBy> {
+        let now = self.clock.now().as_nanos();
+        let granted = |token| Record::new(token, owner, now, ttl);
         let token = match self.entries.entry(key) {
             Entry::Occupied(mut entry) => {
-                if let Some(held) = entry.get().refusal::<T>(now) {
-                    return Err(held);
-                }
+                entry.get().ensure_ended(now)?;
                 let token = self.tokens.next();
                 entry.insert(granted(token));
                 token
@@ -65,16 +59,13 @@ impl<T: Time> LeaseTable for Removed<T> {
     }
 
     #[inline(always)]
-    fn renew(&self, lease: &Handle, ttl: Duration) -> bool {
-        let now = self.time.now();
-        self.entries
-            .get_mut(&lease.key)
-            .is_some_and(|mut record| record.renew::<T>(lease.token, now, ttl))
-    }
-
-    #[inline(always)]
-    fn renew_by_key(&self, key: u64, token: u64, ttl: Duration) -> bool {
-        LeaseTable::renew(self, &Handle { key, token }, ttl)
+    fn renew(&self, _: u32, key: &u64, token: u64, ttl: Duration) -> Option<bool> {
+        let now = self.clock.now().as_nanos();
+        Some(
+            self.entries
+                .get_mut(key)
+                .is_some_and(|mut record| record.renew(token, now, ttl)),
+        )
     }
 
     #[inline(always)]
@@ -83,9 +74,11 @@ impl<T: Time> LeaseTable for Removed<T> {
             .remove_if(&lease.key, |_, record| record.token == lease.token)
             .is_some()
     }
+}
 
+impl LeaseTable for Removed {
     fn sweep(&self) -> u64 {
-        let now = self.time.now();
+        let now = self.clock.now().as_nanos();
         let mut ended = 0;
         self.entries.retain(|_, record| {
             let live = record.deadline > now;

@@ -10,50 +10,44 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use scc::HashMap;
 use scc::hash_map::Entry;
+use tenure::{Clock, CoarseClock};
+use tenure_harness::Contender;
+use tenure_harness::peer::HeldBy;
 
-use super::{Handle, HeldBy, LeaseTable, Record, Time, Tokens};
+use super::table::{Handle, LeaseTable, Record, Tokens};
 
-/// Entries that it always has room for.
+/// Entries that it always has capacity for.
 const CAPACITY: usize = 4096;
 
 /// One entry for each lease that is out.
-pub(crate) struct Scc<T: Time> {
-    time: T,
-    entries: HashMap<u64, Record<T::Point>, RandomState>,
+pub(crate) struct Scc {
+    clock: CoarseClock,
+    entries: HashMap<u64, Record, RandomState>,
     tokens: Tokens,
 }
 
-impl<T: Time> Scc<T> {
+impl Scc {
     /// An empty table.
     pub(crate) fn new() -> Self {
         Self {
-            time: T::new(),
+            clock: CoarseClock::shared(),
             entries: HashMap::with_capacity_and_hasher(CAPACITY, RandomState::default()),
             tokens: Tokens::default(),
         }
     }
 }
 
-impl<T: Time> LeaseTable for Scc<T> {
-    type Lease<'table>
-        = Handle
-    where
-        Self: 'table;
+impl Contender<u64> for Scc {
+    type Lease<'table> = Handle;
     type Refusal = HeldBy;
 
     #[inline(always)]
-    fn acquire(&self, key: u64, owner: u64, ttl: Duration) -> Result<Handle, HeldBy> {
-        let now = self.time.now();
-        let granted = |token| Record {
-            token,
-            owner,
-            deadline: T::after(now, ttl),
-        };
+    fn acquire(&self, _: u32, &key: &u64, owner: u64, ttl: Duration) -> Result<Handle, HeldBy> {
+        let now = self.clock.now().as_nanos();
+        let granted = |token| Record::new(token, owner, now, ttl);
         let token = match self.entries.entry_sync(key) {
             Entry::Occupied(mut entry) => {
-                if let Some(held) = entry.get().refusal::<T>(now) {
-                    return Err(held);
-                }
+                entry.get().ensure_ended(now)?;
                 let token = self.tokens.next();
                 entry.insert(granted(token));
                 token
@@ -73,17 +67,12 @@ impl<T: Time> LeaseTable for Scc<T> {
     }
 
     #[inline(always)]
-    fn renew(&self, lease: &Handle, ttl: Duration) -> bool {
-        let now = self.time.now();
-        let renewed = self.entries.update_sync(&lease.key, |_, record| {
-            record.renew::<T>(lease.token, now, ttl)
-        });
-        renewed.unwrap_or(false)
-    }
-
-    #[inline(always)]
-    fn renew_by_key(&self, key: u64, token: u64, ttl: Duration) -> bool {
-        LeaseTable::renew(self, &Handle { key, token }, ttl)
+    fn renew(&self, _: u32, key: &u64, token: u64, ttl: Duration) -> Option<bool> {
+        let now = self.clock.now().as_nanos();
+        let renewed = self
+            .entries
+            .update_sync(key, |_, record| record.renew(token, now, ttl));
+        Some(renewed.unwrap_or(false))
     }
 
     #[inline(always)]
@@ -92,9 +81,11 @@ impl<T: Time> LeaseTable for Scc<T> {
             .remove_if_sync(&lease.key, |record| record.token == lease.token)
             .is_some()
     }
+}
 
+impl LeaseTable for Scc {
     fn sweep(&self) -> u64 {
-        let now = self.time.now();
+        let now = self.clock.now().as_nanos();
         let mut ended = 0;
         self.entries.retain_sync(|_, record| {
             let live = record.deadline > now;

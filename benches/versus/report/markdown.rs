@@ -5,27 +5,30 @@ use std::fmt::Write;
 use std::path::Path;
 use std::{fs, io};
 
-use super::Report;
+use tenure_harness::plot;
+
 use super::format::table;
-use super::plot::plot;
+use super::machine::Run;
 use super::sections::{Section, sections};
+use crate::rows::Row;
 
 /// The lines around the report in a file.
 const BEGIN: &str = "<!-- versus: begin -->";
 const END: &str = "<!-- versus: end -->";
 
 /// Sections with a plot: their names begin with one of these.
-const PLOTTED: [&str; 4] = ["pair/shared/uniform/1k", "held", "storm", "timers"];
+const PLOTTED: [&str; 3] = ["pair/shared/uniform/1k", "held", "storm"];
 
 /// All tables. `plot` may add a line above the table of a section.
 pub(super) fn text(
-    report: &Report,
+    run: &Run,
+    rows: &[Row],
     mut plot: impl FnMut(&Section<'_>) -> Result<String, Box<dyn Error>>,
 ) -> Result<String, Box<dyn Error>> {
-    let mut text = report.run.markdown();
+    let mut text = run.markdown();
     text += "\nTimes are nanoseconds of one thread for one operation, if the column names no other unit. ";
-    text += "The ratios in brackets are to `tenure`. Bars are logarithmic.\n";
-    for section in sections(&report.rows) {
+    text += "The ratios in brackets are to `tenure`.\n";
+    for section in sections(rows) {
         let operations = section.columns.iter().map(|column| column.row.operation);
         let mut operations: Vec<&str> = operations.collect();
         operations.dedup();
@@ -45,7 +48,8 @@ pub(super) fn text(
 
 /// Writes the tables between the markers in that file, or at its end, and the plots into a directory.
 pub(super) fn write(
-    report: &Report,
+    run: &Run,
+    rows: &[Row],
     file: &Path,
     plots: Option<&Path>,
 ) -> Result<(), Box<dyn Error>> {
@@ -55,12 +59,13 @@ pub(super) fn write(
     fs::create_dir_all(&plots)?;
     let link = pathdiff::diff_paths(fs::canonicalize(&plots)?, fs::canonicalize(home)?);
     let link = link.ok_or("the plots are on another disk than the file")?;
-    let new = text(report, |section| {
+    let new = text(run, rows, |section| {
         if !PLOTTED.iter().any(|start| section.name.starts_with(start)) {
             return Ok(String::new());
         }
         let name = format!("{}.svg", section.name.replace(['/', ' '], "-"));
-        fs::write(plots.join(&name), plot(section)?)?;
+        let axis = "its number over that of tenure";
+        plot::write(&plots.join(&name), axis, &section.ratios())?;
         Ok(format!(
             "![{}]({})\n\n",
             section.name,

@@ -1,9 +1,11 @@
 //! Which numbers stand side by side: in a table, and in a plot.
 
-use tenure_benches::measure::Kind;
+use tenure_harness::measure::{DISTURBED, NS, PER_US, SUCCEEDED};
+use tenure_harness::real::Ratios;
+use tenure_harness::turns::Kind;
 
 use super::format::{NONE, metric, number, times};
-use crate::rows::{DISTURBED, Entry, NS, PER_US, Row, SUCCEEDED};
+use crate::rows::{Entry, Row};
 
 /// Some columns, and the contenders that have a number in one of them.
 #[derive(Debug)]
@@ -17,7 +19,7 @@ pub(super) struct Section<'r> {
 pub(super) struct Column<'r> {
     pub(super) head: String,
     pub(super) row: &'r Row,
-    pub(super) metric: &'static str,
+    metric: &'static str,
 }
 
 /// All rows: those with the same parent and no other metric than the time together, the others alone, with a
@@ -64,7 +66,7 @@ fn metrics(row: &Row) -> Vec<&'static str> {
 }
 
 impl Column<'_> {
-    pub(super) fn find(&self, contender: &str) -> Option<&Entry> {
+    fn find(&self, contender: &str) -> Option<&Entry> {
         let mut entries = self.row.of_metric(self.metric);
         entries.find(|entry| entry.contender == contender)
     }
@@ -72,7 +74,7 @@ impl Column<'_> {
 
 impl Section<'_> {
     /// Floors first, then the others by their mean ratio to the crate.
-    pub(super) fn contenders(&self) -> Vec<(&'static str, Kind)> {
+    fn contenders(&self) -> Vec<(&'static str, Kind)> {
         let mut ranked: Vec<(&Entry, Vec<f64>)> = vec![];
         for column in &self.columns {
             for entry in column.row.of_metric(column.metric) {
@@ -97,6 +99,22 @@ impl Section<'_> {
             .iter()
             .map(|(entry, _)| (entry.contender, entry.kind));
         names.collect()
+    }
+
+    /// For each column, the ratios of the contenders to the crate.
+    pub(super) fn ratios(&self) -> Vec<Ratios> {
+        let contenders = self.contenders();
+        let panel = |column: &Column<'_>| {
+            let bar = |(name, _): &(&str, Kind)| {
+                let ratio = column.find(name)?.to_tenure?;
+                ratio.is_finite().then(|| ((*name).to_owned(), ratio))
+            };
+            (
+                column.head.clone(),
+                contenders.iter().filter_map(bar).collect(),
+            )
+        };
+        self.columns.iter().map(panel).collect()
     }
 
     /// A line for each contender: its name, and its numbers with their ratios to the crate's.

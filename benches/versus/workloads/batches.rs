@@ -1,16 +1,17 @@
 //! Batches against single calls of the crate's own, in a large table.
 
 use std::hint::black_box;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tenure::{AcquireError, Lease, LockManager, OwnerId, ReleaseError};
-
-use tenure_benches::measure::{Kind, Lane, Sample, Seat};
+use tenure_harness::measure::{Lane, Sample, Seat};
+use tenure_harness::nodes::BRIEF_TTL;
+use tenure_harness::turns::Kind;
 
 use crate::bench::Bench;
+use crate::contenders::granted;
 use crate::keys::{Keys, Uniform};
-use crate::tasks::TTL;
 
 /// An operation is a batch of 16 here: acquired and released at once, or after so many others that the
 /// caches have forgotten it. In a small table there is nothing to gain, and guards to be moved.
@@ -30,9 +31,6 @@ pub(crate) fn run(bench: &mut Bench) {
 
 /// Keys in a batch.
 const BATCH: usize = 16;
-
-/// The lanes' names, in their order.
-const NAMES: [&str; 3] = ["batch", "single calls", "single pairs"];
 
 type Granted<'m> = Vec<Result<Lease<'m>, AcquireError>>;
 type Ended = Vec<Result<(), ReleaseError>>;
@@ -56,9 +54,7 @@ impl Batches {
     fn new(held: u64, out: usize) -> Self {
         let locks = LockManager::new();
         for key in 1..=held {
-            let lease =
-                locks.try_acquire(black_box(key), OwnerId(1), Duration::from_secs(24 * 3600));
-            lease.expect("the key is free").detach();
+            granted(&locks, key).detach();
         }
         Self { locks, held, out }
     }
@@ -70,30 +66,23 @@ impl Batches {
                 granted: (0..self.out).map(|_| Vec::with_capacity(BATCH)).collect(),
                 oldest: 0,
             });
-            Lane {
-                name,
-                kind,
-                run: Box::new(move |seat| {
-                    let mut ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
-                    self.run(seat, &mut ring, acquire, release)
-                }),
-            }
+            Lane::new(name, kind, move |seat| {
+                self.run(seat, &mut ring.lock(), acquire, release)
+            })
         };
         let mut lanes = vec![
-            lane(NAMES[0], Kind::Tenure, acquire_many, release_many),
+            lane("batch", Kind::Tenure, acquire_many, release_many),
             lane(
-                NAMES[1],
+                "single calls",
                 Kind::TenureOtherwise,
                 acquire_singly,
                 release_singly,
             ),
         ];
         if self.out == 1 {
-            lanes.push(Lane {
-                name: NAMES[2],
-                kind: Kind::TenureOtherwise,
-                run: Box::new(|seat| self.run_pairs(seat)),
-            });
+            lanes.push(Lane::new("single pairs", Kind::TenureOtherwise, |seat| {
+                self.run_pairs(seat)
+            }));
         }
         lanes
     }
@@ -112,7 +101,7 @@ impl Batches {
     ) -> Sample {
         let mut keys = self.keys(seat);
         let mut ended = Vec::with_capacity(BATCH);
-        let ttl = black_box(TTL);
+        let ttl = black_box(BRIEF_TTL);
         seat.measure(|| {
             let granted = &mut ring.granted[ring.oldest];
             ring.oldest = (ring.oldest + 1) % self.out;
@@ -134,7 +123,7 @@ impl Batches {
     /// The same by single calls that release each lease before they acquire the next.
     fn run_pairs(&self, seat: Seat<'_>) -> Sample {
         let mut keys = self.keys(seat);
-        let ttl = black_box(TTL);
+        let ttl = black_box(BRIEF_TTL);
         seat.measure(|| {
             (0..BATCH).all(|_| {
                 let lease = self.locks.try_acquire(keys.next(), OwnerId(2), ttl);

@@ -6,14 +6,14 @@
 
 use std::time::{Duration, Instant};
 
-use tenure_benches::measure::waited;
+use tenure_harness::measure::{NS, waited};
+use tenure_harness::turns::Metrics;
 
-use super::large::{Large, Metrics, rounds, trials};
-use super::weighing::weigh;
+use super::large::{Large, row};
+use super::weighing::Weighing;
 use crate::bench::Bench;
 use crate::churn::Churn;
 use crate::contenders::LeaseTable;
-use crate::rows::NS;
 use crate::weights::{Load, Weight};
 
 /// As many as an hour brings.
@@ -23,28 +23,20 @@ pub(crate) fn run(bench: &mut Bench) {
     let options = bench.options.clone();
     let leases = options.size(100_000);
     let operation = "acquire a key never seen before, and release the oldest lease";
-    let name = "churn/100k";
-    if bench.wants(name) {
-        let rounds = rounds(bench, 3);
-        let seconds = if options.test { 0.01 } else { options.seconds };
-        let churning = Churning {
-            leases,
-            length: Duration::from_secs_f64(seconds / rounds as f64),
-        };
-        let trials = trials(&options, &churning);
-        bench.trials(name, operation, rounds, trials);
-    }
-    let name = "churn/100k/memory";
-    if bench.wants(name) {
-        let load = Load::Churn {
-            leases,
-            keys: options.size(KEYS),
-            seconds: options.seconds,
-        };
-        weigh(bench, name, operation, load, |weight| {
-            metrics(weight, leases)
-        });
-    }
+    let rounds = options.rounds.min(Churning::ROUNDS) as f64;
+    let length = Duration::from_secs_f64(if options.test {
+        0.01
+    } else {
+        options.seconds / rounds
+    });
+    row(bench, "churn/100k", operation, &Churning { leases, length });
+    let load = Load::Churn {
+        leases,
+        keys: options.size(KEYS),
+        seconds: options.seconds,
+    };
+    let weighing = Weighing(load, |weight| metrics(weight, leases));
+    row(bench, "churn/100k/memory", operation, &weighing);
 }
 
 struct Churning {
@@ -57,8 +49,8 @@ impl Large for Churning {
         T::MOST_HELD >= self.leases
     }
 
-    fn run<T: LeaseTable>(&self, new: &impl Fn() -> T, _round: u64) -> Metrics {
-        /// Between two looks at the clock.
+    fn run<T: LeaseTable>(&self, _: &str, new: &impl Fn() -> T, _round: u64) -> Metrics {
+        /// Between two readings of the clock.
         const CHUNK: u64 = 1024;
         let table = new();
         let mut churn = Churn::new(&table, self.leases);
@@ -80,7 +72,7 @@ impl Large for Churning {
     }
 }
 
-fn metrics(weight: &Weight, leases: u64) -> Metrics {
+fn metrics(weight: Weight, leases: u64) -> Metrics {
     let each = |bytes: u64| bytes as f64 / leases as f64;
     let growth = |start: u64, end: u64| 100.0 * (end as f64 / start as f64 - 1.0);
     let (start, end) = (weight.start, weight.end);

@@ -1,42 +1,30 @@
 //! Keys that were never seen before, from an empty table on: all its growth is in it.
 //!
-//! The latencies of the slowest grants are measured too. A look at the clock takes as long as a grant, so
+//! The latencies of the slowest grants are measured too. A reading of the clock takes as long as a grant, so
 //! it is taken between 64 grants: a stall is seen whole, if it is longer than those. A table that grows in
 //! the background has a processor for it here; `processor_ns` is the time of all threads.
 
 use std::time::Instant;
 
-use tenure_benches::measure::cpu_time;
-use tenure_benches::measure::waited;
+use tenure_harness::cpu_time;
+use tenure_harness::measure::{NS, waited};
+use tenure_harness::turns::Metrics;
 
-use super::large::{Large, Metrics, rounds, trials};
+use super::large::{Large, row};
 use crate::bench::Bench;
 use crate::contenders::{LeaseTable, granted};
-use crate::rows::NS;
 
 pub(crate) fn run(bench: &mut Bench) {
-    let name = "growth/1M";
-    if !bench.wants(name) {
-        return;
-    }
-    let growth = Growth {
-        keys: bench.options.size(1_000_000),
-    };
-    let rounds = rounds(bench, 3);
-    let options = bench.options.clone();
-    bench.trials(
-        name,
-        "grant a key never seen before, of a table that was empty",
-        rounds,
-        trials(&options, &growth),
-    );
+    let keys = bench.options.size(1_000_000);
+    let operation = "grant a key never seen before, of a table that was empty";
+    row(bench, "growth/1M", operation, &Growth { keys });
 }
 
 struct Growth {
     keys: u64,
 }
 
-/// Grants between two looks at the clock.
+/// Grants between two readings of the clock.
 const CHUNK: u64 = 64;
 
 impl Large for Growth {
@@ -44,7 +32,7 @@ impl Large for Growth {
         T::MOST_HELD >= self.keys
     }
 
-    fn run<T: LeaseTable>(&self, new: &impl Fn() -> T, round: u64) -> Metrics {
+    fn run<T: LeaseTable>(&self, _: &str, new: &impl Fn() -> T, round: u64) -> Metrics {
         let table = new();
         let chunks = self.keys / CHUNK;
         let first = round * self.keys + 1;

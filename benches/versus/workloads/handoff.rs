@@ -1,66 +1,54 @@
 //! Taking turns on one key: how long it takes from a release until the next holder runs.
 //!
-//! See [`tenure_benches::turns`]. Threads release as soon as another wants the lock.
+//! See [`tenure_harness::hand_over`]. Threads release as soon as another wants the lock.
 
 use std::time::Duration;
 
-use tenure_benches::measure::Kind;
-use tenure_benches::turns::{self, Lane};
+use tenure_harness::hand_over::{TURNS, tasks, threads};
+use tenure_harness::turns::{Kind, Trial};
 
-use crate::bench::{Bench, Trial};
+use crate::bench::Bench;
 
 pub(crate) fn run(bench: &mut Bench) {
     for (name, threads) in [("handoff/threads/2", 2), ("handoff/threads/4", 4)] {
-        if bench.wants(name) {
-            let case = turns::threads::Case {
-                threads,
-                hold: Duration::ZERO,
-            };
-            take_turns(bench, name, turns::threads::lanes(case));
-        }
+        let hold = Duration::ZERO;
+        row(bench, name, |slice| {
+            threads::trials(threads::Case { threads, hold }, slice)
+        });
     }
-    for (name, tasks) in [("handoff/tasks/2", 2), ("handoff/tasks/16", 16)] {
-        if bench.wants(name) {
-            let runtime = turns::tasks::runtime(2);
-            take_turns(bench, name, turns::tasks::lanes(&runtime, tasks));
-        }
+    for (name, count) in [("handoff/tasks/2", 2), ("handoff/tasks/16", 16)] {
+        let runtime = tasks::runtime(2);
+        row(bench, name, |slice| tasks::trials(&runtime, count, slice));
     }
 }
 
-fn take_turns(bench: &mut Bench, name: &'static str, lanes: Vec<Lane<'_>>) {
-    let wants = |lane: &Lane<'_>| kind(lane) == Kind::Tenure || bench.options.wants(lane.name);
-    let lanes: Vec<_> = lanes.into_iter().filter(wants).collect();
-    // Latencies need a sample: no more rounds than have that.
-    let rounds = bench.options.rounds().min(15);
-    let slice = if bench.options.test {
-        Duration::from_millis(2)
-    } else {
-        Duration::from_secs_f64(bench.options.seconds / (rounds * lanes.len() as u64) as f64)
+/// `trials` makes the contenders, with slices of that length.
+fn row<'t>(bench: &mut Bench, name: &str, trials: impl Fn(Duration) -> Vec<Trial<'t>>) {
+    if !bench.wants(name) {
+        return;
+    }
+    let options = &bench.options;
+    let wanted = |slice| {
+        let wants = |trial: &Trial<'_>| trial.kind == Kind::Tenure || options.wants(trial.name);
+        trials(slice).into_iter().filter(wants)
     };
-    let trials = lanes.into_iter().map(|lane| Trial {
-        name: lane.name,
-        kind: kind(&lane),
-        run: Box::new(move |_| {
-            let outcome = (lane.run)(slice);
-            let metrics = [
-                ("p50_us", outcome.median / 1e3),
-                ("p99_us", outcome.late / 1e3),
-                ("handoffs_per_s", outcome.handoffs),
-            ];
-            // Without a hand-off there are no latencies.
-            let found = metrics.into_iter().filter(|(_, value)| value.is_finite());
-            found.collect()
-        }),
-    });
-    let trials = trials.collect();
+    // Latencies need a sample: no more rounds than have that.
+    let rounds = options.rounds().min(15);
+    let turns = rounds as f64 * wanted(Duration::ZERO).count() as f64;
+    let seconds = if options.test {
+        0.002
+    } else {
+        options.seconds / turns
+    };
+    let without_turns = |mut trial: Trial<'t>| {
+        Trial::new(trial.name, trial.kind, move |round| {
+            let metrics = (trial.run)(round).into_iter();
+            metrics.filter(|(metric, _)| *metric != TURNS).collect()
+        })
+    };
+    let trials = wanted(Duration::from_secs_f64(seconds))
+        .map(without_turns)
+        .collect();
     let operation = "release a key that another waits for, until that one runs";
     bench.trials(name, operation, rounds, trials);
-}
-
-fn kind(lane: &Lane<'_>) -> Kind {
-    if lane.name.starts_with(crate::contenders::TENURE) {
-        Kind::Tenure
-    } else {
-        Kind::Product
-    }
 }

@@ -1,12 +1,13 @@
 //! Operations while a million other leases are out, and the memory of those.
 
-use super::weighing::weigh;
+use super::large::row;
+use super::weighing::Weighing;
 use crate::bench::Bench;
-use crate::contenders::{Condition, field};
+use crate::field::{Condition, field, lanes};
 use crate::floors;
 use crate::keys::Spread;
 use crate::tasks::{Task, Universe};
-use crate::weights::Load;
+use crate::weights::{Load, Weight};
 
 pub(crate) fn run(bench: &mut Bench) {
     let held = bench.options.size(1_000_000);
@@ -34,19 +35,15 @@ pub(crate) fn run(bench: &mut Bench) {
             Task::RenewByKey(out),
         ),
     ];
-    let memory = "held/1M/memory";
-    if bench.wants(memory) {
-        let load = Load::Held { leases: held };
-        weigh(bench, memory, "a lease that is out", load, |weight| {
-            let bytes = weight.end;
-            let each = |metric, bytes: u64| (metric, bytes as f64 / held as f64);
-            let resident = bytes
-                .resident
-                .map(|bytes| each("resident_bytes_per_lease", bytes));
-            let allocated = each("allocated_bytes_per_lease", bytes.allocated);
-            resident.into_iter().chain([allocated]).collect()
-        });
-    }
+    let weighing = Weighing(Load::Held { leases: held }, |Weight { end, .. }| {
+        let each = |metric, bytes: u64| (metric, bytes as f64 / held as f64);
+        let resident = end
+            .resident
+            .map(|bytes| each("resident_bytes_per_lease", bytes));
+        let allocated = each("allocated_bytes_per_lease", end.allocated);
+        resident.into_iter().chain([allocated]).collect()
+    });
+    row(bench, "held/1M/memory", "a lease that is out", &weighing);
     if !cases.iter().any(|(name, ..)| bench.wants(name)) {
         return;
     }
@@ -57,10 +54,7 @@ pub(crate) fn run(bench: &mut Bench) {
     let entrants = field(&bench.options, &condition);
     for (name, operation, task) in cases {
         if bench.wants(name) {
-            let mut lanes: Vec<_> = entrants
-                .iter()
-                .filter_map(|entrant| entrant.lane(&task))
-                .collect();
+            let mut lanes = lanes(&entrants, task);
             lanes.extend(floors::random(held));
             bench.slices(name, operation, 1, &lanes);
         }

@@ -1,38 +1,41 @@
 //! Tasks that each contender does once in a round, with a new table.
 
-use tenure_benches::measure::Kind;
+use tenure_harness::turns::{Kind, Metrics, Trial};
 
-use crate::bench::{Bench, Trial};
+use crate::bench::Bench;
 use crate::contenders::{LeaseTable, Visit, each};
 use crate::options::Options;
 
-/// Metrics with their values.
-pub(crate) type Metrics = Vec<(&'static str, f64)>;
-
 /// Something large to do to a lease table.
 pub(crate) trait Large {
+    /// Fewer than for short operations, since each takes seconds.
+    const ROUNDS: u64 = 3;
+
     /// Whether that contender can do it.
     fn suits<T: LeaseTable>(&self) -> bool;
 
-    /// Does it to a table that `new` makes; returns the measurements.
-    fn run<T: LeaseTable>(&self, new: &impl Fn() -> T, round: u64) -> Metrics;
+    /// Does it to a table of that name, which `new` makes; returns the measurements.
+    fn run<T: LeaseTable>(&self, name: &str, new: &impl Fn() -> T, round: u64) -> Metrics;
 }
 
-/// A trial of each contender that is wanted.
-pub(crate) fn trials<'t>(options: &'t Options, large: &'t impl Large) -> Vec<Trial<'t>> {
+/// Adds that row if it is wanted, with each contender that is wanted.
+pub(crate) fn row<L: Large>(bench: &mut Bench, name: &str, operation: &'static str, large: &L) {
+    if !bench.wants(name) {
+        return;
+    }
+    let options = &bench.options.clone();
     let mut collector = Collector {
         options,
         large,
         trials: vec![],
     };
     each(&mut collector);
-    collector.trials
-}
-
-/// Fewer rounds than for short operations, since each takes seconds.
-pub(crate) fn rounds(bench: &Bench, most: u64) -> u64 {
-    let most = if bench.options.test { 1 } else { most };
-    bench.options.rounds().min(most)
+    let rounds = if options.test {
+        1
+    } else {
+        options.rounds.min(L::ROUNDS)
+    };
+    bench.trials(name, operation, rounds, collector.trials);
 }
 
 struct Collector<'t, L> {
@@ -50,11 +53,9 @@ impl<L: Large> Visit for Collector<'_, L> {
     ) {
         if self.options.wants(name) && self.large.suits::<T>() {
             let large = self.large;
-            self.trials.push(Trial {
-                name,
-                kind,
-                run: Box::new(move |round| large.run(&new, round)),
-            });
+            self.trials.push(Trial::new(name, kind, move |round| {
+                large.run(name, &new, round)
+            }));
         }
     }
 }

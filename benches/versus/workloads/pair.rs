@@ -2,7 +2,7 @@
 //! used evenly or by Zipf's law.
 
 use crate::bench::Bench;
-use crate::contenders::{Condition, field};
+use crate::field::{Condition, field, lanes};
 use crate::floors;
 use crate::keys::Spread;
 use crate::options::population_name;
@@ -48,10 +48,7 @@ pub(crate) fn run(bench: &mut Bench) {
         let entrants = field(&bench.options, &condition);
         for (name, threads, universe) in rows {
             let task = Task::Pair(universe);
-            let mut lanes: Vec<_> = entrants
-                .iter()
-                .filter_map(|entrant| entrant.lane(&task))
-                .collect();
+            let mut lanes = lanes(&entrants, task);
             lanes.push(floors::hot(universe));
             bench.slices(&name, "acquire and release a key", threads, &lanes);
         }

@@ -1,7 +1,7 @@
 //! Renewals of one lease by its holder, and the cost of the clocks and of a compare-and-swap.
 
 use crate::bench::Bench;
-use crate::contenders::{Condition, field};
+use crate::field::{Condition, field, lanes};
 use crate::floors;
 use crate::tasks::Task;
 
@@ -19,10 +19,7 @@ pub(crate) fn run(bench: &mut Bench) {
             continue;
         }
         let entrants = field(&bench.options, &Condition::default());
-        let mut lanes: Vec<_> = entrants
-            .iter()
-            .filter_map(|entrant| entrant.lane(&task))
-            .collect();
+        let mut lanes = lanes(&entrants, task);
         lanes.push(floors::one_cas());
         lanes.extend(floors::readings());
         bench.slices(name, operation, 1, &lanes);

@@ -19,38 +19,25 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use tenure_benches::measure::cpu_time;
-use tenure_benches::measure::waited;
+use tenure_harness::cpu_time;
+use tenure_harness::measure::waited;
+use tenure_harness::nodes::BRIEF_TTL;
+use tenure_harness::turns::Metrics;
 
-use super::large::{Large, Metrics, rounds, trials};
+use super::large::{Large, row};
 use crate::bench::Bench;
 use crate::contenders::LeaseTable;
-use crate::tasks::TTL;
 
 pub(crate) fn run(bench: &mut Bench) {
-    let name = "storm/1M";
-    if !bench.wants(name) {
-        return;
-    }
-    let storm = if bench.options.test {
-        Storm {
-            leases: bench.options.size(1_000_000),
-            calm: Duration::from_millis(20),
-            run_up: Duration::from_millis(20),
-        }
-    } else {
-        Storm {
-            leases: 1_000_000,
-            calm: Duration::from_millis(300),
-            // More than two of the ranges in which timers move closer.
-            run_up: Duration::from_millis(300),
-        }
+    // More than two of the ranges in which timers move closer.
+    let phase = Duration::from_millis(if bench.options.test { 20 } else { 300 });
+    let storm = Storm {
+        leases: bench.options.size(1_000_000),
+        calm: phase,
+        run_up: phase,
     };
-    let rounds = rounds(bench, 3);
-    let options = bench.options.clone();
     let operation = "end a lease, or acquire and release another key meanwhile";
-    let trials = trials(&options, &storm);
-    bench.trials(name, operation, rounds, trials);
+    row(bench, "storm/1M", operation, &storm);
 }
 
 struct Storm {
@@ -85,7 +72,7 @@ impl Large for Storm {
         T::CAN_EXPIRE && T::MOST_HELD >= self.leases
     }
 
-    fn run<T: LeaseTable>(&self, new: &impl Fn() -> T, _round: u64) -> Metrics {
+    fn run<T: LeaseTable>(&self, _: &str, new: &impl Fn() -> T, _round: u64) -> Metrics {
         let (table, calm) = self.filled(new);
         let part = AtomicUsize::new(FILLED);
         let (histograms, ended) = thread::scope(|scope| {
@@ -137,7 +124,7 @@ impl Storm {
             let due = calm + parts;
             let in_time = (1..=self.leases).all(|key| {
                 let left = due.saturating_duration_since(Instant::now());
-                let Ok(lease) = table.acquire(black_box(key), 1, left) else {
+                let Ok(lease) = table.acquire(0, &black_box(key), 1, left) else {
                     panic!("key {key} was refused, though it is free")
                 };
                 table.keep(lease);
@@ -225,7 +212,7 @@ fn work<T: LeaseTable>(table: &T, first: u64, part: &AtomicUsize) -> [Histogram<
         // No random number: all keys are in the caches anyway, and next to none is next in the table.
         key = (key + 1) % OTHERS;
         let start = Instant::now();
-        let Ok(lease) = table.acquire(first + key, 10, TTL) else {
+        let Ok(lease) = table.acquire(0, &(first + key), 10, BRIEF_TTL) else {
             panic!("no other thread wants the key")
         };
         black_box(T::token(&lease));

@@ -1,0 +1,143 @@
+//! The headline: five calls under each routing, on a node as a database has it, beside a contender.
+
+pub mod rows;
+
+use tenure::node::Routing;
+use tenure::{KeyHash, LockManager};
+
+use crate::check::{Abilities, check};
+use crate::contender::Contender;
+use crate::measure::{Lane, Sample, Seat};
+use crate::nodes::{Long, Name};
+use crate::peer::routed::{BY_CALLER, BY_HASH, BY_RANGE, Routed};
+use crate::plan::{Pace, Plan, fail};
+use crate::table::Table;
+use crate::table::Target::{self, AtLeast};
+use crate::turns::{Kind, geometric_mean};
+use rows::{Loaded, ROUTINGS, Row};
+
+/// A name, a call, and the target for the peer's time over that of `tenure`.
+type Case = (&'static str, Row, Target);
+
+const WORST: Target = AtLeast(0.6);
+
+/// With 10,000 leases out.
+const CASES: [Case; 4] = [
+    ("pair", Row::Pair, AtLeast(1.0)),
+    ("transaction", Row::Transaction, AtLeast(1.0)),
+    ("refusal", Row::Refusal, WORST),
+    ("renewal by token", Row::Renewal, WORST),
+];
+
+const LARGE: [Case; 1] = [("pair, a million out", Row::Pair, WORST)];
+
+/// Under `Ranges`. They don't count for the mean.
+const BY_DEFAULT: [Case; 2] = [
+    ("pair, SipHash", Row::Pair, AtLeast(0.75)),
+    ("transaction, SipHash", Row::Transaction, AtLeast(0.75)),
+];
+
+/// The title of a complete table, and the name and ratio of each row that counts for its mean.
+pub type Ratios = (String, Vec<(String, f64)>);
+
+/// One thread's part of a slice of any row. The measured loop is inside of it.
+type Rows = Box<dyn Fn(Row, Seat<'_>) -> Sample + Sync>;
+
+/// Makes a contender with that routing and so many leases out.
+type Enter<'e> = &'e dyn Fn(Routing, usize) -> (Rows, Abilities);
+
+/// Measures `tenure` beside the tables that `new` makes, each after its check.
+pub(crate) fn run<C: Contender>(plan: &Plan, name: &'static str, new: impl Fn(Routing) -> C) {
+    tables(plan, name, &|routing, out| match routing {
+        Routing::Caller { .. } => enter::<_, true>(name, || new(routing), out),
+        _ => enter::<_, false>(name, || new(routing), out),
+    });
+}
+
+/// Measures `tenure` beside the peer.
+pub fn run_peer(plan: &Plan) -> Vec<Ratios> {
+    let name = "peer";
+    tables(plan, name, &|routing, out| match routing {
+        Routing::Hashed { .. } => enter::<_, false>(name, Routed::<BY_HASH>::new, out),
+        Routing::Caller { .. } => enter::<_, true>(name, Routed::<BY_CALLER>::new, out),
+        _ => enter::<_, false>(name, Routed::<BY_RANGE>::new, out),
+    })
+}
+
+fn enter<C: Contender, const BY_CALLER: bool>(
+    name: &str,
+    new: impl Fn() -> C,
+    out: usize,
+) -> (Rows, Abilities) {
+    let entered = check(new(), Long::of).and_then(|abilities| {
+        let loaded = Loaded::<C, BY_CALLER>::new(new(), out);
+        let loaded = loaded.ok_or("`acquire` refuses a free key when many others are held")?;
+        Ok((boxed(loaded), abilities))
+    });
+    entered.unwrap_or_else(|fault| fail(format!("{name} is not a correct lock table: {fault}")))
+}
+
+fn boxed<C: Contender, const BY_CALLER: bool>(loaded: Loaded<C, BY_CALLER>) -> Rows {
+    Box::new(move |row, seat| loaded.repeat(row, seat))
+}
+
+fn tenure(routing: Routing, hash: KeyHash, out: usize) -> Rows {
+    let locks = LockManager::builder().key_hash(hash);
+    match routing {
+        Routing::Caller { .. } => boxed(Loaded::<_, true>::node(routing, locks, out)),
+        _ => boxed(Loaded::<_, false>::node(routing, locks, out)),
+    }
+}
+
+fn tables(plan: &Plan, name: &'static str, enter: Enter<'_>) -> Vec<Ratios> {
+    let (usual, large) = plan.size((10_000, 1_000_000), (100, 1_000));
+    let (column, mut complete) = (format!("{name}, ns"), vec![]);
+    let columns = ["tenure, ns", &column, "ratio"];
+    for (threads, label) in [(1, "1 thread"), (2, "2 threads")] {
+        let mut table = Table::new(plan, &format!("real node, {label}"), &columns);
+        // Measures and prints the cases that are wanted, on one node with so many leases `out`.
+        let mut measure = |(prefix, routing), hash, out, cases: &[Case]| {
+            let (mut contenders, mut ratios) = (None, vec![]);
+            for &(case, row, target) in cases {
+                let label = format!("{prefix}, {case}");
+                if !table.wants(&label) {
+                    continue;
+                }
+                let ((other, abilities), tenure) = &*contenders
+                    .get_or_insert_with(|| (enter(routing, out), tenure(routing, hash, out)));
+                if let Some(method) = missing_method(row, *abilities) {
+                    table.skip(&label, &format!("it has no `{method}`"));
+                    continue;
+                }
+                let lanes = [
+                    Lane::tenure(|seat| tenure(row, seat)),
+                    Lane::new(name, Kind::Product, |seat| other(row, seat)),
+                ];
+                let figures = plan.compare(&label, &lanes, threads, Pace::BRIEF);
+                table.print(&label, &figures, target);
+                ratios.push((label, figures[2]));
+            }
+            ratios
+        };
+        let mut ratios = vec![];
+        for routing in ROUTINGS {
+            ratios.extend(measure(routing, KeyHash::Xxh3, usual, &CASES));
+            ratios.extend(measure(routing, KeyHash::Xxh3, large, &LARGE));
+        }
+        measure(ROUTINGS[2], KeyHash::SipHash, usual, &BY_DEFAULT);
+        if ratios.len() == ROUTINGS.len() * (CASES.len() + LARGE.len()) {
+            let mean = geometric_mean(ratios.iter().map(|(_, ratio)| *ratio));
+            table.print("geometric mean, without SipHash", &[mean], AtLeast(1.0));
+            complete.push((label.to_owned(), ratios));
+        }
+    }
+    complete
+}
+
+fn missing_method(row: Row, abilities: Abilities) -> Option<&'static str> {
+    match row {
+        Row::Transaction if !abilities.has_transactions => Some("transaction"),
+        Row::Renewal if !abilities.renews => Some("renew"),
+        _ => None,
+    }
+}
