@@ -1,9 +1,9 @@
 //! Repeats one hot operation, for a profiler or an instruction counter.
 //!
 //! ```text
-//! cargo run --release -p tenure-benches --bin instructions                    the operations, and their repetitions
-//! cargo run --release -p tenure-benches --bin instructions -- pair 1000000    one of them, a million times
-//! bash .ci/instructions check                                                 all, with their budget
+//! cargo run --release -p tenure-benches --bin instructions                  lists the operations
+//! cargo run --release -p tenure-benches --bin instructions -- pair 1000000  repeats one of them
+//! bash .ci/instructions check                                               checks the budgets
 //! ```
 //!
 //! Only instructions within [`measured`] count, not the set-up:

@@ -33,8 +33,8 @@ pub mod tpcc;
 pub mod turns;
 
 use clap::Parser;
-pub use tenure::Mode;
 pub use tenure::node::Routing;
+pub use tenure::{Clock, CoarseClock, Mode};
 
 pub use attempt::{Attempt, Step};
 pub use contender::Contender;

@@ -48,6 +48,10 @@ type Enter<'e> = &'e dyn Fn(Routing, usize) -> (Rows, Abilities);
 
 /// Measures `tenure` beside the tables that `new` makes, each after its check.
 pub(crate) fn run<C: Contender>(plan: &Plan, name: &'static str, new: impl Fn(Routing) -> C) {
+    // Also if the command line picks none of these rows.
+    if !plan.list {
+        drop(enter::<_, false>(name, || new(ROUTINGS[0].1), 0));
+    }
     tables(plan, name, &|routing, out| match routing {
         Routing::Caller { .. } => enter::<_, true>(name, || new(routing), out),
         _ => enter::<_, false>(name, || new(routing), out),

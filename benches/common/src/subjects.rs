@@ -14,20 +14,20 @@ pub struct RealNode<const BY_CALLER: bool>(pub Node);
 
 impl<const BY_CALLER: bool> Contender for RealNode<BY_CALLER> {
     type Lease<'table> = Lease<'table>;
-    /// The holder.
-    type Refusal = u64;
+    type Refusal = AcquireError;
 
     #[inline(always)]
-    fn acquire(&self, shard: u32, key: &[u8], owner: u64, ttl: Duration) -> Result<Lease<'_>, u64> {
-        let granted = if BY_CALLER {
+    fn acquire(
+        &self,
+        shard: u32,
+        key: &[u8],
+        owner: u64,
+        ttl: Duration,
+    ) -> Result<Lease<'_>, AcquireError> {
+        if BY_CALLER {
             self.0.shard(shard).try_acquire(key, owner, ttl)
         } else {
             self.0.try_acquire(key, owner, ttl)
-        };
-        match granted {
-            Ok(lease) => Ok(lease),
-            Err(AcquireError::Held { owner, .. }) => Err(owner.0),
-            Err(error) => panic!("{error}"),
         }
     }
 

@@ -27,9 +27,12 @@ pub(crate) struct Papaya {
 ///
 /// | bits of `word` | |
 /// |---|---|
-/// | 0, 1 | [`FREE`]: no lease holds the key. [`HELD`]: one does, of `owner` and until `deadline`. [`CHANGING`]: one thread writes these two, and the others wait |
+/// | 0, 1 | the state |
 /// | 2 to 23 | the lease's renewals, around and around |
 /// | 24 to 63 | the last token |
+///
+/// The state is [`FREE`] without a lease, and [`HELD`] with one of `owner` until `deadline`. While it is [`CHANGING`], one
+/// thread writes these two, and the others wait.
 ///
 /// So the word is another after each change, and a compare-and-swap that succeeds proves that owner and
 /// deadline were still those that belong to the word.

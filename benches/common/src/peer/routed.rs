@@ -1,6 +1,7 @@
 //! The [`Peer`] as a contender: with long keys under each routing, and with integers by their hash.
 
 use std::borrow::Borrow;
+use std::hint::black_box;
 use std::time::Duration;
 
 use super::{Guard, HeldBy, Peer, Slot, UNLIMITED};
@@ -34,8 +35,7 @@ impl<const ROUTING: u8> Routed<ROUTING> {
 
 impl<const ROUTING: u8> Contender for Routed<ROUTING> {
     type Lease<'table> = Guard<'table, [u8]>;
-    /// The holder.
-    type Refusal = u64;
+    type Refusal = ();
 
     #[inline(always)]
     fn acquire(
@@ -44,9 +44,10 @@ impl<const ROUTING: u8> Contender for Routed<ROUTING> {
         key: &[u8],
         owner: u64,
         ttl: Duration,
-    ) -> Result<Self::Lease<'_>, u64> {
+    ) -> Result<Self::Lease<'_>, ()> {
         let granted = self.0.grant(self.slot(shard, key), key, owner, ttl);
-        granted.map_err(|held| held.owner)
+        // A refusal names the holder.
+        granted.map_err(|held| _ = black_box(held.owner))
     }
 
     #[inline(always)]
