@@ -33,7 +33,7 @@ impl Visit for Check<'_> {
         if T::CAN_RENEW {
             let lease = table.acquire(0, &1, 10, TTL).ok().expect("a free key");
             assert!(
-                table.renew_lease(&1, &lease, 2 * TTL) && table.release(lease),
+                table.renew_lease(1, &lease, 2 * TTL) && table.release(lease),
                 "{name}"
             );
         }

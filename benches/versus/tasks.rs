@@ -132,8 +132,8 @@ fn refusals<T: LeaseTable>(table: &T, seat: Seat<'_>, mut keys: impl Keys) -> Sa
 }
 
 fn renewals<T: LeaseTable>(table: &T, seat: Seat<'_>, later: Duration) -> Sample {
-    let key = &black_box(1);
-    let Ok(lease) = table.acquire(0, key, owner(seat), BRIEF_TTL) else {
+    let key = black_box(1);
+    let Ok(lease) = table.acquire(0, &key, owner(seat), BRIEF_TTL) else {
         panic!("the key to renew is held by another")
     };
     let mut ttl = black_box(BRIEF_TTL);

@@ -43,9 +43,8 @@ pub(crate) trait LeaseTable: Contender<u64> {
 
     /// Renews the lease of that key through its guard, and says whether it could.
     #[inline(always)]
-    #[allow(clippy::trivially_copy_pass_by_ref, reason = "as in `Contender`")]
-    fn renew_lease(&self, key: &u64, lease: &Self::Lease<'_>, ttl: Duration) -> bool {
-        self.renew(0, key, Self::token(lease), ttl) == Some(true)
+    fn renew_lease(&self, key: u64, lease: &Self::Lease<'_>, ttl: Duration) -> bool {
+        self.renew(0, &key, Self::token(lease), ttl) == Some(true)
     }
 
     /// Ends the leases whose deadline has passed, and says how many those were.
@@ -61,7 +60,7 @@ pub(crate) trait LeaseTable: Contender<u64> {
 
 impl LeaseTable for LockManager {
     #[inline(always)]
-    fn renew_lease(&self, _: &u64, lease: &Lease<'_>, ttl: Duration) -> bool {
+    fn renew_lease(&self, _: u64, lease: &Lease<'_>, ttl: Duration) -> bool {
         lease.renew(ttl).is_ok()
     }
 

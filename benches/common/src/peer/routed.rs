@@ -93,11 +93,11 @@ impl Contender<u64> for Peer<u64> {
     fn acquire(
         &self,
         _: u32,
-        key: &u64,
+        &key: &u64,
         owner: u64,
         ttl: Duration,
     ) -> Result<Self::Lease<'_>, HeldBy> {
-        self.grant(self.by_hash(key), key, owner, ttl)
+        self.grant(self.by_hash(&key), &key, owner, ttl)
     }
 
     #[inline(always)]
@@ -111,7 +111,7 @@ impl Contender<u64> for Peer<u64> {
     }
 
     #[inline(always)]
-    fn renew(&self, _: u32, key: &u64, token: u64, ttl: Duration) -> Option<bool> {
-        Some(self.renew(self.by_hash(key), key, token, ttl))
+    fn renew(&self, _: u32, &key: &u64, token: u64, ttl: Duration) -> Option<bool> {
+        Some(self.renew(self.by_hash(&key), &key, token, ttl))
     }
 }
