@@ -118,7 +118,8 @@ impl<C: Contender, const BY_CALLER: bool> Loaded<C, BY_CALLER> {
             }),
             Row::Refusal => meter.repeat(move || {
                 let (number, _) = any(numbers.draw());
-                Self::acquire(table, number).is_err()
+                let answer = Self::acquire(table, number);
+                answer.as_ref().map_err(black_box).is_err()
             }),
             Row::Renewal => meter.repeat(move || {
                 let (number, token) = any(numbers.draw());
