@@ -9,6 +9,7 @@ mod large;
 mod pair;
 mod renew;
 mod storm;
+mod timers;
 mod weighing;
 
 use crate::bench::Bench;
@@ -33,5 +34,6 @@ pub(crate) const WORKLOADS: &[Workload] = &[
         churn::run,
     ),
     ("storm", "a million leases due at once", storm::run),
+    ("timers", "timers alone, a million pending", timers::run),
     ("handoff", "one key that several wait for", handoff::run),
 ];
