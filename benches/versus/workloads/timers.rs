@@ -28,6 +28,7 @@ use self::heap::Heap;
 use self::queue::Queue;
 use self::wheel::{AnyCell, LastCell};
 use crate::bench::Bench;
+use crate::contenders::TENURE;
 use crate::keys::{Keys, Uniform};
 
 pub(crate) fn run(bench: &mut Bench) {
@@ -74,7 +75,11 @@ pub(crate) fn run(bench: &mut Bench) {
     for case in cases {
         if bench.wants(case.name) {
             let trials = case.trials(bench, pending);
-            let rounds = if bench.options.test { 1 } else { 5 };
+            let rounds = if bench.options.test {
+                1
+            } else {
+                bench.options.rounds().min(5)
+            };
             bench.trials(case.name, case.operation, rounds, trials);
         }
     }
@@ -254,6 +259,5 @@ impl<K: TimerQueue> Work<K> {
     }
 }
 
-const TENURE: &str = "tenure";
 const QUEUE: &str = "DelayQueue";
 const HEAP: &str = "BinaryHeap, lazy";
