@@ -191,10 +191,12 @@ fn a_manager_at_work_is_stored_whole() {
                 for (&key, &highest) in &before {
                     let next = after.acquire(key, 77, ms(1)).try_now();
                     assert!(
-                        next.is_ok_and(|it| it.token().get() > highest)
+                        next.is_ok_and(|lease| lease.token().get() > highest)
                             || highest == 0
                             || after.holder(key).is_some()
-                            || checkpoint.delayed().any(|it| it.0 == locks.key(key)),
+                            || checkpoint
+                                .delayed()
+                                .any(|(delayed, _)| delayed == locks.key(key)),
                         "I2"
                     );
                 }

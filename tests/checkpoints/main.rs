@@ -55,7 +55,7 @@ fn a_plain_lease_goes_on_with_owner_token_and_time() {
     assert_eq!((holder.owner, holder.mode), (OwnerId(7), Mode::Exclusive));
     assert_eq!(holder.remaining, ms(70), "from the restoration on (I3)");
     let held = after.try_acquire("a", 8, ms(10)).unwrap_err();
-    assert!(matches!(held, AcquireError::Held { token: it, .. } if it == token));
+    assert!(matches!(held, AcquireError::Held { token: named, .. } if named == token));
     // By token, as ever: renewed, not early, over at its deadline, and not again (I4).
     after.renew("a", token, ms(80)).unwrap();
     clock.advance(ms(79));
@@ -144,7 +144,7 @@ fn shared_leases_and_permits_go_on_together() {
         after
             .holders(key)
             .iter()
-            .map(|it| it.token)
+            .map(|holder| holder.token)
             .collect::<Vec<_>>()
     };
     assert_eq!(tokens("s"), shared);
@@ -434,7 +434,7 @@ fn long_names_are_found_again_under_the_seed_of_the_checkpoint() {
     let token = locks.try_acquire(name, 1, ms(60_000)).unwrap().detach();
     let checkpoint = locks.checkpoint();
     let after = LockManager::builder().restore(&checkpoint).unwrap();
-    assert_eq!(after.holder(name).map(|it| it.token), Some(token));
+    assert_eq!(after.holder(name).map(|holder| holder.token), Some(token));
     let same = LockManager::builder().hash_seed(checkpoint.hash_seed());
     assert!(same.restore(&checkpoint).is_ok());
     let other = LockManager::builder().hash_seed(HashSeed::new(1));
@@ -555,7 +555,7 @@ fn a_million_tokens_later_a_restored_lease_is_still_itself() {
         assert!(leases.iter().all(|lease| lease.token() > token));
         drop(leases);
         while after.advance() > 0 {}
-        assert_eq!(after.holder("a").map(|it| it.token), Some(token));
+        assert_eq!(after.holder("a").map(|holder| holder.token), Some(token));
         checkpoint = after.checkpoint();
         assert_eq!(checkpoint.len(), 1);
     }

@@ -125,8 +125,9 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
         let bad = |renewed: &Result<Timestamp, RenewError>| match renewed {
             Ok(deadline) => *deadline < before,
             Err(
-                RenewError::TtlTooShort { ttl: it, .. } | RenewError::TtlTooLong { ttl: it, .. },
-            ) => *it != ttl,
+                RenewError::TtlTooShort { ttl: named, .. }
+                | RenewError::TtlTooLong { ttl: named, .. },
+            ) => *named != ttl,
             Err(_) => true,
         };
         for renewed in [lease.renew(ttl), locks.renew("r", lease.token(), ttl)] {
@@ -378,7 +379,7 @@ fn every_option_of_time_is_taken_or_named() {
         let short = on(&clock).min_ttl(length).build();
         assert_eq!(short.is_ok(), is_good(length), "{length:?}: {short:?}");
         let long = on(&clock).max_ttl(length).build();
-        assert!(long.is_err() || long.is_ok_and(|it| it.try_acquire("a", 1, length).is_ok()));
+        assert!(long.is_err() || long.is_ok_and(|locks| locks.try_acquire("a", 1, length).is_ok()));
         let ticks = on(&clock).tick(length).build();
         let good = (Duration::from_micros(100)..=HOUR).contains(&length);
         assert_eq!(ticks.is_ok(), good, "{length:?}: {ticks:?}");
@@ -390,8 +391,8 @@ fn every_option_of_time_is_taken_or_named() {
         clock.advance(length);
         let at = clock.now();
         assert!(at.saturating_add(length) >= at && at.saturating_sub(length) <= at);
-        assert!(at.checked_add(length).is_none_or(|it| it >= at));
-        assert!(at.checked_sub(length).is_none_or(|it| it <= at));
+        assert!(at.checked_add(length).is_none_or(|later| later >= at));
+        assert!(at.checked_sub(length).is_none_or(|earlier| earlier <= at));
         let locks = on(&clock).build().expect("in order");
         assert_eq!(locks.tend_reservation(length), None);
         let mut events = locks.events(0);
@@ -432,12 +433,14 @@ fn a_replica_takes_any_log() {
             ] {
                 let answers = replicas
                     .each_mut()
-                    .map(|it| format!("{:?}", it.apply(&command, at, index)));
+                    .map(|replica| format!("{:?}", replica.apply(&command, at, index)));
                 assert_eq!(answers[0], answers[1], "{index} {at} {command:?}");
                 index = index.saturating_add(1);
             }
         }
-        let bytes = replicas.each_ref().map(|it| it.checkpoint().to_bytes());
+        let bytes = replicas
+            .each_ref()
+            .map(|replica| replica.checkpoint().to_bytes());
         assert_eq!(bytes[0], bytes[1]);
     }
 }

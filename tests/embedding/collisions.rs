@@ -40,7 +40,7 @@ impl Placing {
     fn colliding(&self, count: u64) -> Vec<Key> {
         let printed = format!("{:?}", self.shared);
         let digits = printed.split(|c: char| !c.is_ascii_digit());
-        let mut numbers = digits.filter_map(|it| it.parse::<u64>().ok());
+        let mut numbers = digits.filter_map(|text| text.parse::<u64>().ok());
         let factor = numbers.next().expect("it prints its numbers");
         let raw = |low| u128::from(factor) << 64 | u128::from(low);
         (0..count).map(|low| Key::from_raw(raw(low))).collect()
@@ -157,7 +157,7 @@ fn no_keys_collide_under_a_random_seed() {
         let buckets = locks.stats().buckets;
         let walk = locks
             .iter()
-            .map(|it| placing.hash(it.key) as usize & (buckets - 1));
+            .map(|holder| placing.hash(holder.key) as usize & (buckets - 1));
         assert!(walk.is_sorted(), "where the table has them");
         let longest = placing.longest_chain(&keys, buckets);
         println!("{count} keys in {buckets} buckets: {longest} at the most in one");

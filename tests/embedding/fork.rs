@@ -199,7 +199,7 @@ fn a_files_lock_is_the_parents() {
             });
             dropped.read_exact(&mut [0]).expect("it says so");
             let (locks, other) = mine.expect("the child has taken its copy");
-            let authority = locks.standing().map(|it| it.authority);
+            let authority = locks.standing().map(|standing| standing.authority);
             assert_eq!(authority, Some(Authority::Unlimited));
             assert!(open("shard").is_err() && open("other").is_err());
             drop((locks, other));

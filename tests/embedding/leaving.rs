@@ -121,13 +121,14 @@ fn anything_may_be_dropped_by_any_thread_at_any_time() {
                 if early {
                     KEPT.with(|kept| kept.borrow_mut().clear());
                 }
-                let Some(Kept::Locks(theirs)) = kept.iter().find(|it| matches!(it, Kept::Locks(_)))
+                let Some(Kept::Locks(theirs)) =
+                    kept.iter().find(|value| matches!(value, Kept::Locks(_)))
                 else {
                     panic!("it is among them");
                 };
                 let theirs = theirs.clone();
                 kept.extend(one_of_each(&theirs, 3));
-                KEPT.with(|it| it.borrow_mut().append(&mut kept));
+                KEPT.with(|local| local.borrow_mut().append(&mut kept));
             });
             if round % 4 < 2 {
                 drop(held);
@@ -147,7 +148,7 @@ fn anything_may_be_dropped_by_any_thread_at_any_time() {
             let kept = one_of_each(&locks, 1);
             let (handles, rest): (Vec<_>, Vec<_>) = kept
                 .into_iter()
-                .partition(|it| matches!(it, Kept::Locks(_)));
+                .partition(|value| matches!(value, Kept::Locks(_)));
             drop((locks, handles));
             drop(rest);
         }

@@ -63,7 +63,9 @@ fn manual() -> (LockManager, ManualClock) {
 fn scaled(full: u64) -> u64 {
     let default = if cfg!(debug_assertions) { 1 } else { 100 };
     let scale = std::env::var("TENURE_TEST_SCALE").ok();
-    let hundredths = scale.map_or(default, |it| it.parse().expect("a number of hundredths"));
+    let hundredths = scale.map_or(default, |text| {
+        text.parse().expect("a number of hundredths")
+    });
     (full * hundredths / 100).max(1)
 }
 

@@ -372,13 +372,15 @@ fn a_backend_may_use_its_manager_and_may_panic() {
             more()
         });
         eventually("that to be told", || {
-            locks.standing().is_some_and(|it| it.error.is_some())
+            locks
+                .standing()
+                .is_some_and(|standing| standing.error.is_some())
         });
         state.panics.store(false, Ordering::SeqCst);
         grant_some();
         locks.resign();
         eventually("it to resign", || {
-            locks.standing().map(|it| it.authority) == Some(Authority::Resigned)
+            locks.standing().map(|standing| standing.authority) == Some(Authority::Resigned)
         });
         // It owns a handle, and so its own end.
         drop(locks);

@@ -177,7 +177,7 @@ pub(crate) fn units(ops: &[Op]) -> Vec<Unit> {
     let (sharing, crowds) = (ops.iter().any(Op::shares), crowds(ops));
     let unheard_revoked = rest()
         .filter(revokes)
-        .any(|op| op.tokens().iter().any(|it| !granted.contains(it)));
+        .any(|op| op.tokens().iter().any(|token| !granted.contains(token)));
     let groups: BTreeSet<&BTreeSet<u64>> = groups.values().collect();
     let others = Unheard::of(ops);
     // One that its own owner's lease has kept out.
@@ -420,8 +420,11 @@ impl Unheard {
 
     /// Whether a waiter may have entered its owner's lease, and another have given back that entry before it looked.
     fn may_be_given_back(&self, op: &Op, acquire: &Acquire) -> bool {
-        let mut own = self.given_back.iter().filter(|it| it.0 == acquire.owner);
-        acquire.reentrant && own.any(|it| Self::is_beside(op, &[it.1]))
+        let mut own = self
+            .given_back
+            .iter()
+            .filter(|&&(owner, _)| owner == acquire.owner);
+        acquire.reentrant && own.any(|&(_, time)| Self::is_beside(op, &[time]))
     }
 
     /// How many leases of which it matters a waiter may have been granted, and have lost before it looked, beside that
@@ -485,7 +488,9 @@ fn crowds(ops: &[Op]) -> BTreeSet<u64> {
             of_owner.insert(op.process);
         }
     }
-    let crowds = processes.into_iter().filter(|it| it.1.len() > 1);
+    let crowds = processes
+        .into_iter()
+        .filter(|(_, processes)| processes.len() > 1);
     crowds.map(|(owner, _)| owner).collect()
 }
 

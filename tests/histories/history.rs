@@ -434,7 +434,7 @@ pub(crate) fn timeline(ops: &[Op]) -> String {
     }
     points.sort_unstable();
     let row = |first: &str, cells: &[String]| {
-        let cells: Vec<String> = cells.iter().map(|it| format!("{it:<WIDTH$}")).collect();
+        let cells: Vec<String> = cells.iter().map(|cell| format!("{cell:<WIDTH$}")).collect();
         format!("{first:>14}  {}", cells.join(" "))
             .trim_end()
             .to_owned()

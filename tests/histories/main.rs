@@ -123,7 +123,9 @@ const BOTH: &[As] = &[As::Threads, As::Tasks];
 /// How many times as many histories as by default.
 fn scale() -> u64 {
     let scale = std::env::var("TENURE_HISTORIES").ok();
-    scale.map_or(1, |it| it.parse().expect("TENURE_HISTORIES is a number"))
+    scale.map_or(1, |text| {
+        text.parse().expect("TENURE_HISTORIES is a number")
+    })
 }
 
 const MENU: Menu = Menu {

@@ -346,7 +346,7 @@ impl<'m> Process<'m> {
 
     fn choose(&mut self) -> Choice {
         let choices = self.shared.menu.choices;
-        let mut at = self.rng.u32(0..choices.iter().map(|it| it.0).sum());
+        let mut at = self.rng.u32(0..choices.iter().map(|choice| choice.0).sum());
         for &(weight, choice) in choices {
             if at < weight {
                 return choice;
@@ -391,7 +391,7 @@ impl<'m> Process<'m> {
             Some((_, session)) => session.acquire(key),
             None => shared.manager.acquire(key, self.owner, nanos(ttl)),
         };
-        let session = session.map(|it| it.0);
+        let session = session.map(|session| session.0);
         acquire = match mode {
             Mode::Exclusive => acquire,
             Mode::Shared => acquire.shared(),
@@ -830,7 +830,10 @@ impl<'m> Process<'m> {
         };
         let (session, ttl) = (*number, session.ttl().as_nanos() as u64);
         let call = self.call(Ask::KeepAlive { session, ttl });
-        let kept = self.session.as_ref().map(|it| it.1.keep_alive());
+        let kept = self
+            .session
+            .as_ref()
+            .map(|(_, session)| session.keep_alive());
         let answer = match kept {
             Some(Ok(deadline)) => Answer::Renewed(deadline.as_nanos()),
             _ => Answer::Over,
@@ -951,8 +954,8 @@ impl<'m> Process<'m> {
                     floor: None,
                 }
             } else if let Some(checkpoint) = &checkpoint {
-                let leases = checkpoint.leases().filter(|it| it.key == key);
-                let mut kept = checkpoint.delayed().filter(|it| it.0 == key);
+                let leases = checkpoint.leases().filter(|lease| lease.key == key);
+                let mut kept = checkpoint.delayed().filter(|&(delayed, _)| delayed == key);
                 let kept = kept.next().map_or(0, |(_, left)| {
                     checkpoint.now().as_nanos() + left.as_nanos() as u64
                 });
@@ -963,26 +966,26 @@ impl<'m> Process<'m> {
                     floor: Some(checkpoint.floor().map_or(0, FencingToken::get)),
                 }
             } else {
-                let found = snapshot.iter().find(|it| it.key == key);
-                let holders = found.map_or(&[][..], |it| &it.holders);
-                let holders = holders.iter().map(|it| {
-                    let (from, till) = within(it.remaining);
+                let found = snapshot.iter().find(|entry| entry.key == key);
+                let holders = found.map_or(&[][..], |entry| &entry.holders);
+                let holders = holders.iter().map(|holder| {
+                    let (from, till) = within(holder.remaining);
                     Seen {
-                        token: it.token.get(),
-                        owner: it.owner.0,
-                        mode: it.mode,
+                        token: holder.token.get(),
+                        owner: holder.owner.0,
+                        mode: holder.mode,
                         from,
                         till,
                     }
                 });
-                let waiters = found.map_or(&[][..], |it| &it.waiters);
-                let waiters = waiters.iter().filter(|it| !it.upgrades);
+                let waiters = found.map_or(&[][..], |entry| &entry.waiters);
+                let waiters = waiters.iter().filter(|waiter| !waiter.upgrades);
                 Everyone {
                     holders: holders.collect(),
                     // That there are none is not checked: they may have come and gone while the table was read.
-                    waiters: Some(waiters.map(|it| it.owner.0).collect())
+                    waiters: Some(waiters.map(|waiter| waiter.owner.0).collect())
                         .filter(|waiters: &Vec<u64>| !waiters.is_empty()),
-                    kept: Some(found.and_then(|it| it.delayed).map_or((0, 0), within)),
+                    kept: Some(found.and_then(|entry| entry.delayed).map_or((0, 0), within)),
                     floor: None,
                 }
             };

@@ -34,7 +34,7 @@ impl Lock {
         let overlaps = self
             .positions
             .clone()
-            .any(|it| other.positions.contains(&it));
+            .any(|position| other.positions.contains(&position));
         overlaps && self.owner != other.owner && !may_be_beside(self.mode, other.mode)
     }
 }
@@ -94,12 +94,16 @@ impl Specification for State {
                 next.locks.insert(token, lock.clone());
                 let rises = |at| std::mem::replace(&mut next.highest[at as usize], token) < token;
                 state.is_running(lock.owner)
-                    && !state.locks.values().any(|it| it.excludes(lock))
+                    && !state.locks.values().any(|other| other.excludes(lock))
                     && lock.positions.clone().all(rises)
             }
             Event::Refused(token, ref request) => {
                 let named = state.locks.get(&token);
-                named.is_some_and(|named| request.as_ref().is_none_or(|it| it.excludes(named)))
+                named.is_some_and(|named| {
+                    request
+                        .as_ref()
+                        .is_none_or(|request| request.excludes(named))
+                })
             }
             Event::FoundAborted(owner) => state.aborted.contains(&owner),
             Event::Abort { owner, succeeds } => {
@@ -112,7 +116,7 @@ impl Specification for State {
             }
             Event::End { token, is_early } => {
                 let lock = next.locks.remove(&token);
-                lock.is_some_and(|it| is_early || !state.is_running(it.owner))
+                lock.is_some_and(|lock| is_early || !state.is_running(lock.owner))
             }
         };
         (is_allowed, if is_allowed { next } else { state.clone() })
@@ -125,8 +129,8 @@ fn is_linearizable(steps: &[Step]) -> bool {
         actions.push((time.start, (process, Action::Call(event.clone()))));
         actions.push((time.end, (process, Action::Response(event.clone()))));
     }
-    actions.sort_by_key(|it| it.0);
-    let actions = actions.into_iter().map(|it| it.1).collect();
+    actions.sort_by_key(|&(time, _)| time);
+    let actions = actions.into_iter().map(|(_, action)| action).collect();
     WGLChecker::<State>::is_linearizable(History::from_actions(actions))
 }
 
@@ -259,7 +263,7 @@ impl Run {
         });
         steps.extend(
             ends.chain([Event::Commit { owner, succeeds }])
-                .map(|it| (it, time.clone())),
+                .map(|event| (event, time.clone())),
         );
     }
 }
@@ -297,8 +301,8 @@ impl Record {
             if matches!(event, Event::Refused(token, _) if owners.contains_key(&token)) {
                 self.steps.push((event, time));
             } else {
-                let is_cause = |it: &(u64, Range<u64>)| {
-                    it.0 == owner && it.1.start < time.end && time.start < it.1.end
+                let is_cause = |failure: &(u64, Range<u64>)| {
+                    failure.0 == owner && failure.1.start < time.end && time.start < failure.1.end
                 };
                 assert!(self.failed.iter().any(is_cause), "{event:?} names no lock");
             }
@@ -340,10 +344,11 @@ fn transactions_over_ranges_are_linearizable() {
         assert!(seed < 100_000 * crate::scale(), "the threads don't meet");
         let steps = history(seed);
         assert!(is_linearizable(&steps), "{steps:#?}");
-        let count =
-            |is_meant: fn(&Event) -> bool| steps.iter().filter(|it| is_meant(&it.0)).count();
-        refusals += count(|it| matches!(it, Event::Refused(..)));
-        aborts += count(|it| matches!(it, Event::FoundAborted(_)));
+        let count = |is_meant: fn(&Event) -> bool| {
+            steps.iter().filter(|(event, _)| is_meant(event)).count()
+        };
+        refusals += count(|event| matches!(event, Event::Refused(..)));
+        aborts += count(|event| matches!(event, Event::FoundAborted(_)));
         seed += 1;
     }
     println!("ranges: {seed} histories, {refusals} refusals, {aborts} calls after an abort");
@@ -364,7 +369,7 @@ fn each_kind_of_bad_history_of_ranges_is_refused() {
             .chain(events.iter().cloned());
         let steps: Vec<_> = events
             .zip(0..)
-            .map(|(it, at)| (it, 2 * at..2 * at + 1))
+            .map(|(event, at)| (event, 2 * at..2 * at + 1))
             .collect();
         is_linearizable(&steps)
     };

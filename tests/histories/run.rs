@@ -124,8 +124,10 @@ impl Counts {
                 _ => continue,
             };
             self.add(kind, 1);
-            let later = ops[at + 1..].iter().filter(|it| it.process != op.process);
-            let met = later.take_while(|it| it.call < op.ret).count();
+            let later = ops[at + 1..]
+                .iter()
+                .filter(|other| other.process != op.process);
+            let met = later.take_while(|other| other.call < op.ret).count();
             self.add(Kind::Overlaps, met as u64);
         }
     }
@@ -371,7 +373,9 @@ fn on_threads(world: &World) -> Vec<Op> {
                 })
             })
             .collect();
-        let all = processes.into_iter().map(|it| it.join().expect("no panic"));
+        let all = processes
+            .into_iter()
+            .map(|thread| thread.join().expect("no panic"));
         all.flatten().collect()
     })
 }

@@ -460,7 +460,7 @@ impl State {
         match (step.need, &step.event) {
             (Need::Must, _) => false,
             // As long as it is in the queue, its turn may come.
-            (Need::May, Event::Grant(grant)) => !self.queue.iter().any(|it| it.0 == grant.id),
+            (Need::May, Event::Grant(grant)) => !self.queue.iter().any(|&(id, _)| id == grant.id),
             (Need::May, _) => true,
             (Need::MayEver, _) => self.complete,
         }
@@ -605,7 +605,7 @@ impl State {
     /// Whether an upgrade of that lease would wait for another one, and that one for this lease.
     fn is_deadlocked(&self, at: usize, wanted: Mode) -> bool {
         let keeps_out = |held: &Held, wanted| {
-            let mut lasting = held.entries.iter().filter(|it| it.may_last(self.now));
+            let mut lasting = held.entries.iter().filter(|entry| entry.may_last(self.now));
             lasting.any(|entry| !may_be_beside(entry.mode, wanted))
         };
         self.upgraders.iter().any(|&(_, token, they_want)| {
@@ -618,7 +618,7 @@ impl State {
 
     /// A waiter goes to the end of the queue.
     fn rejoin(&mut self, id: u32, owner: u64) -> Option<()> {
-        let at = self.queue.iter().position(|it| it.0 == id)?;
+        let at = self.queue.iter().position(|waiter| waiter.0 == id)?;
         self.queue.remove(at);
         self.queue.push((id, owner));
         Some(())
@@ -836,7 +836,7 @@ impl State {
             leases.filter(|held| self.now < self.ends(held).1)
         };
         let alike = |held: &Held| {
-            let mut lasting = held.entries.iter().filter(|it| it.may_last(self.now));
+            let mut lasting = held.entries.iter().filter(|entry| entry.may_last(self.now));
             lasting.all(|entry| may_be_beside(entry.mode, mode))
         };
         match mode {
@@ -867,7 +867,7 @@ impl State {
             }
             // Of a lease that stays, the entries that are in the way have lapsed.
             let others = lasting().filter(|entry| !may_be_beside(entry.mode, mode));
-            room = others.fold(room, |room, it| room.max(self.entry_ends(held, it).0));
+            room = others.fold(room, |room, other| room.max(self.entry_ends(held, other).0));
         }
         if let Mode::Permit { of } = mode {
             let out = self.leases.len() - gone.len();
@@ -910,7 +910,7 @@ impl State {
         that(self.upgraders.is_empty())?;
         if grant.queued {
             // In the order of their arrival.
-            that(self.queue.first().is_some_and(|it| it.0 == grant.id))?;
+            that(self.queue.first().is_some_and(|&(id, _)| id == grant.id))?;
             self.queue.remove(0);
         } else {
             that(self.queue.is_empty())?;
@@ -953,7 +953,7 @@ impl State {
             that(self.known(token).is_none())?;
             self.live_of(step, token, Some(owner))?
         } else {
-            that(self.queue.iter().any(|it| it.0 == grant.id))?;
+            that(self.queue.iter().any(|&(id, _)| id == grant.id))?;
             let mut leases = self.leases.iter();
             leases.position(|held| held.owner == owner)?
         };
@@ -1048,10 +1048,10 @@ impl State {
             return Some(());
         }
         // The longest of its entries lasts until then. One that the manager renews may last longer later.
-        for entry in held.entries.iter_mut().filter(|it| it.cap == NEVER) {
+        for entry in held.entries.iter_mut().filter(|entry| entry.cap == NEVER) {
             entry.till = entry.till.min(till).max(entry.from);
         }
-        let mut longest = held.entries.iter_mut().filter(|it| it.till >= from);
+        let mut longest = held.entries.iter_mut().filter(|entry| entry.till >= from);
         if let (Some(only), None) = (longest.next(), longest.next()) {
             only.from = only.from.max(from);
         }
@@ -1151,7 +1151,7 @@ impl State {
         let (mut after, mut lapsed) = (vec![], vec![]);
         for entry in order {
             let mut next = live.clone();
-            let gone = next.lapse(step, at, |it| lapsed.contains(&it.id));
+            let gone = next.lapse(step, at, |entry| lapsed.contains(&entry.id));
             if gone.is_none() {
                 break;
             }
@@ -1193,7 +1193,7 @@ impl State {
         // Without a lock-delay, it comes to the same.
         if next.leases[at].entries[entry].delay > 0 {
             let mut lapsed = next.clone();
-            if lapsed.lapse(step, at, |it| it.id == guard).is_some() {
+            if lapsed.lapse(step, at, |entry| entry.id == guard).is_some() {
                 after.push(lapsed);
             }
         }
@@ -1234,7 +1234,7 @@ impl State {
         };
         let held = &self.leases[at];
         if guard.is_none() && held.had(token) {
-            return self.lapse(step, at, |it| it.former == Some(token));
+            return self.lapse(step, at, |entry| entry.former == Some(token));
         }
         let Some(guard) = guard.filter(|_| held.session.is_none()) else {
             return self.end(step, at);
@@ -1244,7 +1244,9 @@ impl State {
             return Some(());
         };
         let mode = held.entries[entry].mode;
-        self.lapse(step, at, |it| it.id == guard || covers(it.mode, mode))
+        self.lapse(step, at, |entry| {
+            entry.id == guard || covers(entry.mode, mode)
+        })
     }
 
     fn be_outgrown(&mut self, step: &Step, token: u64, guard: u32) -> Option<()> {
@@ -1253,7 +1255,7 @@ impl State {
             entry.is_some_and(|entry| self.leases[at].entries[entry].cap.0 <= step.hi)
         });
         match capped {
-            Some(at) => self.lapse(step, at, |it| it.id == guard),
+            Some(at) => self.lapse(step, at, |entry| entry.id == guard),
             None => self.be_over(step, token, Some(guard)),
         }
     }
@@ -1304,7 +1306,12 @@ impl State {
             }
         }
         if let Some(waiters) = &everyone.waiters {
-            that(self.queue.iter().map(|it| it.1).eq(waiters.iter().copied()))?;
+            that(
+                self.queue
+                    .iter()
+                    .map(|&(_, owner)| owner)
+                    .eq(waiters.iter().copied()),
+            )?;
         }
         that(everyone.floor.is_none_or(|floor| self.last <= floor))
     }
@@ -1364,7 +1371,7 @@ impl State {
     ) -> Option<()> {
         let (at, _) = self.good(step, token, guard)?;
         let mode = grant.wish.mode;
-        let own = self.upgraders.iter().position(|it| it.0 == grant.id)?;
+        let own = self.upgraders.iter().position(|&(id, ..)| id == grant.id)?;
         that(rules.sharing)?;
         self.be_in(step, at, from)?;
         self.upgraders.remove(own);
@@ -1395,7 +1402,7 @@ impl State {
         }
         for other in held
             .entries
-            .extract_if(.., |it| it.id != guard && !covers(from, it.mode))
+            .extract_if(.., |entry| entry.id != guard && !covers(from, entry.mode))
         {
             let (from, till) = after((other.from, other.till), other.delay);
             let has_lapsed = other.delay > 0 && !other.may_last(self.now);

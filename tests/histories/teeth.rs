@@ -850,13 +850,14 @@ fn nothing_that_may_be_left_out_makes_a_good_history_bad() {
     let mut rng = fastrand::Rng::with_seed(5);
     let (mut histories, mut reduced) = (0, 0);
     // Waiters are not covered: their leases that were never heard of tie other operations to each other.
-    let waits = |it: &Workload| {
-        it.menu
+    let waits = |workload: &Workload| {
+        workload
+            .menu
             .choices
             .iter()
-            .any(|it| matches!(it.1, Choice::Wait))
+            .any(|(_, choice)| matches!(choice, Choice::Wait))
     };
-    for workload in everything().into_iter().filter(|it| !waits(it)) {
+    for workload in everything().into_iter().filter(|workload| !waits(workload)) {
         for ops in workload
             .histories(rng.u64(..))
             .into_values()

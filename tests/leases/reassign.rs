@@ -61,7 +61,7 @@ fn a_waiter_gets_a_key_whose_holder_gives_it_back_earlier() {
             let other = manager
                 .holders(key)
                 .into_iter()
-                .find(|it| it.token != token);
+                .find(|holder| holder.token != token);
             manager
                 .release(key, other.expect("it is shared").token)
                 .expect("in force");
@@ -104,7 +104,10 @@ fn a_lease_goes_to_another_owner_with_its_token() {
         Err(RenewError::InSession { token })
     );
     manager.transfer("a", token, 2).expect("in force");
-    assert_eq!(manager.holder("a").map(|it| it.owner), Some(OwnerId(2)));
+    assert_eq!(
+        manager.holder("a").map(|holder| holder.owner),
+        Some(OwnerId(2))
+    );
 }
 
 #[test]
@@ -283,7 +286,9 @@ fn expired_leases_are_handed_over_once() {
     }
     pass(&manager, &clock, 5);
     let expired = manager.take_expired();
-    let told = expired.iter().map(|it| (it.key, (it.owner, it.token)));
+    let told = expired
+        .iter()
+        .map(|lease| (lease.key, (lease.owner, lease.token)));
     assert_eq!(told.clone().count(), expected.len());
     assert_eq!(told.collect::<BTreeMap<_, _>>(), expected);
     assert!(manager.take_expired().is_empty());
@@ -303,7 +308,7 @@ fn a_changed_lease_is_told_to_subscribers() {
     );
     let replaced = manager.replace("a", 2, ms(50)).expect("held");
     let kinds: Vec<_> = std::iter::from_fn(|| events.try_next())
-        .map(|it| it.expect("room").kind)
+        .map(|event| event.expect("room").kind)
         .collect();
     assert_eq!(kinds, [EventKind::Revoked, EventKind::Granted]);
     drop(replaced);

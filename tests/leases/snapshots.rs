@@ -16,11 +16,11 @@ fn a_lease_at_its_deadline_is_on_no_list() {
     let _waits = Task::pending(manager.acquire("waited for", 2, ms(10)));
     // The next in the queue has a lease of its own as soon as an operation has found the first one over.
     let first = |owner: tenure::OwnerId| owner.0 == 1;
-    let listed = || manager.iter().filter(|it| first(it.owner)).count();
+    let listed = || manager.iter().filter(|holder| first(holder.owner)).count();
     let in_snapshot = || {
         let keys = manager.snapshot();
         let holders = keys.iter().flat_map(|key| &key.holders);
-        holders.filter(|it| first(it.owner)).count()
+        holders.filter(|holder| first(holder.owner)).count()
     };
     clock.advance(just_under(ms(10)));
     assert_eq!((listed(), in_snapshot()), (3, 3));

@@ -239,7 +239,7 @@ fn the_loss_of_one_key_is_the_loss_of_the_set() {
         assert_eq!((lost.wakes(), lost.poll(), all.lost().now()), (1, how, how));
         assert_eq!(all.renew(ms(50)), Err(RenewError::Expired { token }));
         assert_eq!(
-            manager.holder("a").map(|it| it.remaining),
+            manager.holder("a").map(|holder| holder.remaining),
             Some(ms(20)),
             "I3"
         );

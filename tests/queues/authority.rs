@@ -41,7 +41,11 @@ fn candidates_keep_their_turn_while_the_manager_campaigns() {
     let mut candidates: Vec<_> = (2..6)
         .map(|owner| Polled::new(election.campaign(owner, TTL)))
         .collect();
-    assert!(candidates.iter_mut().all(|it| it.poll().is_none()));
+    assert!(
+        candidates
+            .iter_mut()
+            .all(|candidate| candidate.poll().is_none())
+    );
     ledger.shard().fails = Some(down());
     ledger.pass(TERM + SECOND, &[&locks]);
     assert!(!first.is_leader());

@@ -320,7 +320,7 @@ fn a_circle_through_a_waiter_in_another_mode_is_seen() {
     let Some(Err(AcquireError::Deadlock { cycle })) = told else {
         panic!("{told:?}");
     };
-    let owners: Vec<_> = cycle.waits.iter().map(|it| it.0.0).collect();
+    let owners: Vec<_> = cycle.waits.iter().map(|(owner, _)| owner.0).collect();
     assert_eq!(owners, [1, 2, 3]);
     drop(one);
     assert!(ahead.poll().expect("its turn").is_ok());

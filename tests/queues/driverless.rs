@@ -78,17 +78,23 @@ fn every_call_that_blocks_turns_the_wheel() {
     observer.wait().expect("there is room").expect("owner 1");
     let shortened = locks.set_ttl(election.key(), leader.token(), soon);
     shortened.expect("it leads");
-    let next = observer.wait_timeout(PATIENCE).map(|it| it.is_some());
+    let next = observer
+        .wait_timeout(PATIENCE)
+        .map(|leader| leader.is_some());
     assert_eq!(next, Ok(false), "an election that is observed");
     let next = election.campaign(2, soon).wait().expect("none leads");
     let won = election.campaign(3, HOUR).wait_timeout(PATIENCE);
-    assert_eq!(won.map(|it| it.is_leader()), Ok(true), "an election");
+    assert_eq!(
+        won.map(|leader| leader.is_leader()),
+        Ok(true),
+        "an election"
+    );
     drop((leader, next));
 
     let mut events = locks.events(100);
     hold(&locks, "f", soon);
     let mut kinds = std::iter::from_fn(|| events.wait_timeout(PATIENCE));
-    let expired = kinds.any(|event| event.is_ok_and(|it| it.kind == EventKind::Expired));
+    let expired = kinds.any(|event| event.is_ok_and(|event| event.kind == EventKind::Expired));
     assert!(expired, "events");
 }
 

@@ -186,7 +186,7 @@ fn a_candidate_that_won_and_lost_unawares_does_not_lead() {
     first.resign().expect("it leads");
     clock.advance(2 * SECOND);
     let third = election.campaign(3, HOUR).try_now().expect("none leads");
-    let answer = late.poll().map(|won| won.map(|it| it.is_leader()));
+    let answer = late.poll().map(|won| won.map(|leader| leader.is_leader()));
     assert_eq!(answer, None, "I1: owner 3 leads");
     third.resign().expect("it leads");
     let second = late.poll().expect("it is its turn").expect("won");

@@ -190,7 +190,10 @@ fn the_next_candidate_leads_when_an_operator_lifts_the_delay() {
     let mut next = pin!(election.campaign(2, ms(10)));
     assert!(poll(next.as_mut()).is_pending());
     locks.lift_delay(election.key()).expect("kept free");
-    assert_eq!(election.leader().map(|it| it.owner), Some(OwnerId(2)));
+    assert_eq!(
+        election.leader().map(|leader| leader.owner),
+        Some(OwnerId(2))
+    );
     assert!(matches!(poll(next.as_mut()), Poll::Ready(Ok(_))));
 }
 

@@ -306,7 +306,10 @@ fn a_snapshot_tells_the_mode_of_the_entries_that_are_left() {
     let _inner = enter(&manager, 20).shared().try_now().expect("covered");
     clock.advance(ms(10));
     assert_eq!(manager.snapshot()[0].holders[0].mode, Mode::Shared);
-    assert_eq!(manager.iter().next().map(|it| it.mode), Some(Mode::Shared));
+    assert_eq!(
+        manager.iter().next().map(|holder| holder.mode),
+        Some(Mode::Shared)
+    );
 }
 
 #[test]

@@ -18,7 +18,11 @@ fn a_lease_of_a_session_is_told_like_any_other() {
     let (manager, clock) = manual();
     let session = manager.session(7, ms(20)).expect("in range");
     let asks: [Ask; 4] = [
-        |manager| manager.holder("a").map(|it| (it.owner, it.remaining)),
+        |manager| {
+            manager
+                .holder("a")
+                .map(|holder| (holder.owner, holder.remaining))
+        },
         |manager| {
             let keys = manager.snapshot();
             let holder = keys.first()?.holders.first()?;
@@ -27,7 +31,9 @@ fn a_lease_of_a_session_is_told_like_any_other() {
             Some((holder.owner, holder.remaining))
         },
         |manager| {
-            let mut all = manager.iter().map(|it| (it.owner, it.remaining));
+            let mut all = manager
+                .iter()
+                .map(|holder| (holder.owner, holder.remaining));
             all.next().filter(|_| all.next().is_none())
         },
         |manager| match manager.try_acquire("a", 1, ms(5)) {
@@ -42,7 +48,7 @@ fn a_lease_of_a_session_is_told_like_any_other() {
         clock.advance(ms(5));
         assert_eq!(ask(&manager), Some((OwnerId(7), ms(15))));
         session.keep_alive().expect("alive");
-        assert_eq!(ask(&manager).map(|it| it.1), Some(ms(20)));
+        assert_eq!(ask(&manager).map(|(_, left)| left), Some(ms(20)));
         assert_eq!(lease.deadline(), session.deadline());
         lease.release().expect("in force");
         assert_eq!((manager.holder("a"), session.len()), (None, 0));
@@ -178,7 +184,7 @@ fn leases_of_sessions_move_with_the_table() {
     assert_eq!((one.len(), two.len()), (7_500, 7_500));
     one.close().expect("in force");
     assert_eq!((two.len(), manager.len()), (7_500, 7_500));
-    assert_eq!(leases.iter().filter(|it| it.is_live()).count(), 7_500);
+    assert_eq!(leases.iter().filter(|lease| lease.is_live()).count(), 7_500);
     drop(leases);
     assert!(two.is_empty());
     drop(two);

@@ -21,7 +21,11 @@ fn shared_leases_have_tokens_and_deadlines_of_their_own() {
     assert_eq!((a.mode(), b.mode()), (Mode::Shared, Mode::Shared));
     assert_eq!(manager.len(), 2);
     assert_eq!(manager.iter().count(), 2);
-    let holders: Vec<_> = manager.holders("k").iter().map(|it| it.token).collect();
+    let holders: Vec<_> = manager
+        .holders("k")
+        .iter()
+        .map(|holder| holder.token)
+        .collect();
     assert_eq!(holders, [a.token(), b.token()]);
     let mut lost = Task::pending(manager.lost("k", a.token()));
     let refused = manager.try_acquire("k", 3, ms(5)).map(drop);

@@ -16,7 +16,10 @@ fn a_wait_that_runs_out_tells_who_holds_the_key_and_keeps_its_place() {
     let (locks, clock) = manual();
     let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
     let mut first = locks.acquire("a", 2, HOUR);
-    assert_eq!(first.holder().map(|it| it.owner), Some(held.owner()));
+    assert_eq!(
+        first.holder().map(|holder| holder.owner),
+        Some(held.owner())
+    );
     let start = Instant::now();
     assert_eq!(first.wait_for(SOON).map(drop), Err(AcquireError::TimedOut));
     assert!(start.elapsed() >= SOON);
@@ -51,7 +54,10 @@ fn a_lease_that_is_over_between_two_waits_is_waited_for_again() {
     let other = locks.try_acquire("a", 3, HOUR).expect("it is free again");
     let late = waiting.wait_for(SOON).map(drop);
     assert_eq!(late, Err(AcquireError::TimedOut), "I1");
-    assert_eq!(waiting.holder().map(|it| it.owner), Some(other.owner()));
+    assert_eq!(
+        waiting.holder().map(|holder| holder.owner),
+        Some(other.owner())
+    );
     drop(waiting);
     assert_eq!(locks.waiting(), 0, "dropped, it has left the queue");
 }

@@ -413,7 +413,7 @@ fn a_transfer_ends_the_term_and_outlives_its_guard() {
         } else {
             drop(leader);
         }
-        assert_eq!(election.leader().map(|it| it.owner.0), Some(2));
+        assert_eq!(election.leader().map(|leader| leader.owner.0), Some(2));
         assert_eq!(of_the_lease.now(), None);
     }
 }

@@ -33,7 +33,9 @@ fn callers_that_come_at_the_same_time_get_one_outcome() {
             })
         };
         let callers: Vec<_> = (0..8).map(call).collect();
-        let mut outcomes = callers.into_iter().map(|it| it.join().unwrap().unwrap());
+        let mut outcomes = callers
+            .into_iter()
+            .map(|caller| caller.join().unwrap().unwrap());
         let first = outcomes.next().unwrap();
         assert!(outcomes.all(|outcome| outcome == first));
     });
@@ -57,7 +59,9 @@ fn tasks_get_one_outcome_too() {
         })
     };
     let callers: Vec<_> = (0..8).map(call).collect();
-    let outcomes = callers.into_iter().map(|it| runtime.block_on(it).unwrap());
+    let outcomes = callers
+        .into_iter()
+        .map(|caller| runtime.block_on(caller).unwrap());
     let outcomes: Vec<Outcome<u32>> = outcomes.collect();
     assert!(outcomes[0].is_ok());
     assert!(outcomes.iter().all(|outcome| *outcome == outcomes[0]));
@@ -203,7 +207,12 @@ fn no_run_begins_after_a_success_that_took_longer_than_the_ttl() {
     while !callers.is_empty() {
         clock.advance(TTL / 20);
         locks.advance();
-        callers.retain_mut(|caller| caller.poll().map(|it| outcomes.push(it)).is_none());
+        callers.retain_mut(|caller| {
+            caller
+                .poll()
+                .map(|outcome| outcomes.push(outcome))
+                .is_none()
+        });
     }
     assert_eq!(
         runs.load(Ordering::Relaxed),

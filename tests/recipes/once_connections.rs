@@ -28,8 +28,8 @@ fn count(database: &Connection, table: &str) -> Result<i64, Error> {
 #[test]
 fn a_call_adds_nothing_to_the_schema() {
     let (once, mut database) = shop();
-    let added = once.run_in_sqlite(&mut database, "order", |it, _| {
-        count(it, "sqlite_temp_schema")
+    let added = once.run_in_sqlite(&mut database, "order", |transaction, _| {
+        count(transaction, "sqlite_temp_schema")
     });
     assert_eq!(added, Ok(0));
 }
@@ -64,8 +64,8 @@ fn a_commit_hook_can_be_kept_and_rollbacks_are_still_detected() {
         .commit_hook(Some(move || note.send(()).is_err()))
         .unwrap();
     let mut run = |steps| {
-        once.run_in_sqlite(&mut database, "order", |it, _| {
-            it.execute_batch(steps).map(|()| 7)
+        once.run_in_sqlite(&mut database, "order", |transaction, _| {
+            transaction.execute_batch(steps).map(|()| 7)
         })
     };
     assert_eq!(run("ROLLBACK"), Err(OnceError::RolledBack));

@@ -54,7 +54,12 @@ fn a_run_that_hangs_blocks_no_caller_for_ever() {
     let mut errors = vec![];
     for _ in 0..40 {
         pass(&locks, &clock, 1);
-        callers.retain_mut(|it| it.poll().map(|it| errors.push(it.unwrap_err())).is_none());
+        callers.retain_mut(|caller| {
+            caller
+                .poll()
+                .map(|outcome| errors.push(outcome.unwrap_err()))
+                .is_none()
+        });
     }
     errors.retain(|error| !matches!(error, OnceError::Overtaken { .. }));
     assert!(callers.is_empty());
@@ -117,7 +122,8 @@ fn callers_that_wait_get_the_outcome_however_briefly_it_is_kept() {
         let (locks, clock) = manual();
         let once = Once::new(&locks, "pay", ms(10)).keep_for(ms(kept));
         let mut first = Task::pending(call(&once, &locks, 2, Ok(1)));
-        let mut duplicates = [2, 3, 4].map(|it| Task::pending(call(&once, &locks, 0, Ok(it))));
+        let mut duplicates =
+            [2, 3, 4].map(|outcome| Task::pending(call(&once, &locks, 0, Ok(outcome))));
         pass(&locks, &clock, 2);
         assert_eq!(first.poll(), Some(Ok(1)));
         pass(&locks, &clock, 5);

@@ -202,7 +202,7 @@ fn a_silent_node_is_no_witness_after_another_has_lost_its_lease() {
         }
         let other = quorum.try_acquire(NAME, TTL).wait();
         assert_eq!(
-            other.map(|it| it.release().wait()).is_ok(),
+            other.map(|lease| lease.release().wait()).is_ok(),
             at_last.is_err()
         );
         nodes[0].set(Link::Down);
@@ -286,7 +286,7 @@ fn a_request_that_has_timed_out_and_arrives_later_is_no_witness() {
             let kept = self
                 .1
                 .as_ref()
-                .map(|it| it.lock().unwrap().replace(claim.clone()));
+                .map(|slot| slot.lock().unwrap().replace(claim.clone()));
             if kept == Some(None) {
                 return Err(NodeError::Failed("timed out".to_owned()));
             }

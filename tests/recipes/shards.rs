@@ -442,7 +442,7 @@ fn a_member_loses_a_transferred_shard_and_leaves_it_alone() {
     assert_eq!(member.shards().count(), 0);
     member.leave().unwrap();
     for shard in 0..2 {
-        assert_eq!(pool.owner(shard).map(|it| it.owner.0), Some(9));
+        assert_eq!(pool.owner(shard).map(|holder| holder.owner.0), Some(9));
     }
 }
 

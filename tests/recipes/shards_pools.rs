@@ -35,7 +35,9 @@ impl Fleet {
 
     fn leave(&mut self, worker: u64) {
         for (_, members) in &mut self.pools {
-            let place = members.iter().position(|it| it.worker() == OwnerId(worker));
+            let place = members
+                .iter()
+                .position(|member| member.worker() == OwnerId(worker));
             let member = members.remove(place.expect("a member"));
             member.leave().expect("live");
         }

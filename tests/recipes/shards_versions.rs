@@ -32,7 +32,10 @@ struct Earlier {
 impl Earlier {
     fn slots(locks: &LockManager) -> Vec<FencingToken> {
         let holder = |number| locks.holder(key(locks, "slot", number));
-        let mut slots: Vec<_> = (0..SLOTS).filter_map(holder).map(|it| it.token).collect();
+        let mut slots: Vec<_> = (0..SLOTS)
+            .filter_map(holder)
+            .map(|slot| slot.token)
+            .collect();
         slots.sort_unstable();
         slots
     }

@@ -61,7 +61,10 @@ fn a_replica_tells_what_it_has_applied_and_who_holds_what() {
     assert_eq!((last.owner, last.token), (OwnerId(7), token(40)));
     assert_eq!((last.deadline, last.remaining), (at(25), 19 * MS));
     let holders = replica.holders(key);
-    let held: Vec<_> = holders.iter().map(|it| (it.owner, it.token)).collect();
+    let held: Vec<_> = holders
+        .iter()
+        .map(|holder| (holder.owner, holder.token))
+        .collect();
     assert_eq!(held, [(OwnerId(7), token(40)), (OwnerId(8), token(42))]);
     assert_eq!(replica.holder(Key::from_raw(2)), None);
 
@@ -374,7 +377,7 @@ fn a_manager_can_go_on_where_a_replica_was() {
         .restore(&replica.checkpoint())
         .unwrap();
     assert_eq!(
-        locks.holder(1).map(|it| (it.owner, it.token)),
+        locks.holder(1).map(|holder| (holder.owner, holder.token)),
         Some((OwnerId(7), token(40)))
     );
     let lease = locks.try_acquire(2, 1, MS).unwrap();
@@ -597,8 +600,8 @@ fn who_tries_again_is_told_so_only_of_an_exclusive_lease() {
     };
     let exclusive = || acquire(1, 7, 10 * MS);
     let (again, holders) = twice(&[], &exclusive());
-    let missed = matches!(again, Outcome::Refused(Refusal::Held { owner: OwnerId(7), token: it, .. })
-        if it == token(1));
+    let missed = matches!(again, Outcome::Refused(Refusal::Held { owner: OwnerId(7), token: named, .. })
+        if named == token(1));
     assert!(missed && holders.len() == 1, "{again:?}");
 
     for more in [exclusive().shared(), exclusive().permit(2)] {
@@ -608,7 +611,7 @@ fn who_tries_again_is_told_so_only_of_an_exclusive_lease() {
     }
     let enter = exclusive().reentrant();
     let (again, holders) = twice(&[], &enter);
-    let entered = matches!(again, Outcome::Entered { token: it, .. } if it == token(1));
+    let entered = matches!(again, Outcome::Entered { token: named, .. } if named == token(1));
     assert!(entered && holders.len() == 1, "{again:?}");
 
     let release = Command::release(key, token(1));

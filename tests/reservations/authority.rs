@@ -87,7 +87,7 @@ fn grants_stop_a_margin_before_the_authority_could_have_lapsed() {
     let many = locks.try_acquire_many(["x", "y"], 1, TTL);
     assert!(
         many.into_iter()
-            .all(|it| it.is_err_and(|it| it == AcquireError::AuthorityLost))
+            .all(|answer| answer.is_err_and(|error| error == AcquireError::AuthorityLost))
     );
     assert_eq!(
         locks.session(1, TTL).unwrap_err(),

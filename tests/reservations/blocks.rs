@@ -204,7 +204,7 @@ fn a_restored_manager_grants_from_its_block_and_within_its_authority() {
         let reserved = *ledger.shard().blocks.last().unwrap();
         let held = second.holder("a").expect("restored");
         assert_eq!(held.token, token);
-        assert_eq!(second.holder("b").map(|it| it.token), Some(shared));
+        assert_eq!(second.holder("b").map(|holder| holder.token), Some(shared));
         if let Some((_, until)) = ledger.shard().holder.filter(|_| term.is_some()) {
             assert!(held.deadline <= until);
         }

@@ -153,7 +153,7 @@ impl World {
                     let leases = self.leases.get_mut(&key).unwrap();
                     let renewed = leases
                         .iter_mut()
-                        .find(|it| it.token == lease.token)
+                        .find(|other| other.token == lease.token)
                         .unwrap();
                     renewed.deadline = renewed.deadline.max(deadline);
                 }
@@ -166,7 +166,7 @@ impl World {
                 self.leases
                     .get_mut(&key)
                     .unwrap()
-                    .retain(|it| it.token != lease.token);
+                    .retain(|other| other.token != lease.token);
             }
             Step::Tend { who } => {
                 self.managers[who].tend_reservation(Duration::ZERO);

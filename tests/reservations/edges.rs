@@ -175,7 +175,7 @@ fn what_was_recorded_is_restored_whatever_the_blocks_are() {
         let after = ledger.builder(None, block).restore(&before.checkpoint());
         let after = after.unwrap();
         for (key, token) in (0_u64..).zip(&tokens) {
-            assert_eq!(after.holder(key).map(|it| it.token), Some(*token));
+            assert_eq!(after.holder(key).map(|holder| holder.token), Some(*token));
             after.release(key, *token).unwrap();
         }
         assert!(after.is_empty());

@@ -29,15 +29,15 @@ fn each_call_may_be_repeated_on_the_old_node_and_on_the_new_one() {
                 [Some(Ok(())); 2]
             );
         };
-        net.pass(100, || on_both(&|it| it.keep_alive()));
-        on_both(&|it| it.rollback(2..4));
+        net.pass(100, || on_both(&|part| part.keep_alive()));
+        on_both(&|part| part.rollback(2..4));
         assert_eq!(
             (net.lens(), net[1].holder("a").unwrap().unwrap().mode),
             ([0, 1, 0], Mode::Shared)
         );
         assert_eq!(lock(1, 3, "b", Mode::Exclusive), ABORTED, "it is late");
-        on_both(&|it| it.prepare([("a", token)]));
-        on_both(&|it| it.commit([("a", token)]));
+        on_both(&|part| part.prepare([("a", token)]));
+        on_both(&|part| part.commit([("a", token)]));
         assert_eq!(net.lens(), [0; 3]);
     }
 }

@@ -75,7 +75,14 @@ fn leases_keep_their_tokens_owners_modes_options_and_time() {
     let leases = |node: &Node| {
         let mut all: Vec<_> = node
             .iter()
-            .map(|it| (it.key, it.token, it.owner, it.mode.to_string()))
+            .map(|holder| {
+                (
+                    holder.key,
+                    holder.token,
+                    holder.owner,
+                    holder.mode.to_string(),
+                )
+            })
             .collect();
         all.sort();
         all
@@ -84,7 +91,9 @@ fn leases_keep_their_tokens_owners_modes_options_and_time() {
     assert_eq!(leases(&to), leases(&from));
     let granted = std::iter::from_fn(|| events.try_next()).flatten();
     assert_eq!(
-        granted.filter(|it| it.kind == EventKind::Granted).count(),
+        granted
+            .filter(|event| event.kind == EventKind::Granted)
+            .count(),
         export.len()
     );
     assert_filled(&to, &clock);

@@ -549,7 +549,7 @@ fn the_intention_locks_of_a_busy_table_move_and_are_released_on_the_next_node() 
         net.hand_over(&shard, 0, 1);
         assert!(matches!(lock(99), Err(AcquireError::NotServed { .. })));
         assert_eq!(net.lens(), [0, 30, 0]);
-        assert!(crowd.into_iter().all(|it| it.commit().is_ok()));
+        assert!(crowd.into_iter().all(|work| work.commit().is_ok()));
         assert_eq!(net.lens(), [0; 3]);
     }
 }

@@ -35,7 +35,7 @@ fn a_frozen_shard_refuses_grants_and_calls_by_token_and_thaws_as_it_was() {
         shard.lift_delay("kept"),
         Err(LiftError::NotServed { state, epoch })
     );
-    assert_eq!(shard.holder("a").map_err(|it| it.state), Err(state));
+    assert_eq!(shard.holder("a").map_err(|error| error.state), Err(state));
     let refused = Err(not_served(state, epoch));
     assert_eq!(reader.upgrade(TTL).wait(), refused);
     assert_eq!(shard.replace("a", 2, TTL).map(drop), refused);
@@ -105,7 +105,7 @@ fn waiters_and_upgrades_keep_their_places_until_the_shard_thaws_or_closes() {
             node.close(0).unwrap();
             let refused = Some(Err(not_served(ShardState::Closed, 1)));
             assert!(matches!(upgrade.poll(), Some(Err(_))));
-            assert_eq!(first.poll().map(|it| it.map(drop)), refused);
+            assert_eq!(first.poll().map(|answer| answer.map(drop)), refused);
         }
     }
 }
@@ -253,9 +253,9 @@ fn a_move_is_no_expiry_and_no_revocation() {
     from.close(0).unwrap();
     let kinds = std::iter::from_fn(|| events.try_next())
         .flatten()
-        .map(|it| it.kind);
+        .map(|event| event.kind);
     let ends: Vec<_> = kinds
-        .filter(|it| *it != tenure::EventKind::Granted)
+        .filter(|kind| *kind != tenure::EventKind::Granted)
         .collect();
     assert_eq!(
         ends,

@@ -17,7 +17,9 @@ fn indexed(routing: Routing, clock: &ManualClock) -> Node {
 /// The span of all keys, and its halves.
 fn spans(routing: Routing) -> [Span; 3] {
     match routing {
-        Routing::Ranges => [("", ""), ("", "5"), ("5", "")].map(|it| Span::keys(it.0, it.1)),
+        Routing::Ranges => {
+            [("", ""), ("", "5"), ("5", "")].map(|(start, end)| Span::keys(start, end))
+        }
         _ => [0..64, 0..32, 32..64].map(Span::slots),
     }
 }
@@ -49,7 +51,7 @@ fn hold(node: &Node, number: u32) -> (Key, FencingToken) {
 }
 
 fn is_in(node: &Node, span: &Span, key: Key) -> bool {
-    node.span_of(key).is_some_and(|it| span.contains(&it))
+    node.span_of(key).is_some_and(|own| span.contains(&own))
 }
 
 /// The bytes of the index, given those of the table.
@@ -69,7 +71,7 @@ fn a_freeze_leaves_the_buckets_of_other_shards_alone() {
             let lease = grant(&node, number).unwrap();
             (is_in(&node, &right, lease.key()), lease.token().get())
         };
-        let number = (0..100).find(|&it| pair(it).0).unwrap();
+        let number = (0..100).find(|&number| pair(number).0).unwrap();
         let before = pair(number).1;
         node.freeze(&left).unwrap();
         node.close(&left).unwrap();
@@ -88,7 +90,10 @@ fn all_leases_move_after_a_split_and_after_a_merge() {
             drop(grant(&a, 10_000 + number).unwrap());
             held.push(hold(&a, number));
         }
-        let in_left = held.iter().filter(|it| is_in(&a, &left, it.0)).count();
+        let in_left = held
+            .iter()
+            .filter(|&&(key, _)| is_in(&a, &left, key))
+            .count();
         a.split(&left, &right, 2).unwrap();
         assert_eq!(a.shard(&left).stats().leases, in_left);
         assert!((1_000..2_000).contains(&in_left));
@@ -161,8 +166,8 @@ fn each_grant_beside_a_freeze_is_refused_or_exported() {
         let held = thread::scope(|scope| {
             let granter = scope.spawn(|| {
                 let numbers = (0..).take_while(|_| !has_moved.load(Ordering::Relaxed));
-                let leases = numbers.filter_map(|it| grant(&a, it).ok());
-                let kept = leases.step_by(3).map(|it| (it.key(), it.detach()));
+                let leases = numbers.filter_map(|number| grant(&a, number).ok());
+                let kept = leases.step_by(3).map(|lease| (lease.key(), lease.detach()));
                 kept.collect::<Vec<_>>()
             });
             while a.len() < 500 {
@@ -188,7 +193,9 @@ fn the_index_follows_the_keys_in_use() {
         let node = node.index_shards().build().unwrap();
         node.open(&spans(routing)[0], 1).unwrap();
         let empty = index_bytes(&node);
-        let mut held: Vec<_> = (0..2_000).map(|it| grant(&node, it).unwrap()).collect();
+        let mut held: Vec<_> = (0..2_000)
+            .map(|number| grant(&node, number).unwrap())
+            .collect();
         let full = index_bytes(&node) - empty;
         assert!(full >= 2_000 * 16);
         // Each of these outlasts its note.

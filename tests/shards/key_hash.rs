@@ -41,7 +41,7 @@ fn its_keys_never_change() {
 fn identities_that_differ_in_one_bit_are_different_keys_of_a_slot() {
     let node = hashing(KeyHash::Xxh3, BY_CALLER);
     let flipped = (0..128).map(|bit| u128::MAX ^ 1 << bit).chain([u128::MAX]);
-    let keys: std::collections::BTreeSet<Key> = flipped.map(|it| node.shard(3).key(it)).collect();
+    let keys: std::collections::BTreeSet<Key> = flipped.map(|raw| node.shard(3).key(raw)).collect();
     assert_eq!(keys.len(), 129);
     assert_eq!(
         node.shard(3).key(LONG_NAME),
@@ -67,7 +67,7 @@ fn a_shard_moves_between_nodes_with_the_same_hash_only() {
 
 #[test]
 fn a_journal_refuses_the_deltas_of_a_node_with_another_hash() {
-    let [leader, other] = [KeyHash::Xxh3, KeyHash::SipHash].map(|it| hashing(it, BY_CALLER));
+    let [leader, other] = [KeyHash::Xxh3, KeyHash::SipHash].map(|hash| hashing(hash, BY_CALLER));
     let journal = Journal::new(&leader);
     journal.lead(3, 1).unwrap();
     let refusal = Journal::new(&other).apply(&journal.cut().unwrap());

@@ -57,7 +57,7 @@ fn trim_drops_the_names_that_are_not_in_use() {
     leases.truncate(10);
     node.trim();
     assert_eq!(node.stats().names, 10);
-    assert!(leases.into_iter().all(|it| it.release().is_ok()));
+    assert!(leases.into_iter().all(|lease| lease.release().is_ok()));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn names_of_any_length_go_with_their_shard_after_the_table_has_grown() {
     move_shard(&from, &to, low, 2);
     let shown = |node: &Node| {
         let snapshot = node.snapshot().into_iter();
-        let mut shown: Vec<_> = snapshot.map(|it| it.name.unwrap().to_string()).collect();
+        let mut shown: Vec<_> = snapshot.map(|key| key.name.unwrap().to_string()).collect();
         shown.sort_unstable();
         shown
     };
@@ -255,7 +255,9 @@ fn a_transaction_knows_the_shard_of_a_lock_however_it_was_lost() {
             let clock = ManualClock::new();
             let (node, mode) = (with_a_part(&clock), Mode::IntentionExclusive);
             let share = |owner| node.acquire(LONG_NAME, owner, TTL).mode(mode).wait();
-            let others: Vec<_> = (2..2 + sharers).map(|it| share(it).unwrap()).collect();
+            let others: Vec<_> = (2..2 + sharers)
+                .map(|owner| share(owner).unwrap())
+                .collect();
             let mut transaction = node.transaction(1, TTL);
             let token = transaction.try_lock(LONG_NAME, mode).unwrap();
             let key = transaction.tokens().next().unwrap().0;

@@ -22,7 +22,7 @@ fn hashed_slots_are_stable_and_even() {
             counts[node.slot_of(key * stride).unwrap() as usize % 16] += 1;
         }
         assert!(
-            counts.iter().all(|it| (850..1_150).contains(it)),
+            counts.iter().all(|count| (850..1_150).contains(count)),
             "{counts:?}"
         );
     }
@@ -138,7 +138,7 @@ fn a_key_whose_name_is_unknown_is_unrouted_and_not_expired() {
 #[test]
 fn a_long_bound_is_cut_off_in_messages() {
     let shown = Span::keys([b'a'; 256], vec![b'b'; 100_000]).to_string();
-    let [start, end] = ["a", "b"].map(|it| it.repeat(256));
+    let [start, end] = ["a", "b"].map(|letter| letter.repeat(256));
     assert_eq!(shown, format!("keys \"{start}\"..\"{end}…\""));
 }
 

@@ -153,7 +153,7 @@ fn a_detector_of_the_embedder_finds_a_cycle_across_managers_and_fails_a_waiter()
     let edges = [here.waits_for(), there.waits_for()].concat();
     let seen: Vec<_> = edges
         .iter()
-        .map(|it| (it.waiter.0, it.waits_for.0, it.key, it.mode))
+        .map(|edge| (edge.waiter.0, edge.waits_for.0, edge.key, edge.mode))
         .collect();
     assert_eq!(
         seen,
@@ -187,7 +187,7 @@ fn a_rule_also_holds_for_a_wait_behind_an_acquisition_without_an_age() {
         let has_died = waits.poll() == Some(too_young(1));
         assert_eq!(
             [has_died, holder.prepare().is_err()],
-            ages.map(|it| it == 1),
+            ages.map(|age| age == 1),
             "{rule:?}"
         );
     }

@@ -19,7 +19,10 @@ fn crowd(locks: &LockManager, count: u64, mode: Mode, ttl: Duration) -> Vec<Tran
 }
 
 fn tokens(crowd: &[Transaction<'_>]) -> Vec<FencingToken> {
-    crowd.iter().map(|it| it.token(TABLE).unwrap()).collect()
+    crowd
+        .iter()
+        .map(|work| work.token(TABLE).unwrap())
+        .collect()
 }
 
 /// I2.
@@ -31,9 +34,13 @@ fn each_lock_has_a_token_of_its_own_and_needs_no_cell() {
         assert!(locks.stats().cells < 100);
         let tokens = tokens(&crowd);
         assert!(tokens.is_sorted_by(|one, next| one < next));
-        let held: Vec<_> = locks.holders(TABLE).iter().map(|it| it.token).collect();
+        let held: Vec<_> = locks
+            .holders(TABLE)
+            .iter()
+            .map(|holder| holder.token)
+            .collect();
         assert_eq!(held, tokens);
-        assert!(crowd.into_iter().all(|it| it.commit().is_ok()));
+        assert!(crowd.into_iter().all(|work| work.commit().is_ok()));
         let writer = locks.try_acquire(TABLE, 1, HOUR).unwrap();
         assert!(Some(&writer.token()) > tokens.last());
     }
@@ -93,9 +100,10 @@ fn each_lock_expires_at_its_own_deadline() {
     assert_eq!(short.pop().unwrap().commit(), Ok(()));
     pass(&locks, &clock, 1);
     assert_eq!((locks.len(), locks.stats().expired), (20, 19));
-    let is_lost = |it: Transaction<'_>| matches!(it.commit(), Err(TransactionError::Lost { .. }));
+    let is_lost =
+        |work: Transaction<'_>| matches!(work.commit(), Err(TransactionError::Lost { .. }));
     assert!(short.into_iter().all(is_lost));
-    assert!(long.into_iter().all(|it| it.commit().is_ok()));
+    assert!(long.into_iter().all(|work| work.commit().is_ok()));
     assert_idle(&locks);
 }
 

@@ -83,7 +83,11 @@ fn each_of_many_sharers_upgrades_its_intention() {
     }
     let holders = locks.holders("table");
     assert_eq!(holders.len(), all.len());
-    assert!(holders.iter().all(|it| it.mode == IntentionExclusive));
+    assert!(
+        holders
+            .iter()
+            .all(|holder| holder.mode == IntentionExclusive)
+    );
 }
 
 #[test]
@@ -93,7 +97,7 @@ fn many_transactions_wait_for_one_position_in_slices() {
     let mut holder = locks.transaction(MANY, HOUR);
     holder.try_lock_at(&space, 5, Exclusive).unwrap();
     let mut all: Vec<_> = (0..MANY / 10)
-        .map(|it| locks.transaction(it, HOUR))
+        .map(|owner| locks.transaction(owner, HOUR))
         .collect();
     for work in &mut all {
         drop(Task::pending(work.lock_at(&space, 5, Exclusive)));
@@ -101,7 +105,7 @@ fn many_transactions_wait_for_one_position_in_slices() {
     let again = all
         .iter_mut()
         .rev()
-        .map(|it| Task::pending(it.lock_at(&space, 5, Exclusive)));
+        .map(|work| Task::pending(work.lock_at(&space, 5, Exclusive)));
     let mut waits: Vec<_> = again.collect();
     drop(holder);
     granted(waits.last_mut().unwrap().poll());

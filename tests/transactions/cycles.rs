@@ -14,7 +14,9 @@ fn a_ring_of_any_length_has_one_victim() {
             0 => work.lock(at, Exclusive).await,
             _ => work.lock_at(&space, at, Exclusive).await,
         };
-        let mut ring: Vec<_> = (0..length).map(|it| locks.transaction(it, HOUR)).collect();
+        let mut ring: Vec<_> = (0..length)
+            .map(|owner| locks.transaction(owner, HOUR))
+            .collect();
         for (at, work) in (0..).zip(&mut ring) {
             granted(Task::new(lock(work, at)).poll());
         }
@@ -126,7 +128,7 @@ fn a_cycle_through_a_permit_fails_one_of_its_members_only() {
     let ((locks, clock), permit) = (manual(), Mode::Permit { of: 1 });
     let mut reader = locks.transaction(9, HOUR);
     let mut outside = locks.transaction(3, ms(9));
-    let [mut old, mut young] = [1, 2].map(|it| locks.transaction(it, SHORT).with_age(it));
+    let [mut old, mut young] = [1, 2].map(|age| locks.transaction(age, SHORT).with_age(age));
     outside.try_lock("other pool", permit).unwrap();
     old.try_lock("pool", permit).unwrap();
     for sharer in [&mut reader, &mut young] {
@@ -140,7 +142,7 @@ fn a_cycle_through_a_permit_fails_one_of_its_members_only() {
     let mut waits = asks.map(|(work, key, mode)| Task::pending(work.lock(key, mode)));
     pass(&locks, &clock, 11);
     assert_eq!(
-        waits.each_mut().map(|it| is_deadlock(&it.poll())),
+        waits.each_mut().map(|wait| is_deadlock(&wait.poll())),
         [false, true, false]
     );
 }

@@ -30,7 +30,7 @@ fn manual() -> (LockManager, ManualClock) {
 }
 
 fn number(mode: Mode) -> usize {
-    let at = MODES.iter().position(|&it| it == mode);
+    let at = MODES.iter().position(|&other| other == mode);
     at.expect("one of these")
 }
 
@@ -44,7 +44,7 @@ fn both(one: Mode, other: Mode) -> Mode {
         let stronger = |than: Mode| {
             MODES
                 .iter()
-                .all(|&it| !excludes(than, it) || excludes(mode, it))
+                .all(|&third| !excludes(than, third) || excludes(mode, third))
         };
         // An intention to write is not covered by a shared lease, which excludes other readers' writes only.
         stronger(one) && stronger(other)
@@ -276,7 +276,10 @@ fn a_savepoint_has_no_effect_after_a_return_to_an_earlier_one() {
     work.try_lock(3, Mode::Exclusive).expect("alone");
     work.rollback_to(later);
     assert_eq!(work.len(), 2);
-    assert_eq!(locks.holder(3).map(|it| it.mode), Some(Mode::Exclusive));
+    assert_eq!(
+        locks.holder(3).map(|holder| holder.mode),
+        Some(Mode::Exclusive)
+    );
     work.rollback_to(start);
     assert!(work.is_empty() && locks.is_empty());
 }

@@ -270,10 +270,10 @@ fn a_transaction_with_a_lock_does_not_wait_behind_one_that_wants_a_place() {
     for mode in [Shared, Exclusive] {
         let (locks, clock) = manual_with(LockManager::builder().max_keys(2));
         let [mut holder, mut next, mut last, mut work] =
-            [1, 2, 3, 4].map(|it| locks.transaction(it, SHORT));
+            [1, 2, 3, 4].map(|owner| locks.transaction(owner, SHORT));
         holder.try_lock("b", mode).unwrap();
         work.try_lock("a", Exclusive).unwrap();
-        let _ahead = [&mut next, &mut last].map(|it| Task::pending(it.lock("b", Shared)));
+        let _ahead = [&mut next, &mut last].map(|work| Task::pending(work.lock("b", Shared)));
         let mut waits = Task::new(work.lock("b", Shared));
         if mode == Exclusive {
             assert!(waits.poll().is_none());

@@ -8,7 +8,8 @@ use super::*;
 fn the_only_holder_writes_in_its_range_while_a_writer_and_a_reader_wait() {
     let (locks, _) = manual();
     let space = locks.space("rows");
-    let [mut holder, mut writer, mut reader] = [1, 2, 3].map(|it| locks.transaction(it, HOUR));
+    let [mut holder, mut writer, mut reader] =
+        [1, 2, 3].map(|owner| locks.transaction(owner, HOUR));
     holder.try_lock_range(&space, 0..10, Shared).unwrap();
     let mut inserts = Task::pending(writer.lock_at(&space, 5, Exclusive));
     let mut reads = Task::pending(reader.lock_range(&space, 0..10, Shared));
@@ -30,7 +31,8 @@ fn a_later_range_does_not_pass_a_position_when_both_are_woken() {
     for range_mode in [Shared, Exclusive] {
         let (locks, _) = manual();
         let space = locks.space("rows");
-        let [mut holder, mut writer, mut scan] = [1, 2, 3].map(|it| locks.transaction(it, HOUR));
+        let [mut holder, mut writer, mut scan] =
+            [1, 2, 3].map(|owner| locks.transaction(owner, HOUR));
         holder.try_lock_at(&space, 5, Shared).unwrap();
         let mut inserts = Task::pending(writer.lock_at(&space, 5, Exclusive));
         let mut scans = Task::pending(scan.lock_range(&space, 0..10, range_mode));
@@ -73,7 +75,7 @@ fn byte_ranges_have_open_and_closed_bounds() {
     for prefix in ["", long] {
         let (locks, _) = manual();
         let space = locks.space("names");
-        let [a, b, c] = ["b", "b\0", "d"].map(|it| format!("{prefix}{it}"));
+        let [a, b, c] = ["b", "b\0", "d"].map(|name| format!("{prefix}{name}"));
         let probes = [
             format!("{prefix}a"),
             a.clone(),

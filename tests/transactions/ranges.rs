@@ -48,7 +48,8 @@ fn positions_and_ranges_exclude_each_other_where_they_overlap() {
         let mut random = fastrand::Rng::with_seed(seed);
         let (locks, _) = manual();
         let space = locks.space("rows");
-        let mut open: Vec<Transaction<'_>> = (0..4).map(|it| locks.transaction(it, TTL)).collect();
+        let mut open: Vec<Transaction<'_>> =
+            (0..4).map(|owner| locks.transaction(owner, TTL)).collect();
         let mut held: Vec<Held> = vec![];
         let mut last_range = None;
         for _ in 0..150 {

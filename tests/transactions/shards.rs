@@ -100,11 +100,11 @@ fn a_split_divides_a_range_and_each_part_moves_with_its_shard() {
     assert!(work.keep_alive().is_ok());
     move_shard(&here, &there, &high, 3);
     assert_eq!(
-        ["b", "c", "l"].map(|it| is_held(&here, it)),
+        ["b", "c", "l"].map(|name| is_held(&here, name)),
         [false, true, true]
     );
     assert_eq!(
-        ["m", "s", "t"].map(|it| is_held(&there, it)),
+        ["m", "s", "t"].map(|name| is_held(&there, name)),
         [true, true, false]
     );
 
@@ -169,7 +169,7 @@ fn a_range_is_asked_for_within_one_open_shard() {
     node.thaw(&high, 2).unwrap();
     work.try_lock_byte_range(&space, "m".."t", Shared).unwrap();
     let holders = node.shard(&high).holders(space.byte_key("m".."t"));
-    assert_eq!(holders.map(|it| it.len()), Ok(1));
+    assert_eq!(holders.map(|holders| holders.len()), Ok(1));
     assert_eq!(work.commit(), Ok(()));
 }
 
@@ -213,7 +213,7 @@ fn an_export_of_format_2_is_read() {
     assert_eq!((export.to_bytes(), bytes[8]), (bytes.to_vec(), 2));
     node.import(&export, 3).unwrap();
     assert_eq!(
-        ["m", "s", "t"].map(|it| is_held(&node, it)),
+        ["m", "s", "t"].map(|name| is_held(&node, name)),
         [true, true, false]
     );
 }
@@ -265,7 +265,7 @@ fn a_grant_is_extended_with_the_term_before_its_task_has_seen_it() {
     let extend = || node.extend_term(node.precise_now().saturating_add(SHORT));
     extend();
     node.open(0, 1).unwrap();
-    let [mut holder, mut first, mut second] = [1, 2, 3].map(|it| node.transaction(it, HOUR));
+    let [mut holder, mut first, mut second] = [1, 2, 3].map(|owner| node.transaction(owner, HOUR));
     holder.try_lock("row", Exclusive).unwrap();
     first.try_lock("a", Shared).unwrap();
     second.try_lock("b", Shared).unwrap();

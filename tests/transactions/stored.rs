@@ -31,7 +31,7 @@ fn assert_scan_is_held(locks: &LockManager) {
         (30, Shared),
     ];
     assert_eq!(
-        asks.map(|it| is_free(it.0, it.1)),
+        asks.map(|(at, mode)| is_free(at, mode)),
         [true, false, true, true, false]
     );
     let is_free = |at| {
@@ -57,7 +57,7 @@ fn a_snapshot_has_the_space_the_bounds_and_the_mode_of_a_range() {
     let (_scan, mut writer) = (scan(&locks, &space), locks.transaction(8, HOUR));
     let _waits = Task::pending(writer.lock_range(&space, 15..=16, Exclusive));
     let snapshot = locks.snapshot();
-    let of = |key: Key| snapshot.iter().find(|it| it.key == key).unwrap();
+    let of = |key: Key| snapshot.iter().find(|entry| entry.key == key).unwrap();
     let (held, awaited) = (of(space.key(10..20)), of(space.key(15..17)));
     let range = held.range.as_ref().unwrap();
     assert_eq!(
@@ -101,7 +101,7 @@ fn a_restore_keeps_the_ranges_and_their_transaction_goes_on() {
         let token = work
             .try_lock_at(&locks.space("rows"), 15, Exclusive)
             .unwrap();
-        assert!(held.iter().all(|it| it.1 < token), "I2");
+        assert!(held.iter().all(|&(_, old)| old < token), "I2");
         work.try_lock("table", Exclusive).unwrap();
         assert_eq!(work.commit(), Ok(()));
         assert_idle(&locks);

@@ -250,8 +250,11 @@ fn a_delta_with_a_lock_outside_of_its_shard_or_without_a_valid_token_is_refused(
         };
         let delta = group.journals[0].cut().unwrap();
         let mut forged = delta[..delta.len() - 8].to_vec();
-        let find =
-            |bytes: &[u8], field: &[u8]| bytes.windows(field.len()).position(|it| it == field);
+        let find = |bytes: &[u8], field: &[u8]| {
+            bytes
+                .windows(field.len())
+                .position(|window| window == field)
+        };
         if is_moved {
             while let Some(at) = find(&forged, NAME) {
                 forged[at] = b'z';

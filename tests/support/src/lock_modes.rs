@@ -33,6 +33,6 @@ pub fn covers(mode: Mode, other: Mode) -> bool {
 /// The weakest mode that covers both.
 pub fn both(mode: Mode, other: Mode) -> Mode {
     let mut stronger = [mode, other, Mode::SharedIntentionExclusive].into_iter();
-    let weakest = stronger.find(|&it| covers(it, mode) && covers(it, other));
+    let weakest = stronger.find(|&candidate| covers(candidate, mode) && covers(candidate, other));
     weakest.unwrap_or(Mode::Exclusive)
 }

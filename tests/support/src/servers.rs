@@ -184,7 +184,11 @@ impl Postgres {
     pub fn psql(&self, statements: &[&str]) -> String {
         let mut psql = Kind::Postgres.command("psql", Path::new("/"));
         psql.args(["-AqtX", "--set=ON_ERROR_STOP=1", &self.config()]);
-        psql.args(statements.iter().flat_map(|it| ["--command", it]));
+        psql.args(
+            statements
+                .iter()
+                .flat_map(|statement| ["--command", statement]),
+        );
         run_to_its_end(&mut psql).trim().to_owned()
     }
 }
@@ -214,7 +218,7 @@ impl Replicated {
     pub fn start() -> Self {
         let settings = ["synchronous_standby_names=*", "client_min_messages=error"];
         let setup = Setup {
-            arguments: settings.map(|it| format!("--{it}")).into(),
+            arguments: settings.map(|setting| format!("--{setting}")).into(),
             ..Setup::default()
         };
         let primary = Postgres(Server::Own(Own::start(Kind::Postgres, setup)));
@@ -228,7 +232,8 @@ impl Replicated {
 
     /// A connection string with both servers.
     pub fn url(&self) -> String {
-        let [primary, standby] = [&self.primary, &self.standby].map(|it| it.0.own().ports[0]);
+        let [primary, standby] =
+            [&self.primary, &self.standby].map(|server| server.0.own().ports[0]);
         format!("postgres://postgres@127.0.0.1:{primary},127.0.0.1:{standby}/postgres")
     }
 
@@ -264,7 +269,7 @@ impl Replicated {
                 self.primary.psql(&[&format!("SELECT {column} {from}")])
             };
             let mut bypassed = String::new();
-            if let Some(bypass) = bypass.filter(|it| *it != Bypass::Reload) {
+            if let Some(bypass) = bypass.filter(|bypass| *bypass != Bypass::Reload) {
                 until(|| {
                     bypassed = waiting("backend_xid");
                     !bypassed.is_empty()
@@ -275,7 +280,7 @@ impl Replicated {
                     _ => self.primary.restart(),
                 }
             }
-            let is_new = |commit: &str| bypassed.lines().all(|it| it != commit);
+            let is_new = |commit: &str| bypassed.lines().all(|line| line != commit);
             until(|| call.is_finished() || waiting("backend_xid").lines().any(is_new));
             self.fail_over();
             call.join().expect("the call does not panic")

@@ -163,7 +163,7 @@ pub fn take(members: &[&Cluster], count: u64) -> Vec<FencingToken> {
     let take = |key| {
         let mut granted = members
             .iter()
-            .map(|it| it.node().try_acquire(key, key, LONG));
+            .map(|member| member.node().try_acquire(key, key, LONG));
         Some(granted.find_map(Result::ok)?.detach())
     };
     (0..count).map(|key| eventually(|| take(key))).collect()
@@ -175,8 +175,8 @@ pub fn assert_held(members: &[&Cluster], tokens: &[FencingToken]) {
     for (key, token) in (0_u64..).zip(tokens) {
         let live = members
             .iter()
-            .filter_map(|it| it.node().validate(key, *token).ok());
-        let owners: Vec<_> = live.map(|it| it.owner).collect();
+            .filter_map(|member| member.node().validate(key, *token).ok());
+        let owners: Vec<_> = live.map(|holder| holder.owner).collect();
         assert_eq!(owners, [key.into()], "key {key}");
     }
 }

@@ -188,9 +188,9 @@ impl World {
             let own = keys.filter(|key| key.key == self.cluster.layout.keys[&lock.target]);
             let own = own
                 .flat_map(|key| key.holders)
-                .find(|it| it.token.get() == lock.token);
+                .find(|holder| holder.token.get() == lock.token);
             let left = own
-                .map(|it| ticks(it.remaining))
+                .map(|holder| ticks(holder.remaining))
                 .filter(|&left| left <= lock.doubt.renewal);
             if let Some(left) = left {
                 self.spec.locks[at].entries[0].extend(self.spec.now + left);
@@ -234,7 +234,7 @@ impl World {
         // A lock that was given up and is still there can have its transaction wounded. It stays to explain that.
         let is_unexplained = |lock: &&Lock| {
             let is_upgraded =
-                |request: &Request| request.upgrades.is_some_and(|it| it.0 == lock.id);
+                |request: &Request| request.upgrades.is_some_and(|(id, _)| id == lock.id);
             lock.is_missing
                 && !lock.doubt.may_end
                 && lock.deadline() > now

@@ -35,7 +35,11 @@ impl Spec {
     /// The requests that can never go on, among those that `counts` accepts. One that waits for a permit is stuck only
     /// if all holders are.
     pub(crate) fn stuck(&self, waits: Waits, counts: impl Fn(&Request) -> bool) -> Vec<u64> {
-        let mut stuck: Vec<_> = self.requests.iter().filter(|it| counts(it)).collect();
+        let mut stuck: Vec<_> = self
+            .requests
+            .iter()
+            .filter(|request| counts(request))
+            .collect();
         while let Some(free) = stuck.iter().position(|request| {
             let is_stuck = |lock| stuck.iter().any(|other| self.holds(other, lock));
             let (excluding, permits): (Vec<_>, Vec<_>) = self
@@ -47,7 +51,7 @@ impl Spec {
                 || !permits.is_empty() && permits.into_iter().all(is_stuck)
                 || before
                     .iter()
-                    .any(|it| stuck.iter().any(|other| other.id == it.id)))
+                    .any(|earlier| stuck.iter().any(|other| other.id == earlier.id)))
         }) {
             stuck.remove(free);
         }
@@ -61,8 +65,11 @@ impl Spec {
         let transactions = self
             .requests
             .iter()
-            .filter(|it| self.transaction(it.group).is_some());
-        let patience = transactions.map(|it| it.ttl / 3 + 2).max().unwrap_or(0);
+            .filter(|request| self.transaction(request.group).is_some());
+        let patience = transactions
+            .map(|request| request.ttl / 3 + 2)
+            .max()
+            .unwrap_or(0);
         for at in 0..self.requests.len() {
             let request = &self.requests[at];
             let node = |request: &Request| self.units_of(request.target)[0].node;

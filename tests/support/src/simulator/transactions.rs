@@ -597,7 +597,8 @@ impl World {
         let certain: Vec<_> = client.targets.iter().copied().filter(is_certain).collect();
         let present = self.spec.groups[&id].members.clone();
         let mode = |id| {
-            let among = |members: &[Member]| Some(members.iter().find(|it| it.id == id)?.mode);
+            let among =
+                |members: &[Member]| Some(members.iter().find(|member| member.id == id)?.mode);
             match among(kept)? {
                 // A permit that was made exclusive stays exclusive.
                 Mode::Permit { .. } => among(&present),

@@ -381,7 +381,7 @@ impl Spec {
             if before
                 .iter()
                 .chain([&request])
-                .any(|it| matches!(it.mode, Mode::Permit { .. }))
+                .any(|waiter| matches!(waiter.mode, Mode::Permit { .. }))
             {
                 holders.extend(
                     self.locks
@@ -535,7 +535,11 @@ impl Spec {
                 .is_none_or(|(other, own)| other <= own)
         };
         let mut all = self.clone();
-        let goes_on = |other: &&Request| other.group.is_none_or(|it| self.groups.contains_key(&it));
+        let goes_on = |other: &&Request| {
+            other
+                .group
+                .is_none_or(|group| self.groups.contains_key(&group))
+        };
         all.requests.extend(self.stranded.iter().filter(goes_on));
         all.is_in_cycle(request, Waits::Possible, is_older)
             && all.stuck(Waits::Possible, |_| true).contains(&request.id)

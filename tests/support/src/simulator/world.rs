@@ -378,7 +378,7 @@ impl World {
                 .spec
                 .requests
                 .iter_mut()
-                .rfind(|it| it.caller == caller)?;
+                .rfind(|request| request.caller == caller)?;
             own.may_be_unconfirmed = has_left;
             self.end_gathering();
         }
@@ -618,7 +618,10 @@ impl World {
             .iter()
             .flat_map(|key| key.units(self.spec.setting.routing));
         if units.any(|unit| self.cluster.term_end(unit) <= self.spec.now + ticks)
-            || self.waiters.get(&GATHERER).is_some_and(|it| it.is_stranded)
+            || self
+                .waiters
+                .get(&GATHERER)
+                .is_some_and(|waiter| waiter.is_stranded)
         {
             self.abandon(SET);
         }

@@ -15,7 +15,7 @@ fn indexes(store: &impl Store, after: u64) -> (u64, Vec<u64>) {
     let changes = store.read(after).unwrap();
     (
         changes.last,
-        changes.entries.iter().map(|it| it.0).collect(),
+        changes.entries.iter().map(|entry| entry.0).collect(),
     )
 }
 
@@ -80,7 +80,7 @@ pub fn of_appends_at_one_index_one_wins(fixture: &impl Fixture) {
         });
         writers
             .into_iter()
-            .flat_map(|it| it.join().unwrap())
+            .flat_map(|writer| writer.join().unwrap())
             .collect()
     });
     won.sort();
@@ -88,7 +88,7 @@ pub fn of_appends_at_one_index_one_wins(fixture: &impl Fixture) {
     assert_eq!(entries.len(), 12);
     // A writer that has tried twice may not know of its win.
     assert!(
-        !won.is_empty() && won.iter().all(|it| entries.contains(it)),
+        !won.is_empty() && won.iter().all(|entry| entries.contains(entry)),
         "{won:?}"
     );
 }
@@ -102,7 +102,7 @@ pub fn the_longest_values_are_stored(fixture: &impl Fixture) {
         store.append(index, &value, 0).unwrap();
     }
     let entries = store.read(0).unwrap().entries;
-    assert!(entries.len() == 5 && entries.iter().all(|it| it.1 == value));
+    assert!(entries.len() == 5 && entries.iter().all(|entry| entry.1 == value));
     store.open_session(session, LONG).unwrap();
     store.put_blob(session, 0, &value).unwrap();
     assert!(store.blob(session, 0).unwrap() == Some(value));
@@ -157,7 +157,9 @@ pub fn blobs_last_until_they_are_removed_or_their_session_ends(fixture: &impl Fi
             store.put_blob(session, number, &[number as u8]).unwrap();
         }
     }
-    let left = |session| [2, 10, 16].map(|it| reader.blob(session, it).unwrap().map(|it| it[0]));
+    let left = |session| {
+        [2, 10, 16].map(|number| reader.blob(session, number).unwrap().map(|blob| blob[0]))
+    };
     store.remove_blobs(one, 10).unwrap();
     assert_eq!(left(one), [None, Some(10), Some(16)]);
     store.close_session(one).unwrap();

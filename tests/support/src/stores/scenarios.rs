@@ -12,7 +12,7 @@ fn assert_tokens_rise(members: &[&Cluster], tokens: &[FencingToken]) {
         assert!(
             members
                 .iter()
-                .any(|it| it.node().release(key, *token).is_ok())
+                .any(|member| member.node().release(key, *token).is_ok())
         );
     }
     let later = take(members, tokens.len() as u64);
@@ -50,11 +50,12 @@ pub fn leases_keep_their_tokens_over_moves_splits_and_merges(fixture: &impl Fixt
     let b = done(member(fixture.store(), "b").join());
     let whole = Span::slots(0..SLOTS);
     let (left, right) = whole.split_at_slot(SLOTS / 2).unwrap();
-    let spans = |it: &Cluster| {
-        it.node()
+    let spans = |member: &Cluster| {
+        member
+            .node()
             .shards()
             .into_iter()
-            .map(|it| it.span)
+            .map(|shard| shard.span)
             .collect::<Vec<_>>()
     };
 
@@ -67,7 +68,7 @@ pub fn leases_keep_their_tokens_over_moves_splits_and_merges(fixture: &impl Fixt
     assert_held(&[&a, &b], &tokens);
 
     let moved = (0_u64..200)
-        .find(|it| a.node().slot_of(it) < Some(SLOTS / 2))
+        .find(|key| a.node().slot_of(key) < Some(SLOTS / 2))
         .unwrap();
     let refusal = a.node().try_acquire(moved, 1, LONG).unwrap_err();
     assert!(matches!(refusal, AcquireError::NotServed { .. }));
