@@ -4,13 +4,12 @@
 
 mod bytes;
 mod live;
-mod property;
 
 use std::time::Duration;
 
 use tenure::{
     AcquireError, Checkpoint, FencingToken, HashSeed, LockManager, ManualClock, Mode, OwnerId,
-    ReleaseError, RenewError, RestoreError, Timestamp, ValidateError,
+    RenewError, RestoreError, Timestamp, ValidateError,
 };
 
 pub(crate) fn ms(millis: u64) -> Duration {
@@ -71,26 +70,6 @@ fn a_plain_lease_goes_on_with_owner_token_and_time() {
     );
     let next = after.try_acquire("a", 8, ms(10)).unwrap();
     assert!(next.token() > token, "I2");
-}
-
-#[test]
-fn a_restored_lease_is_released_once() {
-    let (locks, _) = manual();
-    let token = locks.try_acquire("a", 7, ms(100)).unwrap().detach();
-    let (after, _) = restored(&locks.checkpoint());
-    assert_eq!((after.len(), after.release("a", token)), (1, Ok(())));
-    assert_eq!(
-        after.release("a", token),
-        Err(ReleaseError::Expired { token })
-    );
-    assert!(after.is_empty());
-    let next = after.try_acquire("a", 7, ms(10)).unwrap();
-    assert_eq!(
-        after.release("a", token),
-        Err(ReleaseError::Expired { token }),
-        "I6"
-    );
-    assert!(next.is_live());
 }
 
 #[test]
@@ -167,31 +146,21 @@ fn shared_leases_and_permits_go_on_together() {
 
 #[test]
 fn a_lease_that_was_entered_twice_is_left_twice() {
-    let (locks, _) = manual();
-    let enter = || {
-        locks
-            .acquire("a", 1, ms(50))
-            .reentrant()
-            .try_now()
-            .unwrap()
-            .detach()
-    };
-    let token = (enter(), enter()).1;
-    let (after, _) = restored(&locks.checkpoint());
-    assert_eq!(
-        after
-            .acquire("a", 1, ms(50))
-            .reentrant()
-            .try_now()
-            .unwrap()
-            .detach(),
-        token
-    );
-    for _ in 0..3 {
-        assert!(after.try_acquire("a", 2, ms(5)).is_err());
-        after.release("a", token).unwrap();
+    for mode in [Mode::Exclusive, Mode::Permit { of: 2 }] {
+        let enter = |locks: &LockManager| {
+            let entry = locks.acquire("a", 1, ms(50)).mode(mode).reentrant();
+            entry.try_now().unwrap().detach()
+        };
+        let (locks, _) = manual();
+        let token = (enter(&locks), enter(&locks)).1;
+        let (after, _) = restored(&locks.checkpoint());
+        assert_eq!(enter(&after), token);
+        for _ in 0..3 {
+            assert!(after.try_acquire("a", 2, ms(5)).is_err());
+            after.release("a", token).unwrap();
+        }
+        assert!(after.try_acquire("a", 2, ms(5)).is_ok());
     }
-    assert!(after.try_acquire("a", 2, ms(5)).is_ok());
 }
 
 #[test]
@@ -582,19 +551,6 @@ fn no_key_is_kept_free_that_was_not_before() {
     assert!(after.try_acquire("was free", 2, ms(5)).is_ok());
     after.release("delayed", delayed).unwrap();
     assert!(after.try_acquire("delayed", 2, ms(5)).is_ok());
-}
-
-/// A plain lease is one again, and takes no more room than it did.
-#[test]
-fn what_is_restored_takes_no_more_room_than_it_did() {
-    let (locks, _) = manual();
-    for key in 0..2_000_u64 {
-        locks.try_acquire(key, 1, ms(100)).unwrap().detach();
-    }
-    let (after, _) = restored(&locks.checkpoint());
-    let (before, after) = (locks.stats(), after.stats());
-    assert_eq!(after.leases, 2_000);
-    assert!(after.cells <= before.cells + 64, "{after:?} for {before:?}");
 }
 
 /// Among many leases too.

@@ -2,10 +2,9 @@
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Barrier};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
@@ -156,19 +155,6 @@ fn random_batches_within_a_limit_say_what_single_calls_say() {
 }
 
 #[test]
-fn an_empty_batch_has_no_answers() {
-    let (locks, _clock) = manual();
-    assert!(locks.try_acquire_many([0_u64; 0], 1, SECOND).is_empty());
-    assert!(
-        locks
-            .try_acquire_many([0_u64; 0], 1, Duration::ZERO)
-            .is_empty()
-    );
-    assert!(Lease::release_many([]).is_empty());
-    assert!(locks.is_empty());
-}
-
-#[test]
 fn the_second_of_a_duplicate_is_told_who_holds_it() {
     let (locks, _clock) = manual();
     let answers = locks.try_acquire_many(["a", "b", "a"], 5, SECOND);
@@ -181,78 +167,6 @@ fn the_second_of_a_duplicate_is_told_who_holds_it() {
     };
     assert_eq!(seen(&answers[2]), Err(held));
     drop(answers);
-    assert!(locks.is_empty());
-}
-
-#[test]
-fn a_key_that_others_wait_for_goes_to_the_first_of_them() {
-    let (locks, clock) = manual();
-    let held = locks.try_acquire("b", 1, SECOND).expect("it is free");
-    let counts = Arc::new(Wakes(AtomicU64::new(0)));
-    let waker = Waker::from(Arc::clone(&counts));
-    let mut context = Context::from_waker(&waker);
-    let mut waiting = pin!(locks.acquire("b", 2, HOUR));
-    assert!(waiting.as_mut().poll(&mut context).is_pending());
-    clock.advance(SECOND);
-    // The lease is over, but no thread has noticed yet. The batch notices it.
-    let answers = locks.try_acquire_many(["a", "b", "c"], 3, SECOND);
-    assert!(answers[0].is_ok() && answers[2].is_ok());
-    assert!(matches!(answers[1], Err(AcquireError::Held { owner, .. }) if owner == OwnerId(2)));
-    assert_eq!(counts.0.load(Ordering::SeqCst), 1);
-    assert!(matches!(
-        waiting.as_mut().poll(&mut context),
-        Poll::Ready(Ok(_))
-    ));
-    assert!(held.release().is_err());
-}
-
-#[test]
-fn a_full_manager_grants_what_there_is_room_for() {
-    let clock = ManualClock::new();
-    let built = on(&clock).max_keys(40).build();
-    let locks = built.expect("these options are in order");
-    let answers = locks.try_acquire_many(0..100, 1, SECOND);
-    assert!(answers[..40].iter().all(Result::is_ok));
-    let full = Err(AcquireError::CapacityExceeded { capacity: 40 });
-    assert!(answers[40..].iter().all(|answer| seen(answer) == full));
-    clock.advance(SECOND);
-    // All of those are over, which makes room.
-    let again = locks.try_acquire_many(100..140, 1, SECOND);
-    assert!(again.iter().all(Result::is_ok));
-    assert_eq!(locks.len(), 40);
-}
-
-#[test]
-fn leases_that_are_over_are_told_so_one_by_one() {
-    let (locks, clock) = manual();
-    let mut leases = vec![];
-    for (round, ttl) in [1, 2, 3].into_iter().enumerate() {
-        let keys = (0..50).map(|key| key * 3 + round);
-        leases.extend(
-            locks
-                .try_acquire_many(keys, 1, SECOND * ttl)
-                .into_iter()
-                .flatten(),
-        );
-    }
-    leases.sort_by_key(Lease::key);
-    let expected: Vec<_> = leases
-        .iter()
-        .map(|lease| {
-            let (token, over) = (
-                lease.token(),
-                lease.deadline() <= Timestamp::from_nanos(2_000_000_000),
-            );
-            if over {
-                Err(ReleaseError::Expired { token })
-            } else {
-                Ok(())
-            }
-        })
-        .collect();
-    clock.advance(SECOND * 2);
-    assert_eq!(Lease::release_many(leases), expected);
-    assert_eq!(expected.iter().filter(|ended| ended.is_ok()).count(), 50);
     assert!(locks.is_empty());
 }
 

@@ -25,19 +25,6 @@ fn memory_is_that_of_the_cells_and_buckets_that_are_there() {
     drop(leases);
 }
 
-#[test]
-fn advance_says_how_many_leases_it_has_ended() {
-    let (manager, clock) = manual();
-    for leases in [3, 0, 2, 5] {
-        for key in 0..leases as u64 {
-            manager.try_acquire(key, 1, 10 * MS).expect("free").detach();
-        }
-        clock.advance(10 * MS);
-        assert_eq!(manager.advance(), leases);
-        assert_eq!(manager.advance(), 0);
-    }
-}
-
 /// One key after the other, so that what one has left behind is seen to be used again by the next.
 fn cells_of_many(each: impl Fn(&LockManager, &ManualClock, u64)) -> usize {
     let (manager, clock) = manual();

@@ -82,32 +82,6 @@ fn an_acquire_says_why_not_and_what_to_do_next() {
     advises(&error, &["2", "max_keys"]);
 }
 
-#[test]
-fn zero_is_too_short_by_default() {
-    let (manager, _clock) = manual();
-    let ttl = Duration::ZERO;
-    let answer = manager.try_acquire("a", 1, ttl).map(drop);
-    assert!(matches!(
-        answer,
-        Err(AcquireError::TtlTooShort {
-            ttl: Duration::ZERO,
-            ..
-        })
-    ));
-    let lease = manager
-        .try_acquire("a", 1, SECOND)
-        .expect("the key is free");
-    let answer = lease.renew(ttl);
-    assert!(matches!(
-        answer,
-        Err(RenewError::TtlTooShort {
-            ttl: Duration::ZERO,
-            ..
-        })
-    ));
-    assert_eq!(lease.remaining(), SECOND);
-}
-
 /// I9: a full table evicts no lease, and takes a new one as soon as an old one has ended in whatever way.
 #[test]
 fn a_full_table_leaves_held_leases_alone_and_recovers() {

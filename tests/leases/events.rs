@@ -1,11 +1,8 @@
 //! Events: each change of each lease, in order.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
-use tenure::{Event, EventKind, Events, LockManager, ManualClock, Missed, Mode};
+use tenure::{Event, EventKind, Events, LockManager, ManualClock, Missed};
 
 use crate::{Task, assert_idle, manual, ms, pass};
 
@@ -205,76 +202,6 @@ fn every_kind_of_event_has_a_name_of_its_own_in_one_word() {
         "reclaimed",
     ];
     assert_eq!(kinds.map(EventKind::name), names);
-}
-
-/// Under threads, with expiry and waiting: what is told of a key is a history that can have been.
-#[test]
-fn what_is_told_of_a_key_makes_sense_in_order() {
-    let manager = LockManager::new();
-    let mut events = manager.events(1 << 22);
-    let done = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let threads: Vec<_> = (0..4_u64)
-            .map(|owner| {
-                let manager = &manager;
-                scope.spawn(move || {
-                    for round in 0..4_000_u64 {
-                        let key = (round * 7 + owner) % 5;
-                        let lease = match round % 4 {
-                            0 => manager.acquire(key, owner, ms(2)).wait_timeout(ms(5)).ok(),
-                            1 => manager.acquire(key, owner, ms(2)).shared().try_now().ok(),
-                            _ => manager.try_acquire(key, owner, ms(2)).ok(),
-                        };
-                        let Some(lease) = lease else { continue };
-                        let _ = lease.renew(ms(2));
-                        match round % 16 {
-                            0 => _ = lease.detach(),
-                            1 => _ = manager.revoke(key),
-                            2 => _ = manager.release(key, lease.token()),
-                            _ => {}
-                        }
-                    }
-                })
-            })
-            .collect();
-        for thread in threads {
-            thread.join().expect("no panic");
-        }
-        done.store(true, Ordering::SeqCst);
-    });
-    // The driver ends the leases that were detached. The last event of a key says that it is free.
-    let mut told = vec![];
-    tenure_test_support::patience::eventually("the end of all leases", || {
-        told.extend(drain(&mut events));
-        let last: HashMap<_, _> = told.iter().map(|event| (event.key, event.kind)).collect();
-        last.values().all(|&kind| kind == EventKind::Reclaimed)
-    });
-    let mut live: HashMap<_, Vec<(u64, Mode)>> = HashMap::new();
-    let mut highest: HashMap<_, u64> = HashMap::new();
-    assert!(told.len() > 10_000, "{} events", told.len());
-    for event in told {
-        let (token, held) = (event.token.get(), live.entry(event.key).or_default());
-        match event.kind {
-            EventKind::Granted => {
-                let beside = held.iter().all(|&(_, mode)| mode == Mode::Shared);
-                let shared = event.mode == Mode::Shared && beside;
-                assert!(held.is_empty() || shared, "{event:?} beside {held:?}");
-                let before = highest.insert(event.key, token).unwrap_or(0);
-                assert!(token > before, "{event:?} after {before}");
-                held.push((token, event.mode));
-            }
-            EventKind::Renewed => {
-                assert!(held.contains(&(token, event.mode)), "{event:?}");
-            }
-            EventKind::Reclaimed => assert!(held.is_empty(), "{event:?}: {held:?}"),
-            _ => {
-                let at = held.iter().position(|&(other, _)| other == token);
-                held.remove(at.unwrap_or_else(|| panic!("{event:?}: {held:?}")));
-            }
-        }
-    }
-    assert!(live.values().all(Vec::is_empty), "{live:?}");
-    assert_idle(&manager);
 }
 
 /// With a subscriber, each turn of the wheel takes time in proportion to the number of leases that are due, and

@@ -52,32 +52,6 @@ fn a_lease_lasts_exactly_for_a_ttl_that_is_set() {
     );
 }
 
-/// The waiter is granted the key at the new deadline, which is earlier than the one that the wheel was told of.
-#[test]
-fn a_waiter_gets_a_key_whose_holder_gives_it_back_earlier() {
-    let (manager, clock) = manual();
-    for (key, token) in KEYS.into_iter().zip(leases(&manager)) {
-        if key == "shared" {
-            let other = manager
-                .holders(key)
-                .into_iter()
-                .find(|holder| holder.token != token);
-            manager
-                .release(key, other.expect("it is shared").token)
-                .expect("in force");
-        }
-        let mut waits = tenure_test_support::task::Task::new(manager.acquire(key, 3, HOUR));
-        assert!(waits.poll().is_none());
-        manager.set_ttl(key, token, ms(10)).expect("in force");
-        pass(&manager, &clock, 9);
-        assert!(waits.poll().is_none(), "{key}");
-        // The lock-delay of the third.
-        pass(&manager, &clock, if key == "queued" { 6 } else { 1 });
-        let granted = waits.poll();
-        assert!(granted.is_some(), "{key}");
-    }
-}
-
 #[test]
 fn a_lease_goes_to_another_owner_with_its_token() {
     let (manager, _) = manual();

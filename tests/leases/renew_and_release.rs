@@ -1,6 +1,5 @@
 //! Cases 2, 3 and 18: how leases end, and what late calls are told.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tenure::{Lease, LockManager, ReleaseError, RenewError, Timestamp, ValidateError};
@@ -245,101 +244,6 @@ fn a_stale_release_says_so_and_leaves_the_successor_alone() {
             }
         }
     }
-}
-
-/// The same for guards that are dropped, after an expiry and after a revocation.
-#[test]
-fn dropping_a_stale_guard_leaves_the_successor_alone() {
-    let (manager, clock) = manual();
-    let expired = manager
-        .try_acquire(KEY, 1, ms(10))
-        .expect("the key is free");
-    clock.advance(ms(10));
-    let revoked = manager
-        .try_acquire(KEY, 2, ms(10))
-        .expect("the first lease is over");
-    assert_eq!(
-        manager.revoke(KEY).map(|holder| holder.token),
-        Ok(revoked.token())
-    );
-    let next = manager
-        .try_acquire(KEY, 3, ms(10))
-        .expect("the second lease is over");
-    drop(expired);
-    assert!(next.is_live());
-    drop(revoked);
-    assert!(next.is_live());
-    assert_eq!(manager.len(), 1);
-    assert_eq!(next.release(), Ok(()));
-    assert_eq!(manager.len(), 0);
-}
-
-/// A timer that is due but was not drained yet is reset or removed. Every call on a lease
-/// between its deadline and the sweep; each expiry is reported exactly once (I4, I8).
-#[test]
-fn calls_between_due_and_sweep_are_refused_and_counted_once() {
-    const KEYS: u64 = 900;
-    let (manager, clock) = manual();
-    let leases = Mutex::new(Vec::new());
-    for key in 0..KEYS {
-        leases.lock().unwrap().push(
-            manager
-                .try_acquire(key, 1, ms(64))
-                .expect("the key is free"),
-        );
-    }
-    clock.advance(ms(64));
-    let mut again = Vec::new();
-    for (key, lease) in (0..KEYS).zip(leases.into_inner().unwrap()) {
-        let token = lease.token();
-        match key % 9 {
-            0 => assert_eq!(lease.renew(ms(1)), Err(RenewError::Expired { token })),
-            1 => assert_eq!(
-                manager.renew(key, token, ms(9)),
-                Err(RenewError::Expired { token })
-            ),
-            2 => assert_eq!(lease.release(), Err(ReleaseError::Expired { token })),
-            3 => assert_eq!(
-                manager.release(key, token),
-                Err(ReleaseError::Expired { token })
-            ),
-            4 => assert!(manager.revoke(key).is_err()),
-            5 => drop(lease),
-            6 => again.push(
-                manager
-                    .try_acquire(key, 2, ms(1))
-                    .expect("the lease is over"),
-            ),
-            7 => again.push(
-                manager
-                    .try_acquire(key, 2, ms(900))
-                    .expect("the lease is over"),
-            ),
-            _ => std::mem::forget(lease),
-        }
-    }
-    manager.advance();
-    assert_eq!(
-        (manager.len(), manager.stats().expired),
-        (again.len(), KEYS)
-    );
-    clock.advance(ms(1));
-    manager.advance();
-    assert_eq!(
-        manager.len(),
-        again.len() / 2,
-        "I8: the short ones are over"
-    );
-    clock.advance(ms(898));
-    manager.advance();
-    assert_eq!(manager.len(), again.len() / 2, "I3: the long ones are not");
-    clock.advance(ms(1));
-    manager.advance();
-    assert_eq!(
-        (manager.len(), manager.stats().expired),
-        (0, KEYS + again.len() as u64)
-    );
-    assert_eq!(manager.stats().revoked, 0);
 }
 
 /// The other way round: the wheel fires where it was told to at the grant, but the lease

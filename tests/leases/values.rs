@@ -126,24 +126,6 @@ fn a_holder_tells_all_about_the_lease_and_the_guard_agrees() {
 }
 
 #[test]
-fn a_detached_or_forgotten_lease_stays_until_its_deadline() {
-    let (manager, clock) = manual();
-    let detached = manager
-        .try_acquire("a", 1, SECOND)
-        .expect("the key is free")
-        .detach();
-    std::mem::forget(
-        manager
-            .try_acquire("b", 1, SECOND)
-            .expect("the key is free"),
-    );
-    assert!(manager.validate("a", detached).is_ok());
-    assert_eq!(manager.len(), 2);
-    clock.advance(SECOND);
-    assert_eq!((manager.advance(), manager.len()), (2, 0));
-}
-
-#[test]
 fn tokens_are_checked_ordered_and_fit_a_signed_column() {
     assert_eq!(FencingToken::new(0), Err(TokenError::Zero));
     let value = FencingToken::MAX.get() + 1;

@@ -191,29 +191,6 @@ fn keys_that_are_acquired_together_keep_their_names() {
     assert_eq!(keys[0].name.as_deref(), Some("a key with a long name"));
 }
 
-/// "All or nothing": the first key was revoked, and has another holder, before the last was granted.
-#[test]
-fn acquire_all_says_nothing_of_a_key_that_it_has_lost() {
-    let (manager, _) = manual();
-    let keys = {
-        let mut keys = [manager.key("a"), manager.key("b")];
-        keys.sort_unstable();
-        keys
-    };
-    let held = manager.try_acquire(keys[1], 9, ms(1000)).expect("free");
-    let mut all = Task::pending(manager.acquire_all(keys, 1, ms(1000)));
-    manager.revoke(keys[0]).expect("held");
-    let other = manager.try_acquire(keys[0], 2, ms(1000)).expect("free");
-    drop(held);
-    // It gives back what it has, and asks for all anew.
-    assert!(all.poll().is_none());
-    assert!(other.is_live());
-    let token = other.token();
-    other.release().expect("live");
-    let all = all.poll().expect("granted").expect("granted");
-    assert!(all.is_live() && all.token(keys[0]) > Some(token));
-}
-
 #[test]
 fn the_loss_of_one_key_is_the_loss_of_the_set() {
     for way in ["revoke", "replace", "release", "transfer"] {

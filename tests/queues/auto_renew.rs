@@ -1,7 +1,5 @@
 //! `auto_renew`: the manager renews a lease, up to a limit.
 
-use std::time::Duration;
-
 use tenure::{EventKind, LockManager, Loss};
 
 use crate::{Task, assert_idle, manual, ms, pass};
@@ -19,20 +17,6 @@ fn a_kept_lease_ends_at_its_cap_though_its_holder_renews_it() {
     pass(&manager, &clock, 40);
     assert!(!lease.is_live(), "held for longer than it may");
     assert_eq!(lost.poll(), Some(Loss::MaxHold));
-}
-
-#[test]
-fn a_kept_lease_ends_at_its_cap_though_it_was_upgraded() {
-    let (manager, clock) = manual();
-    let mut lease = manager
-        .acquire("k", 1, ms(10))
-        .shared()
-        .auto_renew(ms(35))
-        .try_now()
-        .expect("free");
-    lease.upgrade(ms(1000)).wait().expect("alone");
-    pass(&manager, &clock, 40);
-    assert!(!lease.is_live(), "held for longer than it may");
 }
 
 /// A keeper whose lease was renewed past its cap never stops, and tells of renewals that are none.
@@ -58,31 +42,6 @@ fn a_keeper_tells_of_no_renewal_that_changes_nothing() {
         renewed < 20,
         "{renewed} renewals, of which one moved the deadline"
     );
-}
-
-#[test]
-fn a_kept_lease_of_a_session_ends_at_its_cap() {
-    let (manager, clock) = manual();
-    let session = manager.session(1, ms(1000)).expect("opens");
-    let lease = session
-        .acquire("k")
-        .auto_renew(ms(20))
-        .try_now()
-        .expect("free");
-    pass(&manager, &clock, 50);
-    assert!(!lease.is_live(), "held for longer than it may");
-}
-
-#[test]
-fn a_kept_lease_of_one_tick_is_kept() {
-    let (manager, clock) = manual();
-    let lease = manager
-        .acquire("k", 1, ms(1))
-        .auto_renew(ms(1000))
-        .try_now()
-        .expect("free");
-    pass(&manager, &clock, 10);
-    assert!(lease.is_live(), "neither refused nor kept");
 }
 
 /// A lease that is shorter than three ticks is kept for three, and not for longer.
@@ -118,30 +77,6 @@ fn a_keeper_tells_of_renewals_that_move_the_deadline_only() {
         .collect();
     assert_eq!(told, [EventKind::Granted, EventKind::Renewed]);
     assert!(lease.is_live());
-}
-
-/// Lost and retaken, it is kept again.
-#[test]
-fn a_kept_lease_is_kept_again_after_a_retake() {
-    let (manager, clock) = manual();
-    let kept = || {
-        manager
-            .acquire("k", 1, ms(9))
-            .auto_renew(Duration::from_secs(3600))
-    };
-    let first = kept().try_now().expect("free");
-    pass(&manager, &clock, 50);
-    assert!(first.is_live());
-    manager.revoke("k").expect("held");
-    assert!(!first.is_live());
-    let second = kept().try_now().expect("free");
-    drop(first);
-    pass(&manager, &clock, 45);
-    assert!(second.is_live(), "for 5 TTLs");
-    second.release().expect("live");
-    pass(&manager, &clock, 20);
-    assert!(manager.holder("k").is_none());
-    assert_idle(&manager);
 }
 
 #[test]

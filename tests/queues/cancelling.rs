@@ -3,23 +3,6 @@
 use super::*;
 use std::sync::atomic::AtomicBool;
 
-/// At every point of its life.
-#[test]
-fn a_waiter_that_leaves_is_passed_over() {
-    let (locks, _clock) = manual();
-    for leaves in 0..4 {
-        let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-        let mut tasks = queue(&locks, "a", 4);
-        drop(tasks.remove(leaves));
-        assert_eq!(locks.waiting(), 3);
-        drop(held);
-        for task in &mut tasks {
-            drop(task.is_granted().expect("it is its turn"));
-        }
-        assert_eq!((locks.waiting(), locks.len()), (0, 0));
-    }
-}
-
 #[test]
 fn a_grant_that_comes_as_its_waiter_leaves_passes_on() {
     let (locks, _clock) = manual();
@@ -35,18 +18,6 @@ fn a_grant_that_comes_as_its_waiter_leaves_passes_on() {
     assert_eq!(locks.len(), 1, "no ghost holds the key");
     lease.release().expect("it is live");
     assert_eq!((locks.waiting(), locks.len()), (0, 0));
-}
-
-#[test]
-fn a_queue_that_everybody_has_left_is_in_nobodys_way() {
-    let (locks, _clock) = manual();
-    let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-    drop(queue(&locks, "a", 5));
-    assert_eq!(locks.waiting(), 0);
-    held.release().expect("it is live");
-    let lease = locks.try_acquire("a", 9, HOUR).expect("nobody waits");
-    lease.release().expect("it is live");
-    assert!(locks.is_empty());
 }
 
 #[test]

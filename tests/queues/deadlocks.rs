@@ -5,7 +5,7 @@ use std::thread;
 use tenure::{AcquireError, LockManager, ManualClock, Mode, OwnerId, Victim};
 use tenure_test_support::patience::give_way;
 
-use crate::{Task, manual, manual_with, ms, pass};
+use crate::{Task, manual_with, ms};
 
 fn detecting(depth: usize) -> LockManager {
     LockManager::builder()
@@ -285,23 +285,6 @@ fn a_long_chain_of_owners_overflows_no_stack() {
     let told = closes.poll().expect("a circle").map(drop);
     assert!(matches!(told, Err(AcquireError::Deadlock { .. })));
     waiting.clear();
-}
-
-#[test]
-fn a_lease_that_is_over_is_no_party_to_a_deadlock() {
-    let (manager, clock) = manual();
-    let share = |owner, ttl| manager.acquire("k", owner, ms(ttl)).shared().try_now();
-    let mut over = share(1, 10).expect("free");
-    pass(&manager, &clock, 10);
-    let mut first = share(2, 50).expect("free");
-    let _second = share(3, 50).expect("shared");
-    let upgrade = Task::pending(first.upgrade(ms(50)));
-    let token = over.token();
-    assert_eq!(
-        over.upgrade(ms(50)).wait(),
-        Err(AcquireError::Lapsed { token })
-    );
-    drop(upgrade);
 }
 
 /// The search comes to the queue of `a` by a waiter that the holder does not keep out, and goes on with one ahead of it

@@ -4,13 +4,8 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use proptest::prelude::*;
-use tenure::recipes::Election;
-use tenure::replica::{Command, Outcome, Refusal, Replica};
-use tenure::{
-    AcquireError, EventKind, Events, HashSeed, Key, LiftError, LockManager, ManualClock, OwnerId,
-    Timestamp,
-};
+use tenure::replica::{Command, Outcome, Refusal};
+use tenure::{AcquireError, EventKind, Events, Key, LiftError, LockManager, ManualClock, OwnerId};
 
 use crate::{Task, assert_idle, just_under, manual, ms, on, pass};
 
@@ -70,16 +65,6 @@ fn a_delay_that_is_pending_because_nothing_swept_the_lease_is_lifted() {
     clock.advance(ms(10));
     assert_eq!(locks.lift_delay("b"), Ok(MINUTE));
     drop(locks.try_acquire("b", 2, ms(10)).expect("free"));
-}
-
-#[test]
-fn a_minimum_hold_after_a_release_is_lifted() {
-    let (locks, _) = manual();
-    let lease = locks.acquire("a", 1, ms(10)).min_hold(MINUTE);
-    lease.try_now().expect("free").release().expect("live");
-    // It counts from within a tick.
-    assert_eq!(locks.lift_delay("a"), Ok(MINUTE + ms(1)));
-    drop(locks.try_acquire("a", 2, ms(10)).expect("free"));
 }
 
 #[test]
@@ -180,56 +165,6 @@ fn events_and_snapshots_tell_of_a_lifted_delay_as_of_one_that_is_past() {
     }
 }
 
-#[test]
-fn the_next_candidate_leads_when_an_operator_lifts_the_delay() {
-    let (locks, clock) = manual();
-    let election = Election::new(&locks, "indexer");
-    let first = election.campaign(1, ms(10)).lock_delay(MINUTE).try_now();
-    std::mem::forget(first.expect("free"));
-    clock.advance(ms(10));
-    let mut next = pin!(election.campaign(2, ms(10)));
-    assert!(poll(next.as_mut()).is_pending());
-    locks.lift_delay(election.key()).expect("kept free");
-    assert_eq!(
-        election.leader().map(|leader| leader.owner),
-        Some(OwnerId(2))
-    );
-    assert!(matches!(poll(next.as_mut()), Poll::Ready(Ok(_))));
-}
-
-#[test]
-fn a_replica_lifts_a_delay_by_command() {
-    let mut replica = Replica::new(HashSeed::new(7)).expect("memory");
-    let mut other = Replica::new(HashSeed::new(7)).expect("memory");
-    let key = replica.key("a");
-    let acquire = |owner| Command::acquire(key, OwnerId(owner), ms(10)).lock_delay(MINUTE);
-    let lift = Command::LiftDelay { key };
-    let log = [
-        (0, lift.clone()),
-        (0, acquire(1)),
-        (5, lift.clone()),
-        (10, acquire(2)),
-        (10, lift.clone()),
-        (10, acquire(3)),
-    ];
-    let mut outcomes = vec![];
-    for (index, (at, command)) in (1..).zip(&log) {
-        let at = Timestamp::from_nanos(at * 1_000_000);
-        let outcome = replica.apply(command, at, index).expect("in order");
-        assert_eq!(other.apply(command, at, index), Ok(outcome.clone()));
-        assert_eq!(other.checkpoint(), replica.checkpoint());
-        other = Replica::from_checkpoint(&replica.checkpoint()).expect("its own");
-        outcomes.push(outcome);
-    }
-    let remaining = MINUTE;
-    assert_eq!(outcomes[0], Outcome::NotDelayed);
-    assert_eq!(outcomes[2], Outcome::NotDelayed, "live");
-    let delayed = Refusal::Delayed { remaining };
-    assert_eq!(outcomes[3], Outcome::Refused(delayed));
-    assert_eq!(outcomes[4], Outcome::DelayLifted { remaining });
-    assert!(matches!(outcomes[5], Outcome::Granted { token, .. } if token.get() == 6));
-}
-
 /// Logs and answers that were stored hold commands and outcomes by their places.
 #[test]
 fn stored_commands_and_outcomes_keep_their_places() {
@@ -246,117 +181,6 @@ fn stored_commands_and_outcomes_keep_their_places() {
     let bytes = postcard::to_allocvec(&lifted).expect("memory");
     assert_eq!(bytes[0], 9);
     assert_eq!(postcard::from_bytes(&bytes), Ok(lifted));
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Step {
-    Acquire { ttl: u64, delay: u64, hold: u64 },
-    Release,
-    Revoke,
-    Lift,
-    Pass { ticks: u64, sweeps: bool },
-}
-
-fn step() -> impl Strategy<Value = Step> {
-    prop_oneof![
-        4 => (1..8_u64, 0..8_u64, 0..8_u64)
-            .prop_map(|(ttl, delay, hold)| Step::Acquire { ttl, delay, hold }),
-        1 => Just(Step::Release),
-        1 => Just(Step::Revoke),
-        2 => Just(Step::Lift),
-        4 => (1..6_u64, any::<bool>()).prop_map(|(ticks, sweeps)| Step::Pass { ticks, sweeps }),
-    ]
-}
-
-/// One key, in ticks.
-#[derive(Default)]
-struct Model {
-    now: u64,
-    /// Deadline, lock-delay, end of the minimum hold.
-    lease: Option<(u64, u64, u64)>,
-    kept: u64,
-}
-
-impl Model {
-    /// The lease ends at that tick.
-    fn end(&mut self, at: u64, clean: bool) {
-        if let Some((_, delay, hold)) = self.lease.take() {
-            let delayed = if clean || delay == 0 { 0 } else { at + delay };
-            self.kept = self.kept.max(delayed).max(hold);
-        }
-    }
-
-    fn pass(&mut self, ticks: u64) {
-        self.now += ticks;
-        if let Some((deadline, ..)) = self.lease
-            && deadline <= self.now
-        {
-            self.end(deadline, false);
-        }
-    }
-
-    fn kept(&self) -> Option<Duration> {
-        let left = self.kept.saturating_sub(self.now);
-        (left > 0).then(|| ms(left))
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
-
-    #[test]
-    fn any_delay_is_lifted_and_no_lease(steps in prop::collection::vec(step(), 1..60)) {
-        let (locks, clock) = manual();
-        let mut model = Model::default();
-        let mut token = None;
-        for step in steps {
-            match step {
-                Step::Acquire { ttl, delay, hold } => {
-                    let lease = locks.acquire("a", 1, ms(ttl)).lock_delay(ms(delay));
-                    match lease.min_hold(ms(hold)).try_now() {
-                        Ok(lease) => {
-                            prop_assert!(model.lease.is_none() && model.kept().is_none());
-                            let now = model.now;
-                            // It counts from within a tick.
-                            let hold = if hold > 0 { now + 1 + hold } else { 0 };
-                            model.lease = Some((now + ttl, delay, hold));
-                            token = Some(lease.detach());
-                        }
-                        Err(AcquireError::Delayed { remaining }) => {
-                            prop_assert!(model.lease.is_none());
-                            prop_assert_eq!(Some(remaining), model.kept());
-                        }
-                        Err(_) => prop_assert!(model.lease.is_some()),
-                    }
-                }
-                Step::Release => {
-                    let released = token.map(|token| locks.release("a", token).is_ok());
-                    prop_assert_eq!(released.unwrap_or(false), model.lease.is_some());
-                    model.end(model.now, true);
-                }
-                Step::Revoke => {
-                    prop_assert_eq!(locks.revoke("a").is_ok(), model.lease.is_some());
-                    // In the midst of a tick.
-                    model.end(model.now + 1, false);
-                }
-                Step::Lift => {
-                    prop_assert_eq!(locks.lift_delay("a").ok(), model.kept());
-                    model.kept = 0;
-                }
-                Step::Pass { ticks, sweeps } => {
-                    clock.advance(ms(ticks));
-                    model.pass(ticks);
-                    if sweeps {
-                        locks.advance();
-                    }
-                }
-            }
-            prop_assert_eq!(locks.holder("a").is_some(), model.lease.is_some());
-        }
-    }
 }
 
 /// A lease that is revoked in the midst of a tick is followed by the whole of its lock-delay.

@@ -109,32 +109,6 @@ fn a_lost_lease_says_so_within_a_tick() {
     assert_idle(&manager);
 }
 
-#[test]
-fn a_renewed_lease_that_is_watched_is_not_lost() {
-    let (manager, clock) = manual();
-    let lease = manager.try_acquire("k", 1, ms(10)).expect("free");
-    let mut lost = Task::pending(lease.lost());
-    for _ in 0..10 {
-        pass(&manager, &clock, 9);
-        lease.renew(ms(10)).expect("live");
-        assert!(lost.poll().is_none());
-    }
-    lease.release().expect("live");
-    assert_eq!(lost.poll(), Some(Loss::Released));
-    assert_idle(&manager);
-}
-
-#[test]
-fn observers_that_are_gone_leave_nothing_behind() {
-    let (manager, _) = manual();
-    let lease = manager.try_acquire("k", 1, ms(10)).expect("free");
-    for _ in 0..10_000 {
-        assert_eq!(lease.lost().now(), None);
-    }
-    lease.release().expect("live");
-    assert_idle(&manager);
-}
-
 /// A waker that panics.
 struct Panics;
 

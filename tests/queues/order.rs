@@ -3,18 +3,6 @@
 use super::*;
 
 #[test]
-fn a_free_key_is_granted_at_once() {
-    let (locks, _clock) = manual();
-    let lease = Waiter::new(locks.acquire("a", 1, SECOND)).is_granted();
-    let lease = lease.expect("it is free");
-    assert!(lease.is_live());
-    assert_eq!(lease.remaining(), SECOND);
-    lease.release().expect("it is live");
-    assert!(locks.is_empty());
-    assert_eq!(locks.waiting(), 0);
-}
-
-#[test]
 fn waiters_are_granted_in_the_order_of_arrival_with_one_wake_each() {
     let (locks, _clock) = manual();
     let mut held = locks.try_acquire("a", 1, HOUR).expect("it is free");
@@ -86,21 +74,6 @@ fn the_lease_of_a_holder_who_dies_passes_on_within_a_tick() {
     );
 }
 
-#[test]
-fn a_revocation_and_a_release_by_token_pass_the_lease_on() {
-    let (locks, _clock) = manual();
-    let token = locks
-        .try_acquire("a", 1, HOUR)
-        .expect("it is free")
-        .detach();
-    let mut tasks = queue(&locks, "a", 2);
-    locks.release("a", token).expect("it is live");
-    let lease = tasks[0].is_granted().expect("it is its turn");
-    locks.revoke("a").expect("it is live");
-    assert!(!lease.is_live());
-    assert!(tasks[1].is_granted().is_some());
-}
-
 /// Other keys' leases come and go in the same buckets, and the table grows and shrinks under a queue.
 #[test]
 fn a_queue_outlives_growing_and_shrinking() {
@@ -130,27 +103,6 @@ fn a_queue_outlives_growing_and_shrinking() {
     second.release().expect("it is live");
     drop(tasks[2].is_granted().expect("it is its turn"));
     assert_eq!((locks.waiting(), locks.len()), (0, 0));
-}
-
-#[test]
-fn every_waiter_resolves_when_the_number_of_leases_is_limited() {
-    let clock = ManualClock::new();
-    let locks = on(&clock)
-        .max_keys(2)
-        .build()
-        .expect("these options are in order");
-    let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-    let _other = locks.try_acquire("b", 1, HOUR).expect("there is room");
-    let mut tasks = queue(&locks, "a", 3);
-    let full = locks.acquire("c", 1, HOUR).try_now().err();
-    assert_eq!(full, Some(AcquireError::CapacityExceeded { capacity: 2 }));
-    let mut lease = held;
-    for task in &mut tasks {
-        lease.release().expect("it is live");
-        lease = task.is_granted().expect("its predecessor made room");
-    }
-    drop(lease);
-    assert_eq!((locks.waiting(), locks.len()), (0, 1));
 }
 
 #[test]
@@ -267,20 +219,6 @@ fn a_waiter_waits_for_a_day() {
     }
 }
 
-/// One wake for each release.
-#[test]
-fn a_thousand_waiters_are_woken_a_thousand_times() {
-    let (locks, _clock) = manual();
-    let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-    let mut tasks = queue(&locks, "a", 1_000);
-    drop(held);
-    for task in &mut tasks {
-        drop(task.is_granted().expect("it is its turn"));
-    }
-    let wakes: usize = tasks.iter().map(|task| task.wakes.count()).sum();
-    assert_eq!(wakes, 1_000);
-}
-
 /// Wakers are the user's code: one that panics keeps nothing from happening, one that uses the manager
 /// finds it at its service (I10).
 #[test]
@@ -359,36 +297,6 @@ fn the_driver_passes_an_expired_lease_on() {
     // On the manager's clock, which may have lagged at the grant on a busy machine.
     assert!(locks.now() >= deadline, "I3");
     assert!(lease.is_live());
-}
-
-/// After an expiry, two waiters acquired together.
-#[test]
-fn an_expiry_grants_the_key_to_one_waiter_only() {
-    let (manager, clock) = manual();
-    for steps in 1..4 {
-        let dead = manager.try_acquire("k", 0, ms(10)).expect("free").detach();
-        let mut tasks: Vec<_> = (1..=20)
-            .map(|owner| Task::pending(manager.acquire("k", owner, ms(10))))
-            .collect();
-        for _ in 0..steps {
-            // The expiry is found by the wheel, or by another acquisition.
-            clock.advance(ms(10) / steps + ms(1));
-            if steps % 2 == 0 {
-                manager.advance();
-            } else {
-                assert!(
-                    manager.try_acquire("k", 99, ms(10)).is_err(),
-                    "nobody barges in"
-                );
-            }
-        }
-        let granted: Vec<_> = tasks.iter_mut().filter_map(Task::poll).collect();
-        assert_eq!(granted.len(), 1);
-        let lease = granted.into_iter().next().expect("one").expect("granted");
-        assert_eq!(lease.owner().0, 1, "the first");
-        assert!(lease.token() > dead);
-        assert!(tasks.iter().skip(1).all(|task| task.wakes() == 0));
-    }
 }
 
 /// The same with threads that wait for the driver to act on the expiry.

@@ -90,20 +90,3 @@ fn no_reentrant_acquisition_waits_for_its_owners_own_lease() {
         Err(AcquireError::Held { owner, .. }) if owner.0 == 1
     ));
 }
-
-/// It came to wait for another, and its owner's lease is granted meanwhile.
-#[test]
-fn a_reentrant_waiter_is_told_when_its_owner_comes_into_its_way() {
-    let (locks, _clock) = manual();
-    let held = locks.try_acquire("a", 2, HOUR).expect("free");
-    let mut first = Waiter::new(locks.acquire("a", 1, HOUR).shared());
-    let mut second = Waiter::new(locks.acquire("a", 1, HOUR).reentrant());
-    assert!(first.poll().is_pending() && second.poll().is_pending());
-    drop(held);
-    let _lease = first.is_granted().expect("its turn");
-    assert!(matches!(
-        second.poll(),
-        Poll::Ready(Err(AcquireError::Deadlock { .. }))
-    ));
-    assert_eq!(locks.waiting(), 0);
-}

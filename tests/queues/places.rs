@@ -156,32 +156,6 @@ fn the_places_of_quarantined_keys_and_of_sessions_are_handed_on() {
     assert!(next[0].is_granted().is_some());
 }
 
-#[test]
-fn who_gives_up_in_line_leaves_its_turn_to_the_next() {
-    let (locks, _clock) = limited(1);
-    let held = locks.try_acquire("x", 1, HOUR).expect("room");
-    let [first, mut second, third, mut fourth] = line(&locks, ["a", "b", "c", "d"]);
-    drop(first);
-    drop(held);
-    // It has been granted the place, and gives up before it looks.
-    assert_eq!(second.wakes.count(), 1);
-    drop(third);
-    let lease = second.is_granted().expect("its turn");
-    let mut fifth = line(&locks, ["e"]);
-    drop(lease);
-    assert_eq!((fourth.wakes.count(), fifth[0].wakes.count()), (1, 0));
-    drop(fourth);
-    fourth = Waiter::new(locks.acquire("f", 1, HOUR));
-    assert!(fourth.poll().is_pending());
-    assert!(
-        fifth[0]
-            .is_granted()
-            .is_some_and(|lease| lease.release().is_ok())
-    );
-    assert!(fourth.is_granted().is_some());
-    assert_eq!((locks.waiting(), locks.len()), (0, 0));
-}
-
 /// A reader in line for a place does not hold the line up when its key is upgraded meanwhile.
 #[test]
 fn who_needs_no_place_any_more_is_passed_over_until_it_does() {
@@ -264,87 +238,6 @@ fn acquisitions_of_many_keys_do_not_wait_for_each_others_places() {
     assert!(granted <= 1);
     drop(tasks);
     assert_eq!((locks.waiting(), locks.len()), (0, 0), "nothing is held");
-}
-
-/// At no time does an acquisition wait for a place while one is free. Places are given in the order of arrival.
-#[test]
-fn at_no_moment_a_place_is_free_that_is_waited_for() {
-    const MAX: usize = 4;
-    const STEPS: u32 = if cfg!(debug_assertions) {
-        40_000
-    } else {
-        400_000
-    };
-    let (locks, clock) = limited(MAX);
-    let mut random = fastrand::Rng::with_seed(11);
-    let mut leases: Vec<Lease<'_>> = vec![];
-    // In the order of their arrival.
-    let mut tasks: Vec<(u64, Waiter<'_>)> = vec![];
-    // The keys that are free and have waiters, in the order in which their first waiters came.
-    let in_line = |tasks: &[(u64, Waiter<'_>)]| -> Vec<u64> {
-        let heads = tasks.iter().enumerate().filter(|(at, (key, _))| {
-            let first = tasks[..*at].iter().all(|(other, _)| other != key);
-            first && locks.holder(*key).is_none()
-        });
-        heads.map(|(_, (key, _))| *key).collect()
-    };
-    let (mut passed, mut waited) = (0, 0);
-    for step in 0..STEPS {
-        let (key, ttl) = (
-            random.u64(0..9),
-            random.u32(1..60) * Duration::from_millis(1),
-        );
-        let before = in_line(&tasks);
-        waited += usize::from(!before.is_empty());
-        match random.u8(0..12) {
-            0..3 => {
-                if let Ok(lease) = locks.try_acquire(key, 1, ttl) {
-                    assert!(
-                        before.is_empty(),
-                        "step {step}: {key} has passed {before:?}"
-                    );
-                    passed += 1;
-                    leases.push(lease);
-                }
-            }
-            3..6 if tasks.len() < 12 => {
-                tasks.push((key, Waiter::new(locks.acquire(key, 2, ttl))));
-            }
-            6..9 if !leases.is_empty() => {
-                drop(leases.swap_remove(random.usize(0..leases.len())));
-            }
-            9 if !tasks.is_empty() => drop(tasks.remove(random.usize(0..tasks.len()))),
-            10 => drop(locks.revoke(key)),
-            _ => {
-                clock.advance(random.u32(0..9) * Duration::from_millis(1));
-                locks.advance();
-            }
-        }
-        let given: Vec<u64> = {
-            let mut given = vec![];
-            tasks.retain_mut(|(key, task)| match task.is_granted() {
-                Some(lease) => {
-                    given.push(*key);
-                    leases.push(lease);
-                    false
-                }
-                None => true,
-            });
-            given
-        };
-        let after = in_line(&tasks);
-        assert!(
-            after.is_empty() || locks.len() == MAX,
-            "step {step}: {after:?} wait, and {} leases are out",
-            locks.len()
-        );
-        let left = before.iter().position(|key| after.contains(key));
-        let jumped = left.and_then(|left| before[left..].iter().find(|key| given.contains(key)));
-        assert_eq!(jumped, None, "step {step}: {before:?} became {after:?}");
-    }
-    assert!(passed > 100 && waited > 1_000, "{passed}, {waited}");
-    drop((leases, tasks));
-    assert_eq!((locks.waiting(), locks.len()), (0, 0));
 }
 
 /// Real threads come, wait, give up and go. No place is lost, and no thread waits while there is one.

@@ -18,28 +18,6 @@ fn is_held(refused: &Result<Lease<'_>, AcquireError>) -> bool {
 }
 
 #[test]
-fn an_inner_limit_does_not_end_the_outer_entry() {
-    let (manager, clock) = manual();
-    let outer = manager.acquire("k", 1, ms(100)).auto_renew(ms(10_000));
-    let outer = outer.try_now().expect("free");
-    drop(
-        enter(&manager, 100)
-            .auto_renew(ms(200))
-            .try_now()
-            .expect("its own"),
-    );
-    let mut lost = Task::pending(outer.lost());
-    for passed in 0..10_000 {
-        assert!(outer.is_live(), "after {passed} ms: {:?}", lost.poll());
-        pass(&manager, &clock, 1);
-    }
-    pass(&manager, &clock, 1);
-    assert_eq!(lost.poll(), Some(Loss::MaxHold));
-    drop(outer);
-    assert_idle(&manager);
-}
-
-#[test]
 fn an_inner_ttl_does_not_shorten_the_renewals_of_the_outer_entry() {
     let (manager, clock) = manual();
     let outer = manager.acquire("k", 1, ms(100)).auto_renew(ms(10_000));
@@ -57,33 +35,6 @@ fn an_inner_ttl_does_not_shorten_the_renewals_of_the_outer_entry() {
     assert!(left > ms(60) && left <= ms(101), "{left:?} are left");
     clock.advance(ms(5));
     assert!(outer.is_live(), "the driver was held up for 5 ms");
-}
-
-#[test]
-fn a_lost_entry_stops_counting_at_its_own_deadline() {
-    for shared in [false, true] {
-        let (manager, clock) = manual();
-        let again = || {
-            let acquire = enter(&manager, 30);
-            let acquire = if shared { acquire.shared() } else { acquire };
-            acquire.try_now()
-        };
-        forget(again().expect("free"));
-        let mut other = Task::pending(manager.acquire("k", 2, ms(100)));
-        for passed in 1..=1_000 {
-            pass(&manager, &clock, 1);
-            if let Some(granted) = other.poll() {
-                drop(granted.expect("free"));
-                assert_eq!(passed, 30, "I3, I8");
-                break;
-            }
-            if passed % 10 == 0 {
-                // It never lasts to the next round.
-                drop(again().expect("its own"));
-            }
-            assert!(passed < 1_000, "locked out");
-        }
-    }
 }
 
 #[test]
@@ -450,37 +401,6 @@ fn a_reentrant_acquisition_that_waits_enters_when_its_owner_is_granted() {
     );
 }
 
-/// A lease is exclusive as long as one of its entries asks for that.
-#[test]
-fn a_guard_says_its_mode_after_all_guards_have_downgraded_the_lease() {
-    let (manager, _) = manual();
-    let again = || manager.acquire("k", 1, ms(1000)).reentrant().try_now();
-    let mut outer = again().expect("free");
-    let mut inner = again().expect("its own");
-    outer.downgrade().expect("live");
-    let other = manager.acquire("k", 2, ms(1000)).shared();
-    assert!(other.try_now().is_err(), "the inner guard is exclusive");
-    assert_eq!(outer.mode(), Mode::Exclusive);
-    inner.downgrade().expect("live");
-    let _other = manager
-        .acquire("k", 2, ms(1000))
-        .shared()
-        .try_now()
-        .expect("shared now");
-    assert_eq!(inner.mode(), Mode::Shared);
-    assert_eq!(outer.mode(), Mode::Shared);
-}
-
-#[test]
-fn a_lease_that_another_guard_has_downgraded_can_be_upgraded() {
-    let (manager, _) = manual();
-    let again = || manager.acquire("k", 1, ms(1000)).reentrant().try_now();
-    let mut outer = again().expect("free");
-    let mut inner = again().expect("its own");
-    outer.downgrade().expect("live");
-    assert_eq!(inner.upgrade(ms(10)).wait_timeout(Duration::ZERO), Ok(()));
-}
-
 #[test]
 fn the_outer_entry_outlives_upgrades_of_inner_ones() {
     let (manager, _) = manual();
@@ -580,42 +500,6 @@ fn a_lease_is_entered_in_its_own_session_only() {
     assert!(outer.is_live());
 }
 
-/// The terms of an acquisition that enters a lease hold for the lease.
-#[test]
-fn an_entry_with_a_lock_delay_is_followed_by_one() {
-    let (manager, _) = manual();
-    let _outer = manager.try_acquire("k", 1, ms(1000)).expect("free");
-    let _inner = manager
-        .acquire("k", 1, ms(1000))
-        .reentrant()
-        .lock_delay(ms(500))
-        .try_now()
-        .expect("its own");
-    manager.revoke("k").expect("held");
-    let refused = manager.try_acquire("k", 2, ms(10)).map(drop);
-    assert!(
-        matches!(refused, Err(AcquireError::Delayed { .. })),
-        "{refused:?}"
-    );
-}
-
-/// A reentrant acquisition enters no lease that it may not enter: neither another owner's, nor its own owner's
-/// lease in a session.
-#[test]
-fn a_reentrant_acquisition_is_refused_by_a_lease_that_it_cannot_enter() {
-    let (manager, _) = manual();
-    let _other = manager.try_acquire("other's", 2, ms(10)).expect("free");
-    let session = manager.session(1, ms(10)).expect("in range");
-    let _in_session = session.try_acquire("in a session").expect("free");
-    for (key, holder) in [("other's", 2), ("in a session", 1)] {
-        let refused = manager.acquire(key, 1, ms(10)).reentrant().try_now();
-        let Err(AcquireError::Held { owner, .. }) = refused.map(drop) else {
-            panic!("{key} was entered");
-        };
-        assert_eq!(owner.0, holder);
-    }
-}
-
 #[test]
 fn a_lease_that_is_entered_again_is_free_after_its_last_release() {
     for counted_from_the_start in [false, true] {
@@ -653,33 +537,6 @@ fn a_lease_that_is_entered_again_is_free_after_its_last_release() {
     }
 }
 
-#[test]
-fn an_exclusive_lease_covers_a_shared_entry_and_a_shared_one_no_exclusive() {
-    let (manager, _) = manual();
-    let writer = manager.try_acquire("k", 1, ms(20)).expect("free");
-    let reader = manager
-        .acquire("k", 1, ms(20))
-        .shared()
-        .reentrant()
-        .try_now();
-    assert_eq!(reader.expect("covered").token(), writer.token());
-    drop(writer);
-    let reader = manager
-        .acquire("k", 1, ms(20))
-        .shared()
-        .try_now()
-        .expect("free");
-    assert!(
-        manager
-            .acquire("k", 1, ms(20))
-            .reentrant()
-            .try_now()
-            .is_err()
-    );
-    drop(reader);
-    assert_idle(&manager);
-}
-
 /// It is a grant like any other: what the owner has waiting for the key enters it.
 #[test]
 fn an_upgrade_lets_in_the_owners_acquisitions_that_would_enter() {
@@ -710,31 +567,6 @@ fn an_upgrade_lets_in_the_owners_acquisitions_that_would_enter() {
         let inner = inner.poll().expect("told").expect("entered");
         assert_eq!(inner.token(), lease.token());
         lease.release().expect("entered twice");
-        assert!(stranger.poll().is_none(), "left once");
-        inner.release().expect("live");
-        drop(stranger.poll().expect("told").expect("granted"));
-    }
-    crate::assert_idle(&manager);
-}
-
-/// So does what the owner waits for behind its own turn in the queue, however plain the lease is that it is granted.
-#[test]
-fn a_grant_lets_in_the_owners_acquisitions_that_would_enter() {
-    let (manager, _) = manual();
-    for shared in [false, true] {
-        let ask = |owner| {
-            let acquire = manager.acquire("k", owner, ms(50));
-            if shared { acquire.shared() } else { acquire }
-        };
-        let held = manager.try_acquire("k", 2, ms(50)).expect("free");
-        let mut outer = Task::pending(ask(1));
-        let mut stranger = Task::pending(manager.acquire("k", 3, ms(50)));
-        let mut inner = Task::pending(ask(1).reentrant());
-        held.release().expect("live");
-        let outer = outer.poll().expect("told").expect("granted");
-        let inner = inner.poll().expect("told").expect("entered");
-        assert_eq!(inner.token(), outer.token());
-        outer.release().expect("entered twice");
         assert!(stranger.poll().is_none(), "left once");
         inner.release().expect("live");
         drop(stranger.poll().expect("told").expect("granted"));

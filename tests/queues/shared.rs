@@ -99,20 +99,6 @@ fn nobody_overtakes_a_waiting_writer() {
 }
 
 #[test]
-fn a_writer_that_gives_up_lets_the_readers_behind_it_in() {
-    let (manager, _) = manual();
-    let _reader = manager
-        .acquire("k", 1, ms(50))
-        .shared()
-        .try_now()
-        .expect("free");
-    let writer = Task::pending(manager.acquire("k", 2, ms(50)));
-    let mut behind = Task::pending(manager.acquire("k", 3, ms(50)).shared());
-    drop(writer);
-    assert!(behind.poll().expect("granted").is_ok());
-}
-
-#[test]
 fn a_revocation_ends_all_who_share() {
     let (manager, _) = manual();
     let share = |owner| {

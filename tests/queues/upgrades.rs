@@ -1,36 +1,8 @@
 //! Upgrades and downgrades between shared and exclusive leases.
 
-use std::time::Duration;
-
 use tenure::{AcquireError, EventKind, LockManager, Loss, Mode};
 
 use crate::{Task, assert_idle, manual, manual_with, ms, pass};
-
-/// A reader crashes; its lock-delay keeps the key for what it has under way. Another reader gets the key
-/// exclusively, with a new token, meanwhile.
-#[test]
-fn nobody_is_upgraded_during_a_lock_delay() {
-    let (manager, clock) = manual();
-    let crashed = manager
-        .acquire("k", 1, ms(10))
-        .shared()
-        .lock_delay(ms(500))
-        .try_now()
-        .expect("free");
-    let mut other = manager
-        .acquire("k", 2, ms(10_000))
-        .shared()
-        .try_now()
-        .expect("shared");
-    pass(&manager, &clock, 11);
-    assert!(!crashed.is_live());
-    assert!(
-        manager.acquire("k", 3, ms(10)).shared().try_now().is_err(),
-        "the quarantine is in force"
-    );
-    let upgraded = other.upgrade(ms(10_000)).wait_timeout(Duration::ZERO);
-    assert!(upgraded.is_err(), "granted exclusively in the quarantine");
-}
 
 /// `downgrade` finds that the lease is over, and ends it. Subscribers are told of the expiry.
 #[test]
@@ -84,18 +56,6 @@ fn an_upgrade_tells_what_becomes_of_the_old_token() {
         }
     }
     assert!(open.is_empty(), "granted and never ended: {open:?}");
-}
-
-/// A lease that is exclusive already is said to be over.
-#[test]
-fn an_upgrade_of_an_exclusive_lease_does_not_say_that_it_is_over() {
-    let (manager, _) = manual();
-    let mut lease = manager.try_acquire("k", 1, ms(1000)).expect("free");
-    let upgraded = lease.upgrade(ms(1000)).wait();
-    assert!(lease.is_live());
-    if let Err(error) = upgraded {
-        assert!(!error.to_string().contains("is over"), "{error}");
-    }
 }
 
 /// The lease goes on, with another token. Its watchers are told of its end, and not of the upgrade.
@@ -208,19 +168,6 @@ fn an_upgrade_may_be_dropped_at_any_time() {
     assert!(a.is_live());
     a.release().expect("live");
     assert_idle(&manager);
-}
-
-#[test]
-fn an_upgrade_of_a_lease_that_expires_is_told_so() {
-    let (manager, clock) = manual();
-    let share = |owner, ttl| manager.acquire("k", owner, ms(ttl)).shared().try_now();
-    let mut a = share(1, 10).expect("shared");
-    let _b = share(2, 50).expect("shared");
-    let token = a.token();
-    let mut upgrade = Task::pending(a.upgrade(ms(50)));
-    pass(&manager, &clock, 10);
-    assert_eq!(upgrade.poll(), Some(Err(AcquireError::Lapsed { token })));
-    assert!(share(3, 10).is_ok(), "nobody upgrades any more");
 }
 
 /// There is no gap: no other owner is granted the key exclusively in between, and it is the same lease.

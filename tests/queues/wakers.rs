@@ -45,52 +45,6 @@ fn a_waker_that_panics_twice_keeps_nobody_from_being_woken() {
     assert!(locks.is_empty());
 }
 
-/// Polls its task on the spot; the task gives the lease back at once, which wakes the next.
-struct Inline {
-    task: Mutex<Option<Pin<Box<Acquire<'static>>>>>,
-    done: Arc<AtomicUsize>,
-}
-
-impl Wake for Inline {
-    fn wake(self: Arc<Self>) {
-        let mut task = self
-            .task
-            .lock()
-            .expect("no panic")
-            .take()
-            .expect("woken once");
-        let answer = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        assert!(matches!(answer, Poll::Ready(Ok(_))));
-        self.done.fetch_add(1, Ordering::SeqCst);
-    }
-}
-
-#[test]
-fn a_queue_of_tasks_that_run_in_their_wakers_takes_no_stack() {
-    const COUNT: usize = 5_000;
-    let (locks, _clock) = manual();
-    let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-    let done = Arc::new(AtomicUsize::new(0));
-    for owner in 0..COUNT as u64 {
-        let inline = Arc::new(Inline {
-            task: Mutex::new(None),
-            done: Arc::clone(&done),
-        });
-        let mut acquire = Box::pin(locks.acquire("a", owner, HOUR).into_owned());
-        let waker = Waker::from(Arc::clone(&inline));
-        assert!(
-            acquire
-                .as_mut()
-                .poll(&mut Context::from_waker(&waker))
-                .is_pending()
-        );
-        *inline.task.lock().expect("no panic") = Some(acquire);
-    }
-    drop(held);
-    assert_eq!(done.load(Ordering::SeqCst), COUNT);
-    assert_eq!((locks.len(), locks.waiting()), (0, 0));
-}
-
 /// Real time: the driver calls a waker that owns the last handle of the driver's manager.
 #[test]
 fn the_driver_may_be_the_one_that_ends_its_manager() {

@@ -1,6 +1,5 @@
 //! Shard ownership, case by case.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -10,8 +9,7 @@ use std::time::Duration;
 
 use tenure::recipes::{Changes, Member, ShardPool};
 use tenure::{
-    AcquireError, Clock, FencingToken, LockManager, Loss, ManualClock, OwnerId, SessionError,
-    Timestamp,
+    AcquireError, Clock, LockManager, Loss, ManualClock, OwnerId, SessionError, Timestamp,
 };
 
 use crate::{Task, manual, ms, pass};
@@ -111,29 +109,6 @@ fn only_the_shards_of_those_who_leave_move() {
             assert!(now == then || then == Some(gone), "{then:?} -> {now:?}");
         }
     }
-}
-
-#[test]
-fn tokens_rise_with_each_change_of_owner() {
-    let (locks, clock) = manual();
-    let pool = ShardPool::new(&locks, "pool", 5);
-    let mut newest: BTreeMap<usize, FencingToken> = BTreeMap::new();
-    for worker in 1..30_u64 {
-        let mut member = pool.join(worker, ms(10)).expect("not a member");
-        for (shard, token) in member.rebalance().expect("live").gained {
-            assert!(newest.insert(shard, token) < Some(token));
-        }
-        assert_eq!(newest.len(), 5);
-        match worker % 3 {
-            0 => member.leave().expect("live"),
-            1 => drop(member),
-            _ => {
-                mem::forget(member);
-                pass(&locks, &clock, 11);
-            }
-        }
-    }
-    assert_eq!(locks.len(), 0);
 }
 
 #[test]

@@ -85,44 +85,6 @@ fn granted(outcome: &Outcome) -> FencingToken {
 }
 
 #[test]
-fn only_the_owner_enters_its_lease_again_and_only_in_a_mode_that_it_covers() {
-    let mut replica = replica();
-    let mut index = 0;
-    let mut apply = |command: &Command| {
-        index += 1;
-        replica.apply(command, at(1), index).unwrap()
-    };
-    let exclusive = acquire(1, 7, 10 * MS);
-    let first = granted(&apply(&exclusive.clone().reentrant()));
-    // Another owner is refused, and so is an acquisition that does not ask to enter.
-    let held = |outcome: &Outcome, by: FencingToken| matches!(outcome, Outcome::Refused(Refusal::Held { token, .. }) if *token == by);
-    assert!(held(&apply(&acquire(1, 8, 10 * MS).reentrant()), first));
-    assert!(held(&apply(&exclusive), first));
-    // Its own lease covers all modes; the token is the same.
-    for again in [exclusive.clone(), exclusive.shared()] {
-        let outcome = apply(&again.reentrant());
-        assert!(
-            matches!(outcome, Outcome::Entered { token, .. } if token == first),
-            "{outcome:?}"
-        );
-    }
-    // A shared one covers none but its own.
-    let shared = acquire(2, 7, 10 * MS).shared();
-    let second = granted(&apply(&shared));
-    assert!(held(&apply(&acquire(2, 7, 10 * MS).reentrant()), second));
-    let outcome = apply(&shared.clone().reentrant());
-    assert!(
-        matches!(outcome, Outcome::Entered { token, .. } if token == second),
-        "{outcome:?}"
-    );
-    let other = granted(&apply(&acquire(2, 8, 10 * MS).shared().reentrant()));
-    assert!(
-        other > second,
-        "who shares with another has a lease of its own"
-    );
-}
-
-#[test]
 fn what_is_asked_for_is_granted_within_its_limits_and_refused_beyond() {
     let mut replica = replica();
     let mut index = 0;

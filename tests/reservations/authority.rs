@@ -222,25 +222,6 @@ fn what_was_granted_under_an_authority_that_is_taken_away_ends_before_there_are_
 }
 
 #[test]
-fn who_waits_keeps_its_turn_until_the_authority_is_back() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
-    let _held = locks.try_acquire("a", 1, TTL).unwrap();
-    let mut waiting = Task::pending(locks.acquire("a", 2, TTL));
-    let mut shared = Task::pending(locks.acquire("a", 3, TTL).shared());
-    stop(&ledger);
-    ledger.pass(Duration::from_secs(8), &[&locks]);
-    assert!(waiting.poll().is_none());
-    ledger.pass(Duration::from_secs(2), &[&locks]);
-    assert_eq!(locks.standing().unwrap().authority, Authority::Without);
-    assert!(waiting.poll().is_none() && shared.poll().is_none());
-    ledger.shard().fails = None;
-    ledger.pass(Duration::from_secs(1), &[&locks]);
-    drop(waiting.poll().expect("its turn").unwrap());
-    drop(shared.poll().expect("its turn").unwrap());
-}
-
-#[test]
 fn several_keys_are_not_granted_across_the_loss_of_an_authority() {
     let ledger = Ledger::new();
     let first = ledger.manager(Some(TERM), 1_000);

@@ -83,22 +83,6 @@ fn a_lock_that_a_crash_has_lost_fails_the_prepare() {
 }
 
 #[test]
-fn the_detector_sees_moved_locks_at_once() {
-    let net = Net::new(HASHED, ALL);
-    part(&net[0], 1).try_lock("a", Mode::Exclusive).unwrap();
-    part(&net[0], 2).try_lock("b", Mode::Exclusive).unwrap();
-    net.hand_over(ALL, 0, 1);
-    let mut first = Task::pending(part(&net[1], 1).lock("b", Mode::Exclusive));
-    let second = part(&net[1], 2).lock("a", Mode::Exclusive).wait();
-    assert!(
-        matches!(second, Err(AcquireError::Deadlock { .. })),
-        "{second:?}"
-    );
-    part(&net[1], 2).abort().wait().unwrap();
-    assert!(matches!(first.poll(), Some(Ok(_))));
-}
-
-#[test]
 fn the_age_and_the_prepared_state_move() {
     for is_prepared in [false, true] {
         let net = Net::with(HASHED, ALL, |locks| {

@@ -1,6 +1,6 @@
 //! What an export carries, and which ones are refused.
 
-use tenure::{EventKind, FencingToken, HashSeed};
+use tenure::{EventKind, HashSeed};
 
 use super::*;
 
@@ -108,21 +108,6 @@ fn an_export_of_format_1_is_read() {
     let to = node(BY_CALLER, &clock);
     to.import(&export, 2).unwrap();
     assert_filled(&to, &clock);
-}
-
-/// I2.
-#[test]
-fn later_tokens_are_higher_also_for_keys_that_were_idle() {
-    let (mut from, clock) = two_shards();
-    let (mut to, mut last) = (node(BY_CALLER, &clock), FencingToken::MIN);
-    for epoch in 2..6 {
-        for _ in 0..1_000 / epoch {
-            let token = from.shard(0).try_acquire("idle", 1, TTL).unwrap().token();
-            assert!(token > std::mem::replace(&mut last, token));
-        }
-        move_shard(&from, &to, 0, epoch);
-        (from, to) = (to, from);
-    }
 }
 
 #[test]

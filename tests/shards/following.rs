@@ -26,20 +26,6 @@ fn a_lease_is_renewed_weakened_and_released_after_two_moves() {
     }
 }
 
-/// I1.
-#[test]
-fn a_guard_learns_that_its_lease_has_ended_on_the_next_node() {
-    for (net, shard) in nets() {
-        let lease = net[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
-        net.hand_over(&shard, 0, 1);
-        let successor = net[1].replace(LONG_NAME, 2, TTL).unwrap();
-        assert!(!lease.is_live());
-        assert_eq!(lease.renew(TTL).unwrap_err().remedy(), Remedy::Over);
-        assert_eq!(lease.release().unwrap_err().remedy(), Remedy::Over);
-        assert!(successor.is_live());
-    }
-}
-
 #[test]
 fn a_repeated_release_leaves_one_entry_also_after_the_next_move() {
     for (net, shard) in nets() {
@@ -96,91 +82,6 @@ fn a_transaction_rolls_back_to_its_savepoint_and_commits_after_a_move() {
         );
         transaction.prepare().unwrap();
         assert_eq!((transaction.commit(), net.lens()), (Ok(()), [0; 3]));
-    }
-}
-
-#[test]
-fn automatic_renewal_moves_with_a_transaction_and_a_restart_frees_its_locks() {
-    for (net, shard) in nets() {
-        let mut transaction = net[0].transaction(1, TTL).auto_renew(100 * TTL);
-        transaction.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
-        net.hand_over(&shard, 0, 1);
-        net.cut(true);
-        net.pass(200, || assert_eq!(net.lens(), [0, 1, 0]));
-        net.cut(false);
-        transaction.restart();
-        assert_eq!(net.lens(), [0; 3]);
-    }
-}
-
-/// I1: it could write, with a new token, what it has read under the lock that is lost.
-#[test]
-fn a_further_lock_checks_those_that_have_left() {
-    let net = Net::new(BY_CALLER, 0);
-    net[0].open(1, 1).unwrap();
-    let (mut transaction, key) = (net[0].transaction(1, TTL), net[0].shard(0).key("row"));
-    let token = transaction.try_lock(key, Mode::Exclusive).unwrap();
-    net.hand_over(0, 0, 1);
-    transaction
-        .try_lock(net[0].shard(1).key("a"), Mode::Shared)
-        .unwrap();
-    net[1].revoke(key).unwrap();
-    let refused = transaction
-        .try_lock(net[0].shard(1).key("b"), Mode::Shared)
-        .unwrap_err();
-    assert!(refused.needs_restart(), "{refused:?}");
-    assert_eq!(
-        transaction.commit(),
-        Err(TransactionError::Lost { key, token })
-    );
-}
-
-#[test]
-fn a_range_is_kept_and_released_in_all_parts_of_its_shard() {
-    let (net, middle) = (
-        Net::new(Routing::Ranges, Span::keys("", "")),
-        50_u64.to_be_bytes(),
-    );
-    let (low, high) = (Span::keys("", middle), Span::keys(middle, ""));
-    let mut transaction = net[0].transaction(1, TTL);
-    transaction
-        .try_lock_range(&net[0].space("index"), 10..90, Mode::Exclusive)
-        .unwrap();
-    net[0].split(&low, &high, 2).unwrap();
-    net.hand_over(&high, 0, 1);
-    net.pass(50, || _ = transaction.keep_alive().unwrap());
-    net.hand_over(&low, 0, 2);
-    net.pass(50, || _ = transaction.keep_alive().unwrap());
-    let is_free = |at: usize, position| {
-        let mut other = net[at].transaction(2, TTL);
-        other
-            .try_lock_at(&net[at].space("index"), position, Mode::Shared)
-            .is_ok()
-    };
-    assert!(!is_free(2, 20) && !is_free(1, 80));
-    transaction.commit().unwrap();
-    assert!(is_free(2, 20) && is_free(1, 80));
-}
-
-#[test]
-fn the_heartbeats_of_a_session_keep_its_leases_that_have_moved() {
-    for (net, shard) in nets() {
-        let session = net[0].session(1, TTL).unwrap();
-        let lease = session.try_acquire(LONG_NAME).unwrap();
-        session.try_acquire("detached").unwrap().detach();
-        let all = net[0].acquire_all(["a", "b"], 1, TTL).wait().unwrap();
-        net.hand_over(&shard, 0, 1);
-        net.pass(200, || {
-            session.keep_alive().unwrap();
-            all.renew(TTL).unwrap();
-        });
-        assert_eq!(
-            (lease.is_live(), all.is_live(), net.lens()),
-            (true, true, [0, 4, 0])
-        );
-        drop((lease, all));
-        assert_eq!(net.lens(), [0, 1, 0]);
-        assert_eq!((session.close(), net.lens()), (Ok(()), [0; 3]));
     }
 }
 

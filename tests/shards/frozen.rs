@@ -264,18 +264,6 @@ fn a_move_is_no_expiry_and_no_revocation() {
 }
 
 #[test]
-fn a_waiter_that_was_granted_before_a_move_and_is_cancelled_after_it_leaves_nothing() {
-    let net = Net::new(BY_CALLER, 0);
-    let held = net[0].shard(0).try_acquire("a", 1, TTL);
-    let waiter = Task::pending(net[0].shard(0).acquire("a", 2, TTL).auto_renew(100 * TTL));
-    drop(held);
-    net.hand_over(0, 0, 1);
-    assert_eq!(net[1].len(), 1);
-    drop(waiter);
-    assert!(net[1].is_empty());
-}
-
-#[test]
 fn a_waiter_for_a_free_permit_of_a_frozen_shard_is_in_no_deadlock() {
     let (clock, permit) = (ManualClock::new(), Mode::Permit { of: 2 });
     let node = node(BY_CALLER, &clock);

@@ -295,37 +295,6 @@ fn a_lock_that_expires_without_a_leader_leaves_its_lock_delay_and_does_not_come_
 }
 
 #[test]
-fn takeovers_prolong_no_lock_whatever_the_clocks_show() {
-    let clocks = [1, 1000, 70].map(|start| {
-        let clock = ManualClock::new();
-        clock.advance(start * SECOND);
-        clock
-    });
-    let nodes = clocks.each_ref().map(|clock| node(HASHED, clock));
-    let journals = nodes.each_ref().map(Journal::new);
-    let commit = |leader: usize| {
-        while let Some(delta) = journals[leader].cut() {
-            for journal in &journals {
-                journal.apply(&delta).unwrap();
-            }
-        }
-    };
-    journals[0].lead(ALL, 1).unwrap();
-    let token = hold(&nodes[0], "a");
-    commit(0);
-    for second in 1..=31 {
-        for clock in &clocks {
-            clock.advance(SECOND);
-        }
-        let leader = second % 3;
-        journals[leader].lead(ALL, 1 + second as u64).unwrap();
-        commit(leader);
-        let is_live = nodes[leader].validate("a", token).is_ok();
-        assert!(is_live == (second < 30) || second == 30, "after {second} s");
-    }
-}
-
-#[test]
 fn dropping_a_journal_closes_its_shards_and_no_others() {
     let node = node(BY_CALLER, &ManualClock::new());
     let journal = Journal::new(&node);

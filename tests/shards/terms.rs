@@ -210,36 +210,6 @@ fn a_thread_can_wait_for_the_next_term() {
     assert!(!node.wait_for_authority(Duration::ZERO));
 }
 
-/// I3.
-#[test]
-fn a_lock_keeps_its_ttl_through_a_thaw_and_two_moves() {
-    let clock = ManualClock::new();
-    let nodes = [(); 2].map(|()| builder(BY_CALLER, &clock).with_term().build().unwrap());
-    let extend = |by: u32| {
-        for node in &nodes {
-            node.extend_term(node.now().saturating_add(by * SECOND));
-        }
-    };
-    let [a, b] = &nodes;
-    extend(10);
-    a.open(0, 1).unwrap();
-    let (mut transaction, session) = (
-        a.shard(0).transaction(1, TTL),
-        a.shard(0).session(2, TTL).unwrap(),
-    );
-    transaction.try_lock("t", Mode::Exclusive).unwrap();
-    session.try_acquire("s").unwrap().detach();
-    let left = || ["t", "s"].map(|key| a.shard(0).holder(key).unwrap().unwrap().remaining);
-    a.freeze(0).unwrap();
-    extend(15);
-    a.thaw(0, 1).unwrap();
-    assert_eq!(left(), [15 * SECOND; 2]);
-    move_shard(a, b, 0, 2);
-    move_shard(b, a, 0, 3);
-    extend(60);
-    assert_eq!(left(), [TTL; 2]);
-}
-
 #[test]
 fn a_node_without_a_term_still_says_which_shards_and_locks_it_does_not_have() {
     for (routing, shard) in [

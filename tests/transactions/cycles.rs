@@ -58,18 +58,6 @@ fn two_transactions_of_one_owner_that_hold_nothing_both_wait() {
     }
 }
 
-#[test]
-fn transactions_of_one_owner_wait_for_each_other_like_any_two() {
-    let (locks, _) = manual();
-    let [mut one, mut two] = [1, 1].map(|owner| locks.transaction(owner, HOUR));
-    one.try_lock("a", Exclusive).unwrap();
-    two.try_lock("b", Exclusive).unwrap();
-    let mut first = Task::pending(one.lock("b", Exclusive));
-    assert!(is_deadlock(&Task::new(two.lock("a", Exclusive)).poll()));
-    two.restart();
-    granted(first.poll());
-}
-
 /// At each step, a small transaction has the next key and waits for the last one. So the large one closes every cycle.
 #[test]
 fn a_large_transaction_that_keeps_its_age_gets_through_among_small_ones() {

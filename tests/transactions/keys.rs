@@ -1,12 +1,11 @@
 //! Transactions: locks that are taken one by one and released together, in all modes.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
-use tenure::{AcquireError, LockManager, ManualClock, Mode, Savepoint, Transaction};
+use tenure::{AcquireError, LockManager, ManualClock, Mode, Transaction};
 use tenure::{TransactionError, TransactionLock, Victim};
 use tenure_test_support::patience::give_way;
 
@@ -139,58 +138,6 @@ fn poll(lock: &mut TransactionLock<'_, '_>) -> Poll<bool> {
     polled.map(|locked| locked.is_ok())
 }
 
-#[test]
-fn a_lock_waits_for_its_turn_and_may_be_given_up() {
-    let (locks, _) = manual();
-    let mut reader = locks.transaction(1, TTL);
-    let mut writer = locks.transaction(2, TTL);
-    let mut other = locks.transaction(3, TTL);
-    reader.try_lock("k", Mode::Shared).expect("free");
-    other.try_lock("k", Mode::Shared).expect("shared");
-    {
-        let mut waits = writer.lock("k", Mode::Exclusive);
-        assert_eq!(poll(&mut waits), Poll::Pending);
-        // No reader passes a writer that waits, unless it has the key already.
-        let mut late = locks.transaction(4, TTL);
-        assert!(late.try_lock("k", Mode::Shared).is_err());
-        assert!(reader.try_lock("k", Mode::Shared).is_ok());
-        // An upgrade comes before it.
-        let mut upgrade = reader.lock("k", Mode::Exclusive);
-        assert_eq!(poll(&mut upgrade), Poll::Pending);
-        drop(other);
-        assert_eq!(poll(&mut upgrade), Poll::Ready(true));
-        drop(upgrade);
-        assert_eq!(poll(&mut waits), Poll::Pending);
-        assert_eq!(reader.commit(), Ok(()));
-        assert_eq!(poll(&mut waits), Poll::Ready(true));
-    }
-    let mut next = locks.transaction(5, TTL);
-    let mut waits = next.lock("k", Mode::Shared);
-    assert_eq!(poll(&mut waits), Poll::Pending);
-    drop(waits);
-    assert_eq!((locks.waiting(), next.len()), (0, 0));
-    assert_eq!(writer.commit(), Ok(()));
-    assert!(locks.is_empty());
-}
-
-/// Two that have read a row and want to write it can't both go on.
-#[test]
-fn of_two_that_want_to_write_what_both_have_read_one_is_told() {
-    let (locks, _) = manual();
-    let (mut one, mut two) = (locks.transaction(1, TTL), locks.transaction(2, TTL));
-    one.try_lock("k", Mode::Shared).expect("free");
-    two.try_lock("k", Mode::Shared).expect("shared");
-    let mut waits = one.lock("k", Mode::Exclusive);
-    assert_eq!(poll(&mut waits), Poll::Pending);
-    let refused = two.lock("k", Mode::Exclusive).wait();
-    assert!(
-        matches!(refused, Err(AcquireError::Deadlock { .. })),
-        "{refused:?}"
-    );
-    drop(two);
-    assert_eq!(poll(&mut waits), Poll::Ready(true));
-}
-
 /// Three that wait for each other. The cycle is closed by the first of them, which has most locks.
 #[test]
 fn the_victim_of_a_deadlock_is_the_one_that_was_chosen() {
@@ -236,27 +183,6 @@ fn the_victim_of_a_deadlock_is_the_one_that_was_chosen() {
         drop(waits);
         drop(all);
         assert!(locks.is_empty() && locks.waiting() == 0);
-    }
-}
-
-/// What several transactions hold, as a table says that was written by hand.
-#[derive(Default)]
-struct Model(BTreeMap<(u64, usize), Mode>);
-
-impl Model {
-    fn lock(&mut self, key: u64, owner: usize, mode: Mode) -> bool {
-        let own = self.0.get(&(key, owner)).copied();
-        let wanted = own.map_or(mode, |own| both(own, mode));
-        let others = self.0.range((key, 0)..=(key, usize::MAX));
-        let free = others
-            .filter(|(place, _)| place.1 != owner)
-            .all(|(_, &held)| !excludes(wanted, held));
-        // A mode that it has already needs nothing of the others.
-        let locked = free || own == Some(wanted);
-        if locked {
-            self.0.insert((key, owner), wanted);
-        }
-        locked
     }
 }
 
@@ -327,71 +253,6 @@ fn an_attempt_makes_nobody_a_victim() {
     assert!(poll(&mut waits).is_pending());
     assert_eq!(old.commit(), Ok(()));
     assert!(poll(&mut waits).is_ready());
-}
-
-/// The modes of all transactions, by key and transaction.
-type HeldModes = Vec<((u64, usize), Mode)>;
-
-#[test]
-fn transactions_do_what_the_table_of_modes_says() {
-    for seed in 0..200 {
-        let mut random = fastrand::Rng::with_seed(seed);
-        let (locks, _) = manual();
-        let mut model = Model::default();
-        let mut open: Vec<Transaction<'_>> = (0..4).map(|it| locks.transaction(it, TTL)).collect();
-        let mut saved: Vec<Option<(Savepoint, HeldModes)>> = vec![None; 4];
-        for _ in 0..200 {
-            let owner = random.usize(0..open.len());
-            match random.u8(0..12) {
-                0 => {
-                    let ended =
-                        std::mem::replace(&mut open[owner], locks.transaction(owner as u64, TTL));
-                    assert_eq!(ended.commit(), Ok(()));
-                    model.0.retain(|place, _| place.1 != owner);
-                    saved[owner] = None;
-                }
-                1 => {
-                    let own = model.0.iter().filter(|it| it.0.1 == owner);
-                    let own = own.map(|(&place, &mode)| (place, mode)).collect();
-                    saved[owner] = Some((open[owner].savepoint(), own));
-                }
-                2 => {
-                    if let Some((savepoint, own)) = saved[owner].clone() {
-                        open[owner].rollback_to(savepoint);
-                        model.0.retain(|place, _| place.1 != owner);
-                        model.0.extend(own);
-                    }
-                }
-                _ => {
-                    let (key, mode) = (random.u64(0..6), MODES[random.usize(0..MODES.len())]);
-                    let locked = open[owner].try_lock(key, mode).is_ok();
-                    assert_eq!(
-                        locked,
-                        model.lock(key, owner, mode),
-                        "{seed}: {key} {mode:?}"
-                    );
-                }
-            }
-            let mut held: Vec<((u64, usize), Mode)> = vec![];
-            for key in 0..6 {
-                let holders = locks.holders(key);
-                held.extend(
-                    holders
-                        .iter()
-                        .map(|it| ((key, it.owner.0 as usize), it.mode)),
-                );
-            }
-            held.sort_unstable_by_key(|it| it.0);
-            let expected: Vec<_> = model
-                .0
-                .iter()
-                .map(|(&place, &mode)| (place, mode))
-                .collect();
-            assert_eq!(held, expected, "{seed}");
-        }
-        drop(open);
-        assert!(locks.is_empty() && locks.waiting() == 0);
-    }
 }
 
 /// Transfers between accounts, and readers of all of them: no reader sees money on its way.

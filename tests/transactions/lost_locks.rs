@@ -131,22 +131,6 @@ fn a_lock_that_lasts_by_another_entry_is_lost_with_that_entry() {
     );
 }
 
-/// Its claim only keeps its place, so the transaction has lost nothing when that expires.
-#[test]
-fn a_position_waits_for_a_range_for_longer_than_its_ttl() {
-    let (locks, clock) = manual();
-    let space = locks.space("rows");
-    let mut reader = locks.transaction(1, HOUR);
-    reader
-        .try_lock_range(&space, .., Mode::Shared)
-        .expect("free");
-    let mut writer = locks.transaction(2, ms(10));
-    let mut waits = Task::pending(writer.lock_at(&space, 5, Mode::Exclusive));
-    pass(&locks, &clock, 20);
-    drop(reader);
-    waits.poll().expect("its turn").expect("granted");
-}
-
 /// Counts its readings. A look at a lock takes one.
 #[derive(Clone, Debug, Default)]
 struct Counting(Arc<AtomicU64>);

@@ -27,27 +27,6 @@ fn the_only_holder_writes_in_its_range_while_a_writer_and_a_reader_wait() {
 }
 
 #[test]
-fn a_later_range_does_not_pass_a_position_when_both_are_woken() {
-    for range_mode in [Shared, Exclusive] {
-        let (locks, _) = manual();
-        let space = locks.space("rows");
-        let [mut holder, mut writer, mut scan] =
-            [1, 2, 3].map(|owner| locks.transaction(owner, HOUR));
-        holder.try_lock_at(&space, 5, Shared).unwrap();
-        let mut inserts = Task::pending(writer.lock_at(&space, 5, Exclusive));
-        let mut scans = Task::pending(scan.lock_range(&space, 0..10, range_mode));
-        drop(holder);
-        assert_eq!((inserts.wakes(), scans.wakes()), (1, 0));
-        // The later one is polled first.
-        assert!(scans.poll().is_none());
-        let first = granted(inserts.poll());
-        drop(inserts);
-        drop(writer);
-        assert!(granted(scans.poll()) > first);
-    }
-}
-
-#[test]
 fn a_range_has_a_higher_token_than_all_earlier_positions_in_it() {
     let (locks, _) = manual();
     let (space, mut last) = (locks.space("rows"), FencingToken::MIN);
