@@ -7,15 +7,16 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use siphasher::sip::SipHasher24;
 use tenure::{Checkpoint, FencingToken, LockManager, ManualClock, RestoreError};
+use tenure_test_support::setup::{hold, ms};
 
-use crate::{manual, ms, stored};
+use crate::{manual, stored};
 
 /// With something of everything.
 fn checkpoint() -> Checkpoint {
     let (locks, _) = manual();
-    locks.try_acquire(1, 1, ms(10)).unwrap().detach();
+    hold(&locks, 1, 1, ms(10));
     let name = "a name of more than fifteen bytes";
-    locks.try_acquire(name, 1, ms(10)).unwrap().detach();
+    hold(&locks, name, 1, ms(10));
     for owner in 0..3 {
         let shared = locks.acquire(2, owner, ms(10)).shared();
         shared.lock_delay(ms(4)).try_now().unwrap().detach();
@@ -123,7 +124,7 @@ fn bytes_of_a_later_format_are_told_as_such() {
 fn the_binary_form_is_fixed() {
     let builder = LockManager::builder().hash_seed(tenure::HashSeed::new(5));
     let locks = builder.clock(ManualClock::new()).build().unwrap();
-    locks.try_acquire(7, 9, ms(1)).unwrap().detach();
+    hold(&locks, 7, 9, ms(1));
     let bytes = locks.checkpoint().to_bytes();
     let mut content = b"tenureCP\x01\0\0\0".to_vec();
     // Format, seed, the tick of a million in three bytes, now, floor, no log; one lease: key, owner, token,
@@ -311,7 +312,7 @@ fn what_lasts_for_centuries_can_be_read_again() {
     let locks = builder().build().unwrap();
     let held = locks.acquire(1, 1, hour).min_hold(Duration::MAX);
     held.try_now().unwrap().release().unwrap();
-    locks.try_acquire(2, 1, 2 * hour).unwrap().detach();
+    hold(&locks, 2, 1, 2 * hour);
     assert_eq!(try_to_restore(&locks.checkpoint().to_bytes()), Ok(()));
 
     let century = 100 * 365 * 24 * hour;

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tenure::{Checkpoint, Lease, LockManager};
+use tenure_test_support::setup::{ms, share};
+use tenure_test_support::threads::{spin, while_repeating};
 
-use crate::{ms, restored, stored};
+use crate::{restored, stored};
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -58,9 +60,7 @@ fn flap(locks: &LockManager, told: &Told, number: u64) {
         epoch.fetch_add(1, Ordering::SeqCst);
         if told.wait(&told.begun, seen) {
             // At some point on the way.
-            for _ in 0..(round * 37) % 2000 {
-                std::hint::spin_loop();
-            }
+            spin((round * 37) % 2000);
             lease.downgrade().expect("it is live");
         }
         for _ in 0..100 {
@@ -149,7 +149,7 @@ fn a_manager_at_work_is_stored_whole() {
     };
     // Held all the time, in every way.
     let plain = locks.try_acquire("plain", 1, LONG).unwrap();
-    let shared = locks.acquire("shared", 1, LONG).shared().try_now().unwrap();
+    let shared = share(&locks, "shared", 1, LONG);
     let session = locks.session(1, LONG).unwrap();
     let in_session = session.try_acquire("session").unwrap();
     let throughout = [
@@ -216,24 +216,17 @@ fn a_lease_that_is_kept_by_renewals_is_in_every_checkpoint() {
     let clock = tenure::ManualClock::new();
     let builder = LockManager::builder().clock(clock.clone()).driver(false);
     let locks = builder.initial_capacity(2_000).build().unwrap();
-    let over = AtomicBool::new(false);
     let lease = locks.try_acquire("a", 1, ms(2)).unwrap();
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            // Time flies: a checkpoint takes many ticks.
-            while !over.load(Ordering::Relaxed) {
-                lease.renew(ms(2)).expect("in time");
-                clock.advance(ms(1));
-            }
-        });
+    // Time flies: a checkpoint takes many ticks.
+    let meddle = || {
+        lease.renew(ms(2)).expect("in time");
+        clock.advance(ms(1));
+    };
+    while_repeating(meddle, || {
         for _ in 0..50 {
             let checkpoint = locks.checkpoint();
-            if checkpoint.len() != 1 {
-                over.store(true, Ordering::Relaxed);
-            }
             assert_eq!(checkpoint.len(), 1);
             assert!(checkpoint.leases().all(|lease| !lease.remaining.is_zero()));
         }
-        over.store(true, Ordering::Relaxed);
     });
 }

@@ -11,10 +11,8 @@ use tenure::{
     AcquireError, Checkpoint, FencingToken, HashSeed, LockManager, ManualClock, Mode, OwnerId,
     RenewError, RestoreError, Timestamp, ValidateError,
 };
-
-pub(crate) fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
+use tenure_test_support::observed::assert_says;
+use tenure_test_support::setup::{hold, ms, pass, share};
 
 pub(crate) fn manual() -> (LockManager, ManualClock) {
     let clock = ManualClock::new();
@@ -47,7 +45,7 @@ pub(crate) fn restored_at(checkpoint: &Checkpoint, now: Timestamp) -> (LockManag
 #[test]
 fn a_plain_lease_goes_on_with_owner_token_and_time() {
     let (locks, clock) = manual();
-    let token = locks.try_acquire("a", 7, ms(100)).unwrap().detach();
+    let token = hold(&locks, "a", 7, ms(100));
     clock.advance(ms(30));
     let (after, clock) = restored(&locks.checkpoint());
     let holder = after.validate("a", token).unwrap();
@@ -75,10 +73,10 @@ fn a_plain_lease_goes_on_with_owner_token_and_time() {
 #[test]
 fn what_is_over_stays_over_and_what_was_released_is_free() {
     let (locks, clock) = manual();
-    let expired = locks.try_acquire("a", 1, ms(10)).unwrap().detach();
+    let expired = hold(&locks, "a", 1, ms(10));
     let released = locks.try_acquire("b", 1, ms(50)).unwrap();
     let released = (released.token(), released.release().unwrap()).0;
-    let shared = locks.acquire("c", 1, ms(10)).shared().try_now().unwrap();
+    let shared = share(&locks, "c", 1, ms(10));
     clock.advance(ms(10));
     // No turn of the wheel has removed them.
     let checkpoint = locks.checkpoint();
@@ -100,15 +98,8 @@ fn what_is_over_stays_over_and_what_was_released_is_free() {
 #[test]
 fn shared_leases_and_permits_go_on_together() {
     let (locks, _) = manual();
-    let share = |owner, ttl| {
-        locks
-            .acquire("s", owner, ttl)
-            .shared()
-            .try_now()
-            .unwrap()
-            .detach()
-    };
-    let shared: Vec<_> = (1..=20).map(|owner| share(owner, ms(10 * owner))).collect();
+    let read = |owner, ttl| share(&locks, "s", owner, ttl).detach();
+    let shared: Vec<_> = (1..=20).map(|owner| read(owner, ms(10 * owner))).collect();
     let permit = |owner| {
         locks
             .acquire("p", owner, ms(50))
@@ -129,7 +120,7 @@ fn shared_leases_and_permits_go_on_together() {
     assert_eq!(tokens("s"), shared);
     assert_eq!(tokens("p"), permits);
     assert!(after.try_acquire("s", 9, ms(5)).is_err(), "I1");
-    let another = after.acquire("s", 30, ms(5)).shared().try_now().unwrap();
+    let another = share(&after, "s", 30, ms(5));
     assert!(another.token() > shared[19]);
     let third = after.acquire("p", 3, ms(5)).permit(3).try_now().unwrap();
     assert!(after.acquire("p", 4, ms(5)).permit(3).try_now().is_err());
@@ -179,10 +170,7 @@ fn terms_hold_after_a_restart() {
     after.release("hold", held).unwrap();
     // 30 ms and a tick from the grant on, which was a millisecond before.
     assert_eq!(delay("hold"), Some(ms(30)));
-    for _ in 0..9 {
-        clock.advance(ms(1));
-        after.advance();
-    }
+    pass(&after, &clock, 9);
     assert_eq!(delay("delay"), Some(ms(20)), "it has expired now");
     clock.advance(ms(49));
     after.advance();
@@ -197,10 +185,7 @@ fn what_the_manager_has_renewed_is_its_holders_to_renew_after_a_restart() {
         let (locks, clock) = manual();
         let kept = locks.acquire("keep", 1, ms(9)).auto_renew(ms(60));
         let kept = kept.try_now().unwrap();
-        for _ in 0..30 {
-            clock.advance(ms(1));
-            locks.advance();
-        }
+        pass(&locks, &clock, 30);
         let (after, clock) = restored(&locks.checkpoint());
         let mut lasted = 0;
         while after.validate("keep", kept.token()).is_ok() {
@@ -309,7 +294,7 @@ fn a_sessions_leases_are_on_their_own() {
 #[test]
 fn who_waits_is_not_part_of_it() {
     let (locks, _) = manual();
-    let token = locks.try_acquire("a", 1, ms(50)).unwrap().detach();
+    let token = hold(&locks, "a", 1, ms(50));
     let mut waits = Box::pin(locks.acquire("a", 2, ms(50)));
     let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
     assert!(waits.as_mut().poll(context).is_pending());
@@ -324,13 +309,8 @@ fn who_waits_is_not_part_of_it() {
 #[test]
 fn grace_is_added_to_every_lease_and_to_nothing_else() {
     let (locks, _) = manual();
-    locks.try_acquire("a", 1, ms(50)).unwrap().detach();
-    locks
-        .acquire("b", 1, ms(50))
-        .shared()
-        .try_now()
-        .unwrap()
-        .detach();
+    hold(&locks, "a", 1, ms(50));
+    share(&locks, "b", 1, ms(50)).detach();
     let kept = locks.acquire("c", 1, ms(50)).min_hold(ms(10)).try_now();
     kept.unwrap().release().unwrap();
     let checkpoint = locks.checkpoint();
@@ -373,13 +353,8 @@ fn terms_without_an_end_are_restored_as_such() {
 #[test]
 fn another_tick_rounds_up_and_never_down() {
     let (locks, clock) = manual();
-    locks.try_acquire("a", 1, ms(50)).unwrap().detach();
-    locks
-        .acquire("b", 1, ms(50))
-        .shared()
-        .try_now()
-        .unwrap()
-        .detach();
+    hold(&locks, "a", 1, ms(50));
+    share(&locks, "b", 1, ms(50)).detach();
     clock.advance(Duration::from_nanos(300_001));
     let left = Duration::from_nanos(50_000_000 - 300_001);
     for tick in [Duration::from_micros(100), ms(7), ms(1000)] {
@@ -400,7 +375,7 @@ fn another_tick_rounds_up_and_never_down() {
 fn long_names_are_found_again_under_the_seed_of_the_checkpoint() {
     let name = "a name of more than fifteen bytes";
     let locks = LockManager::new();
-    let token = locks.try_acquire(name, 1, ms(60_000)).unwrap().detach();
+    let token = hold(&locks, name, 1, ms(60_000));
     let checkpoint = locks.checkpoint();
     let after = LockManager::builder().restore(&checkpoint).unwrap();
     assert_eq!(after.holder(name).map(|holder| holder.token), Some(token));
@@ -417,17 +392,15 @@ fn long_names_are_found_again_under_the_seed_of_the_checkpoint() {
 #[test]
 fn a_checkpoint_says_what_is_in_it_and_prints_no_leases() {
     let (locks, _) = manual();
-    locks.try_acquire("a", 123_456, ms(50)).unwrap().detach();
-    let token = locks.try_acquire("b", 123_456, ms(50)).unwrap().detach();
+    hold(&locks, "a", 123_456, ms(50));
+    let token = hold(&locks, "b", 123_456, ms(50));
     let checkpoint = locks.checkpoint();
     assert_eq!((checkpoint.len(), checkpoint.is_empty()), (2, false));
     assert!(checkpoint.floor() >= Some(token));
     assert_eq!(checkpoint.last_applied(), None, "it is no replica's");
     let printed = format!("{checkpoint:?}");
     let floor = format!("floor: {:?}", checkpoint.floor());
-    for part in ["Checkpoint", "leases: 2", "tick: 1ms", &floor] {
-        assert!(printed.contains(part), "{printed} does not say {part}");
-    }
+    assert_says(&printed, &["Checkpoint", "leases: 2", "tick: 1ms", &floor]);
     assert!(!printed.contains("123456"), "{printed}");
 }
 
@@ -435,7 +408,7 @@ fn a_checkpoint_says_what_is_in_it_and_prints_no_leases() {
 fn plain_leases_take_no_more_room_than_before() {
     let (locks, _) = manual();
     for key in 0..1_000 {
-        locks.try_acquire(key, 1, ms(50)).unwrap().detach();
+        hold(&locks, key, 1, ms(50));
     }
     let (after, _) = restored(&locks.checkpoint());
     let (before, after) = (locks.stats(), after.stats());
@@ -448,7 +421,7 @@ fn more_leases_than_may_be_out_keep_their_places() {
     // As a checkpoint has that was taken while a place passed from one key to another.
     let (locks, _) = manual();
     for key in 0..3 {
-        locks.try_acquire(key, 1, ms(50)).unwrap().detach();
+        hold(&locks, key, 1, ms(50));
     }
     let kept = locks.acquire(3, 1, ms(50)).min_hold(ms(10)).try_now();
     kept.unwrap().release().unwrap();
@@ -481,7 +454,7 @@ fn what_the_builder_refuses_is_refused() {
 #[test]
 fn a_raised_floor_is_below_all_tokens_to_come() {
     let (locks, _) = manual();
-    let token = locks.try_acquire("a", 1, ms(50)).unwrap().detach();
+    let token = hold(&locks, "a", 1, ms(50));
     let mut checkpoint = locks.checkpoint();
     let seen = FencingToken::new(1 << 40).unwrap();
     checkpoint.raise_floor(seen).unwrap();
@@ -504,7 +477,7 @@ fn tokens_at_the_end_of_their_range_are_restored_and_go_on() {
     assert!(after.validate("a", token).is_ok());
     // Through resizes too.
     for key in 0..2000 {
-        let next = after.try_acquire(key, 1, ms(50)).unwrap().detach();
+        let next = hold(&after, key, 1, ms(50));
         assert!(next > token);
     }
 }
@@ -512,7 +485,7 @@ fn tokens_at_the_end_of_their_range_are_restored_and_go_on() {
 #[test]
 fn a_million_tokens_later_a_restored_lease_is_still_itself() {
     let (locks, _) = manual();
-    let token = locks.try_acquire("a", 1, ms(50)).unwrap().detach();
+    let token = hold(&locks, "a", 1, ms(50));
     let mut checkpoint = locks.checkpoint();
     for _ in 0..5 {
         let (after, _) = restored(&checkpoint);
@@ -558,7 +531,7 @@ fn no_key_is_kept_free_that_was_not_before() {
 fn the_entries_of_a_lease_stay_in_their_order() {
     let (locks, _) = manual();
     for key in 0..100 {
-        locks.try_acquire(key, 5, ms(4)).unwrap().detach();
+        hold(&locks, key, 5, ms(4));
     }
     let ttls: Vec<u64> = (1..=30).map(|ttl| ttl * 7 % 31).collect();
     for &ttl in &ttls {

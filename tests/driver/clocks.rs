@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use tenure::{Clock, CoarseClock, Lease, LockManager, SystemClock};
 use tenure_test_support::patience::eventually;
+use tenure_test_support::setup::HOUR;
+use tenure_test_support::threads::on_threads;
 
 const THREADS: u64 = 4;
-const HOUR: Duration = Duration::from_secs(3_600);
 /// Between two looks at something that another thread will change.
 const A_MOMENT: Duration = Duration::from_micros(200);
 
@@ -28,35 +29,30 @@ fn expires_on_time(clock: &(impl Clock + Clone)) {
         .build()
         .expect("these options are in order");
     let start = Barrier::new(4);
-    thread::scope(|scope| {
-        for number in 0..THREADS {
-            let (start, manager) = (&start, &manager);
-            scope.spawn(move || {
-                start.wait();
-                let mut out = Vec::new();
-                for step in 0..60 {
-                    let ttl = Duration::from_millis(1 + (step * 37 + number * 11) % 330);
-                    // A precise reading, since a coarse clock lags by more than `lag` while its thread is descheduled.
-                    let (asked, before) = (Instant::now(), clock.precise_now());
-                    let lease = manager.try_acquire(number << 32 | step, number, ttl);
-                    let lease = lease.expect("the key is free");
-                    let (deadline, after) = (lease.deadline(), manager.now());
-                    assert!(deadline >= before.saturating_add(ttl + lag), "I3");
-                    assert!(deadline <= after.saturating_add(ttl + lag + manager.tick()));
-                    out.push((asked, ttl, deadline, lease));
-                }
-                eventually("the ends of the leases", || {
-                    out.retain(|(asked, ttl, deadline, lease)| {
-                        let is_due = manager.now() >= *deadline;
-                        let (live, lasted) = (lease.is_live(), asked.elapsed());
-                        assert!(!(live && is_due), "I4: {ttl:?} is live after {lasted:?}");
-                        assert!(live || lasted >= *ttl, "I3: {ttl:?} ended after {lasted:?}");
-                        live
-                    });
-                    out.is_empty()
-                });
-            });
+    on_threads(0..THREADS, |number| {
+        start.wait();
+        let mut out = Vec::new();
+        for step in 0..60 {
+            let ttl = Duration::from_millis(1 + (step * 37 + number * 11) % 330);
+            // A precise reading, since a coarse clock lags by more than `lag` while its thread is descheduled.
+            let (asked, before) = (Instant::now(), clock.precise_now());
+            let lease = manager.try_acquire(number << 32 | step, number, ttl);
+            let lease = lease.expect("the key is free");
+            let (deadline, after) = (lease.deadline(), manager.now());
+            assert!(deadline >= before.saturating_add(ttl + lag), "I3");
+            assert!(deadline <= after.saturating_add(ttl + lag + manager.tick()));
+            out.push((asked, ttl, deadline, lease));
         }
+        eventually("the ends of the leases", || {
+            out.retain(|(asked, ttl, deadline, lease)| {
+                let is_due = manager.now() >= *deadline;
+                let (live, lasted) = (lease.is_live(), asked.elapsed());
+                assert!(!(live && is_due), "I4: {ttl:?} is live after {lasted:?}");
+                assert!(live || lasted >= *ttl, "I3: {ttl:?} ended after {lasted:?}");
+                live
+            });
+            out.is_empty()
+        });
     });
     // Only the wheel subtracts these leases from the count.
     eventually("the driver (I8)", || manager.is_empty());

@@ -1,17 +1,14 @@
 //! What a resize must not leave behind. Real time: the driver thread is at work.
 
-use std::time::Duration;
-
-use tenure::{Lease, LockManager};
+use tenure::LockManager;
 use tenure_test_support::patience::eventually;
-
-const HOUR: Duration = Duration::from_secs(3600);
+use tenure_test_support::setup::{HOUR, hold};
 
 #[test]
 fn a_growth_that_has_started_is_finished_without_further_calls() {
     let locks = LockManager::new();
     let grows = (0..100_000_u64).any(|key| {
-        let _ = locks.try_acquire(key, 1, HOUR).map(Lease::detach);
+        hold(&locks, key, 1, HOUR);
         key > 20_000 && locks.stats().resizing
     });
     // If the driver was faster than the check, there is nothing to wait for.

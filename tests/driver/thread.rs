@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tenure::{Clock, LockManager, Loss, Timestamp};
 use tenure_test_support::patience::eventually;
+use tenure_test_support::setup::HOUR;
 
 const NAME: &str = "a-driver";
 
@@ -46,8 +47,6 @@ impl Clock for Watched {
         true
     }
 }
-
-const HOUR: Duration = Duration::from_secs(3600);
 
 /// It sleeps for as long as there is nothing to do, on a machine that is as busy as may be.
 #[test]

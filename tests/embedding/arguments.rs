@@ -11,6 +11,7 @@ use tenure::{
     BuildError, Checkpoint, Clock, CoarseClock, Fence, FencingToken, HashSeed, Key, Mode, OwnerId,
     ReleaseError, RenewError, Timestamp, ToKey, ValidateError,
 };
+use tenure_test_support::setup::share;
 
 const NANO: Duration = Duration::from_nanos(1);
 /// What the longest TTL is by default.
@@ -116,11 +117,7 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
         let pool = ShardPool::new(&locks, "p", 2).lock_delay(ttl);
         assert_eq!(pool.join(1, ttl).is_ok(), is_good(ttl));
         // Renewals, of a lease that is left as it was if they are refused.
-        let mut lease = locks
-            .acquire("r", 1, HOUR)
-            .shared()
-            .try_now()
-            .expect("free");
+        let mut lease = share(&locks, "r", 1, HOUR);
         let before = lease.deadline();
         let bad = |renewed: &Result<Timestamp, RenewError>| match renewed {
             Ok(deadline) => *deadline < before,

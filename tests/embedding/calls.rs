@@ -1,27 +1,11 @@
 //! No call deadlocks while the caller holds something that the manager gave out.
 
-use std::sync::mpsc;
 use std::time::Duration;
 
 use tenure::{FencingToken, HashSeed, Key, Lease, LockManager, ToKey};
-
-use super::{manual, ms};
-
-/// Runs `body` on a thread of its own, so that a deadlock is a failure instead of a hang.
-fn within_a_minute(body: impl FnOnce() + Send + 'static) {
-    let (done, finished) = mpsc::channel();
-    let thread = std::thread::spawn(move || {
-        body();
-        let _ = done.send(());
-    });
-    match finished.recv_timeout(Duration::from_secs(60)) {
-        Err(mpsc::RecvTimeoutError::Timeout) => panic!("a call did not return: deadlock"),
-        // Done, or the body panicked: the join tells which.
-        _ => thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-    }
-}
+use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::setup::{hold, manual, ms};
+use tenure_test_support::threads::within;
 
 /// Every call there is, on `key`, which may be held or free, and afterwards is as it was.
 fn every_call(manager: &LockManager, key: u64) {
@@ -55,7 +39,7 @@ fn every_call(manager: &LockManager, key: u64) {
         assert_eq!(owned.release(), Ok(()));
         let detached = manager.try_acquire(key, 9, ms(50)).map(Lease::detach);
         assert!(detached.is_ok_and(|token| manager.release(key, token).is_ok()));
-        let _ = manager.try_acquire(key, 9, ms(50)).map(Lease::detach);
+        hold(manager, key, 9, ms(50));
         assert!(manager.revoke(key).is_ok());
     }
 }
@@ -64,7 +48,7 @@ fn every_call(manager: &LockManager, key: u64) {
 /// grows and shrinks under it.
 #[test]
 fn every_call_works_while_leases_are_held() {
-    within_a_minute(|| {
+    within(PATIENCE, || {
         let (manager, _clock) = manual();
         let lease = manager
             .try_acquire(0_u64, 1, ms(1_000))
@@ -90,10 +74,10 @@ fn every_call_works_while_leases_are_held() {
 /// exactly once, although the table doubles several times on the way.
 #[test]
 fn every_call_works_in_the_middle_of_a_walk() {
-    within_a_minute(|| {
+    within(PATIENCE, || {
         let (manager, _clock) = manual();
         for key in 0..300_u64 {
-            let _ = manager.try_acquire(key, 1, ms(1_000)).map(Lease::detach);
+            hold(&manager, key, 1, ms(1_000));
         }
         let mut seen = Vec::new();
         for holder in manager.iter() {
@@ -106,7 +90,7 @@ fn every_call_works_in_the_middle_of_a_walk() {
                 every_call(&manager, 7);
                 for key in 0..2_000 {
                     let new = 10_000 + seen.len() as u64 * 2_000 + key;
-                    let _ = manager.try_acquire(new, 2, ms(1_000)).map(Lease::detach);
+                    hold(&manager, new, 2, ms(1_000));
                 }
             }
             seen.push(holder.key);
@@ -121,10 +105,10 @@ fn every_call_works_in_the_middle_of_a_walk() {
 /// A walk can end what it finds.
 #[test]
 fn a_walk_can_release_what_it_finds() {
-    within_a_minute(|| {
+    within(PATIENCE, || {
         let (manager, _clock) = manual();
         for key in 0..5_000_u64 {
-            let _ = manager.try_acquire(key, 1, ms(1_000)).map(Lease::detach);
+            hold(&manager, key, 1, ms(1_000));
         }
         let mut ended = 0;
         for (index, holder) in manager.iter().enumerate() {
@@ -154,7 +138,7 @@ impl ToKey for Meddling<'_> {
 /// No call runs the user's conversion of a key under a lock, or half-way through a step (I10).
 #[test]
 fn a_key_may_call_the_manager_while_it_is_converted() {
-    within_a_minute(|| {
+    within(PATIENCE, || {
         let (manager, _clock) = manual();
         let lease = manager
             .try_acquire(Meddling(&manager), 1, ms(100))

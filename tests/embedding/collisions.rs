@@ -151,7 +151,7 @@ fn no_keys_collide_under_a_random_seed() {
         };
         let (locks, _clock) = seeded(seed);
         for &key in &keys {
-            locks.try_acquire(key, 1, HOUR).expect("free").detach();
+            hold(&locks, key, 1, HOUR);
         }
         settle(&locks);
         let buckets = locks.stats().buckets;
@@ -199,7 +199,7 @@ fn names_that_collide_in_a_small_table_part_as_it_grows() {
 /// Whether the table places keys as one with that seed would. A walk goes bucket by bucket.
 fn places_keys_by(seed: HashSeed, locks: &LockManager) -> bool {
     for key in 0..100_u64 {
-        locks.try_acquire(key, 1, HOUR).expect("free").detach();
+        hold(locks, key, 1, HOUR);
     }
     settle(locks);
     let (placing, buckets) = (Placing::of(seed), locks.stats().buckets);

@@ -10,32 +10,12 @@
 use super::*;
 use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::process::Command;
 
 use ::fork::Fork;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tenure::reservation::{self, Authority};
 use tenure::{Clock, CoarseClock, FencingToken, SystemClock};
-
-const ALONE: &str = "TENURE_TEST_FORKS";
-
-/// Runs `body` in a process of its own: that of the test of that name.
-fn alone(name: &str, body: impl FnOnce()) {
-    if std::env::var_os(ALONE).is_some() {
-        return body();
-    }
-    let this = std::env::current_exe().expect("a program has a path");
-    let mut command = Command::new(this);
-    command.args(["--exact", name, "--nocapture", "--test-threads=1"]);
-    let output = command.env(ALONE, "1").output().expect("it can be started");
-    let (said, cried) = (output.stdout, output.stderr);
-    let (said, cried) = (
-        String::from_utf8_lossy(&said),
-        String::from_utf8_lossy(&cried),
-    );
-    assert!(output.status.success(), "{said}{cried}");
-    assert!(said.contains("1 passed"), "no such test as {name}: {said}");
-}
+use tenure_test_support::process::in_own_process;
 
 /// Forks, and has the child run `body`, which says whether all was well.
 fn child(body: impl FnOnce() -> bool) -> Pid {
@@ -76,15 +56,14 @@ fn awaken(clock: &CoarseClock) {
 
 #[test]
 fn the_parent_goes_on_and_the_child_may_drop_its_copy() {
-    alone(
+    in_own_process(
         "fork::the_parent_goes_on_and_the_child_may_drop_its_copy",
         || {
             for _ in 0..20 {
                 let builder = LockManager::builder().reservation(reservation::Memory::new());
                 let locks = builder.build().expect("in order");
                 let held = locks.try_acquire("a", 1, HOUR).expect("free").into_owned();
-                let wakes = Arc::new(Wakes::default());
-                let waker = Waker::from(Arc::clone(&wakes));
+                let (wakes, waker) = Wakes::with_waker();
                 let next = waiting(locks.acquire("a", 2, HOUR).into_owned(), &waker);
                 let after = waiting_for_expiry(&locks, ("b", MS), &waker);
                 eventually("the hand-over", || wakes.count() == 1);
@@ -103,7 +82,7 @@ fn the_parent_goes_on_and_the_child_may_drop_its_copy() {
             }
             let locks = LockManager::new();
             let held = locks.try_acquire("a", 1, HOUR).expect("free");
-            locks.try_acquire("b", 1, 50 * MS).expect("free").detach();
+            hold(&locks, "b", 1, 50 * MS);
             let pid = child(|| true);
             // The driver and the clock are at work here.
             let lease = locks.acquire("b", 2, HOUR).wait_timeout(PATIENCE);
@@ -116,7 +95,7 @@ fn the_parent_goes_on_and_the_child_may_drop_its_copy() {
 /// A daemon that forks after it has used managers, and then makes its own.
 #[test]
 fn a_manager_that_is_made_in_the_child_is_as_good_as_any() {
-    alone(
+    in_own_process(
         "fork::a_manager_that_is_made_in_the_child_is_as_good_as_any",
         || {
             let locks = LockManager::new();
@@ -146,7 +125,7 @@ fn a_manager_that_is_made_in_the_child_is_as_good_as_any() {
 /// they are the only ones.
 #[test]
 fn a_copy_without_threads_works_and_grants_the_parents_tokens() {
-    alone(
+    in_own_process(
         "fork::a_copy_without_threads_works_and_grants_the_parents_tokens",
         || {
             let builder = LockManager::builder()
@@ -180,7 +159,7 @@ fn a_copy_without_threads_works_and_grants_the_parents_tokens() {
 /// drops does, though the child has a copy of the open file.
 #[test]
 fn a_files_lock_is_the_parents() {
-    alone("fork::a_files_lock_is_the_parents", || {
+    in_own_process("fork::a_files_lock_is_the_parents", || {
         for driver in [true, false] {
             let directory = tempfile::tempdir().expect("a directory");
             let open = |name| reservation::File::open(directory.path().join(name));
@@ -213,7 +192,7 @@ fn a_files_lock_is_the_parents() {
 #[cfg(feature = "etcd")]
 #[test]
 fn a_backend_behind_a_network_is_made_in_the_child_too() {
-    alone(
+    in_own_process(
         "fork::a_backend_behind_a_network_is_made_in_the_child_too",
         || {
             let is_unavailable = || {

@@ -7,6 +7,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicBool;
 
 use tenure::{MultiLease, Session};
+use tenure_test_support::setup::share;
+use tenure_test_support::task::on_wake;
+use tenure_test_support::threads::spin;
 
 /// All that can outlive a manager, or its use by others.
 #[expect(dead_code, reason = "they are kept to be dropped")]
@@ -49,9 +52,9 @@ fn one_of_each(locks: &LockManager, owner: u64) -> Vec<Kept> {
 }
 
 /// Drops them in an order of its own.
-fn drop_in_some_order(mut kept: Vec<Kept>, random: &mut u64) {
+fn drop_in_some_order(mut kept: Vec<Kept>, random: &mut fastrand::Rng) {
     while !kept.is_empty() {
-        let at = next(random) as usize % kept.len();
+        let at = random.usize(..kept.len());
         drop(kept.swap_remove(at));
     }
 }
@@ -64,17 +67,16 @@ fn a_manager_goes_in_the_midst_of_everything() {
     in_time(|| {
         for round in 0..scaled(2_000).max(20) {
             let locks = LockManager::new();
-            let wakes = Arc::new(Wakes::default());
-            let waker = Waker::from(Arc::clone(&wakes));
-            locks.try_acquire("never", 0, HOUR).expect("free").detach();
+            let (wakes, waker) = Wakes::with_waker();
+            hold(&locks, "never", 0, HOUR);
             let waits = waiting(locks.acquire("never", 1, HOUR).into_owned(), &waker);
             let threads: Vec<_> = (1..=3)
                 .map(|owner| {
                     let locks = locks.clone();
                     thread::spawn(move || {
-                        let mut random = round * 7 + owner;
+                        let mut random = fastrand::Rng::with_seed(round * 7 + owner);
                         // Grows, and expires while it does.
-                        for key in 0..next(&mut random) % 3_000 {
+                        for key in 0..random.u64(..3_000) {
                             let ttl = MS * (1 + key as u32 % 3);
                             let _ = locks
                                 .try_acquire((owner << 32) + key, owner, ttl)
@@ -88,7 +90,7 @@ fn a_manager_goes_in_the_midst_of_everything() {
                     })
                 })
                 .collect();
-            (0..round % 200 * 20).for_each(|_| std::hint::spin_loop());
+            spin(round % 200 * 20);
             drop(locks);
             for thread in threads {
                 thread.join().expect("no panic");
@@ -163,22 +165,14 @@ fn all_is_given_back_as_a_stack_unwinds() {
         let unwound = catch_unwind(AssertUnwindSafe(|| {
             let _held = locks.try_acquire("wanted", 0, HOUR).expect("free");
             let _kept = one_of_each(&locks, 1);
-            let mut shared = locks
-                .acquire("upgraded", 1, HOUR)
-                .shared()
-                .try_now()
-                .expect("free");
-            let _other = locks
-                .acquire("upgraded", 2, HOUR)
-                .shared()
-                .try_now()
-                .expect("free");
+            let mut shared = share(&locks, "upgraded", 1, HOUR);
+            let _other = share(&locks, "upgraded", 2, HOUR);
             let mut upgrade = Box::pin(shared.upgrade(HOUR));
             let context = &mut Context::from_waker(Waker::noop());
             assert!(upgrade.as_mut().poll(context).is_pending());
             let _bomb = waiting(
                 locks.acquire("wanted", 5, HOUR),
-                &does(|| panic!("on purpose")),
+                &on_wake(|| panic!("on purpose")),
             );
             panic!("on purpose");
         }));
@@ -203,7 +197,7 @@ fn a_waker_may_own_all_there_is() {
             let kept = std::sync::Mutex::new(Some((one_of_each(&locks, 7), locks)));
             let waker = {
                 let gone = Arc::clone(&gone);
-                does(move || {
+                on_wake(move || {
                     drop(kept.lock().expect("no panic").take());
                     gone.store(true, Ordering::SeqCst);
                 })

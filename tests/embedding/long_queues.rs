@@ -4,17 +4,10 @@
 use super::*;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use tenure::Clock;
+use tenure_test_support::clock::ProbedClock;
+use tenure_test_support::process::resident;
 
 const MILLION: u64 = 1_000_000;
-
-/// The resident memory of this process in bytes, where the system tells.
-fn resident() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-    let kilobytes: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kilobytes * 1_024)
-}
 
 /// One at a time: each takes most of a gigabyte, and measures what it takes.
 fn alone() -> MutexGuard<'static, ()> {
@@ -82,9 +75,9 @@ fn a_million_of_which_some_leave_lose_nobody() {
     let wakes = Arc::new(Wakes::default());
     let held = locks.try_acquire("a", 0, HOUR).expect("free");
     let mut slab = queue(&locks, count, &wakes);
-    let (mut random, mut left) = (0x9e37_79b9_7f4a_7c15, 0);
+    let (mut random, mut left) = (fastrand::Rng::with_seed(1), 0);
     let mut leave = |slab: &mut [Option<Acquire<'static>>]| {
-        let at = next(&mut random) % count;
+        let at = random.u64(..count);
         left += u64::from(slab[at as usize].take().is_some());
         left
     };
@@ -143,8 +136,7 @@ fn a_million_who_share_come_in_at_once() {
     let _alone = alone();
     let count = scaled(MILLION / 4);
     let (locks, _clock) = manual();
-    let wakes = Arc::new(Wakes::default());
-    let waker = Waker::from(Arc::clone(&wakes));
+    let (wakes, waker) = Wakes::with_waker();
     let held = locks.try_acquire("a", 0, HOUR).expect("free");
     let mut slab: Vec<_> = (1..=count)
         .map(|owner| waiting(locks.acquire("a", owner, HOUR).shared(), &waker))
@@ -167,35 +159,6 @@ fn a_million_who_share_come_in_at_once() {
     assert_idle(&locks, ["a"]);
 }
 
-/// Counts what the manager asks of it.
-#[derive(Debug, Default)]
-struct Asked(AtomicUsize);
-
-impl Clock for Asked {
-    fn now(&self) -> tenure::Timestamp {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        tenure::Timestamp::ZERO
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
-
-/// A clock of the user's that others can look at.
-#[derive(Clone, Debug, Default)]
-struct Watched(Arc<Asked>);
-
-impl Clock for Watched {
-    fn now(&self) -> tenure::Timestamp {
-        self.0.now()
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
-
 /// The hand-overs that `.ci/hand-over` counts the instructions of: its name is known there.
 #[inline(never)]
 fn hand_over(
@@ -214,7 +177,7 @@ fn hand_over(
 /// Makes `count` hand-overs at the head of a queue of that length. With `reentrant`, the last waiter may enter
 /// a lease of its own owner. Returns how often the clock was read, and how many wakers were woken.
 fn hand_overs(length: u64, count: usize, reentrant: bool) -> (usize, usize) {
-    let clock = Watched::default();
+    let clock = ProbedClock::default();
     let builder = LockManager::builder().clock(clock.clone()).driver(false);
     let locks = builder.build().expect("in order");
     let wakes = Arc::new(Wakes::default());
@@ -224,9 +187,9 @@ fn hand_overs(length: u64, count: usize, reentrant: bool) -> (usize, usize) {
     let last = if reentrant { last.reentrant() } else { last };
     let waker = Waker::from(Arc::clone(&wakes));
     slab.push(Some(waiting(last, &waker)));
-    let (asked, woken) = (clock.0.0.load(Ordering::Relaxed), wakes.count());
+    let (asked, woken) = (clock.readings(), wakes.count());
     drop(hand_over(held, &mut slab, count));
-    let asked = clock.0.0.load(Ordering::Relaxed) - asked;
+    let asked = clock.readings() - asked;
     (asked, wakes.count() - woken)
 }
 
@@ -254,9 +217,7 @@ fn enter_again(locks: &LockManager, owners: Range<u64>) {
 
 /// So many hold a key together, and some of them enter their leases again.
 fn entries(sharers: u64, count: u64) {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock.clone()).driver(false);
-    let locks = builder.build().expect("in order");
+    let (locks, clock) = manual();
     let share = |owner| {
         // Each has a deadline of its own.
         clock.advance(Duration::from_millis(1));

@@ -9,7 +9,9 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use tenure::reservation::{Authority, Block, Reservation, ReservationError};
-use tenure::{Clock, HashSeed, Key, OwnerId, Timestamp, ToKey};
+use tenure::{HashSeed, Key, OwnerId, ToKey};
+use tenure_test_support::clock::ProbedClock;
+use tenure_test_support::setup::manual_with;
 
 /// A name that looks around while it is turned into a key, and while it is asked for its text.
 struct Curious<'a> {
@@ -69,9 +71,7 @@ fn ask_everything(locks: &LockManager, key: &impl ToKey) {
 #[test]
 fn a_name_may_use_the_manager_and_leaves_nothing_behind() {
     for introspection in [false, true] {
-        let clock = ManualClock::new();
-        let locks = on(&clock).introspection(introspection).build();
-        let locks = locks.expect("in order");
+        let (locks, _) = manual_with(LockManager::builder().introspection(introspection));
         let curious = Curious {
             locks: &locks,
             name: "a",
@@ -124,9 +124,7 @@ impl From<Bad<'_>> for OwnerId {
 #[test]
 fn a_name_an_owner_or_an_iterator_that_panics_leaves_nothing_behind() {
     for introspection in [false, true] {
-        let clock = ManualClock::new();
-        let locks = on(&clock).introspection(introspection).build();
-        let locks = locks.expect("in order");
+        let (locks, _) = manual_with(LockManager::builder().introspection(introspection));
         let mut panics = 0;
         for turn in 0..60 {
             let left = AtomicUsize::new(turn);
@@ -171,48 +169,27 @@ fn a_name_an_owner_or_an_iterator_that_panics_leaves_nothing_behind() {
     }
 }
 
-/// Breaks the rule that a clock must not panic, now and then.
-#[derive(Debug, Default)]
-struct Faulty {
-    time: ManualClock,
-    panics: AtomicBool,
-    asked: AtomicUsize,
-    every: AtomicUsize,
-}
-
-#[derive(Clone, Debug, Default)]
-struct FaultyClock(Arc<Faulty>);
-
-impl Clock for FaultyClock {
-    fn now(&self) -> Timestamp {
-        let asked = self.0.asked.fetch_add(1, Ordering::SeqCst);
-        let panics = self.0.panics.load(Ordering::SeqCst) && !thread::panicking();
-        assert!(
-            !panics || !asked.is_multiple_of(self.0.every.load(Ordering::SeqCst)),
-            "on purpose"
-        );
-        self.0.time.now()
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
-
 /// A panic of the clock propagates from the operation that has read it, and leaves no lock behind. Other
 /// callers go on, and waiters are served once the clock works again. (A lease that was being granted may be
 /// lost to its caller and to the counts. It may then last until its deadline.)
 #[test]
 fn a_clock_that_panics_leaves_no_lock_behind() {
     in_time(|| {
-        let clock = FaultyClock::default();
+        // It panics at every so many readings. Zero stands for never.
+        let period = Arc::new(AtomicUsize::new(0));
+        let of_clock = Arc::clone(&period);
+        let clock = ProbedClock::with_hook(move |clock| {
+            let is_due = clock
+                .readings()
+                .is_multiple_of(of_clock.load(Ordering::SeqCst));
+            assert!(!is_due || thread::panicking(), "on purpose");
+        });
         let builder = LockManager::builder().clock(clock.clone()).driver(false);
         let locks = builder.introspection(true).build().expect("in order");
         let mut panics = 0;
         for every in 2..40 {
-            clock.0.every.store(every, Ordering::SeqCst);
             for _ in 0..3 {
-                clock.0.panics.store(true, Ordering::SeqCst);
+                period.store(every, Ordering::SeqCst);
                 let used = catch_unwind(AssertUnwindSafe(|| {
                     let held = locks.try_acquire("a", 1, SECOND).expect("free");
                     let mut next = waiting(locks.acquire("a", 2, SECOND), Waker::noop());
@@ -223,22 +200,21 @@ fn a_clock_that_panics_leaves_no_lock_behind() {
                     drop(session.try_acquire("b"));
                 }));
                 panics += usize::from(used.is_err());
-                clock.0.panics.store(false, Ordering::SeqCst);
+                period.store(0, Ordering::SeqCst);
                 // Another owner comes and waits. It is served when the leases that were left have expired.
-                let wakes = Arc::new(Wakes::default());
-                let waker = Waker::from(Arc::clone(&wakes));
+
                 let mut after = locks.acquire("a", 5, SECOND);
-                let mut answer = poll_with(&mut after, &waker);
+                let mut answer = poll(&mut after);
                 for _ in 0..4 {
-                    clock.0.time.advance(SECOND);
+                    clock.time.advance(SECOND);
                     locks.advance();
                     if answer.is_pending() {
-                        answer = poll_with(&mut after, &waker);
+                        answer = poll(&mut after);
                     }
                 }
                 assert!(matches!(answer, Poll::Ready(Ok(_))), "{answer:?}");
                 drop(answer);
-                clock.0.time.advance(SECOND);
+                clock.time.advance(SECOND);
                 for key in ["a", "b"] {
                     drop(
                         locks

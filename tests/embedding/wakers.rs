@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use tenure::{Events, OwnerId};
+use tenure_test_support::task::on_wake;
 
 /// A waker that does something when it is dropped as well, be it woken or not.
 struct OnDrop<F: Fn() + Send + Sync + 'static>(F);
@@ -87,14 +88,14 @@ fn a_waker_may_use_everything_when_woken_and_when_dropped() {
                 }
             };
             let mut rounds = 0;
-            for on_wake in [true, false] {
-                let waker = |at: u64| match on_wake {
-                    true => does(user()),
+            for uses_when_woken in [true, false] {
+                let waker = |at: u64| match uses_when_woken {
+                    true => on_wake(user()),
                     false if at.is_multiple_of(2) => on_drop(user()),
                     // Woken and dropped.
                     false => {
                         let inner = on_drop(user());
-                        does(move || inner.wake_by_ref())
+                        on_wake(move || inner.wake_by_ref())
                     }
                 };
                 for end in 0..6 {
@@ -149,8 +150,7 @@ fn a_waker_that_panics_as_it_is_replaced_harms_nobody_else() {
     let mut acquire = waiting(locks.acquire("a", 2, HOUR), &bomb);
     // What is left is the acquisition's.
     drop(bomb);
-    let wakes = Arc::new(Wakes::default());
-    let waker = Waker::from(Arc::clone(&wakes));
+    let (wakes, waker) = Wakes::with_waker();
     let polled = catch_unwind(AssertUnwindSafe(|| poll_with(&mut acquire, &waker)));
     assert!(polled.is_err(), "its own waker's panic");
     let mut other = waiting(locks.acquire("a", 3, HOUR), Waker::noop());
@@ -174,7 +174,7 @@ fn a_streams_waker_that_panics_is_not_the_fault_of_a_grant() {
     let dropped = Arc::new(AtomicBool::new(false));
     let waker = {
         let (other, dropped) = (Arc::clone(&other), Arc::clone(&dropped));
-        does(move || {
+        on_wake(move || {
             let Some(mut events) = other.lock().expect("no panic").take() else {
                 return;
             };
@@ -221,7 +221,7 @@ fn inline_chain(locks: &LockManager, length: u64) -> (Lease<'static>, Arc<Atomic
         let slot: Arc<Slot> = Arc::default();
         let waker = {
             let (slot, done) = (Arc::clone(&slot), Arc::clone(&done));
-            does(move || {
+            on_wake(move || {
                 let task = slot.lock().expect("no panic").take();
                 let answer = poll(&mut task.expect("woken once"));
                 assert!(matches!(answer, Poll::Ready(Ok(_))));
@@ -252,7 +252,7 @@ fn a_chain_of_tasks_that_run_in_their_wakers_takes_no_stack_at_a_threads_end() {
                 LAST.with(|last| *last.borrow_mut() = None);
             }
             let first = theirs.try_acquire("b", 1, HOUR).expect("free");
-            let second = waiting(theirs.acquire("b", 2, HOUR), &does(|| ()));
+            let second = waiting(theirs.acquire("b", 2, HOUR), &on_wake(|| ()));
             drop(first);
             drop(second);
             LAST.with(|last| *last.borrow_mut() = Some(held));
@@ -275,7 +275,7 @@ fn a_waker_may_wait_for_another_that_it_has_woken() {
         let waker = {
             let (locks, done) = (locks.clone(), Arc::clone(&done));
             let inner = Mutex::new(Some(inner));
-            does(move || {
+            on_wake(move || {
                 drop(inner.lock().expect("no panic").take());
                 let lease = locks.acquire("theirs", 2, HOUR).wait().expect("granted");
                 drop(lease);
@@ -311,7 +311,7 @@ fn a_waker_that_blocks_the_driver_blocks_nobody_else() {
         );
         let waker = {
             let (entered, leave) = (Arc::clone(&entered), Arc::clone(&leave));
-            does(move || {
+            on_wake(move || {
                 entered.store(true, Ordering::SeqCst);
                 eventually("its end", || leave.load(Ordering::SeqCst));
             })
@@ -320,8 +320,7 @@ fn a_waker_that_blocks_the_driver_blocks_nobody_else() {
         eventually("the driver", || entered.load(Ordering::SeqCst));
         use_everything(&locks);
         // The thread that turns the wheel handles what expires now.
-        let wakes = Arc::new(Wakes::default());
-        let waker = Waker::from(Arc::clone(&wakes));
+        let (wakes, waker) = Wakes::with_waker();
         let other = waiting_for_expiry(&locks, ("b", MS), &waker);
         eventually("the expiry", || {
             locks.advance();
@@ -342,13 +341,13 @@ fn a_waker_may_wait_for_an_expiry_on_the_drivers_thread() {
         let waker = {
             let (locks, entered, granted) =
                 (locks.clone(), Arc::clone(&entered), Arc::clone(&granted));
-            does(move || {
+            on_wake(move || {
                 entered.store(true, Ordering::SeqCst);
                 let lease = locks.acquire("b", 3, HOUR).wait();
                 granted.store(lease.is_ok(), Ordering::SeqCst);
             })
         };
-        let token = locks.try_acquire("b", 1, HOUR).expect("free").detach();
+        let token = hold(&locks, "b", 1, HOUR);
         let task = waiting_for_expiry(&locks, ("a", 50 * MS), &waker);
         // A look at the keys could end the lease, and call the waker on this thread.
         eventually("the waker", || {

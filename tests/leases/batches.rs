@@ -2,50 +2,20 @@
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Barrier};
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
+use fastrand::Rng;
 use tenure::{
-    AcquireError, Builder, FencingToken, HashSeed, Key, Lease, LockManager, ManualClock, OwnerId,
+    AcquireError, FencingToken, HashSeed, Key, Lease, LockManager, ManualClock, OwnerId,
     ReleaseError, Timestamp, ToKey,
 };
-
-use crate::{HOUR, SECOND};
-
-fn on(clock: &ManualClock) -> Builder {
-    // Equal seeds, so that two managers say the same.
-    let built = LockManager::builder().clock(clock.clone()).driver(false);
-    built.hash_seed(HashSeed::new(7))
-}
-
-fn manual() -> (LockManager, ManualClock) {
-    let clock = ManualClock::new();
-    let manager = on(&clock).build().expect("these options are in order");
-    (manager, clock)
-}
-
-/// Marsaglia's xorshift.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 32) % bound
-    }
-}
-
-struct Wakes(AtomicU64);
-
-impl Wake for Wakes {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::SeqCst);
-    }
-}
+use tenure_test_support::setup::{HOUR, SECOND, manual, ms, on};
+use tenure_test_support::task::Wakes;
+use tenure_test_support::threads::on_threads;
 
 /// All that a caller can see of an answer.
 type Seen = Result<(Key, OwnerId, FencingToken, Timestamp), AcquireError>;
@@ -60,7 +30,9 @@ fn batches_say_what_single_calls_say(limit: Option<usize>, seed: u64) {
     const KEYS: u64 = 60;
     let clock = ManualClock::new();
     let [batched, single] = [(); 2].map(|()| {
-        let mut builder = on(&clock).max_ttl(HOUR).min_ttl(Duration::from_millis(2));
+        // Equal seeds, so that both managers say the same.
+        let seeded = on(&clock).hash_seed(HashSeed::new(7));
+        let mut builder = seeded.max_ttl(HOUR).min_ttl(ms(2));
         if seed.is_multiple_of(2) {
             // So large a table that batches load what they need beforehand.
             builder = builder.initial_capacity(20_000);
@@ -70,18 +42,18 @@ fn batches_say_what_single_calls_say(limit: Option<usize>, seed: u64) {
         }
         builder.build().expect("these options are in order")
     });
-    let counts = [(); 2].map(|()| Arc::new(Wakes(AtomicU64::new(0))));
+    let counts = [(); 2].map(|()| Arc::<Wakes>::default());
     let mut waiting = [vec![], vec![]];
     let mut out: [Vec<Vec<Lease<'_>>>; 2] = [vec![], vec![]];
-    let mut random = Random(seed);
+    let mut random = Rng::with_seed(seed);
     let (mut granted, mut refused, mut expired) = (0, 0, 0);
     for _ in 0..1_500 {
-        match random.below(10) {
+        match random.u64(..10) {
             0..4 => {
-                let count = [0, 1, 3, 16, 32, 33, 80][random.below(7) as usize];
-                let keys: Vec<u64> = (0..count).map(|_| random.below(KEYS)).collect();
-                let owner = random.below(5);
-                let ttl = match random.below(12) {
+                let count = [0, 1, 3, 16, 32, 33, 80][random.usize(..7)];
+                let keys: Vec<u64> = (0..count).map(|_| random.u64(..KEYS)).collect();
+                let owner = random.u64(..5);
+                let ttl = match random.u64(..12) {
                     0 => Duration::ZERO,
                     1 => HOUR * 2,
                     short => Duration::from_millis(short),
@@ -99,7 +71,7 @@ fn batches_say_what_single_calls_say(limit: Option<usize>, seed: u64) {
                 }
             }
             4..7 if !out[0].is_empty() => {
-                let at = random.below(out[0].len() as u64) as usize;
+                let at = random.usize(..out[0].len());
                 let [many, ones] = &mut out;
                 let many = Lease::release_many(many.swap_remove(at));
                 let ones: Vec<_> = ones
@@ -111,7 +83,7 @@ fn batches_say_what_single_calls_say(limit: Option<usize>, seed: u64) {
                 expired += many.iter().filter(|ended| ended.is_err()).count();
             }
             7 => {
-                let (key, owner) = (random.below(KEYS), random.below(5));
+                let (key, owner) = (random.u64(..KEYS), random.u64(..5));
                 let locks = [&batched, &single];
                 for ((locks, waiting), count) in locks.iter().zip(&mut waiting).zip(&counts) {
                     let mut acquire = Box::pin(locks.acquire(key, owner, HOUR));
@@ -122,34 +94,26 @@ fn batches_say_what_single_calls_say(limit: Option<usize>, seed: u64) {
                 }
             }
             8 if !waiting[0].is_empty() => {
-                let at = random.below(waiting[0].len() as u64) as usize;
+                let at = random.usize(..waiting[0].len());
                 for waiting in &mut waiting {
                     drop(waiting.swap_remove(at));
                 }
             }
-            _ => clock.advance(Duration::from_millis(random.below(4))),
+            _ => clock.advance(Duration::from_millis(random.u64(..4))),
         }
         assert_eq!(batched.len(), single.len());
         assert_eq!(batched.waiting(), single.waiting());
-        let [batched, single] = counts
-            .each_ref()
-            .map(|counts| counts.0.load(Ordering::SeqCst));
+        let [batched, single] = counts.each_ref().map(|counts| counts.count());
         assert_eq!(batched, single);
     }
     assert!(granted > 100 && refused > 100 && expired > 10);
-    assert!(counts[0].0.load(Ordering::SeqCst) > 10);
+    assert!(counts[0].count() > 10);
 }
 
 #[test]
 fn random_batches_say_what_single_calls_say() {
     for seed in 1..=4 {
         batches_say_what_single_calls_say(None, seed);
-    }
-}
-
-#[test]
-fn random_batches_within_a_limit_say_what_single_calls_say() {
-    for seed in 1..=4 {
         batches_say_what_single_calls_say(Some(20), seed);
     }
 }
@@ -264,33 +228,27 @@ fn batches_of_several_threads_exclude_each_other_and_tokens_rise() {
     const THREADS: u64 = 4;
     let (locks, _clock) = manual();
     let state: [(AtomicU64, AtomicU64); KEYS as usize] = Default::default();
-    let (granted, start) = (AtomicU64::new(0), Barrier::new(THREADS as usize));
-    thread::scope(|scope| {
-        for number in 0..THREADS {
-            let (locks, state, granted, start) = (&locks, &state, &granted, &start);
-            scope.spawn(move || {
-                start.wait();
-                let mut random = Random(number + 1);
-                for turn in 0..5_000 {
-                    let keys: [u64; 5] = std::array::from_fn(|_| random.below(KEYS));
-                    let answers = locks.try_acquire_many(keys, number, HOUR);
-                    let leases: Vec<_> = answers.into_iter().flatten().collect();
-                    for lease in &leases {
-                        let key = lease.key().as_raw() as usize;
-                        let (count, last) = &state[key];
-                        let before = count.load(Ordering::Relaxed);
-                        let token = lease.token().get();
-                        assert!(token > last.load(Ordering::Relaxed), "I2");
-                        last.store(token, Ordering::Relaxed);
-                        if turn % 64 == 0 {
-                            thread::yield_now();
-                        }
-                        count.store(before + 1, Ordering::Relaxed);
-                    }
-                    granted.fetch_add(leases.len() as u64, Ordering::Relaxed);
-                    assert!(Lease::release_many(leases).iter().all(Result::is_ok), "I3");
+    let granted = AtomicU64::new(0);
+    on_threads(0..THREADS, |number| {
+        let mut random = Rng::with_seed(number + 1);
+        for turn in 0..5_000 {
+            let keys: [u64; 5] = std::array::from_fn(|_| random.u64(..KEYS));
+            let answers = locks.try_acquire_many(keys, number, HOUR);
+            let leases: Vec<_> = answers.into_iter().flatten().collect();
+            for lease in &leases {
+                let key = lease.key().as_raw() as usize;
+                let (count, last) = &state[key];
+                let before = count.load(Ordering::Relaxed);
+                let token = lease.token().get();
+                assert!(token > last.load(Ordering::Relaxed), "I2");
+                last.store(token, Ordering::Relaxed);
+                if turn % 64 == 0 {
+                    thread::yield_now();
                 }
-            });
+                count.store(before + 1, Ordering::Relaxed);
+            }
+            granted.fetch_add(leases.len() as u64, Ordering::Relaxed);
+            assert!(Lease::release_many(leases).iter().all(Result::is_ok), "I3");
         }
     });
     let counted: u64 = state

@@ -3,18 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tenure::{Clock, LockManager, ManualClock, Timestamp};
-
-use crate::{Task, manual};
-
-const MS: Duration = Duration::from_millis(1);
+use tenure::{LockManager, ManualClock};
+use tenure_test_support::clock::ProbedClock;
+use tenure_test_support::setup::{limited, manual, ms};
+use tenure_test_support::task::Task;
 
 #[test]
 fn memory_is_that_of_the_cells_and_buckets_that_are_there() {
     let (manager, _) = manual();
     let before = manager.stats();
     let leases: Vec<_> = (0..3_000_u64)
-        .map(|key| manager.try_acquire(key, 1, 10 * MS).expect("free"))
+        .map(|key| manager.try_acquire(key, 1, ms(10)).expect("free"))
         .collect();
     let stats = manager.stats();
     assert!(stats.cells >= 3_000 && stats.cells < 3_500, "{stats:?}");
@@ -38,7 +37,7 @@ fn cells_of_many(each: impl Fn(&LockManager, &ManualClock, u64)) -> usize {
 #[test]
 fn a_shared_lease_leaves_no_cell_behind() {
     let cells = cells_of_many(|manager, _, key| {
-        let lease = manager.acquire(key, 1, 10 * MS).shared().try_now();
+        let lease = manager.acquire(key, 1, ms(10)).shared().try_now();
         lease.expect("free").release().expect("live");
     });
     assert!(cells < 500, "{cells} cells");
@@ -47,8 +46,8 @@ fn a_shared_lease_leaves_no_cell_behind() {
 #[test]
 fn who_asks_after_a_lease_that_is_over_leaves_no_cell_behind() {
     let cells = cells_of_many(|manager, _, key| {
-        let over = manager.try_acquire(key, 1, 10 * MS).expect("free").token();
-        let next = manager.try_acquire(key, 2, 10 * MS).expect("free");
+        let over = manager.try_acquire(key, 1, ms(10)).expect("free").token();
+        let next = manager.try_acquire(key, 2, ms(10)).expect("free");
         assert!(manager.lost(key, over).now().is_some());
         next.release().expect("live");
     });
@@ -61,12 +60,12 @@ fn who_is_refused_takes_no_cell() {
     let (manager, _) = manual();
     let leases: Vec<_> = (0..1_000_u64)
         .map(|key| {
-            let mut over = manager.try_acquire(key, 3, 10 * MS).expect("free");
+            let mut over = manager.try_acquire(key, 3, ms(10)).expect("free");
             manager.release(key, over.token()).expect("live");
-            let lease = manager.try_acquire(key, 1, 10 * MS).expect("free");
-            let again = manager.acquire(key, 1, 10 * MS);
+            let lease = manager.try_acquire(key, 1, ms(10)).expect("free");
+            let again = manager.acquire(key, 1, ms(10));
             assert!(again.try_now().is_err(), "it is not reentrant");
-            let other = manager.acquire(key, 2, 10 * MS);
+            let other = manager.acquire(key, 2, ms(10));
             assert!(other.reentrant().try_now().is_err(), "somebody else's");
             assert!(over.downgrade().is_err());
             lease
@@ -81,7 +80,7 @@ fn who_is_refused_takes_no_cell() {
 #[test]
 fn a_lease_of_a_session_takes_one_cell() {
     let (manager, _) = manual();
-    let session = manager.session(1, 10 * MS).expect("in range");
+    let session = manager.session(1, ms(10)).expect("in range");
     for key in 0..2_000_u64 {
         session.try_acquire(key).expect("free").detach();
     }
@@ -89,41 +88,25 @@ fn a_lease_of_a_session_takes_one_cell() {
     assert!(stats.cells < 2_500, "{stats:?}");
 }
 
-/// A clock that can be seen to be gone.
-#[derive(Clone, Debug)]
-struct Counted(
-    ManualClock,
-    #[expect(dead_code, reason = "it is counted")] Arc<()>,
-);
-
-impl Clock for Counted {
-    fn now(&self) -> Timestamp {
-        self.0.now()
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
-
 /// Whatever guards have been made of others: when all are gone, so is the manager with its clock.
 #[test]
 fn guards_that_are_gone_keep_nothing_of_their_manager() {
     let count = Arc::new(());
+    let of_clock = Arc::clone(&count);
     let manager = LockManager::builder()
-        .clock(Counted(ManualClock::new(), Arc::clone(&count)))
+        .clock(ProbedClock::with_hook(move |_| drop(Arc::clone(&of_clock))))
         .driver(false)
         .build()
         .expect("in order");
     let owned = |key: u64| {
-        let lease = manager.try_acquire(key, 1, 10 * MS).expect("free");
+        let lease = manager.try_acquire(key, 1, ms(10)).expect("free");
         lease.into_owned()
     };
     owned(1).detach();
     owned(2).release().expect("live");
     let again = owned(3).into_owned();
-    let session = manager.session(1, 10 * MS).expect("in range").into_owned();
-    let waits = Task::pending(manager.acquire(1_u64, 2, 10 * MS).into_owned());
+    let session = manager.session(1, ms(10)).expect("in range").into_owned();
+    let waits = Task::pending(manager.acquire(1_u64, 2, ms(10)).into_owned());
     drop(manager);
     assert!(Arc::strong_count(&count) > 1, "guards are there");
     drop((again, session, waits));
@@ -135,10 +118,8 @@ fn guards_that_are_gone_keep_nothing_of_their_manager() {
 #[test]
 fn a_quarantine_takes_its_place_before_a_waiter_does() {
     for round in 0..50_u64 {
-        let clock = ManualClock::new();
-        let builder = LockManager::builder().clock(clock.clone()).driver(false);
-        let manager = builder.max_keys(2).build().expect("in order");
-        let session = manager.session(1, 10 * MS).expect("in range");
+        let (manager, clock) = limited(2);
+        let session = manager.session(1, ms(10)).expect("in range");
         let kept = session
             .acquire(round)
             .lock_delay(Duration::from_secs(1))
@@ -151,7 +132,7 @@ fn a_quarantine_takes_its_place_before_a_waiter_does() {
                     .shared(),
             )
         });
-        clock.advance(10 * MS);
+        clock.advance(ms(10));
         manager.advance();
         let delayed = manager
             .snapshot()

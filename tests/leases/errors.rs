@@ -4,21 +4,21 @@ use std::error::Error;
 use std::time::Duration;
 
 use tenure::{
-    AcquireError, BuildError, FencingToken, Lease, ManualClock, Missed, OwnerId, ReleaseError,
-    RenewError, RestoreError, RevokeError, SessionError, ValidateError,
+    AcquireError, BuildError, FencingToken, Lease, LockManager, ManualClock, Missed, OwnerId,
+    ReleaseError, RenewError, RestoreError, RevokeError, SessionError, ValidateError,
 };
+use tenure_test_support::setup::{SECOND, hold, limited, manual, manual_with, on};
 
-use super::{SECOND, advises, manual, on, token};
+use super::{advises, token};
 
 #[test]
 fn an_acquire_says_why_not_and_what_to_do_next() {
-    let clock = ManualClock::new();
-    let built = on(&clock)
-        .min_ttl(SECOND)
-        .max_ttl(SECOND * 60)
-        .max_keys(2)
-        .build();
-    let manager = built.expect("these options are in order");
+    let (manager, clock) = manual_with(
+        LockManager::builder()
+            .min_ttl(SECOND)
+            .max_ttl(SECOND * 60)
+            .max_keys(2),
+    );
 
     let (short, long) = (SECOND / 2, SECOND * 61);
     let error = manager
@@ -85,11 +85,7 @@ fn an_acquire_says_why_not_and_what_to_do_next() {
 /// I9: a full table evicts no lease, and takes a new one as soon as an old one has ended in whatever way.
 #[test]
 fn a_full_table_leaves_held_leases_alone_and_recovers() {
-    let clock = ManualClock::new();
-    let manager = on(&clock)
-        .max_keys(100)
-        .build()
-        .expect("these options are in order");
+    let (manager, clock) = limited(100);
     let leases: Vec<_> = (0..100_u64)
         .map(|key| manager.try_acquire(key, key, SECOND).unwrap())
         .collect();
@@ -216,10 +212,7 @@ fn a_token_of_another_key_is_refused_and_both_leases_stay() {
 #[test]
 fn a_second_release_says_that_the_lease_is_over() {
     let (manager, _clock) = manual();
-    let mine = manager
-        .try_acquire("a", 1, SECOND)
-        .expect("the key is free")
-        .detach();
+    let mine = hold(&manager, "a", 1, SECOND);
     assert_eq!(manager.release("a", mine), Ok(()));
     let error = manager.release("a", mine).expect_err("it is released");
     assert_eq!(error, ReleaseError::Expired { token: mine });

@@ -2,20 +2,10 @@
 
 use std::time::Duration;
 
-use tenure::{Event, EventKind, Events, LockManager, ManualClock, Missed};
-
-use crate::{Task, assert_idle, manual, ms, pass};
-
-fn drain(events: &mut Events) -> Vec<Event> {
-    std::iter::from_fn(|| events.try_next())
-        .map(|event| event.expect("there is room"))
-        .collect()
-}
-
-fn kinds(events: &mut Events) -> Vec<(EventKind, u64)> {
-    let told = |event: Event| (event.kind, event.owner.0);
-    drain(events).into_iter().map(told).collect()
-}
+use tenure::{EventKind, Events, LockManager, Missed};
+use tenure_test_support::observed::{drain, kinds, kinds_and_owners};
+use tenure_test_support::setup::{assert_idle, manual, manual_with, ms, pass, share};
+use tenure_test_support::task::Task;
 
 #[test]
 fn every_change_of_a_plain_lease_is_told_in_order() {
@@ -28,13 +18,13 @@ fn every_change_of_a_plain_lease_is_told_in_order() {
     assert!(manager.try_acquire("k", 2, ms(10)).is_err());
     lease.release().expect("live");
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [(Granted, 1), (Renewed, 1), (Released, 1), (Reclaimed, 1)]
     );
     let lost = manager.try_acquire("k", 2, ms(10)).expect("free");
     pass(&manager, &clock, 10);
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [(Granted, 2), (Expired, 2), (Reclaimed, 2)]
     );
     drop(lost);
@@ -46,7 +36,7 @@ fn every_change_of_a_plain_lease_is_told_in_order() {
     assert!(thief.release().is_err());
     before.release().expect("live");
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [
             (Granted, 3),
             (Expired, 3),
@@ -65,25 +55,17 @@ fn changes_of_other_leases_are_told_too() {
     use EventKind::{Expired, GivenUp, Granted, Reclaimed, Released, Renewed};
     let (manager, clock) = manual();
     let mut events = manager.events(100);
-    let mut a = manager
-        .acquire("k", 1, ms(50))
-        .shared()
-        .try_now()
-        .expect("free");
-    let b = manager
-        .acquire("k", 2, ms(50))
-        .shared()
-        .try_now()
-        .expect("shared");
+    let mut a = share(&manager, "k", 1, ms(50));
+    let b = share(&manager, "k", 2, ms(50));
     drop(b);
     a.upgrade(ms(50)).wait().expect("alone");
     let mut waiting = Task::pending(manager.acquire("k", 3, ms(50)));
     a.downgrade().expect("live");
     drop(a);
-    let plain = waiting.poll().expect("granted").expect("granted");
+    let plain = waiting.granted();
     plain.release().expect("live");
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [
             (Granted, 1),
             (Granted, 2),
@@ -106,7 +88,7 @@ fn changes_of_other_leases_are_told_too() {
     pass(&manager, &clock, 11);
     assert!(!kept.is_live());
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [
             (Granted, 1),
             (Renewed, 1),
@@ -122,9 +104,9 @@ fn changes_of_other_leases_are_told_too() {
         .try_now()
         .expect("free");
     pass(&manager, &clock, 6);
-    assert_eq!(kinds(&mut events), [(Granted, 1), (Expired, 1)]);
+    assert_eq!(kinds_and_owners(&mut events), [(Granted, 1), (Expired, 1)]);
     pass(&manager, &clock, 5);
-    assert_eq!(kinds(&mut events), [(Reclaimed, 1)]);
+    assert_eq!(kinds_and_owners(&mut events), [(Reclaimed, 1)]);
 }
 
 #[test]
@@ -245,12 +227,7 @@ fn the_ends_of_many_leases_at_once_are_told_one_by_one() {
 #[test]
 fn a_stream_that_ends_takes_no_other_with_it() {
     for introspection in [false, true] {
-        let manager = LockManager::builder()
-            .clock(ManualClock::new())
-            .driver(false)
-            .introspection(introspection)
-            .build()
-            .expect("these options are in order");
+        let (manager, _) = manual_with(LockManager::builder().introspection(introspection));
         let mut streams: Vec<Events> = (0..20).map(|_| manager.events(100)).collect();
         for left in (1..=20).rev() {
             streams.truncate(left);

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tenure::{Clock, Key, Lease, LockManager, ManualClock, Timestamp};
-
-use crate::{just_under, manual, ms};
+use tenure::{Clock, Key, LockManager, ManualClock, Timestamp};
+use tenure_test_support::setup::{hold, just_under, manual, ms};
 
 /// TTLs at every power of two of ticks, and at multiples of it, one tick less and one more: whatever
 /// the spans of the wheel are, they are among them.
@@ -19,19 +18,6 @@ fn around_every_span() -> Vec<u64> {
     ticks.sort_unstable();
     ticks.dedup();
     ticks
-}
-
-/// A small generator with a fixed seed, so that a failure repeats.
-struct Jumps(u64);
-
-impl Jumps {
-    fn next(&mut self, below: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % below
-    }
 }
 
 fn take_all(manager: &LockManager) -> BTreeMap<Key, Timestamp> {
@@ -89,11 +75,13 @@ fn each_ttl_around_a_revolution_ends_at_its_deadline_and_not_before() {
 fn random_clock_jumps_end_nothing_early_and_nothing_late() {
     for seed in 1..=if cfg!(debug_assertions) { 12 } else { 100 } {
         let (manager, clock) = manual();
-        let mut jumps = Jumps(seed);
-        clock.advance(Duration::from_nanos(jumps.next(1 << 31) << jumps.next(20)));
+        let mut jumps = fastrand::Rng::with_seed(seed);
+        clock.advance(Duration::from_nanos(
+            jumps.u64(..1 << 31) << jumps.u64(..20),
+        ));
         let deadlines = take_all(&manager);
         while !manager.is_empty() {
-            let jump = (1 + jumps.next(1 << 10)) << jumps.next(46);
+            let jump = (1 + jumps.u64(..1 << 10)) << jumps.u64(..46);
             clock.advance(Duration::from_nanos(jump));
             manager.advance();
             check(&manager, &deadlines);
@@ -174,7 +162,7 @@ fn driven_by_its_wake_ups_alone_the_wheel_is_on_time() {
 
 /// How often an embedder is woken for one lease of three ticks.
 fn calls_for_one(manager: &LockManager, clock: &ManualClock) -> usize {
-    let _ = manager.try_acquire("one", 1, ms(3)).map(Lease::detach);
+    hold(manager, "one", 1, ms(3));
     let mut calls = 0;
     while let Some(wakeup) = manager.next_wakeup() {
         clock.set(wakeup);
@@ -212,7 +200,7 @@ fn the_lag_of_a_long_turn_is_counted_to_its_end() {
         .expect("the defaults are good");
     let take = |keys: std::ops::Range<u64>, ttl| {
         for key in keys {
-            manager.try_acquire(key, 1, ttl).expect("free").detach();
+            hold(&manager, key, 1, ttl);
         }
     };
     take(0..1, ms(1));

@@ -15,14 +15,8 @@ mod ttl;
 mod values;
 
 use std::error::Error;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use tenure::FencingToken;
-use tenure_test_support::setup::{
-    HOUR, SECOND, assert_idle, just_under, manual, manual_with, ms, on, pass,
-};
-use tenure_test_support::task::Task;
 
 fn token(value: u64) -> FencingToken {
     FencingToken::new(value).expect("this is in range")
@@ -49,34 +43,4 @@ fn advises(error: &dyn Error, numbers: &[&str]) {
         words.into_iter().any(advice),
         "{text:?} does not say what to do next"
     );
-}
-
-/// Lets threads start a step together, closer than a blocking barrier can. A thread that waits for a
-/// minute panics, so that the failure of another one is no hang.
-#[derive(Debug)]
-struct Gate {
-    threads: usize,
-    arrived: AtomicUsize,
-}
-
-impl Gate {
-    fn new(threads: usize) -> Self {
-        Self {
-            threads,
-            arrived: AtomicUsize::new(0),
-        }
-    }
-
-    fn pass(&self) {
-        let place = self.arrived.fetch_add(1, Ordering::AcqRel);
-        let full = (place / self.threads + 1) * self.threads;
-        let started = Instant::now();
-        while self.arrived.load(Ordering::Acquire) < full {
-            assert!(
-                started.elapsed() < Duration::from_secs(60),
-                "another thread failed"
-            );
-            tenure_test_support::patience::give_way();
-        }
-    }
 }

@@ -1,17 +1,16 @@
-//! Cases 14 and 15: idle keys leak, and recycled entries are mixed up.
+//! Idle keys take no memory, and recycled cells are never mixed up.
 
 use std::collections::HashSet;
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tenure::{Lease, LockManager, ManualClock};
-
-use super::{Gate, manual, ms};
+use tenure_test_support::process::{in_own_process, resident};
+use tenure_test_support::setup::{manual, ms};
+use tenure_test_support::threads::on_threads;
 
 const IDLE_KEYS: &str = "memory::idle_keys_cost_nothing_and_their_tokens_still_rise";
-const IN_CHILD: &str = "TENURE_TEST_ALONE";
 
 /// Idle keys and their queues must not leak. Ten million distinct keys are leased one after the other,
 /// some released and some left to expire; in the end nothing is out, memory is where it was when the
@@ -20,20 +19,10 @@ const IN_CHILD: &str = "TENURE_TEST_ALONE";
 /// It runs in a process of its own, so that resident memory is this test's alone.
 #[test]
 fn idle_keys_cost_nothing_and_their_tokens_still_rise() {
-    if std::env::var_os(IN_CHILD).is_none() {
-        let mut child = Command::new(std::env::current_exe().expect("a test is a file"));
-        child
-            .args(["--exact", IDLE_KEYS, "--nocapture", "--test-threads=1"])
-            .env(IN_CHILD, "1");
-        let output = child.output().expect("a test can be run");
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            said.contains("1 passed"),
-            "{said}{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        return;
-    }
+    in_own_process(IDLE_KEYS, lease_millions_of_keys);
+}
+
+fn lease_millions_of_keys() {
     let keys: u64 = if cfg!(debug_assertions) {
         1_000_000
     } else {
@@ -43,7 +32,7 @@ fn idle_keys_cost_nothing_and_their_tokens_still_rise() {
     let mut sample = Vec::new();
     let warm_up = keys / 10;
     lease_each(&manager, &clock, 0..warm_up, &mut sample);
-    let (bytes, resident) = (manager.stats().memory_bytes, resident());
+    let (bytes, before) = (manager.stats().memory_bytes, resident());
     lease_each(&manager, &clock, warm_up..keys, &mut sample);
 
     clock.advance(ms(100));
@@ -54,7 +43,7 @@ fn idle_keys_cost_nothing_and_their_tokens_still_rise() {
         grown <= bytes / 4,
         "I9: {bytes} bytes and then {grown} more"
     );
-    if let (Some(before), Some(after)) = (resident, self::resident()) {
+    if let (Some(before), Some(after)) = (before, resident()) {
         // A single word kept for each key would be twice as much.
         let grown = after.saturating_sub(before);
         assert!(
@@ -102,14 +91,6 @@ fn lease_each(
     }
 }
 
-/// The resident memory of this process in bytes, where the system tells.
-fn resident() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-    let kilobytes: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kilobytes * 1_024)
-}
-
 /// A pooled entry must not be reused while another thread holds it. Threads flap one key, with other
 /// keys in between so that entries move from key to key: no two ever hold it together, and each
 /// finds itself as the holder (I1, I6).
@@ -122,36 +103,30 @@ fn a_flapping_key_never_has_two_holders() {
         300_000
     };
     let (manager, _clock) = manual();
-    let (inside, gate) = (AtomicU64::new(0), Gate::new(THREADS as usize));
+    let inside = AtomicU64::new(0);
     let granted = AtomicU64::new(0);
     let tokens = Mutex::new(HashSet::new());
-    std::thread::scope(|scope| {
-        for owner in 1..=THREADS {
-            let (manager, inside, gate, granted, tokens) =
-                (&manager, &inside, &gate, &granted, &tokens);
-            scope.spawn(move || {
-                let mut mine = Vec::new();
-                gate.pass();
-                for turn in 0..turns {
-                    let other = manager.try_acquire(1_000 + turn % 3, owner, ms(1_000)).ok();
-                    if let Ok(lease) = manager.try_acquire("flapping", owner, ms(1_000)) {
-                        assert_eq!(inside.swap(owner, Ordering::AcqRel), 0, "I1");
-                        assert_eq!(manager.holder("flapping").map(|h| h.owner.0), Some(owner));
-                        assert!(lease.is_live());
-                        assert!(lease.renew(ms(1_000)).is_ok(), "I3");
-                        mine.push(lease.token());
-                        assert_eq!(inside.swap(0, Ordering::AcqRel), owner, "I1");
-                        if turn % 2 == 0 {
-                            assert_eq!(lease.release(), Ok(()));
-                        }
-                    }
-                    drop(other);
+    on_threads(1..=THREADS, |owner| {
+        let mut mine = Vec::new();
+
+        for turn in 0..turns {
+            let other = manager.try_acquire(1_000 + turn % 3, owner, ms(1_000)).ok();
+            if let Ok(lease) = manager.try_acquire("flapping", owner, ms(1_000)) {
+                assert_eq!(inside.swap(owner, Ordering::AcqRel), 0, "I1");
+                assert_eq!(manager.holder("flapping").map(|h| h.owner.0), Some(owner));
+                assert!(lease.is_live());
+                assert!(lease.renew(ms(1_000)).is_ok(), "I3");
+                mine.push(lease.token());
+                assert_eq!(inside.swap(0, Ordering::AcqRel), owner, "I1");
+                if turn % 2 == 0 {
+                    assert_eq!(lease.release(), Ok(()));
                 }
-                granted.fetch_add(mine.len() as u64, Ordering::Relaxed);
-                assert!(mine.is_sorted_by(|a, b| a < b), "I2");
-                tokens.lock().unwrap().extend(mine);
-            });
+            }
+            drop(other);
         }
+        granted.fetch_add(mine.len() as u64, Ordering::Relaxed);
+        assert!(mine.is_sorted_by(|a, b| a < b), "I2");
+        tokens.lock().unwrap().extend(mine);
     });
     let granted = granted.into_inner();
     assert!(granted > 0);

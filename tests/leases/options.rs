@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use tenure::{AcquireError, BuildError, Builder, LockManager, ManualClock, SystemClock, Timestamp};
+use tenure_test_support::setup::{SECOND, hold, manual, manual_with, on};
 
-use super::{SECOND, advises, manual, on};
+use super::advises;
 
 #[test]
 fn a_builder_refuses_each_option_out_of_its_range() {
@@ -122,19 +123,14 @@ fn the_defaults_are_what_the_documentation_says() {
 #[test]
 fn a_table_has_room_for_its_initial_capacity_and_never_less() {
     const LEASES: u64 = 10_000;
-    let clock = ManualClock::new();
-    let built = on(&clock).initial_capacity(LEASES as usize).build();
-    let manager = built.expect("these options are in order");
+    let (manager, clock) = manual_with(LockManager::builder().initial_capacity(LEASES as usize));
     let buckets = manager.stats().buckets;
     let is_as_it_was = || {
         let stats = manager.stats();
         assert_eq!((stats.buckets, stats.resizing), (buckets, false));
     };
     for key in 0..LEASES {
-        manager
-            .try_acquire(key, 1, SECOND)
-            .expect("the key is free")
-            .detach();
+        hold(&manager, key, 1, SECOND);
     }
     is_as_it_was();
     clock.advance(SECOND);

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
 
 use tenure::{
     AcquireError, EventKind, FencingToken, LockManager, Mode, OwnerId, RenewError, ToKey,
 };
-use tenure_test_support::setup::{HOUR, assert_idle, manual, manual_with, ms, pass};
+use tenure_test_support::observed::kinds;
+use tenure_test_support::setup::{HOUR, assert_idle, hold, limited, manual, manual_with, ms, pass};
+use tenure_test_support::task::Task;
+use tenure_test_support::threads::on_threads;
 
 /// Plain, shared with another, and one that the key's queue holds.
 fn leases(manager: &LockManager) -> Vec<FencingToken> {
@@ -89,7 +91,7 @@ fn a_holder_is_replaced_before_all_waiters() {
     let (manager, clock) = manual();
     let old = leases(&manager);
     for (key, old) in KEYS.into_iter().zip(old) {
-        let mut waits = tenure_test_support::task::Task::new(manager.acquire(key, 3, HOUR));
+        let mut waits = Task::new(manager.acquire(key, 3, HOUR));
         assert!(waits.poll().is_none());
         let new = manager.replace(key, 4, HOUR).expect("whoever has it");
         assert!(new.token() > old, "I2");
@@ -141,10 +143,10 @@ fn automatic_renewal_ends_with_a_ttl_that_is_set() {
 /// A full manager has room for it, since the old lease ends. Another key's waiter stands in line for a place.
 #[test]
 fn a_holder_is_replaced_in_a_full_manager() {
-    let (manager, _clock) = manual_with(LockManager::builder().max_keys(2));
+    let (manager, _clock) = limited(2);
     let old = manager.try_acquire("a", 1, HOUR).expect("free");
     let other = manager.try_acquire("b", 1, HOUR).expect("free");
-    let mut waits = tenure_test_support::task::Task::pending(manager.acquire("c", 1, HOUR));
+    let mut waits = Task::pending(manager.acquire("c", 1, HOUR));
     let new = manager.replace("a", 2, HOUR).expect("it has a place");
     assert!(!old.is_live() && new.is_live());
     assert!(waits.poll().is_none(), "there is no place");
@@ -158,13 +160,13 @@ fn an_owner_enters_a_lease_that_was_given_to_it() {
     let (manager, _clock) = manual();
     for (key, token) in KEYS.into_iter().zip(leases(&manager)) {
         let enters = manager.acquire(key, 9, HOUR).reentrant();
-        let mut enters = tenure_test_support::task::Task::pending(enters);
+        let mut enters = Task::pending(enters);
         manager.transfer(key, token, 9).expect("in force");
         if key == "shared" {
             // The other owner is still there.
             continue;
         }
-        let lease = enters.poll().expect("its own lease").expect("in force");
+        let lease = enters.granted();
         assert_eq!(lease.token(), token, "{key}");
     }
 }
@@ -174,29 +176,24 @@ fn an_owner_enters_a_lease_that_was_given_to_it() {
 fn of_threads_that_replace_each_other_the_last_one_holds_the_key() {
     let manager = LockManager::new();
     let last = AtomicU64::new(0);
-    thread::scope(|scope| {
-        for owner in 1..=4_u64 {
-            let (manager, last) = (&manager, &last);
-            scope.spawn(move || {
-                for turn in 0..2_000 {
-                    let lease = if turn % 4 == 0 {
-                        manager.replace("a", owner, HOUR)
-                    } else {
-                        manager.try_acquire("a", owner, HOUR)
-                    };
-                    let Ok(lease) = lease else {
-                        continue;
-                    };
-                    let token = lease.token().get();
-                    let before = last.fetch_max(token, Ordering::SeqCst);
-                    assert_ne!(before, token, "I2");
-                    if turn % 8 == 1 {
-                        // It may have been replaced.
-                        let _ = manager.set_ttl("a", lease.token(), HOUR / 2);
-                    }
-                    assert!(manager.holders("a").len() <= 1, "I1");
-                }
-            });
+    on_threads(1..=4, |owner| {
+        for turn in 0..2_000 {
+            let lease = if turn % 4 == 0 {
+                manager.replace("a", owner, HOUR)
+            } else {
+                manager.try_acquire("a", owner, HOUR)
+            };
+            let Ok(lease) = lease else {
+                continue;
+            };
+            let token = lease.token().get();
+            let before = last.fetch_max(token, Ordering::SeqCst);
+            assert_ne!(before, token, "I2");
+            if turn % 8 == 1 {
+                // It may have been replaced.
+                let _ = manager.set_ttl("a", lease.token(), HOUR / 2);
+            }
+            assert!(manager.holders("a").len() <= 1, "I1");
         }
     });
     assert_idle(&manager);
@@ -271,7 +268,7 @@ fn expired_leases_are_handed_over_once() {
 #[test]
 fn a_changed_lease_is_told_to_subscribers() {
     let (manager, _) = manual();
-    let token = manager.try_acquire("a", 1, ms(50)).expect("free").detach();
+    let token = hold(&manager, "a", 1, ms(50));
     let mut events = manager.events(10);
     manager.set_ttl("a", token, ms(5)).expect("in force");
     let deadline = manager.now().saturating_add(ms(5));
@@ -281,10 +278,7 @@ fn a_changed_lease_is_told_to_subscribers() {
         (EventKind::Renewed, deadline)
     );
     let replaced = manager.replace("a", 2, ms(50)).expect("held");
-    let kinds: Vec<_> = std::iter::from_fn(|| events.try_next())
-        .map(|event| event.expect("room").kind)
-        .collect();
-    assert_eq!(kinds, [EventKind::Revoked, EventKind::Granted]);
+    assert_eq!(kinds(&mut events), [EventKind::Revoked, EventKind::Granted]);
     drop(replaced);
 }
 
@@ -370,7 +364,7 @@ fn a_waiting_upgrade_does_not_take_a_transferred_lease_back() {
     let other = manager.acquire("a", 3, HOUR).shared().try_now();
     let mut work = manager.transaction(1, HOUR);
     let token = work.try_lock("a", Mode::Shared).expect("shared");
-    let mut waits = crate::Task::pending(work.lock("a", Mode::Exclusive));
+    let mut waits = Task::pending(work.lock("a", Mode::Exclusive));
     manager.transfer("a", token, 2).expect("in force");
     drop(other);
     assert_eq!(waits.poll(), Some(Err(AcquireError::Lapsed { token })));
@@ -395,10 +389,10 @@ fn the_lease_of_a_range_is_not_transferred() {
 fn an_owner_enters_a_lease_that_it_has_got_by_a_replacement() {
     let (manager, _) = manual();
     let _old = manager.try_acquire("a", 1, HOUR).expect("free");
-    let _first = crate::Task::pending(manager.acquire("a", 2, HOUR));
-    let mut enters = crate::Task::pending(manager.acquire("a", 3, HOUR).reentrant());
+    let _first = Task::pending(manager.acquire("a", 2, HOUR));
+    let mut enters = Task::pending(manager.acquire("a", 3, HOUR).reentrant());
     let new = manager.replace("a", 3, HOUR).expect("in range");
-    let entry = enters.poll().expect("its own lease").expect("in force");
+    let entry = enters.granted();
     assert_eq!(entry.token(), new.token());
 }
 

@@ -1,11 +1,12 @@
-//! Cases 2, 3 and 18: how leases end, and what late calls are told.
+//! How leases end, and what late calls are told.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
 
 use tenure::{Lease, LockManager, ReleaseError, RenewError, Timestamp, ValidateError};
-use tenure_test_support::patience::give_way;
-
-use super::{Gate, manual, ms};
+use tenure_test_support::patience::{PATIENCE, give_way};
+use tenure_test_support::setup::{manual, ms};
+use tenure_test_support::threads::spin;
 
 const KEY: u64 = 7;
 
@@ -112,6 +113,33 @@ fn late_renewal(late: u64, events: [Before; 3], by_guard: bool) {
     assert_eq!(manager.len(), usize::from(successor.is_some()));
 }
 
+/// Lets threads start a step together, closer than a blocking barrier can. A thread that waits for a
+/// minute panics, so that the failure of another one is no hang.
+#[derive(Debug)]
+struct Gate {
+    threads: usize,
+    arrived: AtomicUsize,
+}
+
+impl Gate {
+    fn new(threads: usize) -> Self {
+        Self {
+            threads,
+            arrived: AtomicUsize::new(0),
+        }
+    }
+
+    fn pass(&self) {
+        let place = self.arrived.fetch_add(1, Ordering::AcqRel);
+        let full = (place / self.threads + 1) * self.threads;
+        let started = Instant::now();
+        while self.arrived.load(Ordering::Acquire) < full {
+            assert!(started.elapsed() < PATIENCE, "another thread failed");
+            give_way();
+        }
+    }
+}
+
 /// The same, with threads: one renews, one takes the key and one sweeps while the clock reaches the
 /// deadline. A renewal that returned `Ok` keeps the key until its new deadline; one that was told
 /// `Expired` leaves it to the thief; both or neither never happens (I1, I4, I5).
@@ -125,7 +153,7 @@ fn of_a_renewal_and_a_theft_at_the_deadline_exactly_one_succeeds() {
     let (manager, clock) = manual();
     let gate = Gate::new(4);
     let (renewed, stolen) = (AtomicU64::new(0), AtomicU64::new(0));
-    let spin = |turns: u64| (0..turns).for_each(|_| std::hint::spin_loop());
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for round in 0..ROUNDS {

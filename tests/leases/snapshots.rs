@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tenure::{LockManager, ManualClock, Mode};
-
-use crate::{Task, just_under, manual, ms, pass};
+use tenure::{LockManager, Mode};
+use tenure_test_support::setup::{just_under, limited, manual, manual_with, ms, pass, share};
+use tenure_test_support::task::Task;
 
 #[test]
 fn a_lease_at_its_deadline_is_on_no_list() {
@@ -48,20 +48,10 @@ fn a_snapshot_says_for_how_long_a_key_is_kept_free() {
 
 #[test]
 fn a_snapshot_lists_holders_and_waiters_in_order_with_ages_and_names() {
-    let clock = ManualClock::new();
-    let manager = LockManager::builder()
-        .clock(clock.clone())
-        .driver(false)
-        .introspection(true)
-        .build()
-        .expect("these options are in order");
+    let (manager, clock) = manual_with(LockManager::builder().introspection(true));
     let long = "a name that is longer than a key can hold";
     let plain = manager.try_acquire(long, 1, ms(50)).expect("free");
-    let reader = manager
-        .acquire("shared", 2, ms(50))
-        .shared()
-        .try_now()
-        .expect("free");
+    let reader = share(&manager, "shared", 2, ms(50));
     let session = manager.session(3, ms(100)).expect("in range");
     let owned = session.try_acquire("in a session").expect("free");
     clock.advance(ms(5));
@@ -108,13 +98,7 @@ fn a_snapshot_lists_holders_and_waiters_in_order_with_ages_and_names() {
 #[cfg(feature = "histograms")]
 #[test]
 fn hold_and_wait_times_are_measured() {
-    let clock = ManualClock::new();
-    let manager = LockManager::builder()
-        .clock(clock.clone())
-        .driver(false)
-        .introspection(true)
-        .build()
-        .expect("these options are in order");
+    let (manager, clock) = manual_with(LockManager::builder().introspection(true));
     let lease = manager.try_acquire("k", 1, ms(50)).expect("free");
     let mut waiting = Task::pending(manager.acquire("k", 1, ms(50)));
     clock.advance(ms(20));
@@ -137,11 +121,7 @@ fn the_counts_add_up_whatever_the_leases_were() {
         .try_now()
         .expect("its own");
     drop((first, again));
-    let mut shared = manager
-        .acquire("k", 1, ms(10))
-        .shared()
-        .try_now()
-        .expect("free");
+    let mut shared = share(&manager, "k", 1, ms(10));
     shared.upgrade(ms(10)).wait().expect("alone");
     manager.revoke("k").expect("held");
     let _expires = manager.try_acquire("k", 1, ms(10)).expect("free");
@@ -155,12 +135,7 @@ fn the_counts_add_up_whatever_the_leases_were() {
 
 #[test]
 fn a_limit_is_one_still_after_somebody_has_looked_on() {
-    let manager = LockManager::builder()
-        .clock(ManualClock::new())
-        .driver(false)
-        .max_keys(1)
-        .build()
-        .expect("these options are in order");
+    let (manager, _) = limited(1);
     drop(manager.events(10));
     let _one = manager.try_acquire(1_u64, 1, ms(10)).expect("free");
     for key in 2..10_u64 {
@@ -175,13 +150,7 @@ fn a_limit_is_one_still_after_somebody_has_looked_on() {
 /// Of no key that was refused.
 #[test]
 fn names_are_kept_of_keys_that_are_in_use_only() {
-    let manager = LockManager::builder()
-        .clock(ManualClock::new())
-        .driver(false)
-        .introspection(true)
-        .max_keys(3)
-        .build()
-        .expect("these options are in order");
+    let (manager, _) = manual_with(LockManager::builder().introspection(true).max_keys(3));
     let names = || manager.stats().names;
     assert_eq!(names(), 0);
     let _c = manager.acquire("c", 1, ms(10)).shared().try_now();
@@ -206,13 +175,7 @@ fn names_are_kept_of_keys_that_are_in_use_only() {
 #[test]
 fn the_age_of_a_lease_that_was_a_plain_one_is_known_under_introspection_only() {
     for introspection in [false, true] {
-        let clock = ManualClock::new();
-        let manager = LockManager::builder()
-            .clock(clock.clone())
-            .driver(false)
-            .introspection(introspection)
-            .build()
-            .expect("these options are in order");
+        let (manager, clock) = manual_with(LockManager::builder().introspection(introspection));
         clock.advance(ms(100));
         let _plain = manager.try_acquire("k", 1, ms(50)).expect("free");
         clock.advance(ms(5));

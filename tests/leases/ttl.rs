@@ -1,12 +1,11 @@
-//! Cases 17, 20 and 21: durations and clocks at their limits.
+//! Durations and clocks at their limits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tenure::{AcquireError, Clock, LockManager, ManualClock, RenewError, Timestamp, ValidateError};
-
-use super::{just_under, manual_with, ms};
+use tenure_test_support::setup::{just_under, manual_with, ms};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const NANOSECOND: Duration = Duration::from_nanos(1);
@@ -75,14 +74,7 @@ fn an_accepted_ttl_is_exact() {
 }
 
 fn exact(tick: Duration, ttl: Duration, start: u64) {
-    let clock = ManualClock::new();
-    let built = LockManager::builder()
-        .clock(clock.clone())
-        .driver(false)
-        .tick(tick)
-        .min_ttl(NANOSECOND)
-        .build();
-    let manager = built.expect("these options are in order");
+    let (manager, clock) = manual_with(LockManager::builder().tick(tick).min_ttl(NANOSECOND));
     clock.set(Timestamp::from_nanos(start));
     let lease = match manager.try_acquire("k", 1, ttl) {
         Ok(lease) => lease,
@@ -135,22 +127,25 @@ fn a_renewal_beyond_the_limits_leaves_the_lease_alone() {
     let lease = manager
         .try_acquire("k", 1, ms(10))
         .expect("the key is free");
-    let before = manager.holder("k");
-    for ttl in [
-        Duration::MAX,
+    clock.advance(ms(4));
+    let (before, min, max) = (manager.holder("k"), ms(1), DAY * 366);
+    let short = [Duration::ZERO, NANOSECOND].map(|ttl| (ttl, RenewError::TtlTooShort { ttl, min }));
+    let long = [
+        max + NANOSECOND,
         Duration::from_nanos(u64::MAX),
-        DAY * 366 + NANOSECOND,
-    ] {
-        let too_long = RenewError::TtlTooLong {
-            ttl,
-            max: DAY * 366,
-        };
-        assert_eq!(lease.renew(ttl), Err(too_long));
-        assert_eq!(manager.renew("k", lease.token(), ttl), Err(too_long));
+        Duration::MAX,
+        // Negative numbers become these on their way into a `Duration`.
+        ms(u64::MAX),
+        ms(i64::MIN.cast_unsigned()),
+    ];
+    let long = long.map(|ttl| (ttl, RenewError::TtlTooLong { ttl, max }));
+    for (ttl, error) in short.into_iter().chain(long) {
+        assert_eq!(lease.renew(ttl), Err(error));
+        assert_eq!(manager.renew("k", lease.token(), ttl), Err(error));
     }
-    assert_eq!(manager.holder("k"), before);
-    assert!(lease.renew(DAY * 366).is_ok());
-    clock.advance(just_under(DAY * 366));
+    assert_eq!((manager.holder("k"), lease.remaining()), (before, ms(6)));
+    assert!(lease.renew(max).is_ok());
+    clock.advance(just_under(max));
     manager.advance();
     assert!(lease.is_live(), "I3: the longest renewal ended early");
     clock.advance(NANOSECOND);
@@ -279,37 +274,6 @@ fn a_clock_that_is_set_back_resurrects_no_lease() {
         assert!(next.token() > token, "I2");
         assert!(next.is_live());
     }
-}
-
-/// A non-positive renewal must not delete the lock and report success. Zero, and what negative
-/// numbers become on their way into a `Duration`, are refused, and the lease is as it was.
-#[test]
-fn a_non_positive_renewal_is_refused_and_the_lease_untouched() {
-    let (manager, clock) = manual();
-    let lease = manager
-        .try_acquire("k", 1, ms(10))
-        .expect("the key is free");
-    clock.advance(ms(4));
-    let before = manager.holder("k").expect("the lease is live");
-
-    let underflow = ms(5).saturating_sub(ms(10));
-    for ttl in [Duration::ZERO, underflow, NANOSECOND] {
-        let refused = RenewError::TtlTooShort { ttl, min: ms(1) };
-        assert_eq!(lease.renew(ttl), Err(refused));
-        assert_eq!(manager.renew("k", lease.token(), ttl), Err(refused));
-    }
-    for minus_one in [-1_i64, i64::MIN] {
-        let ttl = Duration::from_millis(minus_one.cast_unsigned());
-        let refused = RenewError::TtlTooLong {
-            ttl,
-            max: DAY * 366,
-        };
-        assert_eq!(lease.renew(ttl), Err(refused));
-        assert_eq!(manager.renew("k", lease.token(), ttl), Err(refused));
-    }
-    assert_eq!(manager.holder("k"), Some(before));
-    assert_eq!((lease.deadline(), lease.is_live()), (before.deadline, true));
-    assert_eq!(manager.len(), 1);
 }
 
 /// A renewal can't shorten either. A shorter TTL than what is left changes nothing (I5).

@@ -9,8 +9,10 @@ use tenure::{
     Holder, Key, Lease, LockManager, ManualClock, OwnerId, ReleaseError, RenewError, RevokeError,
     StaleToken, Stats, SystemClock, Timestamp, ToKey, TokenError, ValidateError,
 };
+use tenure_test_support::observed::assert_says;
+use tenure_test_support::setup::{SECOND, manual, on};
 
-use super::{SECOND, manual, on, token};
+use super::token;
 
 fn by_reference(manager: &LockManager, key: &impl ToKey) -> Key {
     manager.key(key)
@@ -187,15 +189,16 @@ fn types_can_be_shared_between_threads_and_printed() {
         .expect("the key is free");
     guard(&lease, &manager);
     let printed = format!("{manager:?} {lease:?} {:?}", manager.holder("a"));
-    for part in [
-        "LockManager",
-        "Lease",
-        "Holder",
-        "31",
-        &lease.token().to_string(),
-    ] {
-        assert!(printed.contains(part), "{printed} does not say {part}");
-    }
+    assert_says(
+        &printed,
+        &[
+            "LockManager",
+            "Lease",
+            "Holder",
+            "31",
+            &lease.token().to_string(),
+        ],
+    );
     let builder = format!("{:?}", LockManager::builder().max_keys(1_234));
     assert!(builder.contains("1234"), "{builder}");
     // A seed must not end up in a log: an attacker that knows it can make keys collide.

@@ -3,25 +3,17 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::{AcquireError, Key, Lease, LockManager};
+use tenure::{AcquireError, Lease, LockManager};
 use tenure_test_support::patience::{eventually, with_enough_time};
+use tenure_test_support::setup::{HOUR, SECOND, manual, ms, two_keys};
 use tenure_test_support::task::Task;
-
-use super::{HOUR, SECOND, manual, ms};
-
-/// Two keys in the order in which they are acquired.
-fn two(locks: &LockManager) -> [Key; 2] {
-    let mut keys = [locks.key("a"), locks.key("b")];
-    keys.sort_unstable();
-    keys
-}
 
 /// As long as the second key is held by another, and also if it is granted and the future woken in vain.
 #[test]
 fn what_an_abandoned_acquisition_holds_is_free_after_a_ttl() {
     for granted in [false, true] {
         let (locks, clock) = manual();
-        let keys = two(&locks);
+        let keys = two_keys(&locks);
         let blocker = locks.try_acquire(keys[1], 9, HOUR).expect("it is free");
         let mut all = Task::pending(locks.acquire_all(keys, 1, SECOND));
         let blocker = Some(blocker).filter(|_| !granted);
@@ -45,7 +37,7 @@ fn what_an_abandoned_acquisition_holds_is_free_after_a_ttl() {
         locks
             .release(keys[0], token)
             .expect_err("its guard has released it");
-        let all = all.poll().expect("both are free").expect("granted");
+        let all = all.granted();
         assert!(all.is_live() && all.token(keys[0]) > Some(token), "I2");
         drop(all);
         assert_eq!((locks.len(), locks.waiting()), (0, 0));
@@ -56,7 +48,7 @@ fn what_an_abandoned_acquisition_holds_is_free_after_a_ttl() {
 #[test]
 fn a_grant_is_left_for_a_whole_ttl() {
     let (locks, clock) = manual();
-    let keys = two(&locks);
+    let keys = two_keys(&locks);
     let blocker = locks.try_acquire(keys[1], 9, HOUR).expect("it is free");
     let mut all = Task::pending(locks.acquire_all(keys, 1, SECOND));
     clock.advance(ms(900));
@@ -65,7 +57,7 @@ fn a_grant_is_left_for_a_whole_ttl() {
     clock.advance(ms(999));
     locks.advance();
     let tokens = keys.map(|key| locks.holder(key).expect("it is held").token);
-    let all = all.poll().expect("both are granted").expect("granted");
+    let all = all.granted();
     assert_eq!(keys.map(|key| all.token(key)), tokens.map(Some));
 }
 
@@ -73,7 +65,7 @@ fn a_grant_is_left_for_a_whole_ttl() {
 #[test]
 fn a_task_waits_for_far_longer_than_its_ttl() {
     let (locks, clock) = manual();
-    let keys = two(&locks);
+    let keys = two_keys(&locks);
     let blocker = locks.try_acquire(keys[1], 9, HOUR).expect("it is free");
     let mut all = Task::pending(locks.acquire_all(keys, 1, SECOND));
     let first = locks.holder(keys[0]).expect("it is held").token;
@@ -90,7 +82,7 @@ fn a_task_waits_for_far_longer_than_its_ttl() {
     assert!(polls <= 400, "{polls} polls in 100 times the TTL");
     blocker.release().expect("it is live");
     assert!(next.poll().is_none(), "I7: it came later");
-    let all = all.poll().expect("it is its turn").expect("granted");
+    let all = all.granted();
     assert_eq!(all.token(keys[0]), Some(first), "held throughout");
     assert_eq!(all.deadline(), locks.now().saturating_add(SECOND));
     all.release().expect("it is live");
@@ -109,7 +101,7 @@ fn a_thread_waits_for_far_longer_than_its_ttl() {
 fn wait_for_five_times(ttl: Duration, driver: bool) -> Result<(), String> {
     let locks = LockManager::builder().driver(driver).build();
     let locks = locks.expect("these options are in order");
-    let keys = two(&locks);
+    let keys = two_keys(&locks);
     let blocker = locks.try_acquire(keys[1], 9, HOUR).expect("it is free");
     thread::scope(|scope| {
         let waiting = scope.spawn(|| {

@@ -1,14 +1,15 @@
 //! Many keys at once.
 
-use std::thread;
 use std::time::Duration;
 
 use tenure::{
     AcquireError, EventKind, LockManager, Loss, ManualClock, OwnerId, RenewError, SessionError,
     Timestamp,
 };
-
-use crate::{Task, assert_idle, manual, manual_with, ms, pass};
+use tenure_test_support::observed::{assert_says, kinds};
+use tenure_test_support::setup::{assert_idle, manual, manual_with, ms, pass};
+use tenure_test_support::task::Task;
+use tenure_test_support::threads::on_threads;
 
 #[test]
 fn all_or_nothing_with_one_deadline() {
@@ -36,7 +37,7 @@ fn all_or_nothing_with_one_deadline() {
     told.extend(manager.iter().filter(|told| told.key == holder.key));
     assert_eq!(told, [holder; 3]);
     blocker.release().expect("live");
-    let held = all.poll().expect("granted").expect("granted");
+    let held = all.granted();
     assert_eq!(held.tokens().len(), 3, "each once");
     assert_eq!(held.token(manager.key("b")), Some(held.tokens()[1].1));
     assert_eq!(
@@ -62,9 +63,7 @@ fn leases_on_many_keys_tell_whose_they_are_and_can_be_printed() {
     let (manager, _) = manual();
     let asked = manager.acquire_all(["a", "b"], 7, ms(20));
     let printed = format!("{asked:?}");
-    for part in ["AcquireAll", "OwnerId(7)", "20ms"] {
-        assert!(printed.contains(part), "{printed} does not say {part}");
-    }
+    assert_says(&printed, &["AcquireAll", "OwnerId(7)", "20ms"]);
     let held = asked.wait().expect("both are free");
     assert_eq!(held.owner(), OwnerId(7));
     let printed = format!("{held:?}");
@@ -104,32 +103,27 @@ fn dropped_or_timed_out_it_leaves_nothing() {
 fn those_who_want_the_same_keys_in_any_order_all_get_them() {
     let manager = LockManager::new();
     let keys = [0_u64, 1, 2, 3];
-    thread::scope(|scope| {
-        for owner in 0..4 {
-            let manager = &manager;
-            scope.spawn(move || {
-                let mut order = keys;
-                let (mut got, mut gave_up) = (0, 0);
-                for round in 0..300 {
-                    order.rotate_left(1 + owner as usize % 3);
-                    let all = manager.acquire_all(&order[..2 + round % 3], owner, ms(60_000));
-                    let patience = if round % 4 == 0 {
-                        Duration::ZERO
-                    } else {
-                        ms(30_000)
-                    };
-                    match all.wait_timeout(patience) {
-                        Ok(held) => {
-                            got += 1;
-                            held.release().expect("live");
-                        }
-                        Err(AcquireError::TimedOut) => gave_up += 1,
-                        Err(error) => panic!("{error}"),
-                    }
+    on_threads(0..4, |owner| {
+        let mut order = keys;
+        let (mut got, mut gave_up) = (0, 0);
+        for round in 0..300 {
+            order.rotate_left(1 + owner as usize % 3);
+            let all = manager.acquire_all(&order[..2 + round % 3], owner, ms(60_000));
+            let patience = if round % 4 == 0 {
+                Duration::ZERO
+            } else {
+                ms(30_000)
+            };
+            match all.wait_timeout(patience) {
+                Ok(held) => {
+                    got += 1;
+                    held.release().expect("live");
                 }
-                assert!(got >= 225, "{got} granted, {gave_up} given up");
-            });
+                Err(AcquireError::TimedOut) => gave_up += 1,
+                Err(error) => panic!("{error}"),
+            }
         }
+        assert!(got >= 225, "{got} granted, {gave_up} given up");
     });
     assert_idle(&manager);
 }
@@ -140,11 +134,8 @@ fn a_clean_close_is_told_as_a_release() {
     let mut events = manager.events(100);
     let all = manager.acquire_all(["a"], 1, ms(10)).wait().expect("free");
     all.release().expect("live");
-    let kinds: Vec<_> = std::iter::from_fn(|| events.try_next())
-        .map(|event| event.expect("room").kind)
-        .collect();
     assert_eq!(
-        kinds,
+        kinds(&mut events),
         [
             EventKind::Granted,
             EventKind::Released,

@@ -1,22 +1,16 @@
 //! `auto_renew`: the manager renews a lease, up to a limit.
 
-use tenure::{EventKind, LockManager, Loss};
+use tenure::{EventKind, Lease, LockManager, Loss};
+use tenure_test_support::observed::kinds;
+use tenure_test_support::patience::eventually;
+use tenure_test_support::setup::{assert_idle, manual, ms, pass};
+use tenure_test_support::task::Task;
+use tenure_test_support::threads::on_threads;
 
-use crate::{Task, assert_idle, manual, ms, pass};
-
-#[test]
-fn a_kept_lease_ends_at_its_cap_though_its_holder_renews_it() {
-    let (manager, clock) = manual();
-    let lease = manager
-        .acquire("k", 1, ms(10))
-        .auto_renew(ms(35))
-        .try_now()
-        .expect("free");
-    let mut lost = Task::pending(lease.lost());
-    let _ = lease.renew(ms(1000));
-    pass(&manager, &clock, 40);
-    assert!(!lease.is_live(), "held for longer than it may");
-    assert_eq!(lost.poll(), Some(Loss::MaxHold));
+/// A lease on "k" that the manager renews. The lengths are in ticks.
+fn renewed(manager: &LockManager, ttl: u64, max_hold: u64) -> Lease<'_> {
+    let acquire = manager.acquire("k", 1, ms(ttl)).auto_renew(ms(max_hold));
+    acquire.try_now().expect("free")
 }
 
 /// A keeper whose lease was renewed past its cap never stops, and tells of renewals that are none.
@@ -24,23 +18,14 @@ fn a_kept_lease_ends_at_its_cap_though_its_holder_renews_it() {
 fn a_keeper_tells_of_no_renewal_that_changes_nothing() {
     let (manager, clock) = manual();
     let mut events = manager.events(10_000);
-    let lease = manager
-        .acquire("k", 1, ms(10))
-        .auto_renew(ms(35))
-        .try_now()
-        .expect("free");
+    let lease = renewed(&manager, 10, 35);
     let _ = lease.renew(ms(1000));
     pass(&manager, &clock, 900);
-    let renewed = std::iter::from_fn(|| events.try_next())
-        .filter(|event| {
-            event
-                .as_ref()
-                .is_ok_and(|event| event.kind == EventKind::Renewed)
-        })
-        .count();
+    let told = kinds(&mut events).into_iter();
+    let renewals = told.filter(|&kind| kind == EventKind::Renewed).count();
     assert!(
-        renewed < 20,
-        "{renewed} renewals, of which one moved the deadline"
+        renewals < 20,
+        "{renewals} renewals, of which one moved the deadline"
     );
 }
 
@@ -49,11 +34,7 @@ fn a_keeper_tells_of_no_renewal_that_changes_nothing() {
 fn a_short_lease_that_is_kept_is_renewed_for_a_few_ticks_each_time() {
     let (manager, clock) = manual();
     clock.advance(ms(1000));
-    let _lease = manager
-        .acquire("k", 1, ms(1))
-        .auto_renew(ms(500))
-        .try_now()
-        .expect("free");
+    let _lease = renewed(&manager, 1, 500);
     for _ in 0..50 {
         pass(&manager, &clock, 1);
         let left = manager.holder("k").expect("kept").remaining;
@@ -65,46 +46,36 @@ fn a_short_lease_that_is_kept_is_renewed_for_a_few_ticks_each_time() {
 fn a_keeper_tells_of_renewals_that_move_the_deadline_only() {
     let (manager, clock) = manual();
     let mut events = manager.events(1000);
-    let lease = manager
-        .acquire("k", 1, ms(9))
-        .auto_renew(ms(10_000))
-        .try_now()
-        .expect("free");
+    let lease = renewed(&manager, 9, 10_000);
     lease.renew(ms(1000)).expect("live");
     pass(&manager, &clock, 900);
-    let told: Vec<_> = std::iter::from_fn(|| events.try_next())
-        .map(|event| event.expect("room").kind)
-        .collect();
-    assert_eq!(told, [EventKind::Granted, EventKind::Renewed]);
+    assert_eq!(kinds(&mut events), [EventKind::Granted, EventKind::Renewed]);
     assert!(lease.is_live());
 }
 
 #[test]
-fn a_keeper_stops_at_its_cap_and_says_so() {
-    let (manager, clock) = manual();
-    let lease = manager
-        .acquire("k", 1, ms(10))
-        .auto_renew(ms(35))
-        .try_now()
-        .expect("free");
-    let mut lost = Task::pending(lease.lost());
-    pass(&manager, &clock, 35);
-    assert!(lease.is_live());
-    pass(&manager, &clock, 1);
-    assert!(!lease.is_live());
-    assert_eq!(lost.poll(), Some(Loss::MaxHold));
-    assert!(manager.try_acquire("k", 2, ms(10)).is_ok());
+fn automatic_renewal_stops_at_its_cap_even_if_the_holder_renews() {
+    for renews in [false, true] {
+        let (manager, clock) = manual();
+        let lease = renewed(&manager, 10, 35);
+        let mut lost = Task::pending(lease.lost());
+        if renews {
+            lease.renew(ms(1000)).expect("live");
+        }
+        pass(&manager, &clock, 35);
+        assert!(lease.is_live());
+        pass(&manager, &clock, 1);
+        assert!(!lease.is_live());
+        assert_eq!(lost.poll(), Some(Loss::MaxHold));
+        assert!(manager.try_acquire("k", 2, ms(10)).is_ok());
+    }
 }
 
 /// A turn of the wheel that comes too late: the lease has expired like any other (I4).
 #[test]
 fn a_keeper_that_is_held_up_revives_nothing() {
     let (manager, clock) = manual();
-    let lease = manager
-        .acquire("k", 1, ms(10))
-        .auto_renew(ms(1000))
-        .try_now()
-        .expect("free");
+    let lease = renewed(&manager, 10, 1000);
     clock.advance(ms(10));
     manager.advance();
     assert!(!lease.is_live());
@@ -117,20 +88,15 @@ fn a_keeper_that_is_held_up_revives_nothing() {
 #[test]
 fn a_storm_of_kept_leases_leaves_nothing() {
     let manager = LockManager::new();
-    std::thread::scope(|scope| {
-        for owner in 0..4_u64 {
-            let manager = &manager;
-            scope.spawn(move || {
-                for round in 0..3_000 {
-                    let acquire = manager.acquire(round % 7, owner, ms(3)).auto_renew(ms(500));
-                    if let Ok(lease) = acquire.try_now() {
-                        if round % 50 == 0 {
-                            std::thread::sleep(ms(5));
-                        }
-                        let _ = lease.release();
-                    }
+    on_threads(0..4, |owner| {
+        for round in 0..3_000 {
+            let acquire = manager.acquire(round % 7, owner, ms(3)).auto_renew(ms(500));
+            if let Ok(lease) = acquire.try_now() {
+                if round % 50 == 0 {
+                    std::thread::sleep(ms(5));
                 }
-            });
+                let _ = lease.release();
+            }
         }
     });
     assert_eq!(manager.iter().count(), 0, "leases are seen");
@@ -139,7 +105,7 @@ fn a_storm_of_kept_leases_leaves_nothing() {
     }
     std::thread::sleep(ms(20));
     // The driver may have ended a lease, and not have counted that yet.
-    tenure_test_support::patience::eventually("the count", || manager.is_empty());
+    eventually("the count", || manager.is_empty());
     assert_idle(&manager);
 }
 
@@ -191,8 +157,8 @@ fn a_lease_of_one_tick_is_kept_though_its_waiter_takes_it_in_its_last_tick() {
     let first = manager.try_acquire("k", 1, ms(10)).expect("free");
     let mut waits = Task::pending(manager.acquire("k", 2, ms(1)).auto_renew(ms(100)));
     drop(first);
-    (0..2).for_each(|_| pass(&manager, &clock, 1));
-    let lease = waits.poll().expect("its turn").expect("granted");
-    (0..10).for_each(|_| pass(&manager, &clock, 1));
+    pass(&manager, &clock, 2);
+    let lease = waits.granted();
+    pass(&manager, &clock, 10);
     assert!(lease.is_live());
 }

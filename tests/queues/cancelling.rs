@@ -11,10 +11,10 @@ fn a_grant_that_comes_as_its_waiter_leaves_passes_on() {
     held.release().expect("it is live");
     // Granted, and not polled since.
     drop(tasks.remove(0));
-    assert_eq!(tasks[0].wakes.count(), 1);
+    assert_eq!(tasks[0].wakes(), 1);
     drop(tasks.remove(0));
-    assert_eq!(tasks[0].wakes.count(), 1);
-    let lease = tasks[0].is_granted().expect("both before it have left");
+    assert_eq!(tasks[0].wakes(), 1);
+    let lease = tasks[0].granted();
     assert_eq!(locks.len(), 1, "no ghost holds the key");
     lease.release().expect("it is live");
     assert_eq!((locks.waiting(), locks.len()), (0, 0));
@@ -24,14 +24,13 @@ fn a_grant_that_comes_as_its_waiter_leaves_passes_on() {
 fn what_was_never_polled_has_no_place() {
     let (locks, _clock) = manual();
     let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-    let mut first = Waiter::new(locks.acquire("a", 2, HOUR));
-    let mut second = Waiter::new(locks.acquire("a", 3, HOUR));
-    assert!(second.poll().is_pending());
-    assert!(first.poll().is_pending());
+    let mut first = Task::new(locks.acquire("a", 2, HOUR));
+    let mut second = Task::pending(locks.acquire("a", 3, HOUR));
+    assert!(first.poll().is_none());
     drop(held);
-    drop(second.is_granted().expect("it came first"));
-    drop(first.is_granted().expect("it is its turn"));
-    drop(Waiter::new(locks.acquire("a", 4, HOUR)));
+    drop(second.granted());
+    drop(first.granted());
+    drop(Task::new(locks.acquire("a", 4, HOUR)));
     assert!(locks.is_empty());
 }
 
@@ -48,7 +47,7 @@ fn empty_queues_leave_nothing() {
             let mut tasks = queue(&locks, &key, 2);
             drop(held);
             for task in &mut tasks {
-                drop(task.is_granted().expect("it is its turn"));
+                drop(task.granted());
             }
         }
         locks.advance();
@@ -72,17 +71,13 @@ fn waits_that_are_given_up_leave_nothing() {
         .clone()
         .map(|key| locks.try_acquire(key, 1, HOUR).expect("it is free"))
         .collect();
-    let wait = |key: u64| {
-        let mut task = Waiter::new(locks.acquire(key, 2, HOUR));
-        assert!(task.poll().is_pending());
-        task
-    };
+    let wait = |key: u64| Task::pending(locks.acquire(key, 2, HOUR));
     let mut tasks: Vec<_> = keys.clone().map(wait).collect();
     let before = locks.stats().memory_bytes;
     for _ in 0..if cfg!(debug_assertions) { 100 } else { 1_000 } {
         for key in keys.clone() {
             // Given up first, and begun anew.
-            tasks[key as usize] = Waiter::new(locks.acquire(key, 3, HOUR));
+            tasks[key as usize] = Task::new(locks.acquire(key, 3, HOUR));
             tasks[key as usize] = wait(key);
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tenure::LockManager;
 use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::setup::{hold, share};
 
 #[test]
 fn all_who_wait_come_back_when_the_manager_goes() {
@@ -18,19 +19,9 @@ fn all_who_wait_come_back_when_the_manager_goes() {
         }
         let manager = builder.build().expect("in order");
         let mut events = (round % 5 == 0).then(|| manager.events(10));
-        manager.try_acquire("x", 99, ttl).expect("free").detach();
-        let mut shared = manager
-            .acquire("s", 1, ttl)
-            .shared()
-            .try_now()
-            .expect("free")
-            .into_owned();
-        manager
-            .acquire("s", 2, ttl)
-            .shared()
-            .try_now()
-            .expect("free")
-            .detach();
+        hold(&manager, "x", 99, ttl);
+        let mut shared = share(&manager, "s", 1, ttl).into_owned();
+        share(&manager, "s", 2, ttl).detach();
         let session = manager.session(5, ttl).expect("opens").into_owned();
         let in_session = session.acquire("x").into_owned();
         let all = manager

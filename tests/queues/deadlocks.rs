@@ -2,25 +2,20 @@
 
 use std::thread;
 
-use tenure::{AcquireError, LockManager, ManualClock, Mode, OwnerId, Victim};
+use tenure::{AcquireError, LockManager, Mode, OwnerId, Victim};
 use tenure_test_support::patience::give_way;
-
-use crate::{Task, manual_with, ms};
+use tenure_test_support::setup::{hold, manual_with, ms, share};
+use tenure_test_support::task::Task;
 
 fn detecting(depth: usize) -> LockManager {
-    LockManager::builder()
-        .clock(ManualClock::new())
-        .driver(false)
-        .deadlock_detection(depth)
-        .build()
-        .expect("these options are in order")
+    manual_with(LockManager::builder().deadlock_detection(depth)).0
 }
 
 #[test]
 fn whoever_closes_a_circle_is_told_of_it() {
     let manager = detecting(8);
-    let hold = |key: u64| manager.try_acquire(key, key, ms(100)).expect("free");
-    let _held: Vec<_> = (1..=3).map(hold).collect();
+    let take = |key: u64| manager.try_acquire(key, key, ms(100)).expect("free");
+    let _held: Vec<_> = (1..=3).map(take).collect();
     let wait = |owner: u64, key: u64| manager.acquire(key, owner, ms(100));
     let mut first = Task::pending(wait(1, 2));
     let mut second = Task::pending(wait(2, 3));
@@ -109,16 +104,8 @@ fn who_has_been_granted_the_key_waits_no_more() {
 #[test]
 fn an_upgrade_in_a_circle_with_another_key_is_told() {
     let manager = detecting(8);
-    let mut a = manager
-        .acquire("a", 1, ms(100))
-        .shared()
-        .try_now()
-        .expect("free");
-    let _b = manager
-        .acquire("a", 2, ms(100))
-        .shared()
-        .try_now()
-        .expect("shared");
+    let mut a = share(&manager, "a", 1, ms(100));
+    let _b = share(&manager, "a", 2, ms(100));
     let _held = manager.try_acquire("b", 1, ms(100)).expect("free");
     let _waits = Task::pending(manager.acquire("b", 2, ms(100)));
     let told = a.upgrade(ms(100)).wait();
@@ -228,13 +215,7 @@ fn who_would_upgrade_is_not_in_its_own_way() {
 #[test]
 fn a_circle_through_a_lease_that_is_over_is_none() {
     for shared in [false, true] {
-        let clock = ManualClock::new();
-        let manager = LockManager::builder()
-            .clock(clock.clone())
-            .driver(false)
-            .deadlock_detection(8)
-            .build()
-            .expect("these options are in order");
+        let (manager, clock) = manual_with(LockManager::builder().deadlock_detection(8));
         let wish = manager.acquire("over", 1, ms(10));
         let wish = if shared { wish.shared() } else { wish };
         let _over = wish.try_now().expect("free");
@@ -273,10 +254,7 @@ fn a_long_chain_of_owners_overflows_no_stack() {
     const LENGTH: u64 = 60_000;
     let (manager, _) = manual_with(LockManager::builder().deadlock_detection(usize::MAX));
     for key in 0..LENGTH {
-        manager
-            .try_acquire(key, key, ms(3_600_000))
-            .expect("free")
-            .detach();
+        hold(&manager, key, key, ms(3_600_000));
     }
     let mut waiting: Vec<_> = (0..LENGTH - 1)
         .map(|owner| Task::pending(manager.acquire(owner + 1, owner, ms(3_600_000))))
@@ -341,7 +319,7 @@ fn is_deadlock<T>(answer: Option<Result<T, AcquireError>>) -> bool {
 fn a_cycle_that_a_transfer_or_a_replacement_closes_is_found() {
     for replaces in [false, true] {
         let manager = detecting(8);
-        let token = manager.try_acquire("b", 3, ms(100)).expect("free").detach();
+        let token = hold(&manager, "b", 3, ms(100));
         let [mut one, mut two] = [1, 2].map(|owner| manager.transaction(owner, ms(100)));
         one.try_lock("a", Mode::Exclusive).expect("free");
         let mut first = Task::pending(one.lock("b", Mode::Exclusive));

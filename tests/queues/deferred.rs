@@ -2,8 +2,10 @@
 //! behave like all others.
 
 use tenure::{AcquireError, Lease, Loss, Mode};
+use tenure_test_support::setup::{HOUR, assert_idle, manual, ms, pass};
+use tenure_test_support::task::Task;
 
-use crate::{HOUR, Task, assert_idle, manual, ms, pass, queue};
+use crate::queue;
 
 /// I5, I8. There are more of them than one thread defers.
 #[test]
@@ -74,11 +76,11 @@ fn a_lease_that_was_handed_over_is_renewed_and_expires() {
     let mut fourth = Task::pending(locks.acquire("k", 4, ms(10)));
     drop(first);
     drop(second.poll().expect("its turn"));
-    let untouched = third.poll().expect("its turn").expect("granted");
+    let untouched = third.granted();
     pass(&locks, &clock, 9);
     assert_eq!(fourth.wakes(), 0);
     pass(&locks, &clock, 1);
-    let renewed = fourth.poll().expect("its turn").expect("granted");
+    let renewed = fourth.granted();
     assert!(untouched.release().is_err());
     renewed.renew(ms(20)).expect("live");
     let mut lost = Task::pending(renewed.lost());
@@ -106,10 +108,10 @@ fn a_crowd_of_sharers_keeps_a_writer_out_until_the_last_has_gone() {
     assert_eq!(locks.len(), crowd.len());
     let mut writer = queue(&locks, "k", 1).remove(0);
     for lease in crowd {
-        assert!(writer.is_granted().is_none());
+        assert!(writer.poll().is_none());
         assert_eq!(lease.release(), Ok(()));
     }
-    drop(writer.is_granted().expect("its turn"));
+    drop(writer.granted());
     assert_idle(&locks);
 }
 

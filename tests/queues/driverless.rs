@@ -11,8 +11,7 @@ use tenure::{
     AcquireError, Clock, EventKind, Lease, LockManager, Loss, ManualClock, SystemClock, Timestamp,
 };
 use tenure_test_support::patience::{eventually, with_enough_time};
-
-use super::{HOUR, SECOND, manual, ms};
+use tenure_test_support::setup::{HOUR, SECOND, hold, manual, ms, share};
 
 /// Long enough for a loaded machine, and much shorter than an hour.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -22,17 +21,11 @@ fn driverless() -> LockManager {
     builder.build().expect("these options are in order")
 }
 
-/// Takes a lease without keeping its guard. The lease ends by itself.
-fn hold(locks: &LockManager, key: &str, length: Duration) {
-    let lease = locks.try_acquire(key, 1, length).expect("it is free");
-    lease.detach();
-}
-
 #[test]
 fn a_thread_that_waits_is_granted_the_key_when_its_lease_expires() {
     let (locks, _) = counted(SystemClock::new());
     let start = Instant::now();
-    hold(&locks, "a", ms(50));
+    hold(&locks, "a", 1, ms(50));
     let answer = locks.acquire("a", 2, HOUR).wait_timeout(SECOND);
     let waited = start.elapsed();
     let granted = answer.map(|lease| lease.is_live());
@@ -47,15 +40,11 @@ fn every_call_that_blocks_turns_the_wheel() {
     let soon = ms(40);
     let lease = |key: &str| locks.try_acquire(key, 1, soon).expect("it is free");
 
-    hold(&locks, "b", soon);
+    hold(&locks, "b", 1, soon);
     let all = locks.acquire_all(["a", "b"], 2, HOUR);
     assert_eq!(all.wait_timeout(PATIENCE).map(drop), Ok(()), "many keys");
 
-    let mut shared = locks
-        .acquire("c", 2, HOUR)
-        .shared()
-        .try_now()
-        .expect("free");
+    let mut shared = share(&locks, "c", 2, HOUR);
     let other = locks.acquire("c", 3, soon).shared().try_now();
     other.expect("it is shared").detach();
     let upgraded = shared.upgrade(HOUR).wait_timeout(PATIENCE);
@@ -92,7 +81,7 @@ fn every_call_that_blocks_turns_the_wheel() {
     drop((leader, next));
 
     let mut events = locks.events(100);
-    hold(&locks, "f", soon);
+    hold(&locks, "f", 1, soon);
     let mut kinds = std::iter::from_fn(|| events.wait_timeout(PATIENCE));
     let expired = kinds.any(|event| event.is_ok_and(|event| event.kind == EventKind::Expired));
     assert!(expired, "events");
@@ -128,7 +117,7 @@ fn counted<C: Clock + Clone>(clock: C) -> (LockManager, Arc<AtomicUsize>) {
 fn of_many_threads_that_wait_one_turns_the_wheel() {
     const THREADS: usize = 32;
     let (locks, turns) = counted(SystemClock::new());
-    let token = locks.try_acquire("a", 1, HOUR).expect("free").detach();
+    let token = hold(&locks, "a", 1, HOUR);
     thread::scope(|scope| {
         for owner in 0..THREADS as u64 {
             let locks = &locks;
@@ -137,9 +126,7 @@ fn of_many_threads_that_wait_one_turns_the_wheel() {
                 drop(waiting.wait_timeout(12 * PATIENCE).expect("its turn comes"));
             });
         }
-        while locks.waiting() < THREADS {
-            thread::yield_now();
-        }
+        eventually("the waiters", || locks.waiting() >= THREADS);
         let before = turns.load(Ordering::SeqCst);
         thread::sleep(ms(100));
         let while_waiting = turns.load(Ordering::SeqCst) - before;
@@ -154,14 +141,12 @@ fn of_many_threads_that_wait_one_turns_the_wheel() {
 #[test]
 fn a_lease_that_ends_earlier_is_noticed() {
     let locks = driverless();
-    hold(&locks, "late", HOUR);
+    hold(&locks, "late", 1, HOUR);
     thread::scope(|scope| {
         let turning = scope.spawn(|| locks.acquire("late", 2, HOUR).wait().map(drop));
-        while locks.waiting() < 1 {
-            thread::yield_now();
-        }
+        eventually("the waiters", || locks.waiting() >= 1);
         thread::sleep(ms(20));
-        hold(&locks, "soon", ms(50));
+        hold(&locks, "soon", 1, ms(50));
         let granted = locks.acquire("soon", 3, HOUR).wait_timeout(PATIENCE);
         let granted = granted.map(|lease| lease.is_live());
         locks.revoke("late").expect("it is held");
@@ -182,10 +167,8 @@ fn a_thread_that_has_its_lease_leaves_the_wheel_to_another() {
         };
         thread::scope(|scope| {
             let turning = scope.spawn(move || wait("first"));
-            while locks.waiting() < 1 {
-                thread::yield_now();
-            }
-            hold(&locks, "second", ms(30));
+            eventually("the waiters", || locks.waiting() >= 1);
+            hold(&locks, "second", 1, ms(30));
             let second = scope.spawn(move || wait("second"));
             while locks.waiting() < 2 && locks.holder("second").is_some() {
                 thread::yield_now();
@@ -202,15 +185,13 @@ fn a_thread_that_has_its_lease_leaves_the_wheel_to_another() {
 fn on_a_manual_clock_a_thread_sleeps_until_the_wheel_is_turned() {
     let clock = ManualClock::new();
     let (locks, turns) = counted(clock.clone());
-    hold(&locks, "a", SECOND);
+    hold(&locks, "a", 1, SECOND);
     thread::scope(|scope| {
         let waiting = scope.spawn(|| {
             let lease = locks.acquire("a", 2, HOUR).wait_timeout(12 * PATIENCE);
             lease.map(|lease| lease.is_live())
         });
-        while locks.waiting() < 1 {
-            thread::yield_now();
-        }
+        eventually("the waiters", || locks.waiting() >= 1);
         thread::sleep(ms(50));
         let so_far = turns.load(Ordering::SeqCst);
         assert!(so_far <= 3, "{so_far} looks while nothing happened");
@@ -225,7 +206,7 @@ fn on_a_manual_clock_a_thread_sleeps_until_the_wheel_is_turned() {
 fn a_thread_that_runs_out_of_time_looks_once_more() {
     with_enough_time(ms(200), |timeout| {
         let (locks, clock) = manual();
-        hold(&locks, "a", SECOND);
+        hold(&locks, "a", 1, SECOND);
         let start = Instant::now();
         thread::scope(|scope| {
             let waiting = scope.spawn(|| {
@@ -244,7 +225,7 @@ fn a_thread_that_runs_out_of_time_looks_once_more() {
         })
     });
     let (locks, _) = manual();
-    hold(&locks, "b", HOUR);
+    hold(&locks, "b", 1, HOUR);
     let late = locks.acquire("b", 2, HOUR).wait_timeout(ms(10));
     assert_eq!(late.map(drop), Err(AcquireError::TimedOut));
 }

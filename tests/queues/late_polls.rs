@@ -1,37 +1,42 @@
 //! Answers that are looked at late: a future may be polled long after its lease was granted.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::recipes::Election;
 use tenure::{AcquireError, Builder, LockManager, Mode};
+use tenure_test_support::setup::{HOUR, SECOND, assert_idle, manual, ms, share};
 use tenure_test_support::task::Task;
-
-use super::{HOUR, SECOND, manual, ms};
+use tenure_test_support::threads::on_threads;
 
 #[test]
-fn a_lease_that_expired_before_the_poll_is_waited_for_again() {
-    let (locks, clock) = manual();
-    let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-    let mut late = Task::pending(locks.acquire("a", 2, SECOND));
-    held.release().expect("it is live");
-    assert_eq!(late.wakes(), 1);
-    clock.advance(2 * SECOND);
-    let other = locks.try_acquire("a", 3, HOUR).expect("it is free again");
-    let answer = late
-        .poll()
-        .map(|answer| answer.map(|lease| lease.is_live()));
-    assert_eq!(answer, None, "I1, I4: owner 3 holds the key");
-    assert_eq!(locks.waiting(), 1, "it has a place in the queue");
-    assert!(other.is_live());
-    let before = other.token();
-    other.release().expect("nothing has touched it");
-    assert_eq!(late.wakes(), 2);
-    let lease = late.poll().expect("it is its turn").expect("granted");
-    assert!(lease.is_live() && lease.token() > before, "I2");
-    assert_eq!(lease.remaining(), SECOND, "the wish is unchanged");
-    lease.release().expect("it is live");
-    assert_eq!((locks.len(), locks.waiting()), (0, 0));
+fn a_lease_that_has_ended_before_the_poll_is_waited_for_again() {
+    for mode in [Mode::Exclusive, Mode::Shared, Mode::Permit { of: 2 }] {
+        for end in ["expiry", "revocation", "release"] {
+            let (locks, clock) = manual();
+            let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
+            let mut late = Task::pending(locks.acquire("a", 2, SECOND).mode(mode));
+            held.release().expect("it is live");
+            assert_eq!(late.wakes(), 1);
+            let token = || locks.holder("a").expect("owner 2").token;
+            match end {
+                "expiry" => clock.advance(2 * SECOND),
+                "revocation" => _ = locks.revoke("a").expect("it is live"),
+                _ => locks.release("a", token()).expect("it is live"),
+            }
+            let other = locks.try_acquire("a", 3, HOUR).expect("it is free again");
+
+            assert!(late.poll().is_none(), "I1, I4: {mode:?}, {end}");
+            assert_eq!((locks.waiting(), other.is_live()), (1, true));
+            let before = other.token();
+            other.release().expect("nothing has touched it");
+            assert_eq!(late.wakes(), 2);
+            let lease = late.granted();
+            assert!(lease.is_live() && lease.token() > before, "I2");
+            assert_eq!((lease.mode(), lease.remaining()), (mode, SECOND));
+            lease.release().expect("it is live");
+            assert_idle(&locks);
+        }
+    }
 }
 
 #[test]
@@ -43,55 +48,10 @@ fn a_late_poll_of_a_free_key_is_granted_anew_at_once() {
     drop(held);
     clock.advance(HOUR);
     locks.advance();
-    let lease = late.poll().expect("the key is free").expect("granted");
+    let lease = late.granted();
     assert_eq!(lease.remaining(), SECOND, "I3: it counts from this grant");
     assert!(lease.token() > before, "I2");
     drop(lease);
-    assert_eq!((locks.len(), locks.waiting()), (0, 0));
-}
-
-/// A lease may be over before its deadline, too.
-#[test]
-fn a_lease_that_was_revoked_or_released_before_the_poll_is_waited_for_again() {
-    let (locks, _clock) = manual();
-    for by_token in [false, true] {
-        let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-        let mut late = Task::pending(locks.acquire("a", 2, HOUR));
-        drop(held);
-        if by_token {
-            let token = locks.holder("a").expect("owner 2").token;
-            locks.release("a", token).expect("it is live");
-        } else {
-            locks.revoke("a").expect("it is live");
-        }
-        let other = locks.try_acquire("a", 3, HOUR).expect("it is free again");
-        assert!(late.poll().is_none(), "I1: owner 3 holds the key");
-        drop(other);
-        let lease = late.poll().expect("it is its turn").expect("granted");
-        assert!(lease.is_live());
-    }
-    assert_eq!((locks.len(), locks.waiting()), (0, 0));
-}
-
-/// Leases of every mode are looked at, and the terms of the wish stay.
-#[test]
-fn shared_leases_and_permits_are_waited_for_again() {
-    let (locks, clock) = manual();
-    for mode in [Mode::Shared, Mode::Permit { of: 2 }] {
-        let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-        let wish = locks.acquire("a", 2, SECOND);
-        let mut late = Task::pending(match mode {
-            Mode::Shared => wish.shared(),
-            _ => wish.permit(2),
-        });
-        drop(held);
-        clock.advance(2 * SECOND);
-        let other = locks.try_acquire("a", 3, HOUR).expect("it is free again");
-        assert!(late.poll().is_none(), "I1, {mode:?}");
-        drop(other);
-        let lease = late.poll().expect("it is its turn").expect("granted");
-        assert_eq!((lease.mode(), lease.is_live()), (mode, true));
-    }
     assert_eq!((locks.len(), locks.waiting()), (0, 0));
 }
 
@@ -106,7 +66,7 @@ fn a_lease_that_was_renewed_before_the_poll_is_handed_out() {
     locks.renew("a", token, HOUR).expect("it is live");
     clock.advance(60 * SECOND);
     locks.advance();
-    let lease = late.poll().expect("it holds the key").expect("granted");
+    let lease = late.granted();
     assert_eq!((lease.token(), lease.is_live()), (token, true));
 }
 
@@ -139,7 +99,7 @@ fn a_lease_of_a_session_that_goes_on_is_handed_out_however_late() {
         session.keep_alive().expect("it is live");
         locks.advance();
     }
-    let lease = late.poll().expect("it holds the key").expect("granted");
+    let lease = late.granted();
     assert!(lease.is_live());
     // Revoked, it is asked for again in the same session.
     drop(lease);
@@ -147,7 +107,7 @@ fn a_lease_of_a_session_that_goes_on_is_handed_out_however_late() {
     let mut late = Task::pending(session.acquire("a"));
     drop(held);
     locks.revoke("a").expect("it is live");
-    let lease = late.poll().expect("the key is free").expect("granted");
+    let lease = late.granted();
     assert!(lease.is_live());
 }
 
@@ -155,13 +115,9 @@ fn a_lease_of_a_session_that_goes_on_is_handed_out_however_late() {
 #[test]
 fn an_upgrade_that_expired_before_the_poll_says_that_the_lease_is_over() {
     let (locks, clock) = manual();
-    let share = |owner| locks.acquire("a", owner, HOUR).shared().try_now();
-    let other = share(1).expect("it is free");
-    let mut lease = locks
-        .acquire("a", 2, SECOND)
-        .shared()
-        .try_now()
-        .expect("it is shared");
+    let read = |owner| locks.acquire("a", owner, HOUR).shared().try_now();
+    let other = read(1).expect("it is free");
+    let mut lease = share(&locks, "a", 2, SECOND);
     let shared = lease.token();
     let mut late = Task::pending(lease.upgrade(SECOND));
     drop(other);
@@ -189,7 +145,7 @@ fn a_candidate_that_won_and_lost_unawares_does_not_lead() {
     let answer = late.poll().map(|won| won.map(|leader| leader.is_leader()));
     assert_eq!(answer, None, "I1: owner 3 leads");
     third.resign().expect("it leads");
-    let second = late.poll().expect("it is its turn").expect("won");
+    let second = late.granted();
     assert!(second.is_leader());
 }
 
@@ -200,20 +156,15 @@ fn leases_too_short_to_be_noticed_hold_up_no_thread() {
     let builder: Builder = LockManager::builder().tick(Duration::from_micros(100));
     let locks = builder.build().expect("these options are in order");
     let patience = ms(100);
-    thread::scope(|scope| {
-        for owner in 0..4 {
-            let locks = &locks;
-            scope.spawn(move || {
-                for _ in 0..5 {
-                    let start = Instant::now();
-                    let wait = locks.acquire("a", owner, Duration::from_nanos(1));
-                    match wait.wait_timeout(patience) {
-                        Ok(lease) => drop(lease),
-                        Err(error) => assert_eq!(error, AcquireError::TimedOut),
-                    }
-                    assert!(start.elapsed() < 50 * patience, "{:?}", start.elapsed());
-                }
-            });
+    on_threads(0..4, |owner| {
+        for _ in 0..5 {
+            let start = Instant::now();
+            let wait = locks.acquire("a", owner, Duration::from_nanos(1));
+            match wait.wait_timeout(patience) {
+                Ok(lease) => drop(lease),
+                Err(error) => assert_eq!(error, AcquireError::TimedOut),
+            }
+            assert!(start.elapsed() < 50 * patience, "{:?}", start.elapsed());
         }
     });
     assert_eq!(locks.waiting(), 0);

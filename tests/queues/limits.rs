@@ -1,13 +1,11 @@
 //! Waiting under a limit on the number of leases: a lease that passes on keeps its place.
 
 use super::*;
-use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::sync::atomic::AtomicI64;
 
-fn limited(max: usize) -> (LockManager, ManualClock) {
-    let clock = ManualClock::new();
-    let locks = on(&clock).max_keys(max).build();
-    (locks.expect("these options are in order"), clock)
-}
+use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::setup::limited;
+use tenure_test_support::threads::while_repeating;
 
 #[test]
 fn leases_that_are_over_make_room_for_those_who_would_wait() {
@@ -28,13 +26,10 @@ fn a_lease_passes_on_whoever_else_wants_its_place() {
         let locks = LockManager::builder().max_keys(max).build();
         let locks = locks.expect("these options are in order");
         let _held = (max == 2).then(|| locks.try_acquire("c", 1, HOUR).expect("there is room"));
-        let stop = AtomicBool::new(false);
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
-                    drop(locks.try_acquire(theirs, 1, HOUR));
-                }
-            });
+        let meddle = || {
+            drop(locks.try_acquire(theirs, 1, HOUR));
+        };
+        while_repeating(meddle, || {
             for _ in 0..if cfg!(debug_assertions) {
                 2_000
             } else {
@@ -46,10 +41,9 @@ fn a_lease_passes_on_whoever_else_wants_its_place() {
                 let mut tasks = queue(&locks, "a", 5);
                 held.release().expect("it is live");
                 for task in &mut tasks {
-                    drop(task.is_granted().expect("its place was kept"));
+                    drop(task.granted());
                 }
             }
-            stop.store(true, Ordering::Relaxed);
         });
     }
 }
@@ -62,33 +56,28 @@ fn there_are_never_more_leases_than_may_be() {
     let (out, worst, granted) = (AtomicI64::new(0), AtomicI64::new(0), AtomicUsize::new(0));
     let start = Instant::now();
     let goes_on = || match granted.load(Ordering::Relaxed) {
-        0..=1_000 => start.elapsed() < tenure_test_support::patience::PATIENCE,
+        0..=1_000 => start.elapsed() < PATIENCE,
         _ => start.elapsed() < SECOND,
     };
-    thread::scope(|scope| {
-        for thread in 1..=6_u64 {
-            let (locks, out, worst, granted) = (&locks, &out, &worst, &granted);
-            scope.spawn(move || {
-                let mut key = thread;
-                while goes_on() {
-                    key = key
-                        .wrapping_mul(6_364_136_223_846_793_005)
-                        .wrapping_add(thread);
-                    let lease = if thread.is_multiple_of(2) {
-                        let patience = Duration::from_millis(20);
-                        locks
-                            .acquire(key >> 33 & 1, thread, HOUR)
-                            .wait_timeout(patience)
-                    } else {
-                        locks.try_acquire(key >> 33 & 3, thread, HOUR)
-                    };
-                    let Ok(lease) = lease else { continue };
-                    granted.fetch_add(1, Ordering::Relaxed);
-                    worst.fetch_max(out.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-                    out.fetch_sub(1, Ordering::SeqCst);
-                    drop(lease);
-                }
-            });
+    on_threads(1..=6, |thread| {
+        let mut key = thread;
+        while goes_on() {
+            key = key
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(thread);
+            let lease = if thread.is_multiple_of(2) {
+                let patience = Duration::from_millis(20);
+                locks
+                    .acquire(key >> 33 & 1, thread, HOUR)
+                    .wait_timeout(patience)
+            } else {
+                locks.try_acquire(key >> 33 & 3, thread, HOUR)
+            };
+            let Ok(lease) = lease else { continue };
+            granted.fetch_add(1, Ordering::Relaxed);
+            worst.fetch_max(out.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            out.fetch_sub(1, Ordering::SeqCst);
+            drop(lease);
         }
     });
     assert!(granted.load(Ordering::Relaxed) > 1_000);
@@ -99,12 +88,7 @@ fn there_are_never_more_leases_than_may_be() {
 /// If a key's queue has a holder or keeps the key free, a refusal says so, even if the manager is full.
 #[test]
 fn a_full_manager_says_who_holds_a_key_or_for_how_long_it_is_kept_free() {
-    let manager = LockManager::builder()
-        .clock(ManualClock::new())
-        .driver(false)
-        .max_keys(1)
-        .build()
-        .expect("these options are in order");
+    let (manager, _) = limited(1);
     let shared = manager.acquire("k", 1, ms(10)).shared().min_hold(ms(5));
     let shared = shared.try_now().expect("free");
     let asked = |key| manager.try_acquire(key, 2, ms(10)).map(drop);

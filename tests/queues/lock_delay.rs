@@ -1,19 +1,14 @@
 //! `lock_delay`: a key is kept free for a time after a lease; `lift_delay`: an operator ends that time.
 
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tenure::replica::{Command, Outcome, Refusal};
-use tenure::{AcquireError, EventKind, Events, Key, LiftError, LockManager, ManualClock, OwnerId};
-
-use crate::{Task, assert_idle, just_under, manual, ms, on, pass};
+use tenure::{AcquireError, EventKind, Key, LiftError, LockManager, ManualClock};
+use tenure_test_support::observed::kinds_and_owners;
+use tenure_test_support::setup::{assert_idle, just_under, limited, manual, manual_with, ms, pass};
+use tenure_test_support::task::Task;
 
 const MINUTE: Duration = Duration::from_secs(60);
-
-fn poll<F: Future>(future: std::pin::Pin<&mut F>) -> Poll<F::Output> {
-    future.poll(&mut Context::from_waker(Waker::noop()))
-}
 
 /// A holder of "a" that crashes: its lease of 10 ms is over, and swept or not.
 fn crash(locks: &LockManager, clock: &ManualClock, swept: bool) {
@@ -25,29 +20,21 @@ fn crash(locks: &LockManager, clock: &ManualClock, swept: bool) {
     }
 }
 
-fn kinds(events: &mut Events) -> Vec<(EventKind, OwnerId)> {
-    let next = || events.try_next().map(|event| event.expect("none missed"));
-    std::iter::from_fn(next)
-        .map(|event| (event.kind, event.owner))
-        .collect()
-}
-
 #[test]
 fn the_first_waiter_is_granted_the_key_when_its_delay_is_lifted() {
     for swept in [true, false] {
         let (locks, clock) = manual();
         crash(&locks, &clock, swept);
-        let mut first = pin!(locks.acquire("a", 2, ms(10)));
-        let mut second = pin!(locks.acquire("a", 3, ms(10)));
-        assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
+        let mut first = Task::new(locks.acquire("a", 2, ms(10)));
+        let mut second = Task::new(locks.acquire("a", 3, ms(10)));
+        assert!(first.poll().is_none() && second.poll().is_none());
         clock.advance(ms(5));
         assert_eq!(locks.lift_delay("a"), Ok(ms(59_995)));
-        let Poll::Ready(lease) = poll(first.as_mut()) else {
-            panic!("it is its turn (I7)");
-        };
-        assert!(poll(second.as_mut()).is_pending(), "I1");
-        assert_eq!(lease.expect("granted").remaining(), ms(10));
-        assert!(poll(second.as_mut()).is_ready(), "a clean end has no delay");
+        let lease = first.granted();
+        assert!(second.poll().is_none(), "I1");
+        assert_eq!(lease.remaining(), ms(10));
+        drop(lease);
+        assert!(second.poll().is_some(), "a clean end has no delay");
     }
 }
 
@@ -116,11 +103,10 @@ fn a_key_that_is_not_kept_free_has_nothing_to_lift() {
 #[test]
 fn the_place_of_a_key_comes_back_when_its_delay_is_lifted() {
     for waits in [false, true] {
-        let clock = ManualClock::new();
-        let locks = on(&clock).max_keys(1).build().expect("in order");
+        let (locks, clock) = limited(1);
         crash(&locks, &clock, true);
-        let mut waiter = pin!(locks.acquire("a", 2, ms(10)));
-        assert!(!waits || poll(waiter.as_mut()).is_pending());
+        let mut waiter = Task::new(locks.acquire("a", 2, ms(10)));
+        assert!(!waits || waiter.poll().is_none());
         let other = || locks.try_acquire("b", 3, ms(10)).map(drop);
         let full = Err(AcquireError::CapacityExceeded { capacity: 1 });
         assert_eq!(other(), full);
@@ -136,13 +122,11 @@ fn the_place_of_a_key_comes_back_when_its_delay_is_lifted() {
 fn events_and_snapshots_tell_of_a_lifted_delay_as_of_one_that_is_past() {
     for waits in [false, true] {
         let told = [false, true].map(|lifts| {
-            let clock = ManualClock::new();
-            let locks = on(&clock).introspection(true).build();
-            let locks = locks.expect("in order");
+            let (locks, clock) = manual_with(LockManager::builder().introspection(true));
             let mut events = locks.events(100);
             crash(&locks, &clock, true);
-            let mut waiter = pin!(locks.acquire("a", 2, ms(10)));
-            assert!(!waits || poll(waiter.as_mut()).is_pending());
+            let mut waiter = Task::new(locks.acquire("a", 2, ms(10)));
+            assert!(!waits || waiter.poll().is_none());
             assert_eq!(locks.snapshot()[0].delayed, Some(MINUTE));
             if lifts {
                 locks.lift_delay("a").expect("kept free");
@@ -153,13 +137,13 @@ fn events_and_snapshots_tell_of_a_lifted_delay_as_of_one_that_is_past() {
             let keys = locks.snapshot();
             assert_eq!(keys.len(), usize::from(waits));
             assert!(keys.iter().all(|key| key.delayed.is_none()));
-            kinds(&mut events)
+            kinds_and_owners(&mut events)
         });
         assert_eq!(told[0], told[1]);
         let last = if waits {
-            (EventKind::Granted, OwnerId(2))
+            (EventKind::Granted, 2)
         } else {
-            (EventKind::Reclaimed, OwnerId(1))
+            (EventKind::Reclaimed, 1)
         };
         assert_eq!(told[1].last(), Some(&last), "{:?}", told[1]);
     }

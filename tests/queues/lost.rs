@@ -1,37 +1,26 @@
 //! `lost`: the end of a lease is told to its watchers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::task::{Context, Wake, Waker};
 
 use tenure::Loss;
+use tenure_test_support::setup::{assert_idle, manual, ms, pass, share};
+use tenure_test_support::task::{Task, on_wake, waiting};
 
-use crate::{Task, assert_idle, manual, ms, pass};
-
-/// All `Lost` of a session share one signal with room for one waker.
+/// All `Lost` of a session, or of a set of keys, share one signal.
 #[test]
-fn two_who_watch_one_session_are_both_woken() {
+fn all_watchers_of_a_session_or_a_set_are_woken() {
     let (manager, clock) = manual();
     let session = manager.session(1, ms(10)).expect("opens");
-    let mut first = Task::pending(session.lost());
-    let mut second = Task::pending(session.lost());
-    pass(&manager, &clock, 11);
-    assert_eq!(second.poll(), Some(Loss::SessionOver));
-    assert_eq!(first.poll(), Some(Loss::SessionOver));
-    assert_eq!((first.wakes(), second.wakes()), (1, 1), "wake-ups");
-}
-
-#[test]
-fn two_who_watch_one_multi_lease_are_both_woken() {
-    let (manager, clock) = manual();
     let all = manager
         .acquire_all(["a", "b"], 1, ms(10))
         .wait()
         .expect("free");
-    let first = Task::pending(all.lost());
-    let second = Task::pending(all.lost());
+    let mut watchers = [session.lost(), session.lost(), all.lost(), all.lost()].map(Task::pending);
     pass(&manager, &clock, 11);
-    assert_eq!((first.wakes(), second.wakes()), (1, 1), "wake-ups");
+    assert_eq!(watchers.each_ref().map(Task::wakes), [1; 4]);
+    for watcher in &mut watchers[..2] {
+        assert_eq!(watcher.poll(), Some(Loss::SessionOver));
+    }
 }
 
 /// A caller that asks for the signal of a lease that has just ended drops the earlier watches. They are
@@ -97,11 +86,7 @@ fn a_lost_lease_says_so_within_a_tick() {
     assert_eq!(lost.poll(), Some(Loss::Released));
     drop(lease);
 
-    let lease = manager
-        .acquire("k", 1, ms(10))
-        .shared()
-        .try_now()
-        .expect("free");
+    let lease = share(&manager, "k", 1, ms(10));
     let mut lost = Task::pending(lease.lost());
     pass(&manager, &clock, 10);
     assert_eq!(lost.poll(), Some(Loss::Expired));
@@ -109,23 +94,11 @@ fn a_lost_lease_says_so_within_a_tick() {
     assert_idle(&manager);
 }
 
-/// A waker that panics.
-struct Panics;
-
-impl Wake for Panics {
-    fn wake(self: Arc<Self>) {
-        panic!("an observer's waker panics");
-    }
-}
-
 #[test]
 fn an_observer_that_panics_delays_nothing() {
     let (manager, clock) = manual();
     let lease = manager.try_acquire("k", 1, ms(10)).expect("free");
-    let mut panics = lease.lost();
-    let waker = Waker::from(Arc::new(Panics));
-    let pinned = std::pin::Pin::new(&mut panics);
-    assert!(std::future::Future::poll(pinned, &mut Context::from_waker(&waker)).is_pending());
+    let _panics = waiting(lease.lost(), &on_wake(|| panic!("on purpose")));
     let mut lost = Task::pending(lease.lost());
     let mut next = Task::pending(manager.acquire("k", 2, ms(10)));
     let passed = catch_unwind(AssertUnwindSafe(|| pass(&manager, &clock, 10)));
@@ -141,12 +114,7 @@ fn closing_the_manager_tells_all_who_watch() {
         .try_acquire("k", 1, ms(10))
         .expect("free")
         .into_owned();
-    let shared = manager
-        .acquire("s", 1, ms(10))
-        .shared()
-        .try_now()
-        .expect("free")
-        .into_owned();
+    let shared = share(&manager, "s", 1, ms(10)).into_owned();
     let (lost, also) = (lease.lost(), shared.lost());
     drop(manager);
     assert_eq!((lost.wait(), also.wait()), (Loss::Closed, Loss::Closed));

@@ -1,8 +1,8 @@
 //! `min_hold`: a key stays taken for a while after an early release.
 
 use tenure::AcquireError;
-
-use crate::{Task, manual, ms, pass};
+use tenure_test_support::setup::{manual, ms, pass};
+use tenure_test_support::task::Task;
 
 /// I7: a cancelled waiter leaves nothing behind; a grant that reaches it as it cancels passes on.
 #[test]

@@ -1,5 +1,8 @@
 //! Waiting for a lease (I7): the order of arrival, hand-over, and what waiters are told.
 
+use tenure_test_support::patience::eventually;
+use tenure_test_support::task::{Wakes, on_wake, waiting};
+
 use super::*;
 
 #[test]
@@ -11,15 +14,15 @@ fn waiters_are_granted_in_the_order_of_arrival_with_one_wake_each() {
     for next in 0..tasks.len() {
         assert_eq!(locks.waiting(), tasks.len() - next);
         held.release().expect("it is live");
-        let woken: Vec<_> = tasks.iter().map(|task| task.wakes.count()).collect();
+        let woken: Vec<_> = tasks.iter().map(Task::wakes).collect();
         let expected: Vec<_> = (0..tasks.len()).map(|at| usize::from(at <= next)).collect();
         assert_eq!(woken, expected, "I7: one release, one wake");
-        held = tasks[next].is_granted().expect("it is its turn");
+        held = tasks[next].granted();
         assert_eq!(held.owner().0, 10 + next as u64);
         assert!(held.token() > before, "I2");
         before = held.token();
         let later = tasks.iter_mut().skip(next + 1);
-        assert!(later.map(Waiter::poll).all(|answer| answer.is_pending()));
+        assert!(later.map(Task::poll).all(|answer| answer.is_none()));
     }
     held.release().expect("it is live");
     assert_eq!((locks.waiting(), locks.len()), (0, 0));
@@ -41,30 +44,27 @@ fn nobody_is_granted_a_key_that_others_wait_for() {
     assert!(refused(1));
     drop(held);
     assert!(refused(10), "the head has it, though it has not looked yet");
-    let first = tasks[0].is_granted().expect("it is its turn");
+    let first = tasks[0].granted();
     // Its lease expires, and no thread turns the wheel. The next acquisition hands the key over.
     clock.advance(2 * HOUR);
     assert!(refused(11), "I7, I8");
     assert!(first.release().is_err());
-    assert!(tasks[1].is_granted().is_some());
+    drop(tasks[1].granted());
 }
 
 #[test]
 fn the_lease_of_a_holder_who_dies_passes_on_within_a_tick() {
     let (locks, clock) = manual();
-    let token = locks
-        .try_acquire("a", 1, SECOND)
-        .expect("it is free")
-        .detach();
+    let token = hold(&locks, "a", 1, SECOND);
     let mut tasks = queue(&locks, "a", 3);
     clock.advance(Duration::from_nanos(999_999_999));
     locks.advance();
-    assert!(tasks[0].poll().is_pending(), "I3");
+    assert!(tasks[0].poll().is_none(), "I3");
     clock.advance(Duration::from_millis(1));
     locks.advance();
-    let woken: Vec<_> = tasks.iter().map(|task| task.wakes.count()).collect();
+    let woken: Vec<_> = tasks.iter().map(Task::wakes).collect();
     assert_eq!(woken, [1, 0, 0], "exactly one");
-    let lease = tasks[0].is_granted().expect("I8");
+    let lease = tasks[0].granted();
     assert!(lease.token() > token);
     let remaining = lease.remaining();
     let counted = HOUR..=HOUR + locks.tick();
@@ -88,7 +88,7 @@ fn a_queue_outlives_growing_and_shrinking() {
     let many = others(20_000);
     held.release().expect("it is live");
     drop(many);
-    let first = tasks[0].is_granted().expect("it is its turn");
+    let first = tasks[0].granted();
     let many = others(20_000);
     assert!(matches!(
         locks.try_acquire("a", 9, HOUR),
@@ -99,39 +99,28 @@ fn a_queue_outlives_growing_and_shrinking() {
         locks.advance();
     }
     first.release().expect("it is live");
-    let second = tasks[1].is_granted().expect("it is its turn");
+    let second = tasks[1].granted();
     second.release().expect("it is live");
-    drop(tasks[2].is_granted().expect("it is its turn"));
+    drop(tasks[2].granted());
     assert_eq!((locks.waiting(), locks.len()), (0, 0));
 }
 
 #[test]
 fn a_full_queue_says_so_and_loses_nobody() {
-    let clock = ManualClock::new();
-    let builder = on(&clock).max_waiters_per_key(2).max_waiters(3);
-    let locks = builder.build().expect("these options are in order");
+    let (locks, _) = manual_with(LockManager::builder().max_waiters_per_key(2).max_waiters(3));
     let held = ["a", "b"].map(|key| locks.try_acquire(key, 1, HOUR).expect("it is free"));
     let mut a = queue(&locks, "a", 2);
-    let refusal = |key: &str| match Waiter::new(locks.acquire(key, 7, HOUR)).poll() {
-        Poll::Ready(Err(error)) => error,
+    let refusal = |key: &str| match Task::new(locks.acquire(key, 7, HOUR)).poll() {
+        Some(Err(error)) => error,
         other => panic!("{other:?}"),
     };
     assert_eq!(refusal("a"), AcquireError::QueueFull { limit: 2 });
     let mut b = queue(&locks, "b", 1);
     assert_eq!(refusal("b"), AcquireError::QueueFull { limit: 3 });
     drop(held);
-    assert!(
-        a[0].is_granted()
-            .is_some_and(|lease| lease.release().is_ok())
-    );
-    assert!(
-        a[1].is_granted()
-            .is_some_and(|lease| lease.release().is_ok())
-    );
-    assert!(
-        b[0].is_granted()
-            .is_some_and(|lease| lease.release().is_ok())
-    );
+    assert_eq!(a[0].granted().release(), Ok(()));
+    assert_eq!(a[1].granted().release(), Ok(()));
+    assert_eq!(b[0].granted().release(), Ok(()));
     assert_eq!((locks.waiting(), locks.len()), (0, 0));
 }
 
@@ -139,14 +128,14 @@ fn a_full_queue_says_so_and_loses_nobody() {
 fn bad_requests_are_refused_at_once() {
     let (locks, _clock) = manual();
     let _held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-    let answer = |ttl| Waiter::new(locks.acquire("a", 1, ttl)).poll();
+    let answer = |ttl| Task::new(locks.acquire("a", 1, ttl)).poll();
     assert!(matches!(
         answer(Duration::ZERO),
-        Poll::Ready(Err(AcquireError::TtlTooShort { .. }))
+        Some(Err(AcquireError::TtlTooShort { .. }))
     ));
     assert!(matches!(
         answer(Duration::MAX),
-        Poll::Ready(Err(AcquireError::TtlTooLong { .. }))
+        Some(Err(AcquireError::TtlTooLong { .. }))
     ));
     assert_eq!(locks.waiting(), 0);
 }
@@ -158,19 +147,13 @@ fn those_who_wait_hear_that_the_manager_is_gone() {
         .try_acquire("a", 1, HOUR)
         .expect("it is free")
         .into_owned();
-    let mut task = Waiter::new(locks.acquire("a", 2, HOUR).into_owned());
-    let mut late = Waiter::new(locks.acquire("b", 2, HOUR).into_owned());
-    assert!(task.poll().is_pending());
+    let mut task = Task::new(locks.acquire("a", 2, HOUR).into_owned());
+    let mut late = Task::new(locks.acquire("b", 2, HOUR).into_owned());
+    assert!(task.poll().is_none());
     drop(locks);
-    assert_eq!(task.wakes.count(), 1);
-    assert!(matches!(
-        task.poll(),
-        Poll::Ready(Err(AcquireError::Closed))
-    ));
-    assert!(matches!(
-        late.poll(),
-        Poll::Ready(Err(AcquireError::Closed))
-    ));
+    assert_eq!(task.wakes(), 1);
+    assert!(matches!(task.poll(), Some(Err(AcquireError::Closed))));
+    assert!(matches!(late.poll(), Some(Err(AcquireError::Closed))));
     drop(lease);
 }
 
@@ -196,10 +179,10 @@ fn an_acquisition_can_go_to_any_task() {
         shown.contains("waiting: false") && shown.contains("\"a\""),
         "{shown}"
     );
-    let mut owned = Waiter::new(acquire.into_owned());
-    let lease: Lease<'static> = owned.is_granted().expect("it is free");
+    let mut owned = Task::new(acquire.into_owned());
+    let lease: Lease<'static> = owned.granted();
     lease.release().expect("it is live");
-    assert!(owned.poll().is_pending(), "nothing comes after the end");
+    assert!(owned.poll().is_none(), "nothing comes after the end");
 }
 
 /// No timer purges a waiter that has no timeout.
@@ -214,7 +197,7 @@ fn a_waiter_waits_for_a_day() {
     }
     held.release().expect("it is live");
     for task in &mut tasks {
-        let lease = task.is_granted().expect("it is its turn, in order");
+        let lease = task.granted();
         lease.release().expect("it is live");
     }
 }
@@ -223,33 +206,24 @@ fn a_waiter_waits_for_a_day() {
 /// finds it at its service (I10).
 #[test]
 fn a_waker_may_panic_or_use_the_manager() {
-    struct Rude(LockManager, FencingToken);
-    impl Wake for Rude {
-        fn wake(self: Arc<Self>) {
-            let lease = self.0.try_acquire("other", 3, HOUR).expect("it is free");
-            assert!(matches!(
-                self.0.try_acquire("a", 3, HOUR),
-                Err(AcquireError::Held { .. })
-            ));
-            assert!(self.0.validate("a", self.1).is_err());
-            lease.release().expect("it is live");
-            panic!("on purpose");
-        }
-    }
     let (locks, _clock) = manual();
     let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
-    let waker = Waker::from(Arc::new(Rude(locks.clone(), held.token())));
-    let mut acquire = pin!(locks.acquire("a", 2, HOUR));
-    assert!(
-        acquire
-            .as_mut()
-            .poll(&mut Context::from_waker(&waker))
-            .is_pending()
-    );
+    let (theirs, token) = (locks.clone(), held.token());
+    let (finished, counting) = Wakes::with_waker();
+    let waker = on_wake(move || {
+        let lease = theirs.try_acquire("other", 3, HOUR).expect("it is free");
+        let refused = theirs.try_acquire("a", 3, HOUR);
+        assert!(matches!(refused, Err(AcquireError::Held { .. })));
+        assert!(theirs.validate("a", token).is_err());
+        lease.release().expect("it is live");
+        counting.wake_by_ref();
+        panic!("on purpose");
+    });
+    let mut acquire = waiting(locks.acquire("a", 2, HOUR), &waker);
     held.release()
         .expect("a panic elsewhere is no reason to fail");
-    let granted = acquire.as_mut().poll(&mut Context::from_waker(&waker));
-    assert!(matches!(granted, Poll::Ready(Ok(_))));
+    assert_eq!(finished.count(), 1, "the waker has passed its checks");
+    drop(Task::new(&mut acquire).granted());
     for key in 0..100 {
         drop(locks.try_acquire(key, 1, HOUR).expect("it is free"));
     }
@@ -276,9 +250,7 @@ fn a_blocked_thread_gets_the_lease_or_gives_up_in_time() {
                 .wait()
                 .map(|lease| lease.owner())
         });
-        while locks.waiting() == 0 {
-            thread::yield_now();
-        }
+        eventually("the waiters", || locks.waiting() > 0);
         held.release().expect("it is live");
         let owner = waiting.join().expect("no panic").expect("granted");
         assert_eq!(owner.0, 2);
@@ -304,23 +276,18 @@ fn the_driver_passes_an_expired_lease_on() {
 fn threads_that_wait_for_an_expiry_come_in_one_by_one() {
     let manager = LockManager::new();
     let inside = AtomicUsize::new(0);
-    let _dead = manager.try_acquire("k", 0, ms(5)).expect("free").detach();
-    thread::scope(|scope| {
-        for owner in 1..=8 {
-            let (manager, inside) = (&manager, &inside);
-            scope.spawn(move || {
-                let lease = manager
-                    .acquire("k", owner, ms(60_000))
-                    .wait()
-                    .expect("granted");
-                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "I1");
-                thread::yield_now();
-                inside.fetch_sub(1, Ordering::SeqCst);
-                lease.release().expect("live");
-            });
-        }
+    let _dead = hold(&manager, "k", 0, ms(5));
+    on_threads(1..=8, |owner| {
+        let lease = manager
+            .acquire("k", owner, ms(60_000))
+            .wait()
+            .expect("granted");
+        assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "I1");
+        thread::yield_now();
+        inside.fetch_sub(1, Ordering::SeqCst);
+        lease.release().expect("live");
     });
     assert_eq!((manager.iter().count(), manager.waiting()), (0, 0));
     // The driver may have ended the first lease, and not have counted that yet.
-    tenure_test_support::patience::eventually("the count", || manager.is_empty());
+    eventually("the count", || manager.is_empty());
 }

@@ -4,10 +4,7 @@ use super::*;
 
 /// The answer to an acquisition that is polled once.
 fn answer(acquire: Acquire<'_>) -> Option<Result<(), AcquireError>> {
-    match Waiter::new(acquire).poll() {
-        Poll::Ready(answer) => Some(answer.map(drop)),
-        Poll::Pending => None,
-    }
+    Task::new(acquire).poll().map(|answer| answer.map(drop))
 }
 
 fn is_deadlock(answer: Option<&Result<(), AcquireError>>) -> bool {
@@ -17,22 +14,12 @@ fn is_deadlock(answer: Option<&Result<(), AcquireError>>) -> bool {
 #[test]
 fn a_reader_that_asks_for_its_own_key_is_told_of_the_deadlock() {
     for depth in [0, 8] {
-        let clock = ManualClock::new();
-        let locks = on(&clock).deadlock_detection(depth).build();
-        let locks = locks.expect("these options are in order");
-        let mine = locks
-            .acquire("a", 1, HOUR)
-            .shared()
-            .try_now()
-            .expect("free");
+        let (locks, _) = manual_with(LockManager::builder().deadlock_detection(depth));
+        let mine = share(&locks, "a", 1, HOUR);
         let told = answer(locks.acquire("a", 1, HOUR).reentrant());
         assert!(is_deadlock(told.as_ref()), "depth {depth}: {told:?}");
         // Others that share it don't change that: they may leave, and its own lease stays.
-        let other = locks
-            .acquire("a", 2, HOUR)
-            .shared()
-            .try_now()
-            .expect("shared");
+        let other = share(&locks, "a", 2, HOUR);
         let told = answer(locks.acquire("a", 1, HOUR).reentrant());
         assert!(is_deadlock(told.as_ref()), "depth {depth}: {told:?}");
         let Some(Err(AcquireError::Deadlock { cycle })) = told else {
@@ -42,10 +29,9 @@ fn a_reader_that_asks_for_its_own_key_is_told_of_the_deadlock() {
         assert_eq!(locks.deadlocks().last(), Some(&*cycle));
         // Other threads of the owner may release it.
         if depth == 0 {
-            let mut waits = Waiter::new(locks.acquire("a", 1, HOUR));
-            assert!(waits.poll().is_pending());
+            let mut waits = Task::pending(locks.acquire("a", 1, HOUR));
             drop((mine, other));
-            assert!(waits.is_granted().is_some());
+            drop(waits.granted());
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Leases of which as many may be out as there are permits.
 
 use tenure::AcquireError;
-
-use crate::{Task, assert_idle, manual, ms, pass};
+use tenure_test_support::setup::{assert_idle, manual, ms, pass};
+use tenure_test_support::task::Task;
 
 #[test]
 fn a_semaphore_has_as_many_permits_as_it_says() {
@@ -23,12 +23,12 @@ fn a_semaphore_has_as_many_permits_as_it_says() {
     let mut first = Task::pending(permit(5));
     let mut second = Task::pending(permit(6));
     held.pop();
-    let fifth = first.poll().expect("granted").expect("granted");
+    let fifth = first.granted();
     assert!(second.poll().is_none());
     // The others crash.
     held.drain(..).for_each(std::mem::forget);
     pass(&manager, &clock, 20);
-    let sixth = second.poll().expect("granted").expect("granted");
+    let sixth = second.granted();
     assert!(fifth.token() < sixth.token());
     assert_eq!(
         permit(7).permit(0).try_now().map(drop),

@@ -1,24 +1,16 @@
 //! Waiting for a place within `max_keys`: the line is one for all keys (I7, I9).
 
-use super::*;
+use tenure_test_support::setup::limited;
 
-fn limited(max: usize) -> (LockManager, ManualClock) {
-    let clock = ManualClock::new();
-    let locks = on(&clock).max_keys(max).build();
-    (locks.expect("these options are in order"), clock)
-}
+use super::*;
 
 fn full(answer: Result<Lease<'_>, AcquireError>) -> bool {
     matches!(answer.err(), Some(AcquireError::CapacityExceeded { .. }))
 }
 
 /// Tasks that wait for a place, each for a key of its own that is free.
-fn line<'m, const N: usize>(locks: &'m LockManager, keys: [&str; N]) -> [Waiter<'m>; N] {
-    keys.map(|key| {
-        let mut task = Waiter::new(locks.acquire(key, 7, HOUR));
-        assert!(task.poll().is_pending(), "{key} needs a place");
-        task
-    })
+fn line<'m, const N: usize>(locks: &'m LockManager, keys: [&str; N]) -> [Task<Acquire<'m>>; N] {
+    keys.map(|key| Task::pending(locks.acquire(key, 7, HOUR)))
 }
 
 /// Two readers follow on a writer, and the writer leaves one place. Others give a key back and take a new one.
@@ -28,11 +20,11 @@ fn a_waiter_that_needs_a_place_is_not_overtaken() {
     let (locks, clock) = limited(2);
     let writer = locks.try_acquire("a", 1, HOUR).expect("there is room");
     let mut other = Some(locks.try_acquire(0, 9, HOUR).expect("there is room"));
-    let mut readers = [2, 3].map(|owner| Waiter::new(locks.acquire("a", owner, HOUR).shared()));
-    assert!(readers.iter_mut().all(|task| task.poll().is_pending()));
+    let mut readers = [2, 3].map(|owner| Task::new(locks.acquire("a", owner, HOUR).shared()));
+    assert!(readers.iter_mut().all(|task| task.poll().is_none()));
     drop(writer);
-    let _first = readers[0].is_granted().expect("it has the writer's place");
-    assert!(readers[1].poll().is_pending(), "it needs another one");
+    let _first = readers[0].granted();
+    assert!(readers[1].poll().is_none(), "it needs another one");
     let wakeup = locks
         .next_wakeup()
         .map(|at| at.saturating_duration_since(locks.now()));
@@ -48,7 +40,7 @@ fn a_waiter_that_needs_a_place_is_not_overtaken() {
         overtaken == 0 && wakeup > Some(SECOND),
         "I7: overtaken {overtaken} times of {ROUNDS}; the wheel turns again after {wakeup:?}"
     );
-    assert!(readers[1].is_granted().is_some());
+    drop(readers[1].granted());
 }
 
 #[test]
@@ -59,18 +51,16 @@ fn who_can_wait_is_given_a_place_in_the_order_of_arrival_across_keys() {
     assert_eq!(locks.waiting(), 4);
     for (next, out) in [(0, 0), (1, 1)] {
         drop(held[out].take());
-        let woken: Vec<_> = tasks.iter().map(|task| task.wakes.count()).collect();
+        let woken: Vec<_> = tasks.iter().map(Task::wakes).collect();
         let expected: Vec<_> = (0..4).map(|at| usize::from(at <= next)).collect();
         assert_eq!(woken, expected, "I7: one end, one place, one wake");
-        held[out] = tasks[next].is_granted();
-        assert!(held[out].is_some() && full(locks.try_acquire("z", 9, HOUR)));
+        held[out] = Some(tasks[next].granted());
+        assert!(full(locks.try_acquire("z", 9, HOUR)));
     }
     drop(held);
-    assert!(
-        tasks[2..]
-            .iter_mut()
-            .all(|task| task.is_granted().is_some())
-    );
+    for task in &mut tasks[2..] {
+        drop(task.granted());
+    }
     assert_eq!((locks.waiting(), locks.len()), (0, 0));
     assert!(locks.try_acquire("z", 9, HOUR).is_ok(), "the line is gone");
 }
@@ -97,12 +87,10 @@ fn every_end_of_a_lease_hands_its_place_to_the_first_in_line() {
         }),
         ("expiry, and another caller waits", |locks, clock| {
             clock.advance(2 * SECOND);
-            let mut late = Waiter::new(locks.acquire("x", 9, HOUR));
-            assert!(late.poll().is_pending(), "it is not its turn");
+            let _late = Task::pending(locks.acquire("x", 9, HOUR));
         }),
         ("a waiter of the key gives up", |locks, _| {
-            let mut next = Waiter::new(locks.acquire("x", 3, HOUR));
-            assert!(next.poll().is_pending());
+            let next = Task::pending(locks.acquire("x", 3, HOUR));
             locks.revoke("x").expect("live");
             assert!(full(locks.try_acquire("z", 9, HOUR)), "the key keeps it");
             drop(next);
@@ -110,15 +98,15 @@ fn every_end_of_a_lease_hands_its_place_to_the_first_in_line() {
     ];
     for (name, end) in ends {
         let (locks, clock) = limited(1);
-        locks.try_acquire("x", 1, SECOND).expect("room").detach();
+        hold(&locks, "x", 1, SECOND);
         let mut tasks = line(&locks, ["a", "b"]);
         end(&locks, &clock);
-        let woken = [0, 1].map(|at: usize| tasks[at].wakes.count());
+        let woken = [0, 1].map(|at: usize| tasks[at].wakes());
         assert_eq!(woken, [1, 0], "{name}");
-        let first = tasks[0].is_granted().expect("its turn");
-        assert!(tasks[1].poll().is_pending());
+        let first = tasks[0].granted();
+        assert!(tasks[1].poll().is_none());
         drop(first);
-        assert!(tasks[1].is_granted().is_some(), "{name}");
+        drop(tasks[1].granted());
         assert_eq!((locks.waiting(), locks.len()), (0, 0), "{name}");
     }
 }
@@ -132,42 +120,33 @@ fn the_places_of_quarantined_keys_and_of_sessions_are_handed_on() {
     clock.advance(SECOND + Duration::from_millis(1));
     locks.advance();
     assert!(
-        tasks[0].poll().is_pending(),
+        tasks[0].poll().is_none(),
         "the key is kept free for a second"
     );
     clock.advance(SECOND + Duration::from_millis(1));
     locks.advance();
-    drop(tasks[0].is_granted().expect("its turn"));
-    drop(tasks[1].is_granted().expect("its turn"));
+    drop(tasks[0].granted());
+    drop(tasks[1].granted());
 
     let session = locks.session(5, HOUR).expect("in range");
     let _held = session.try_acquire("x").expect("room");
     let waits = locks.session(6, HOUR).expect("in range");
-    let mut over = Waiter::new(waits.acquire("c"));
-    assert!(over.poll().is_pending());
+    let mut over = Task::pending(waits.acquire("c"));
     let mut next = line(&locks, ["d"]);
     waits.close().expect("live");
-    assert!(matches!(
-        over.poll(),
-        Poll::Ready(Err(AcquireError::SessionOver))
-    ));
-    assert!(next[0].poll().is_pending());
+    assert!(matches!(over.poll(), Some(Err(AcquireError::SessionOver))));
+    assert!(next[0].poll().is_none());
     session.close().expect("live");
-    assert!(next[0].is_granted().is_some());
+    drop(next[0].granted());
 }
 
 /// A reader in line for a place does not hold the line up when its key is upgraded meanwhile.
 #[test]
 fn who_needs_no_place_any_more_is_passed_over_until_it_does() {
     let (locks, _clock) = limited(2);
-    let mut reader = locks
-        .acquire("a", 1, HOUR)
-        .shared()
-        .try_now()
-        .expect("room");
+    let mut reader = share(&locks, "a", 1, HOUR);
     let other = locks.try_acquire("x", 1, HOUR).expect("room");
-    let mut second = Waiter::new(locks.acquire("a", 2, HOUR).shared());
-    assert!(second.poll().is_pending(), "it needs a place");
+    let mut second = Task::pending(locks.acquire("a", 2, HOUR).shared());
     let mut last = line(&locks, ["b"]);
     // Needs no place.
     reader
@@ -175,20 +154,23 @@ fn who_needs_no_place_any_more_is_passed_over_until_it_does() {
         .wait_timeout(Duration::ZERO)
         .expect("alone");
     drop(other);
-    assert!(second.poll().is_pending(), "the key is held");
-    let last = last[0].is_granted().expect("the first who can use it");
+    assert!(second.poll().is_none(), "the key is held");
+    let last = last[0].granted();
     let mut late = line(&locks, ["c"]);
     drop(reader);
-    assert!(second.is_granted().is_some(), "the key keeps its place");
-    assert!(late[0].is_granted().is_some());
+    drop(second.granted());
+    drop(late[0].granted());
     drop(last);
 }
 
 #[test]
 fn who_does_not_wait_is_told_at_once_that_there_is_no_place() {
-    let clock = ManualClock::new();
-    let builder = on(&clock).max_keys(1).max_waiters(2).max_waiters_per_key(1);
-    let locks = builder.build().expect("these options are in order");
+    let (locks, _) = manual_with(
+        LockManager::builder()
+            .max_keys(1)
+            .max_waiters(2)
+            .max_waiters_per_key(1),
+    );
     let held = locks.try_acquire("x", 1, HOUR).expect("room");
     assert!(full(locks.try_acquire("a", 1, HOUR)));
     assert!(full(locks.acquire("a", 1, HOUR).try_now()));
@@ -200,9 +182,9 @@ fn who_does_not_wait_is_told_at_once_that_there_is_no_place() {
     // Of a key that others wait for, too.
     assert!(full(locks.try_acquire("a", 1, HOUR)));
     for (key, limit) in [("a", 1), ("c", 2)] {
-        let refused = Waiter::new(locks.acquire(key, 1, HOUR)).poll();
+        let refused = Task::new(locks.acquire(key, 1, HOUR)).poll();
         let expected = AcquireError::QueueFull { limit };
-        assert!(matches!(refused, Poll::Ready(Err(error)) if error == expected));
+        assert!(matches!(refused, Some(Err(error)) if error == expected));
     }
     // An owner that enters its own lease needs no place.
     let again = locks.acquire("x", 1, HOUR).reentrant().try_now();
@@ -218,22 +200,16 @@ fn acquisitions_of_many_keys_do_not_wait_for_each_others_places() {
     let (locks, _clock) = limited(2);
     let block = locks.try_acquire("x", 9, HOUR).expect("room");
     let all = |keys: [&'static str; 2]| locks.acquire_all(keys, 1, HOUR).into_owned();
-    let mut tasks = [["a", "b"], ["c", "d"]].map(|keys| Box::pin(all(keys)));
-    let mut context = Context::from_waker(Waker::noop());
-    let answers = tasks
-        .each_mut()
-        .map(|task| task.as_mut().poll(&mut context));
+    let mut tasks = [["a", "b"], ["c", "d"]].map(|keys| Task::new(all(keys)));
+    let answers = tasks.each_mut().map(Task::poll);
     assert!(matches!(
         answers[0],
-        Poll::Ready(Err(AcquireError::CapacityExceeded { .. }))
+        Some(Err(AcquireError::CapacityExceeded { .. }))
     ));
     drop(block);
     let mut granted = 0;
-    for task in tasks.iter_mut().skip(usize::from(answers[1].is_ready())) {
-        granted += usize::from(matches!(
-            task.as_mut().poll(&mut context),
-            Poll::Ready(Ok(_))
-        ));
+    for task in tasks.iter_mut().skip(usize::from(answers[1].is_some())) {
+        granted += usize::from(matches!(task.poll(), Some(Ok(_))));
     }
     assert!(granted <= 1);
     drop(tasks);
@@ -251,29 +227,24 @@ fn no_place_is_lost_among_threads() {
     } else {
         30_000
     };
-    thread::scope(|scope| {
-        for thread in 1..=6_u64 {
-            let locks = &locks;
-            scope.spawn(move || {
-                let mut random = fastrand::Rng::with_seed(thread);
-                for round in 0..rounds {
-                    let acquire = locks.acquire(random.u64(0..8), thread, HOUR);
-                    let acquire = if random.bool() {
-                        acquire.shared()
-                    } else {
-                        acquire
-                    };
-                    let lease = match round % 4 {
-                        0 => acquire.wait_timeout(Duration::from_micros(random.u64(0..50))),
-                        1 => acquire.try_now(),
-                        _ => acquire.wait(),
-                    };
-                    match lease {
-                        Ok(lease) => lease.release().expect("live"),
-                        Err(error) => assert!(round % 4 < 2, "{error}"),
-                    }
-                }
-            });
+    on_threads(1..=6, |thread| {
+        let mut random = fastrand::Rng::with_seed(thread);
+        for round in 0..rounds {
+            let acquire = locks.acquire(random.u64(0..8), thread, HOUR);
+            let acquire = if random.bool() {
+                acquire.shared()
+            } else {
+                acquire
+            };
+            let lease = match round % 4 {
+                0 => acquire.wait_timeout(Duration::from_micros(random.u64(0..50))),
+                1 => acquire.try_now(),
+                _ => acquire.wait(),
+            };
+            match lease {
+                Ok(lease) => lease.release().expect("live"),
+                Err(error) => assert!(round % 4 < 2, "{error}"),
+            }
         }
     });
     assert_eq!((locks.waiting(), locks.len()), (0, 0));
@@ -357,6 +328,6 @@ fn a_thread_that_had_places_of_its_own_does_not_pass_the_line() {
     for task in &mut tasks {
         drop(held.pop());
         assert!(full(locks.try_acquire("late", 1, HOUR)));
-        granted.push(task.is_granted().expect("its turn"));
+        granted.push(task.granted());
     }
 }

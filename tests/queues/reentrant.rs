@@ -4,9 +4,10 @@ use std::mem::forget;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use tenure::{AcquireError, Lease, LockManager, Loss, ManualClock, Mode};
-
-use crate::{Task, assert_idle, manual, ms, pass};
+use tenure::{AcquireError, Lease, LockManager, Loss, Mode};
+use tenure_test_support::observed::delay_of;
+use tenure_test_support::setup::{assert_idle, manual, manual_with, ms, pass, share};
+use tenure_test_support::task::Task;
 
 /// Enters the key for the first owner.
 fn enter(manager: &LockManager, ttl: u64) -> tenure::Acquire<'_> {
@@ -28,9 +29,7 @@ fn an_inner_ttl_does_not_shorten_the_renewals_of_the_outer_entry() {
             .try_now()
             .expect("its own"),
     );
-    for _ in 0..200 {
-        pass(&manager, &clock, 1);
-    }
+    pass(&manager, &clock, 200);
     let left = outer.remaining();
     assert!(left > ms(60) && left <= ms(101), "{left:?} are left");
     clock.advance(ms(5));
@@ -90,10 +89,7 @@ fn an_entry_that_is_left_takes_all_with_it_but_its_minimum_hold() {
         assert_eq!(outer.remaining(), ms(50));
         pass(&manager, &clock, 50);
         assert!(!outer.is_live());
-        match manager.try_acquire("k", 2, ms(10)).map(drop) {
-            Err(AcquireError::Delayed { remaining }) => remaining,
-            free => free.map(|()| Duration::ZERO).expect("free"),
-        }
+        delay_of(&manager, "k")
     };
     assert_eq!(delayed(0), Duration::ZERO);
     // With the tick of the grant.
@@ -111,7 +107,7 @@ fn an_entry_that_is_given_up_while_it_waits_leaves_no_trace() {
     let inner = Task::pending(inner);
     other.release().expect("live");
     let mut outer = outer;
-    let outer = outer.poll().expect("told").expect("granted");
+    let outer = outer.granted();
     assert_eq!(outer.remaining(), ms(1_000), "both have been granted");
     drop(inner);
     assert_eq!(outer.remaining(), ms(50));
@@ -166,7 +162,7 @@ fn a_guard_that_a_panic_drops_has_ended_uncleanly() {
     let (manager, clock) = manual();
     let delay = |panics: bool, entered: bool| {
         let held = || {
-            let lease = manager.acquire("k", 1, ms(100)).reentrant();
+            let lease = enter(&manager, 100);
             lease.lock_delay(ms(40)).try_now().expect("free")
         };
         let outer = entered.then(|| manager.try_acquire("k", 1, ms(100)).expect("free"));
@@ -176,10 +172,7 @@ fn a_guard_that_a_panic_drops_has_ended_uncleanly() {
         }));
         assert_eq!(worker.is_err(), panics);
         drop(outer);
-        let delayed = match manager.try_acquire("k", 2, ms(10)).map(drop) {
-            Err(AcquireError::Delayed { remaining }) => remaining,
-            free => free.map(|()| Duration::ZERO).expect("free"),
-        };
+        let delayed = delay_of(&manager, "k");
         pass(&manager, &clock, 50);
         delayed
     };
@@ -212,14 +205,8 @@ fn a_lease_that_is_taken_and_dropped_during_a_panic_ends_cleanly() {
 /// An upgrade is a grant of its own: its time begins with it.
 #[test]
 fn the_age_of_an_upgraded_lease_counts_from_the_upgrade() {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock.clone()).driver(false);
-    let manager = builder.introspection(true).build().expect("in order");
-    let mut lease = manager
-        .acquire("k", 1, ms(50_000))
-        .shared()
-        .try_now()
-        .expect("free");
+    let (manager, clock) = manual_with(LockManager::builder().introspection(true));
+    let mut lease = share(&manager, "k", 1, ms(50_000));
     pass(&manager, &clock, 10_000);
     lease.upgrade(ms(50_000)).wait().expect("alone");
     pass(&manager, &clock, 10_000);
@@ -240,7 +227,7 @@ fn a_lease_that_no_caller_has_had_leaves_no_trace() {
         assert!(is_held(&manager.try_acquire("k", 3, ms(10))));
         pass(&manager, &clock, 1);
         if polls {
-            let lease = waiting.poll().expect("free again").expect("free again");
+            let lease = waiting.granted();
             assert_eq!(lease.remaining(), ms(10));
         } else {
             drop(manager.try_acquire("k", 3, ms(10)).expect("it has expired"));
@@ -274,10 +261,7 @@ fn a_session_that_a_panic_drops_has_ended_uncleanly() {
             assert!(!panics, "the job has failed");
         }));
         assert_eq!(worker.is_err(), panics);
-        let delayed = match manager.try_acquire("k", 2, ms(10)).map(drop) {
-            Err(AcquireError::Delayed { remaining }) => remaining,
-            free => free.map(|()| Duration::ZERO).expect("free"),
-        };
+        let delayed = delay_of(&manager, "k");
         assert_eq!(delayed, ms(if panics { 41 } else { 0 }));
     }
 }
@@ -291,7 +275,7 @@ fn granted_together<'m>(
     let mut first = Task::pending(manager.acquire("k", 1, ms(60_000)));
     let second = Task::pending(second);
     held.release().expect("live");
-    (first.poll().expect("told").expect("granted"), second)
+    (first.granted(), second)
 }
 
 #[test]
@@ -306,7 +290,7 @@ fn an_entry_that_has_lapsed_unseen_is_entered_anew() {
         };
         let (outer, mut inner) = granted_together(&manager, asks);
         pass(&manager, &clock, 2_000);
-        let inner = inner.poll().expect("entered").expect("entered");
+        let inner = inner.granted();
         drop(outer);
         assert_eq!(inner.remaining(), ms(1_000), "its own time, from now on");
     }
@@ -392,7 +376,7 @@ fn a_reentrant_acquisition_that_waits_enters_when_its_owner_is_granted() {
     let mut first = Task::pending(manager.acquire("k", 2, ms(1000)).reentrant());
     let mut second = Task::pending(manager.acquire("k", 2, ms(1000)).reentrant());
     drop(held);
-    let _outer = first.poll().expect("granted").expect("granted");
+    let _outer = first.granted();
     let now = manager.acquire("k", 2, ms(1000)).reentrant().try_now();
     assert!(now.is_ok(), "one that comes now enters at once");
     assert!(
@@ -404,11 +388,11 @@ fn a_reentrant_acquisition_that_waits_enters_when_its_owner_is_granted() {
 #[test]
 fn the_outer_entry_outlives_upgrades_of_inner_ones() {
     let (manager, _) = manual();
-    let share = || enter(&manager, 100).shared().try_now().expect("its own");
-    let outer = share();
+    let read = || enter(&manager, 100).shared().try_now().expect("its own");
+    let outer = read();
     let (lost, mut newest) = (outer.lost(), outer.token());
     for _ in 0..3 {
-        let mut inner = share();
+        let mut inner = read();
         inner.upgrade(ms(100)).wait().expect("alone");
         assert!(inner.token() > newest, "I2");
         newest = inner.token();
@@ -416,13 +400,7 @@ fn the_outer_entry_outlives_upgrades_of_inner_ones() {
         inner.release().expect("live");
         assert_eq!((outer.mode(), lost.now()), (Mode::Shared, None));
         assert!(is_held(&manager.try_acquire("k", 2, ms(10))), "I1");
-        drop(
-            manager
-                .acquire("k", 2, ms(10))
-                .shared()
-                .try_now()
-                .expect("shared again"),
-        );
+        drop(share(&manager, "k", 2, ms(10)));
         outer.renew(ms(200)).expect("live");
     }
     outer.release().expect("live");
@@ -492,7 +470,7 @@ fn a_lease_is_entered_in_its_own_session_only() {
     assert!(session.acquire("k").reentrant().try_now().is_err());
     drop(plain);
     let outer = session.try_acquire("k").expect("free");
-    let plain = manager.acquire("k", 1, ms(1000)).reentrant();
+    let plain = enter(&manager, 1000);
     assert!(plain.try_now().is_err());
     let inner = session.acquire("k").reentrant().try_now().expect("its own");
     assert_eq!(inner.token(), outer.token());
@@ -504,7 +482,7 @@ fn a_lease_is_entered_in_its_own_session_only() {
 fn a_lease_that_is_entered_again_is_free_after_its_last_release() {
     for counted_from_the_start in [false, true] {
         let (manager, clock) = manual();
-        let again = |ttl| manager.acquire("k", 1, ms(ttl)).reentrant();
+        let again = |ttl| enter(&manager, ttl);
         let outer = if counted_from_the_start {
             again(20).try_now()
         } else {
@@ -530,7 +508,7 @@ fn a_lease_that_is_entered_again_is_free_after_its_last_release() {
         assert!(waiting.poll().is_none());
         let token = third.token();
         third.release().expect("live");
-        let next = waiting.poll().expect("granted").expect("granted");
+        let next = waiting.granted();
         assert!(next.token() > token);
         drop(next);
         assert_idle(&manager);
@@ -549,7 +527,7 @@ fn an_upgrade_lets_in_the_owners_acquisitions_that_would_enter() {
         let before = lease.token();
         let mut upgrade = Task::pending(lease.upgrade(ms(50)));
         // A shared lease does not cover it, and an exclusive one does.
-        let mut inner = Task::pending(manager.acquire("k", 1, ms(50)).reentrant());
+        let mut inner = Task::pending(enter(&manager, 50));
         let mut stranger = Task::pending(manager.acquire("k", 3, ms(50)));
         if gives_up {
             // Its own shared lease would keep it out for ever.
@@ -557,19 +535,19 @@ fn an_upgrade_lets_in_the_owners_acquisitions_that_would_enter() {
             let told = inner.poll().expect("told").map(drop);
             assert!(matches!(told, Err(AcquireError::Deadlock { .. })));
             drop((lease, other));
-            drop(stranger.poll().expect("told").expect("granted"));
+            drop(stranger.granted());
             continue;
         }
         other.release().expect("live");
         assert_eq!(upgrade.poll(), Some(Ok(())));
         drop(upgrade);
         assert!(lease.token() > before);
-        let inner = inner.poll().expect("told").expect("entered");
+        let inner = inner.granted();
         assert_eq!(inner.token(), lease.token());
         lease.release().expect("entered twice");
         assert!(stranger.poll().is_none(), "left once");
         inner.release().expect("live");
-        drop(stranger.poll().expect("told").expect("granted"));
+        drop(stranger.granted());
     }
-    crate::assert_idle(&manager);
+    assert_idle(&manager);
 }

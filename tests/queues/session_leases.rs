@@ -6,8 +6,10 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::{AcquireError, EventKind, LockManager, Mode, OwnerId, ReleaseError};
-
-use crate::{assert_idle, manual, ms};
+use tenure_test_support::lock_modes::may_be_beside;
+use tenure_test_support::observed::drain;
+use tenure_test_support::setup::{assert_idle, manual, ms};
+use tenure_test_support::threads::on_threads;
 
 /// Who has the key, and for how long.
 type Ask = fn(&LockManager) -> Option<(OwnerId, Duration)>;
@@ -57,15 +59,6 @@ fn a_lease_of_a_session_is_told_like_any_other() {
     assert_idle(&manager);
 }
 
-/// Of each pair of modes that different owners may have at once, one order.
-fn are_compatible(one: Mode, other: Mode) -> bool {
-    match one {
-        Mode::IntentionShared => !matches!(other, Mode::Exclusive | Mode::Permit { .. }),
-        Mode::IntentionExclusive | Mode::Shared | Mode::Permit { .. } => one == other,
-        _ => false,
-    }
-}
-
 /// With each mode that a lease can have, and each that another caller may ask for.
 #[test]
 fn a_lease_of_a_session_excludes_what_its_mode_excludes() {
@@ -84,7 +77,7 @@ fn a_lease_of_a_session_excludes_what_its_mode_excludes() {
             let lease = session.acquire("a").mode(held).try_now().expect("free");
             assert_eq!(lease.mode(), held);
             let other = manager.acquire("a", 2, ms(10)).mode(asked).try_now();
-            let beside = are_compatible(asked, held) || are_compatible(held, asked);
+            let beside = may_be_beside(asked, held);
             assert_eq!(other.is_ok(), beside, "{asked:?} beside {held:?}");
             assert_eq!(lease.mode(), held);
             // The key goes on without the session's lease.
@@ -147,8 +140,7 @@ fn the_end_of_a_sessions_lease_is_told_to_a_later_subscriber() {
         } else {
             lease.release().expect("in force");
         }
-        let told = std::iter::from_fn(|| events.try_next());
-        let told: Vec<_> = told.map(|event| event.expect("there is room")).collect();
+        let told = drain(&mut events);
         let kinds: Vec<EventKind> = told.iter().map(|event| event.kind).collect();
         assert_eq!(kinds, [EventKind::Released, EventKind::Reclaimed]);
         assert!(told.iter().all(|event| event.token == token));
@@ -200,38 +192,33 @@ fn sessions_and_others_never_hold_a_key_at_once() {
     let tokens: [AtomicU64; KEYS] = Default::default();
     let granted = AtomicU64::new(0);
     let ttl = Duration::from_secs(60);
-    thread::scope(|scope| {
-        for thread in 1..=4_u64 {
-            let (manager, held, tokens, granted) = (&manager, &held, &tokens, &granted);
-            scope.spawn(move || {
-                let mut random = thread;
-                let mut session = manager.session(thread, ttl).expect("in range");
-                for _ in 0..30_000 {
-                    random = random
-                        .wrapping_mul(6_364_136_223_846_793_005)
-                        .wrapping_add(thread);
-                    let key = (random >> 40) as usize % KEYS;
-                    let lease = match random >> 60 {
-                        0..9 => session.try_acquire(key as u64),
-                        9..14 => manager.try_acquire(key as u64, thread, ttl),
-                        _ => manager.acquire(key as u64, thread, ttl).wait(),
-                    };
-                    let Ok(lease) = lease else {
-                        continue;
-                    };
-                    assert_eq!(held[key].swap(thread, Ordering::SeqCst), 0, "I1");
-                    let before = tokens[key].swap(lease.token().get(), Ordering::SeqCst);
-                    assert!(before < lease.token().get(), "I2");
-                    granted.fetch_add(1, Ordering::Relaxed);
-                    assert_eq!(held[key].swap(0, Ordering::SeqCst), thread, "I1");
-                    if random >> 56 & 15 == 1 {
-                        // Ends the lease if it is the session's.
-                        session = manager.session(thread, ttl).expect("in range");
-                    } else {
-                        lease.release().expect("in force");
-                    }
-                }
-            });
+    on_threads(1..=4, |thread| {
+        let mut random = thread;
+        let mut session = manager.session(thread, ttl).expect("in range");
+        for _ in 0..30_000 {
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(thread);
+            let key = (random >> 40) as usize % KEYS;
+            let lease = match random >> 60 {
+                0..9 => session.try_acquire(key as u64),
+                9..14 => manager.try_acquire(key as u64, thread, ttl),
+                _ => manager.acquire(key as u64, thread, ttl).wait(),
+            };
+            let Ok(lease) = lease else {
+                continue;
+            };
+            assert_eq!(held[key].swap(thread, Ordering::SeqCst), 0, "I1");
+            let before = tokens[key].swap(lease.token().get(), Ordering::SeqCst);
+            assert!(before < lease.token().get(), "I2");
+            granted.fetch_add(1, Ordering::Relaxed);
+            assert_eq!(held[key].swap(0, Ordering::SeqCst), thread, "I1");
+            if random >> 56 & 15 == 1 {
+                // Ends the lease if it is the session's.
+                session = manager.session(thread, ttl).expect("in range");
+            } else {
+                lease.release().expect("in force");
+            }
         }
     });
     assert!(granted.into_inner() > 1_000);

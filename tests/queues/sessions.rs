@@ -4,12 +4,11 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use tenure::{
-    AcquireError, Clock, LockManager, Loss, ManualClock, ReleaseError, RenewError, SessionError,
-    Timestamp,
-};
-
-use crate::{Task, assert_idle, manual, ms, pass};
+use tenure::{AcquireError, Clock, LockManager, Loss, ReleaseError, RenewError, SessionError};
+use tenure_test_support::clock::ProbedClock;
+use tenure_test_support::observed::{assert_says, drain};
+use tenure_test_support::setup::{assert_idle, manual, ms, pass};
+use tenure_test_support::task::Task;
 
 #[test]
 fn the_leases_of_a_session_live_and_die_with_it() {
@@ -166,79 +165,39 @@ fn a_keep_alive_and_the_death_of_a_session_agree() {
     }
 }
 
-/// Does something at one of its readings.
-#[derive(Clone, Default)]
-struct Interrupted {
-    clock: ManualClock,
-    at: Arc<Mutex<Option<Interruption>>>,
-}
-
-/// How many readings are still to come before it, and what happens then.
-type Interruption = (u32, Box<dyn FnOnce() + Send>);
-
-impl Clock for Interrupted {
-    fn now(&self) -> Timestamp {
-        let mut at = self.at.lock().expect("no panic");
-        match at.as_mut() {
-            Some((left @ 1.., _)) => *left -= 1,
-            Some(_) => {
-                let due = at.take();
-                drop(at);
-                if let Some((_, happen)) = due {
-                    happen();
-                }
-            }
-            None => {}
-        }
-        self.clock.now()
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
-
-impl std::fmt::Debug for Interrupted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Interrupted").finish_non_exhaustive()
-    }
-}
-
 /// A lock-delay is for unclean ends. While a session is being closed, a thread that looks at one of its keys
 /// must not turn that key's clean end into an unclean one.
 #[test]
-fn a_look_at_a_key_while_its_session_is_closed_causes_no_lock_delay() {
+fn a_lookup_while_a_session_is_closed_causes_no_lock_delay() {
     const KEYS: u64 = 8;
-    for reading in 0..2 * KEYS as u32 {
-        let clock = Interrupted::default();
-        let manager = LockManager::builder()
-            .clock(clock.clone())
-            .driver(false)
-            .build()
-            .expect("these options are in order");
+    for reading in 1..=2 * KEYS as usize {
+        // The reading at which other threads look up the keys.
+        let due = Arc::new(Mutex::new(None::<(usize, LockManager)>));
+        let of_clock = Arc::clone(&due);
+        let clock = ProbedClock::with_hook(move |clock| {
+            let due = of_clock
+                .lock()
+                .unwrap()
+                .take_if(|(at, _)| *at == clock.readings());
+            let Some((_, manager)) = due else { return };
+            let (done, first_done) = mpsc::channel();
+            for key in 0..KEYS {
+                let (manager, done) = (manager.clone(), done.clone());
+                thread::spawn(move || done.send(manager.holder(key)));
+            }
+            // Threads that need a locked queue can't get through before this returns.
+            let _ = first_done.recv_timeout(Duration::from_secs(1));
+        });
+        let builder = LockManager::builder().clock(clock.clone()).driver(false);
+        let manager = builder.build().expect("these options are in order");
         let session = manager.session(1, ms(50)).expect("in range");
         let session = session.lock_delay(ms(10));
         for key in 0..KEYS {
             session.try_acquire(key).expect("free").detach();
         }
-        let (looked, look) = mpsc::channel();
-        let interruption = {
-            let manager = manager.clone();
-            move || {
-                for key in 0..KEYS {
-                    let (manager, looked) = (manager.clone(), looked.clone());
-                    thread::spawn(move || {
-                        let _ = manager.holder(key);
-                        let _ = looked.send(key);
-                    });
-                }
-                // Threads that need a locked queue can't get through before this returns.
-                let _ = look.recv_timeout(Duration::from_secs(1));
-            }
-        };
-        *clock.at.lock().expect("no panic") = Some((reading, Box::new(interruption)));
+        *due.lock().unwrap() = Some((clock.readings() + reading, manager.clone()));
         session.close().expect("alive");
-        *clock.at.lock().expect("no panic") = None;
+        *due.lock().unwrap() = None;
         for key in 0..KEYS {
             let lease = manager.try_acquire(key, 2, ms(10)).map(drop);
             assert_eq!(lease, Ok(()), "key {key}, interrupted at reading {reading}");
@@ -253,29 +212,32 @@ fn a_session_says_what_it_is_and_how_much_it_holds() {
     assert_eq!((session.owner().0, session.ttl()), (7, ms(10)));
     assert!(session.is_empty());
     let printed = format!("{session:?}");
-    for part in ["Session", "owner: 7", "ttl: 10ms", "deadline"] {
-        assert!(printed.contains(part), "{printed} does not say {part}");
-    }
+    assert_says(&printed, &["Session", "owner: 7", "ttl: 10ms", "deadline"]);
     let lease = session.try_acquire("k").expect("free");
     assert!(!session.is_empty());
     drop(lease);
     assert!(session.is_empty());
 }
 
-/// What is told of its leases is what they were, and not that they would have had no time.
 #[test]
-fn the_end_of_a_closed_sessions_lease_tells_its_deadline() {
-    let (manager, _) = manual();
-    let mut events = manager.events(10);
-    let session = manager.session(1, ms(10)).expect("in range");
-    let deadline = session.deadline();
-    let lease = session.try_acquire("k").expect("free");
-    session.close().expect("live");
-    assert!(!lease.is_live());
-    let told: Vec<_> = std::iter::from_fn(|| events.try_next())
-        .map(|event| event.expect("room").deadline)
-        .collect();
-    assert_eq!(told, [deadline; 3], "granted, released and reclaimed");
+fn the_events_of_a_sessions_lease_have_the_sessions_deadline() {
+    for closes in [false, true] {
+        let (manager, clock) = manual();
+        let mut events = manager.events(10);
+        let session = manager.session(1, ms(10)).expect("in range");
+        let (deadline, lease) = (session.deadline(), session.try_acquire("k").expect("free"));
+        if closes {
+            session.close().expect("live");
+        } else {
+            pass(&manager, &clock, 12);
+        }
+        assert!(!lease.is_live());
+        let told: Vec<_> = drain(&mut events)
+            .iter()
+            .map(|event| event.deadline)
+            .collect();
+        assert_eq!(told, [deadline; 3], "granted, ended and reclaimed");
+    }
 }
 
 /// Each TTL that a caller may think of, whatever the deadline was before.
@@ -358,19 +320,4 @@ fn a_closed_session_leaves_no_quarantine() {
     let next = manager.try_acquire("k", 2, ms(10)).map(drop);
     assert_eq!(manager.stats().expired, 0, "nothing has expired");
     assert_eq!(next, Ok(()), "after a clean close");
-}
-
-#[test]
-fn the_end_of_a_sessions_lease_tells_the_deadline_as_things_were() {
-    let (manager, clock) = manual();
-    let mut events = manager.events(100);
-    let session = manager.session(1, ms(10)).expect("opens");
-    let lease = session.try_acquire("a").expect("free");
-    let deadline = lease.deadline();
-    assert!(deadline > Timestamp::ZERO);
-    pass(&manager, &clock, 12);
-    for event in std::iter::from_fn(|| events.try_next()) {
-        let event = event.expect("room");
-        assert_eq!(event.deadline, deadline, "{:?}", event.kind);
-    }
 }

@@ -1,22 +1,14 @@
 //! Shared leases.
 
 use tenure::{AcquireError, Mode, ReleaseError, RenewError};
-
-use crate::{Task, assert_idle, manual, ms, pass};
+use tenure_test_support::setup::{assert_idle, manual, ms, pass, share};
+use tenure_test_support::task::Task;
 
 #[test]
 fn shared_leases_have_tokens_and_deadlines_of_their_own() {
     let (manager, clock) = manual();
-    let a = manager
-        .acquire("k", 1, ms(10))
-        .shared()
-        .try_now()
-        .expect("free");
-    let b = manager
-        .acquire("k", 2, ms(20))
-        .shared()
-        .try_now()
-        .expect("shared");
+    let a = share(&manager, "k", 1, ms(10));
+    let b = share(&manager, "k", 2, ms(20));
     assert!(b.token() > a.token(), "I2");
     assert_eq!((a.mode(), b.mode()), (Mode::Shared, Mode::Shared));
     assert_eq!(manager.len(), 2);
@@ -62,7 +54,7 @@ fn a_plain_lease_keeps_sharers_out_and_they_it() {
     assert!(matches!(refused, Err(AcquireError::Held { token, .. }) if token == plain.token()));
     let mut waiting = Task::pending(manager.acquire("k", 2, ms(10)).shared());
     plain.release().expect("live");
-    let shared = waiting.poll().expect("granted").expect("granted");
+    let shared = waiting.granted();
     assert_eq!(shared.mode(), Mode::Shared);
     assert_eq!(waiting.wakes(), 1);
     assert!(manager.try_acquire("k", 3, ms(10)).is_err());
@@ -74,24 +66,17 @@ fn a_plain_lease_keeps_sharers_out_and_they_it() {
 #[test]
 fn nobody_overtakes_a_waiting_writer() {
     let (manager, _) = manual();
-    let reader = manager
-        .acquire("k", 1, ms(50))
-        .shared()
-        .try_now()
-        .expect("free");
+    let reader = share(&manager, "k", 1, ms(50));
     let mut writer = Task::pending(manager.acquire("k", 2, ms(50)));
     assert!(manager.acquire("k", 3, ms(50)).shared().try_now().is_err());
     let mut later: Vec<_> = (0..3)
         .map(|owner| Task::pending(manager.acquire("k", 10 + owner, ms(50)).shared()))
         .collect();
     reader.release().expect("live");
-    let writing = writer.poll().expect("granted").expect("granted");
+    let writing = writer.granted();
     assert!(later.iter_mut().all(|task| task.poll().is_none()));
     writing.release().expect("live");
-    let readers: Vec<_> = later
-        .iter_mut()
-        .map(|task| task.poll().expect("granted").expect("granted"))
-        .collect();
+    let readers: Vec<_> = later.iter_mut().map(Task::granted).collect();
     assert!(later.iter().all(|task| task.wakes() == 1), "one wake each");
     assert_eq!(manager.len(), 3);
     drop(readers);
@@ -101,14 +86,8 @@ fn nobody_overtakes_a_waiting_writer() {
 #[test]
 fn a_revocation_ends_all_who_share() {
     let (manager, _) = manual();
-    let share = |owner| {
-        manager
-            .acquire("k", owner, ms(50))
-            .shared()
-            .try_now()
-            .expect("shared")
-    };
-    let (a, b) = (share(1), share(2));
+    let read = |owner| share(&manager, "k", owner, ms(50));
+    let (a, b) = (read(1), read(2));
     let mut writer = Task::pending(manager.acquire("k", 3, ms(50)));
     let revoked = manager.revoke("k").expect("held");
     assert_eq!(revoked.token, a.token());

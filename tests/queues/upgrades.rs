@@ -1,8 +1,9 @@
 //! Upgrades and downgrades between shared and exclusive leases.
 
 use tenure::{AcquireError, EventKind, LockManager, Loss, Mode};
-
-use crate::{Task, assert_idle, manual, manual_with, ms, pass};
+use tenure_test_support::observed::{drain, kinds};
+use tenure_test_support::setup::{assert_idle, manual, manual_with, ms, pass, share};
+use tenure_test_support::task::Task;
 
 /// `downgrade` finds that the lease is over, and ends it. Subscribers are told of the expiry.
 #[test]
@@ -13,11 +14,8 @@ fn an_expiry_that_a_downgrade_comes_upon_is_told() {
     clock.advance(ms(10));
     lease.downgrade().expect_err("it is over");
     pass(&manager, &clock, 20);
-    let kinds: Vec<_> = std::iter::from_fn(|| events.try_next())
-        .map(|event| event.expect("room").kind)
-        .collect();
     assert_eq!(
-        kinds,
+        kinds(&mut events),
         [EventKind::Granted, EventKind::Expired, EventKind::Reclaimed]
     );
 }
@@ -37,16 +35,11 @@ fn a_lease_keeps_its_age_when_it_is_downgraded() {
 fn an_upgrade_tells_what_becomes_of_the_old_token() {
     let (manager, _) = manual();
     let mut events = manager.events(100);
-    let mut lease = manager
-        .acquire("k", 1, ms(1000))
-        .shared()
-        .try_now()
-        .expect("free");
+    let mut lease = share(&manager, "k", 1, ms(1000));
     lease.upgrade(ms(1000)).wait().expect("alone");
     lease.release().expect("live");
     let mut open = std::collections::BTreeSet::new();
-    for event in std::iter::from_fn(|| events.try_next()) {
-        let event = event.expect("room");
+    for event in drain(&mut events) {
         match event.kind {
             EventKind::Granted => _ = open.insert(event.token),
             EventKind::Released | EventKind::Expired | EventKind::Revoked => {
@@ -62,11 +55,7 @@ fn an_upgrade_tells_what_becomes_of_the_old_token() {
 #[test]
 fn an_upgrade_is_no_loss() {
     let (manager, _) = manual();
-    let mut lease = manager
-        .acquire("k", 1, ms(10))
-        .shared()
-        .try_now()
-        .expect("free");
+    let mut lease = share(&manager, "k", 1, ms(10));
     let mut lost = Task::pending(lease.lost());
     lease.upgrade(ms(10)).wait().expect("alone");
     assert!(lost.poll().is_none());
@@ -78,11 +67,7 @@ fn an_upgrade_is_no_loss() {
 #[test]
 fn a_sole_shared_holder_upgrades() {
     let (manager, _) = manual();
-    let mut lease = manager
-        .acquire("k", 1, ms(20))
-        .shared()
-        .try_now()
-        .expect("free");
+    let mut lease = share(&manager, "k", 1, ms(20));
     let shared = lease.token();
     let mut waiting = Task::pending(manager.acquire("k", 2, ms(20)));
     lease.upgrade(ms(30)).wait().expect("nobody else shares");
@@ -101,14 +86,8 @@ fn a_sole_shared_holder_upgrades() {
 #[test]
 fn the_second_of_two_upgraders_is_told() {
     let (manager, _) = manual();
-    let share = |owner| {
-        manager
-            .acquire("k", owner, ms(50))
-            .shared()
-            .try_now()
-            .expect("shared")
-    };
-    let (mut a, mut b) = (share(1), share(2));
+    let read = |owner| share(&manager, "k", owner, ms(50));
+    let (mut a, mut b) = (read(1), read(2));
     {
         let mut first = Task::pending(a.upgrade(ms(50)));
         let second = b.upgrade(ms(50)).wait();
@@ -122,7 +101,7 @@ fn the_second_of_two_upgraders_is_told() {
         );
         assert!(b.is_live(), "as it was");
         b.release().expect("live");
-        first.poll().expect("granted").expect("granted");
+        first.granted();
         assert_eq!(first.wakes(), 1);
     }
     assert_eq!(a.mode(), Mode::Exclusive);
@@ -149,14 +128,8 @@ fn an_upgrade_of_a_lease_that_is_over_is_no_deadlock() {
 #[test]
 fn an_upgrade_may_be_dropped_at_any_time() {
     let (manager, _) = manual();
-    let share = |owner| {
-        manager
-            .acquire("k", owner, ms(50))
-            .shared()
-            .try_now()
-            .expect("shared")
-    };
-    let (mut a, b) = (share(1), share(2));
+    let read = |owner| share(&manager, "k", owner, ms(50));
+    let (mut a, b) = (read(1), read(2));
     drop(Task::pending(a.upgrade(ms(50))));
     assert_eq!((a.mode(), manager.waiting()), (Mode::Shared, 0));
     {
@@ -189,7 +162,7 @@ fn a_downgraded_lease_lets_sharers_in_and_nobody_else() {
             (lease.token(), lease.deadline(), lease.mode()),
             (token, deadline, Mode::Shared)
         );
-        let reading = reader.poll().expect("granted").expect("granted");
+        let reading = reader.granted();
         assert!(reading.token() > token);
         assert!(writer.poll().is_none());
         drop((lease, reading));
@@ -208,7 +181,7 @@ fn an_upgrade_lapses_at_the_max_hold_of_its_entry() {
     let mut entry = read(1).auto_renew(ms(10)).try_now().unwrap();
     let mut upgrade = Task::pending(entry.upgrade(ms(1_000)));
     let mut behind = Task::pending(read(3));
-    (0..11).for_each(|_| pass(&manager, &clock, 1));
+    pass(&manager, &clock, 11);
     assert_eq!((upgrade.wakes(), behind.wakes()), (1, 1));
     assert!(matches!(
         upgrade.poll(),

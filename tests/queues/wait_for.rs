@@ -5,9 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, Mode};
+use tenure_test_support::setup::{HOUR, SECOND, limited, manual};
 use tenure_test_support::task::Task;
-
-use super::{HOUR, SECOND, manual};
 
 const SOON: Duration = Duration::from_millis(10);
 
@@ -106,11 +105,7 @@ fn a_thread_can_wait_on() {
 /// To ask once says nothing of how the next call waits.
 #[test]
 fn a_wait_for_no_time_does_not_keep_a_later_one_from_waiting_for_a_place() {
-    let clock = tenure::ManualClock::new();
-    let builder = tenure::LockManager::builder()
-        .clock(clock.clone())
-        .driver(false);
-    let locks = builder.max_keys(1).build().expect("in order");
+    let (locks, clock) = limited(1);
     let held = locks.try_acquire("a", 1, HOUR).expect("free");
     let mut waits = locks.acquire("a", 2, SOON);
     assert_eq!(

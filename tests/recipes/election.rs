@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use tenure::recipes::{Election, Leadership, Observer};
 use tenure::{AcquireError, Loss, OwnerId, ReleaseError, RenewError};
+use tenure_test_support::observed::assert_says;
 use tenure_test_support::patience::give_way;
-
-use crate::{Task, manual, ms, options, pass};
+use tenure_test_support::setup::{manual, ms, on, pass};
+use tenure_test_support::task::Task;
+use tenure_test_support::threads::spin;
 
 /// Long enough in real time for whatever must not happen to be missed.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -47,7 +49,7 @@ fn candidates_lead_in_the_order_in_which_they_came() {
         let term = leadership.token();
         leadership.resign().expect("live");
         assert_eq!(leads(&election), Some(owner));
-        leadership = task.poll().expect("its turn").expect("granted");
+        leadership = task.granted();
         assert_eq!(leadership.owner(), OwnerId(owner));
         assert!(leadership.token() > term && leadership.is_leader());
     }
@@ -67,7 +69,7 @@ fn a_leader_that_is_not_kept_alive_is_succeeded_and_cannot_come_back() {
         assert_eq!(first.keep_alive().expect("live"), first.deadline());
     }
     pass(&locks, &clock, 10);
-    let second = second.poll().expect("its turn").expect("granted");
+    let second = second.granted();
     assert_eq!(lost.poll(), Some(Loss::Expired));
     let token = first.token();
     assert!(!first.is_leader() && first.remaining() == Duration::ZERO);
@@ -141,7 +143,7 @@ fn an_observer_is_told_of_every_kind_of_change() {
         let mut waiting = Task::pending(other.changed());
         let leadership = election.campaign(round, ms(10)).try_now().expect("free");
         assert_eq!(waiting.wakes(), 1, "by the campaign");
-        let leader = waiting.poll().expect("told").expect("no error");
+        let leader = waiting.granted();
         assert_eq!(leader.map(|leader| leader.token), Some(leadership.token()));
         drop(waiting);
         assert_eq!(told(&mut observer), Some(Some(OwnerId(round))));
@@ -194,7 +196,7 @@ fn what_happens_past_the_election_is_seen_within_a_second() {
     let mut waiting = Task::pending(observer.changed());
     let _lease = locks.try_acquire("e", 7, ms(60_000)).expect("free");
     pass(&locks, &clock, 1_001);
-    let leader = waiting.poll().expect("told").expect("no error");
+    let leader = waiting.granted();
     assert_eq!(leader.map(|leader| leader.owner), Some(OwnerId(7)));
 }
 
@@ -218,7 +220,7 @@ fn an_observer_may_be_given_up_at_any_time() {
 fn observers_get_along_with_any_range_of_ttls() {
     let clock = tenure::ManualClock::new();
     for (min, max) in [(1, 20), (5_000, 60_000)] {
-        let locks = options(&clock).min_ttl(ms(min)).max_ttl(ms(max));
+        let locks = on(&clock).min_ttl(ms(min)).max_ttl(ms(max));
         let locks = locks.build().expect("in order");
         let election = Election::new(&locks, "e");
         let mut observer = election.observe();
@@ -260,9 +262,10 @@ fn who_stands_and_who_leads_can_be_printed() {
     assert!(printed.contains("Campaign"), "{printed}");
     let leadership = campaign.try_now().expect("free");
     let printed = format!("{leadership:?}");
-    for part in ["Leadership", "7", &leadership.token().to_string()] {
-        assert!(printed.contains(part), "{printed} does not say {part}");
-    }
+    assert_says(
+        &printed,
+        &["Leadership", "7", &leadership.token().to_string()],
+    );
 }
 
 #[test]
@@ -359,9 +362,7 @@ fn observers_miss_no_change_while_they_begin_to_watch() {
             for round in 1..=ROUNDS {
                 meet(&round_of_candidate, &round_of_observer, 2 * round);
                 // Up to a few hundred nanoseconds later.
-                for _ in 0..round % 32 {
-                    std::hint::spin_loop();
-                }
+                spin(round % 32);
                 let won = election.campaign(round, ms(10)).try_now();
                 std::mem::forget(won.expect("nobody leads"));
                 meet(&round_of_candidate, &round_of_observer, 2 * round + 1);

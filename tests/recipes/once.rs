@@ -6,10 +6,13 @@ use std::thread;
 use std::time::Duration;
 
 use rusqlite::Connection;
+use tenure::LockManager;
 use tenure::recipes::{Once, OnceError, once};
-use tenure::{LockManager, ManualClock};
+use tenure_test_support::patience::eventually;
+use tenure_test_support::setup::manual;
+use tenure_test_support::task::Task;
 
-use crate::{Task, manual, work};
+use crate::work;
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -95,8 +98,7 @@ fn a_failure_or_a_panic_lets_the_next_caller_run_with_a_higher_token() {
 #[test]
 fn an_operation_that_is_overtaken_gets_the_outcome_of_the_later_one() {
     for succeeds in [true, false] {
-        let clock = ManualClock::new();
-        let locks = LockManager::builder().clock(clock.clone()).build().unwrap();
+        let (locks, clock) = manual();
         let once = Once::new(&locks, "pay", TTL);
         let (begun, has_begun) = mpsc::channel();
         let (go_on, goes_on) = mpsc::channel();
@@ -116,9 +118,7 @@ fn an_operation_that_is_overtaken_gets_the_outcome_of_the_later_one() {
                 assert!(lease.token() > token);
                 go_on.send(()).unwrap();
                 // The first one has to wait for this one now.
-                while locks.waiting() == 0 {
-                    thread::yield_now();
-                }
+                eventually("the waiters", || locks.waiting() > 0);
                 if succeeds { Ok(2) } else { Err("declined") }
             });
             let expected = if succeeds {
@@ -134,8 +134,7 @@ fn an_operation_that_is_overtaken_gets_the_outcome_of_the_later_one() {
 
 #[test]
 fn outcomes_are_forgotten_in_time() {
-    let clock = ManualClock::new();
-    let locks = LockManager::builder().clock(clock.clone()).build().unwrap();
+    let (locks, clock) = manual();
     let once = Once::new(&locks, "pay", TTL).keep_for(TTL);
     let run = |value| -> Outcome<u32> { once.run("order", |_| Ok(value)) };
     assert_eq!(run(1), Ok(1));
@@ -245,7 +244,7 @@ fn a_caller_that_is_polled_late_has_the_whole_ttl() {
         Task::pending(once.run_async("order", async |lease| Ok::<_, ()>(lease.remaining())));
     drop(first);
     clock.advance(TTL / 2);
-    assert!(second.poll().unwrap().unwrap() >= TTL);
+    assert!(second.granted() >= TTL);
 }
 
 #[test]

@@ -5,8 +5,7 @@ use std::sync::mpsc;
 
 use rusqlite::{Connection, Error};
 use tenure::recipes::{Once, OnceError, once};
-
-use crate::{manual, ms};
+use tenure_test_support::setup::{manual, ms};
 
 const PAY: &str = "INSERT INTO paid VALUES (1)";
 

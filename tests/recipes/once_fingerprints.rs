@@ -2,8 +2,10 @@
 
 use rusqlite::{Connection, Error};
 use tenure::recipes::{Once, OnceError, once};
+use tenure_test_support::setup::{manual, ms};
+use tenure_test_support::task::Task;
 
-use crate::{Task, manual, ms, work};
+use crate::work;
 
 #[test]
 fn a_key_is_refused_for_another_request() {

@@ -2,8 +2,10 @@
 
 use tenure::LockManager;
 use tenure::recipes::{Once, OnceError};
+use tenure_test_support::setup::{manual, ms, pass};
+use tenure_test_support::task::Task;
 
-use crate::{Task, manual, ms, pass, work};
+use crate::work;
 
 /// A call whose operation takes so many ticks.
 async fn call(
@@ -149,7 +151,7 @@ fn an_outcome_that_is_overdue_is_dropped_with_its_last_caller() {
     };
     let [mut first, second, third] = [call(), call(), call()];
     pass(&locks, &clock, 1);
-    first.poll().unwrap().unwrap();
+    first.granted();
     once.run("other", |_| Err(())).unwrap_err();
     for (waiter, left) in [(second, 2), (third, 1)] {
         drop(waiter);

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::future::{Future, poll_fn, ready};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -22,117 +21,6 @@ pub(crate) fn managers(count: usize) -> Vec<LockManager> {
     };
     let managers = (0..count).map(build).collect::<Result<_, _>>();
     managers.expect("these options are in order")
-}
-
-/// Counts the requests that it gets, and can be cut off.
-#[derive(Debug)]
-struct Counted {
-    locks: LockManager,
-    asked: Arc<AtomicUsize>,
-    is_down: Arc<Mutex<bool>>,
-}
-
-impl Counted {
-    fn new(locks: &LockManager) -> Self {
-        Self {
-            locks: locks.clone(),
-            asked: Arc::default(),
-            is_down: Arc::default(),
-        }
-    }
-
-    fn is_reached(&self) -> Result<(), NodeError> {
-        self.asked.fetch_add(1, Ordering::Relaxed);
-        if *self.is_down.lock().unwrap() {
-            return Err(NodeError::Failed("no route to host".to_owned()));
-        }
-        Ok(())
-    }
-}
-
-impl Node for Counted {
-    async fn acquire(&self, claim: &Claim) -> Result<FencingToken, NodeError> {
-        self.is_reached()?;
-        Node::acquire(&self.locks, claim).await
-    }
-
-    async fn renew(
-        &self,
-        claim: &Claim,
-        token: FencingToken,
-        at_least: FencingToken,
-    ) -> Result<(), NodeError> {
-        self.is_reached()?;
-        Node::renew(&self.locks, claim, token, at_least).await
-    }
-
-    async fn release(&self, claim: &Claim) {
-        if self.is_reached().is_ok() {
-            Node::release(&self.locks, claim).await;
-        }
-    }
-}
-
-#[test]
-fn it_takes_one_round_where_the_tokens_agree_and_two_where_they_do_not() {
-    let locks = managers(3);
-    let nodes: Vec<Counted> = locks.iter().map(Counted::new).collect();
-    let asked: Vec<_> = nodes.iter().map(|node| Arc::clone(&node.asked)).collect();
-    let rounds = || -> Vec<usize> {
-        let swap = |asked: &Arc<AtomicUsize>| asked.swap(0, Ordering::Relaxed);
-        asked.iter().map(swap).collect()
-    };
-    let quorum = Quorum::new(nodes);
-    let lease = quorum.try_acquire("a", TTL).wait().unwrap();
-    assert_eq!(rounds(), [1, 1, 1]);
-    let first = lease.token();
-    lease.release().wait();
-    rounds();
-
-    for (node, ahead) in [(0, 5), (1, 9)] {
-        for _ in 0..ahead {
-            drop(locks[node].try_acquire(&b"a"[..], 1, TTL).unwrap());
-        }
-    }
-    let lease = quorum.try_acquire("a", TTL).wait().unwrap();
-    assert_eq!(lease.token().get(), first.get() + 10);
-    assert_eq!(rounds(), [2, 1, 2]);
-    lease.release().wait();
-    rounds();
-
-    let lease = quorum.try_acquire("a", TTL).wait().unwrap();
-    assert_eq!(lease.token().get(), first.get() + 11);
-    assert_eq!(rounds(), [1, 1, 1], "they agree again");
-}
-
-#[test]
-fn a_lock_outlives_the_loss_of_a_minority() {
-    let locks = managers(3);
-    let nodes: Vec<Counted> = locks.iter().map(Counted::new).collect();
-    let downs: Vec<_> = nodes.iter().map(|node| Arc::clone(&node.is_down)).collect();
-    let cut = |node: usize, down| *downs[node].lock().unwrap() = down;
-    let quorum = Quorum::new(nodes);
-
-    cut(0, true);
-    let mut lease = quorum.try_acquire("a", TTL).wait().unwrap();
-    let held = quorum.try_acquire("a", TTL).wait();
-    assert_eq!(held.map(drop), Err(QuorumError::Held { majority: 2 }));
-    cut(0, false);
-    // The renewal brings the first node in.
-    lease.renew().wait().unwrap();
-    cut(1, true);
-    lease.renew().wait().unwrap();
-
-    cut(2, true);
-    let failed = lease.renew().wait().unwrap_err();
-    assert!(matches!(
-        failed,
-        QuorumError::Unavailable { majority: 2, .. }
-    ));
-    assert!(failed.to_string().contains("no route to host"), "{failed}");
-    assert!(lease.is_live(), "until its deadline");
-    let failed = quorum.try_acquire("b", TTL).wait();
-    assert!(matches!(failed, Err(QuorumError::Unavailable { .. })));
 }
 
 #[test]

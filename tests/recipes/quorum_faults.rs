@@ -1,13 +1,16 @@
 //! Quorums whose nodes fail, hang, or lose leases. The nodes have manual clocks; the client goes by real time.
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::recipes::{Claim, Node, NodeError, Quorum, QuorumError, QuorumLease};
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::ledger::{Ledger, TERM};
+use tenure_test_support::patience::PATIENCE;
+use tenure_test_support::threads::within;
 
 use crate::quorum::managers;
 
@@ -38,6 +41,7 @@ enum Link {
 struct Remote {
     locks: LockManager,
     link: Arc<Mutex<Link>>,
+    requests: Arc<AtomicUsize>,
 }
 
 impl Remote {
@@ -52,6 +56,7 @@ impl Remote {
     }
 
     async fn reach(&self) -> Result<&LockManager, NodeError> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         let link = *self.link.lock().unwrap();
         match link {
             Link::Up | Link::Full => {}
@@ -102,6 +107,7 @@ fn quorum_of(managers: Vec<LockManager>) -> (Quorum<Remote>, Vec<Remote>) {
     let remote = |locks| Remote {
         locks,
         link: Arc::new(Mutex::new(Link::Up)),
+        requests: Arc::default(),
     };
     let nodes: Vec<Remote> = managers.into_iter().map(remote).collect();
     (Quorum::new(nodes.clone()), nodes)
@@ -114,13 +120,53 @@ fn short_lock(quorum: &Quorum<Remote>) -> QuorumLease<Remote> {
         .unwrap()
 }
 
-fn does_not_hang(test: impl FnOnce() + Send + 'static) {
-    let (done, is_done) = mpsc::channel();
-    thread::spawn(move || {
-        test();
-        done.send(())
-    });
-    is_done.recv_timeout(Duration::from_secs(60)).unwrap();
+#[test]
+fn it_takes_one_round_where_the_tokens_agree_and_two_where_they_do_not() {
+    let (quorum, nodes) = quorum_of(managers(3));
+    let rounds = || [0, 1, 2].map(|at| nodes[at].requests.swap(0, Ordering::Relaxed));
+    let lease = quorum.try_acquire("a", TTL).wait().unwrap();
+    assert_eq!(rounds(), [1, 1, 1]);
+    let first = lease.token();
+    lease.release().wait();
+    rounds();
+
+    nodes[0].skip_tokens(5);
+    nodes[1].skip_tokens(9);
+    let lease = quorum.try_acquire("a", TTL).wait().unwrap();
+    assert_eq!(lease.token().get(), first.get() + 10);
+    assert_eq!(rounds(), [2, 1, 2]);
+    lease.release().wait();
+    rounds();
+
+    let lease = quorum.try_acquire("a", TTL).wait().unwrap();
+    assert_eq!(lease.token().get(), first.get() + 11);
+    assert_eq!(rounds(), [1, 1, 1], "they agree again");
+}
+
+#[test]
+fn a_lock_outlives_the_loss_of_a_minority() {
+    let (quorum, nodes) = quorum_of(managers(3));
+
+    nodes[0].set(Link::Down);
+    let mut lease = quorum.try_acquire("a", TTL).wait().unwrap();
+    let held = quorum.try_acquire("a", TTL).wait();
+    assert_eq!(held.map(drop), Err(QuorumError::Held { majority: 2 }));
+    nodes[0].set(Link::Up);
+    // The renewal brings the first node in.
+    lease.renew().wait().unwrap();
+    nodes[1].set(Link::Down);
+    lease.renew().wait().unwrap();
+
+    nodes[2].set(Link::Down);
+    let failed = lease.renew().wait().unwrap_err();
+    assert!(matches!(
+        failed,
+        QuorumError::Unavailable { majority: 2, .. }
+    ));
+    assert!(failed.to_string().contains("it is down"), "{failed}");
+    assert!(lease.is_live(), "until its deadline");
+    let failed = quorum.try_acquire("b", TTL).wait();
+    assert!(matches!(failed, Err(QuorumError::Unavailable { .. })));
 }
 
 /// I1.
@@ -228,7 +274,7 @@ fn a_node_may_die_between_the_two_rounds() {
 
 #[test]
 fn a_far_node_replaces_a_near_one_that_does_not_confirm_the_token() {
-    does_not_hang(|| {
+    within(PATIENCE, || {
         for link in [Link::Freezing, Link::Full] {
             let (quorum, nodes) = quorum_of(managers(3));
             nodes[0].set(link);
@@ -330,7 +376,7 @@ fn a_node_that_needs_a_moment_is_asked_again() {
 
 #[test]
 fn a_node_that_hangs_blocks_no_call() {
-    does_not_hang(|| {
+    within(PATIENCE, || {
         let (quorum, nodes) = quorum_of(managers(3));
         nodes[0].set(Link::Hangs);
         let mut lease = quorum.try_acquire(NAME, TTL).wait().unwrap();
@@ -346,7 +392,7 @@ fn a_node_that_hangs_blocks_no_call() {
 
 #[test]
 fn a_renewal_that_is_not_answered_by_the_deadline_fails() {
-    does_not_hang(|| {
+    within(PATIENCE, || {
         for link in [Link::Slow, |_| Link::Hangs] {
             let (quorum, nodes) = quorum_of(managers(3));
             let mut lease = short_lock(&quorum);

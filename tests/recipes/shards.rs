@@ -8,11 +8,10 @@ use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
 use tenure::recipes::{Changes, Member, ShardPool};
-use tenure::{
-    AcquireError, Clock, LockManager, Loss, ManualClock, OwnerId, SessionError, Timestamp,
-};
-
-use crate::{Task, manual, ms, pass};
+use tenure::{AcquireError, LockManager, Loss, OwnerId, SessionError};
+use tenure_test_support::clock::ProbedClock;
+use tenure_test_support::setup::{HOUR, limited, manual, ms, on, pass};
+use tenure_test_support::task::Task;
 
 /// Rounds after which a stable membership shares the shards out evenly.
 pub(crate) const ROUNDS: usize = 3;
@@ -255,11 +254,7 @@ fn the_first_member_beyond_a_block_of_slots_is_seen() {
 
 #[test]
 fn a_manager_with_too_few_places_says_so_and_a_member_keeps_what_it_has() {
-    let clock = tenure::ManualClock::new();
-    let locks = crate::options(&clock)
-        .max_keys(8)
-        .build()
-        .expect("in order");
+    let (locks, _) = limited(8);
     let pool = ShardPool::new(&locks, "pool", 20);
     let mut member = pool.join(1, ms(10)).expect("not a member");
     let gained = member.rebalance().expect("some").gained.len();
@@ -276,7 +271,7 @@ fn a_manager_with_too_few_places_says_so_and_a_member_keeps_what_it_has() {
 #[test]
 fn a_shard_whose_token_is_not_reserved_yet_is_taken_later() {
     let clock = tenure::ManualClock::new();
-    let builder = crate::options(&clock).reservation(tenure::reservation::Memory::new());
+    let builder = on(&clock).reservation(tenure::reservation::Memory::new());
     let locks = builder
         .block_size(NonZeroU64::MIN.saturating_add(9))
         .build();
@@ -333,44 +328,27 @@ fn workers_in_threads_never_use_a_shard_at_the_same_time() {
     assert_even(&pool, &members);
 }
 
-/// A clock that jumps by an hour at one of its readings.
-#[derive(Clone, Debug)]
-struct Jumps {
-    clock: ManualClock,
-    /// Readings until then; 0 for never.
-    left: Arc<AtomicUsize>,
-}
-
-impl Clock for Jumps {
-    fn now(&self) -> Timestamp {
-        if self.left.load(Ordering::Relaxed) > 0 && self.left.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.clock.advance(Duration::from_secs(3600));
-        }
-        self.clock.now()
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
-
 /// A worker is told of all its shards, whenever its membership ends: by the answer, or as those that it still has.
 #[test]
 fn a_membership_that_ends_during_a_rebalance_forgets_no_shard() {
     const SHARDS: usize = 5;
     let mut answers = [0; 2];
     for reading in 1..60 {
-        let clock = Jumps {
-            clock: ManualClock::new(),
-            left: Arc::default(),
-        };
+        // The clock jumps by an hour at this reading.
+        let due = Arc::new(AtomicUsize::new(0));
+        let of_clock = Arc::clone(&due);
+        let clock = ProbedClock::with_hook(move |clock| {
+            if clock.readings() == of_clock.load(Ordering::Relaxed) {
+                clock.time.advance(HOUR);
+            }
+        });
         let builder = LockManager::builder().clock(clock.clone());
         let locks = builder.driver(false).build().expect("good options");
         let pool = ShardPool::new(&locks, "pool", SHARDS);
         let mut member = pool.join(1, ms(100)).expect("not a member");
         member.rebalance().expect("live");
         assert_eq!(member.shards().count(), SHARDS);
-        clock.left.store(reading, Ordering::Relaxed);
+        due.store(clock.readings() + reading, Ordering::Relaxed);
         let lost = match member.rebalance() {
             Ok(changes) => changes.lost.len(),
             Err(_) => 0,

@@ -6,9 +6,9 @@ use std::mem;
 use proptest::prelude::*;
 use tenure::recipes::{Changes, Member, ShardPool};
 use tenure::{AcquireError, FencingToken, LockManager, ManualClock};
+use tenure_test_support::setup::{manual, ms, pass};
 
 use crate::shards::{ROUNDS, assert_even};
-use crate::{manual, ms, pass};
 
 const TTL: u64 = 20;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use tenure::recipes::{Member, ShardPool};
 use tenure::{LockManager, OwnerId};
+use tenure_test_support::setup::{manual, ms};
 
 use crate::shards::{assert_even, settle};
-use crate::{manual, ms};
 
 const POOLS: usize = 300;
 

@@ -2,9 +2,9 @@
 
 use tenure::OwnerId;
 use tenure::recipes::{Member, ShardPool};
+use tenure_test_support::setup::{manual, ms};
 
 use crate::shards::{assert_even, settle};
-use crate::{manual, ms};
 
 const WORKERS: u64 = 6;
 

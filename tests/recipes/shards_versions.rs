@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use tenure::recipes::{Member, ShardPool};
 use tenure::{FencingToken, Key, LockManager, OwnerId, Session};
-
-use crate::{manual, ms};
+use tenure_test_support::setup::{manual, ms};
 
 const NAME: &str = "pool";
 /// More than there are workers.

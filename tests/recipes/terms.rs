@@ -1,18 +1,15 @@
 //! Recipes on a manager whose authority has a term that is shorter than their TTL.
 
-use std::time::Duration;
-
 use tenure::recipes::{Election, Once, ShardPool};
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::setup::SECOND;
+use tenure_test_support::task::Task;
 
-use crate::{Task, work};
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::work;
 
 #[test]
 fn an_operation_has_its_whole_ttl_and_no_more() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let once = Once::new(&locks, "pay", TTL);
     let mut first = Task::pending(once.run_async("order", async |lease| {
         work(&locks, TTL / 2).await;
@@ -30,8 +27,7 @@ fn an_operation_has_its_whole_ttl_and_no_more() {
 
 #[test]
 fn an_operation_can_renew_its_lease_beyond_its_ttl() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let done = Once::new(&locks, "pay", TTL).run("order", |lease| {
         ledger.pass(TTL / 2, &[&locks]);
         let end = locks.now().saturating_add(TTL);
@@ -47,8 +43,7 @@ fn an_operation_can_renew_its_lease_beyond_its_ttl() {
 
 #[test]
 fn a_leader_stays_with_three_keep_alives_in_a_ttl() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let election = Election::new(&locks, "leader");
     let leader = election
         .campaign(1, TTL)
@@ -84,8 +79,7 @@ fn a_leader_stays_with_three_keep_alives_in_a_ttl() {
 
 #[test]
 fn a_member_stays_with_three_keep_alives_in_a_ttl() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let pool = ShardPool::new(&locks, "orders", 1);
     let mut member = pool.join(1, TTL).unwrap();
     member.rebalance().unwrap();
@@ -100,8 +94,7 @@ fn a_member_stays_with_three_keep_alives_in_a_ttl() {
 
 #[test]
 fn a_leader_is_extended_again_after_its_term_was_shortened() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let election = Election::new(&locks, "leader");
     let leader = election.campaign(1, TTL).try_now().unwrap();
     leader.renew(60 * TTL).unwrap();
@@ -119,14 +112,13 @@ fn a_leader_is_extended_again_after_its_term_was_shortened() {
 
 #[test]
 fn a_candidate_does_not_lead_by_a_lease_that_was_transferred_before_its_poll() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (_ledger, locks) = Ledger::with_manager();
     let election = Election::new(&locks, "leader");
     let first = election.campaign(1, TTL).try_now().unwrap();
     let mut second = Task::pending(election.campaign(2, TTL));
     drop(first);
     let token = election.leader().unwrap().token;
     locks.transfer(election.key(), token, 9).unwrap();
-    assert!(!second.poll().unwrap().unwrap().is_leader());
+    assert!(!second.granted().is_leader());
     assert_eq!(election.leader().unwrap().owner, 9.into());
 }

@@ -7,6 +7,7 @@ use tenure::{
     BuildError, Checkpoint, FencingToken, HashSeed, Key, LockManager, Mode, OwnerId, RestoreError,
     Timestamp,
 };
+use tenure_test_support::observed::assert_says;
 
 use crate::SEED;
 
@@ -23,6 +24,11 @@ fn acquire(key: u64, owner: u64, ttl: Duration) -> Command {
 
 fn replica() -> Replica {
     Replica::new(SEED).unwrap()
+}
+
+fn apply_next(replica: &mut Replica, command: &Command) -> Outcome {
+    let index = replica.last_applied() + 1;
+    replica.apply(command, at(0), index).unwrap()
 }
 
 fn token(value: u64) -> FencingToken {
@@ -69,9 +75,7 @@ fn a_replica_tells_what_it_has_applied_and_who_holds_what() {
     assert_eq!(replica.holder(Key::from_raw(2)), None);
 
     let printed = format!("{replica:?}");
-    for part in ["Replica", "last_applied: 42", "leases: 2"] {
-        assert!(printed.contains(part), "{printed} does not say {part}");
-    }
+    assert_says(&printed, &["Replica", "last_applied: 42", "leases: 2"]);
     assert!(!printed.contains(&SEED.get().to_string()), "{printed}");
     replica.apply(&Command::Advance, at(25), 43).unwrap();
     assert!(replica.is_empty());
@@ -87,11 +91,7 @@ fn granted(outcome: &Outcome) -> FencingToken {
 #[test]
 fn what_is_asked_for_is_granted_within_its_limits_and_refused_beyond() {
     let mut replica = replica();
-    let mut index = 0;
-    let mut apply = |command: Command| {
-        index += 1;
-        replica.apply(&command, at(0), index).unwrap()
-    };
+    let mut apply = |command: Command| apply_next(&mut replica, &command);
     let nanosecond = Duration::from_nanos(1);
     let ttl = Duration::ZERO;
     let min = nanosecond;
@@ -548,16 +548,10 @@ fn who_tries_again_is_told_so_only_of_an_exclusive_lease() {
     let key = Key::from_raw(1);
     let twice = |first: &[Command], command: &Command| {
         let mut replica = replica();
-        let mut index = 0;
-        let mut apply = |command: &Command| {
-            index += 1;
-            replica.apply(command, at(5), index).unwrap()
-        };
-        for command in first {
-            apply(command);
+        for command in first.iter().chain([command]) {
+            apply_next(&mut replica, command);
         }
-        apply(command);
-        let again = apply(command);
+        let again = apply_next(&mut replica, command);
         (again, replica.holders(key))
     };
     let exclusive = || acquire(1, 7, 10 * MS);

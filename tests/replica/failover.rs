@@ -7,13 +7,12 @@ use proptest::prelude::*;
 use proptest::test_runner::Config;
 use tenure::replica::{Command, Outcome, Replica};
 use tenure::{Checkpoint, Key, OwnerId, Timestamp};
+use tenure_test_support::setup::{HOUR, SECOND};
 
 use crate::SEED;
 
 const KEY: Key = Key::from_raw(7);
 const TTL: Duration = Duration::from_secs(10);
-const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3600);
 
 /// Where a leader takes the time of a command from.
 #[derive(Clone, Copy)]

@@ -40,21 +40,11 @@ enum Step {
 /// A command whose token, if it needs one, is chosen among those granted so far.
 #[derive(Clone, Debug)]
 enum Asked {
-    Acquire {
-        key: u8,
-        owner: u8,
-        ttl: Duration,
-        mode: Mode,
-        reentrant: bool,
-        lock_delay: Duration,
-        min_hold: Duration,
-    },
+    WithoutToken(Command),
     Renew(u8, Duration),
     Release(u8),
-    Revoke(u8),
     Upgrade(u8, Duration),
     Downgrade(u8),
-    Advance,
 }
 
 /// Replicas with different pasts.
@@ -138,23 +128,7 @@ impl Cluster {
 
     fn resolve(&self, asked: &Asked) -> Command {
         match *asked {
-            Asked::Acquire {
-                key: number,
-                owner,
-                ttl,
-                mode,
-                reentrant,
-                lock_delay,
-                min_hold,
-            } => Command::Acquire {
-                key: key(u64::from(number)),
-                owner: OwnerId(u64::from(owner)),
-                ttl,
-                mode,
-                reentrant,
-                lock_delay,
-                min_hold,
-            },
+            Asked::WithoutToken(ref command) => command.clone(),
             Asked::Renew(at, ttl) => {
                 let (key, token) = self.pick(at);
                 Command::renew(key, token, ttl)
@@ -163,9 +137,7 @@ impl Cluster {
                 let (key, token) = self.pick(at);
                 Command::release(key, token)
             }
-            Asked::Revoke(number) => Command::Revoke {
-                key: key(u64::from(number)),
-            },
+
             Asked::Upgrade(at, ttl) => {
                 let (key, token) = self.pick(at);
                 Command::Upgrade { key, token, ttl }
@@ -174,7 +146,6 @@ impl Cluster {
                 let (key, token) = self.pick(at);
                 Command::Downgrade { key, token }
             }
-            Asked::Advance => Command::Advance,
         }
     }
 
@@ -250,7 +221,7 @@ fn ttl() -> impl Strategy<Value = Duration> {
     ]
 }
 
-fn term() -> impl Strategy<Value = Duration> {
+fn delay() -> impl Strategy<Value = Duration> {
     prop_oneof![6 => Just(Duration::ZERO), 3 => length(), 1 => Just(Duration::MAX)]
 }
 
@@ -264,44 +235,34 @@ fn mode() -> impl Strategy<Value = Mode> {
 }
 
 fn asked() -> impl Strategy<Value = Asked> {
-    let acquire = (
-        0_u8..5,
-        0_u8..3,
-        ttl(),
-        mode(),
-        any::<bool>(),
-        term(),
-        term(),
-    )
-        .prop_map(
-            |(key, owner, ttl, mode, reentrant, lock_delay, min_hold)| Asked::Acquire {
-                key,
-                owner,
-                ttl,
-                mode,
-                reentrant,
-                lock_delay,
-                min_hold,
-            },
-        );
-    let plain = (0_u8..5, 0_u8..3, ttl()).prop_map(|(key, owner, ttl)| Asked::Acquire {
-        key,
-        owner,
-        ttl,
-        mode: Mode::Exclusive,
-        reentrant: false,
-        lock_delay: Duration::ZERO,
-        min_hold: Duration::ZERO,
-    });
+    let plain = || {
+        let parts = (0_u64..5, 0_u64..3, ttl());
+        parts.prop_map(|(number, owner, ttl)| (key(number), OwnerId(owner), ttl))
+    };
+    let options = (mode(), any::<bool>(), delay(), delay());
+    let with_options = (plain(), options).prop_map(
+        |((key, owner, ttl), (mode, reentrant, lock_delay, min_hold))| Command::Acquire {
+            key,
+            owner,
+            ttl,
+            mode,
+            reentrant,
+            lock_delay,
+            min_hold,
+        },
+    );
+    let without_token = prop_oneof![
+        8 => with_options,
+        4 => plain().prop_map(|(key, owner, ttl)| Command::acquire(key, owner, ttl)),
+        1 => (0_u64..5).prop_map(|number| Command::Revoke { key: key(number) }),
+        1 => Just(Command::Advance),
+    ];
     prop_oneof![
-        8 => acquire,
-        4 => plain,
+        14 => without_token.prop_map(Asked::WithoutToken),
         3 => (any::<u8>(), ttl()).prop_map(|(at, ttl)| Asked::Renew(at, ttl)),
         4 => any::<u8>().prop_map(Asked::Release),
-        1 => (0_u8..5).prop_map(Asked::Revoke),
         2 => (any::<u8>(), ttl()).prop_map(|(at, ttl)| Asked::Upgrade(at, ttl)),
         2 => any::<u8>().prop_map(Asked::Downgrade),
-        1 => Just(Asked::Advance),
     ]
 }
 

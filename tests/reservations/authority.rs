@@ -4,29 +4,23 @@ use std::time::Duration;
 
 use tenure::reservation::{Authority, ReservationError};
 use tenure::{AcquireError, BuildError, Clock, LockManager, RenewError, SessionError};
+use tenure_test_support::ledger::down;
 use tenure_test_support::ledger::{Ledger, MARGIN, TERM, TTL};
+use tenure_test_support::setup::share;
 use tenure_test_support::task::Task;
 
 /// How long leases may last that are granted at the start of a term.
 const LIMIT: Duration = TERM.saturating_sub(MARGIN);
 
-/// From here on the backend fails, and the managers are told so before their term is over.
-fn stop(ledger: &Ledger) {
-    ledger.shard().fails = Some(ReservationError::Unavailable {
-        reason: "it is down".to_owned(),
-    });
-}
-
 #[test]
 fn no_holder_is_told_of_more_than_the_authority_covers() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let limit = ledger.clock.now().saturating_add(LIMIT);
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     assert_eq!(lease.deadline(), limit);
     let short = locks.try_acquire("b", 1, Duration::from_secs(1)).unwrap();
     assert_eq!(short.remaining(), Duration::from_secs(1));
-    let shared = locks.acquire("c", 1, TTL).shared().try_now().unwrap();
+    let shared = share(&locks, "c", 1, TTL);
     assert_eq!(shared.deadline(), limit);
     let session = locks.session(1, TTL).unwrap();
     assert_eq!(session.deadline(), limit);
@@ -47,8 +41,7 @@ fn no_holder_is_told_of_more_than_the_authority_covers() {
 
 #[test]
 fn a_lease_that_the_manager_renews_outlives_many_terms() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let hour = Duration::from_secs(3600);
     let kept = locks.acquire("a", 1, hour).auto_renew(hour).try_now();
     let kept = kept.unwrap();
@@ -62,12 +55,11 @@ fn a_lease_that_the_manager_renews_outlives_many_terms() {
 
 #[test]
 fn grants_stop_a_margin_before_the_authority_could_have_lapsed() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     let session = locks.session(3, TTL).unwrap();
     let other = locks.try_acquire("other", 1, TTL).unwrap();
-    stop(&ledger);
+    ledger.shard().fails = Some(down());
     let tick = Duration::from_millis(1);
     ledger.pass(LIMIT.saturating_sub(tick), &[&locks]);
     assert!(lease.is_live());
@@ -112,13 +104,12 @@ fn grants_stop_a_margin_before_the_authority_could_have_lapsed() {
 
 #[test]
 fn an_authority_that_could_not_be_renewed_at_once_is_tried_again_in_time() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     // It is due after a third of the term.
     let due = TERM / 3;
     ledger.clock.advance(due);
-    stop(&ledger);
+    ledger.shard().fails = Some(down());
     let again = locks.tend_reservation(Duration::ZERO);
     assert_eq!(again, Some(TERM / 20), "not at once, and not too late");
     assert!(lease.is_live());
@@ -137,11 +128,10 @@ fn an_authority_that_could_not_be_renewed_at_once_is_tried_again_in_time() {
 
 #[test]
 fn a_shard_that_another_has_is_asked_for_sooner_again_than_a_backend_that_fails() {
-    let ledger = Ledger::new();
-    let _first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, _first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let held = second.tend_reservation(Duration::ZERO);
-    stop(&ledger);
+    ledger.shard().fails = Some(down());
     let failed = second.tend_reservation(Duration::ZERO);
     assert_eq!(held, Some(Duration::from_millis(50)));
     assert_eq!(failed, Some(Duration::from_millis(200)));
@@ -149,10 +139,9 @@ fn a_shard_that_another_has_is_asked_for_sooner_again_than_a_backend_that_fails(
 
 #[test]
 fn before_the_limit_a_lease_can_be_released_though_the_backend_is_down() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
-    stop(&ledger);
+    ledger.shard().fails = Some(down());
     ledger.pass(Duration::from_secs(8), &[&locks]);
     lease.release().unwrap();
     assert!(locks.try_acquire("a", 1, TTL).is_ok());
@@ -160,8 +149,7 @@ fn before_the_limit_a_lease_can_be_released_though_the_backend_is_down() {
 
 #[test]
 fn the_next_owner_grants_higher_tokens_and_the_last_one_campaigns_again() {
-    let ledger = Ledger::new();
-    let first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let before = first.try_acquire("a", 1, TTL).unwrap();
     assert_eq!(
@@ -192,8 +180,7 @@ fn the_next_owner_grants_higher_tokens_and_the_last_one_campaigns_again() {
 
 #[test]
 fn what_was_granted_under_an_authority_that_is_taken_away_ends_before_there_are_new_grants() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     let until = lease.deadline();
     // An administrator takes it away.
@@ -223,8 +210,7 @@ fn what_was_granted_under_an_authority_that_is_taken_away_ends_before_there_are_
 
 #[test]
 fn several_keys_are_not_granted_across_the_loss_of_an_authority() {
-    let ledger = Ledger::new();
-    let first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let short = Duration::from_secs(1);
     let b = first.try_acquire("b", 9, TTL).unwrap();
@@ -274,8 +260,7 @@ fn a_term_that_leaves_no_time_to_grant_is_refused() {
 
 #[test]
 fn what_many_keys_wait_for_is_told_of_only_with_an_authority() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let _held = locks.try_acquire("b", 2, TTL).unwrap();
     let _all = Task::pending(locks.acquire_all(["a", "b"], 1, TTL));
     let told = || locks.holder("a").map(|holder| holder.remaining);

@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use tenure::reservation::{Authority, Memory, ReservationError};
 use tenure::{AcquireError, BuildError, FencingToken, LockManager};
+use tenure_test_support::ledger::down;
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
-
-fn unavailable() -> ReservationError {
-    ReservationError::Unavailable {
-        reason: "it is down".to_owned(),
-    }
-}
+use tenure_test_support::setup::share;
+use tenure_test_support::task::Task;
 
 #[test]
 fn managers_of_one_reservation_never_grant_the_same_token() {
@@ -86,7 +83,7 @@ fn the_next_block_is_asked_for_when_half_of_the_last_is_used_up() {
 fn a_block_that_is_used_up_while_the_backend_is_down_is_an_error_and_passes() {
     let ledger = Ledger::new();
     let locks = ledger.manager(None, 10);
-    ledger.shard().fails = Some(unavailable());
+    ledger.shard().fails = Some(down());
     for _ in 0..9 {
         drop(locks.try_acquire("a", 1, TTL).unwrap());
         locks.tend_reservation(Duration::ZERO);
@@ -102,7 +99,7 @@ fn a_block_that_is_used_up_while_the_backend_is_down_is_an_error_and_passes() {
         // Shared leases take theirs from the same block.
         let shared = locks.acquire("b", 1, TTL).shared().try_now();
         assert!(shared.is_ok() || shared.is_err_and(|error| error == expected));
-        assert_eq!(locks.standing().unwrap().error, Some(unavailable()));
+        assert_eq!(locks.standing().unwrap().error, Some(down()));
     }
     ledger.shard().fails = None;
     ledger.pass(Duration::from_secs(1), &[&locks]);
@@ -116,19 +113,19 @@ fn a_block_that_is_used_up_while_the_backend_is_down_is_an_error_and_passes() {
 fn who_waits_for_a_key_is_granted_it_when_there_are_tokens_again() {
     let ledger = Ledger::new();
     let locks = ledger.manager(None, 4);
-    ledger.shard().fails = Some(unavailable());
+    ledger.shard().fails = Some(down());
     for _ in 0..2 {
         drop(locks.try_acquire("a", 1, TTL).unwrap());
     }
     let held = locks.try_acquire("a", 1, TTL).unwrap();
-    let mut waiting = tenure_test_support::task::Task::pending(locks.acquire("a", 2, TTL));
+    let mut waiting = Task::pending(locks.acquire("a", 2, TTL));
     held.release().unwrap();
     assert!(waiting.poll().is_none(), "there is no token");
     let again = locks.next_wakeup().expect("it is tried again");
     assert!(again > locks.now(), "in the next tick, and not on and on");
     ledger.shard().fails = None;
     ledger.pass(Duration::from_secs(1), &[&locks]);
-    let granted = waiting.poll().expect("its turn").unwrap();
+    let granted = waiting.granted();
     assert!(granted.token().get() > 4);
 }
 
@@ -187,7 +184,7 @@ fn a_restored_manager_grants_from_its_block_and_within_its_authority() {
         let first = ledger.manager(term, 100);
         let lease = first.try_acquire("a", 1, TTL).unwrap();
         let token = lease.detach();
-        let shared = first.acquire("b", 1, TTL).shared().try_now().unwrap();
+        let shared = share(&first, "b", 1, TTL);
         let shared = shared.detach();
         let checkpoint = first.checkpoint();
         // A standby restores nothing: the manager that has the shard grants its keys.
@@ -226,7 +223,7 @@ fn a_manager_whose_first_block_cannot_be_had_is_not_built() {
     let corrupt = ReservationError::Corrupt {
         reason: "it is torn".to_owned(),
     };
-    for error in [unavailable(), corrupt] {
+    for error in [down(), corrupt] {
         for term in [None, Some(TERM)] {
             ledger.shard().fails = Some(error.clone());
             let refused = ledger.builder(term, 10).build().unwrap_err();
@@ -255,9 +252,8 @@ fn who_waits_for_a_token_beyond_the_block_is_told_so_when_its_turn_comes() {
     let locks = ledger.manager(None, 100);
     let held = locks.try_acquire("a", 1, TTL).unwrap();
     let far = FencingToken::new(1_000_000).unwrap();
-    let mut waiting =
-        tenure_test_support::task::Task::pending(locks.acquire("a", 2, TTL).at_least(far));
-    let mut next = tenure_test_support::task::Task::pending(locks.acquire("a", 3, TTL));
+    let mut waiting = Task::pending(locks.acquire("a", 2, TTL).at_least(far));
+    let mut next = Task::pending(locks.acquire("a", 3, TTL));
     held.release().unwrap();
     let refused = waiting.poll().expect("its turn").map(drop);
     assert_eq!(
@@ -281,9 +277,8 @@ fn who_is_refused_at_the_head_of_the_queue_leaves_its_place_to_the_next() {
         panic!("it is kept free");
     };
     let far = FencingToken::new(1_000_000).unwrap();
-    let mut refused =
-        tenure_test_support::task::Task::pending(locks.acquire("a", 2, TTL).at_least(far));
-    let mut next = tenure_test_support::task::Task::pending(locks.acquire("a", 3, TTL));
+    let mut refused = Task::pending(locks.acquire("a", 2, TTL).at_least(far));
+    let mut next = Task::pending(locks.acquire("a", 3, TTL));
     ledger.pass(remaining, &[&locks]);
     assert!(refused.poll().expect("its turn").is_err());
     assert!(next.poll().expect("its turn").is_ok());

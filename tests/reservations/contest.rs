@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use tenure::reservation::ReservationError;
 use tenure::{Clock, FencingToken, LockManager, Mode, Timestamp};
+use tenure_test_support::ledger::down;
 use tenure_test_support::ledger::{Ledger, TERM};
 
 const MANAGERS: usize = 3;
@@ -173,11 +173,7 @@ impl World {
                 self.managers[who].advance();
             }
             Step::Pass { millis } => self.ledger.clock.advance(Duration::from_millis(millis)),
-            Step::Fail { fails } => {
-                let reason = "it is down".to_owned();
-                let error = ReservationError::Unavailable { reason };
-                self.ledger.shard().fails = fails.then_some(error);
-            }
+            Step::Fail { fails } => self.ledger.shard().fails = fails.then(down),
             Step::Resign { who } => self.managers[who].resign(),
             Step::Crash { who } => {
                 if self.ledger.shard().fails.is_none() {

@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use tenure::reservation::{Authority, Block, Memory, Reservation, ReservationError};
 use tenure::{AcquireError, BuildError, FencingToken, LockManager, ManualClock};
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::setup::{SECOND, two_keys};
 use tenure_test_support::task::Task;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Says what it is told to.
 #[derive(Clone, Default)]
@@ -244,10 +243,8 @@ fn a_restored_floor_above_the_mark_is_reached_at_once() {
 
 #[test]
 fn several_keys_that_are_waited_for_hold_nothing_past_the_authority() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
-    let mut keys = [locks.key("a"), locks.key("b")];
-    keys.sort_unstable();
+    let (ledger, locks) = Ledger::with_manager();
+    let keys = two_keys(&locks);
     let last = locks.try_acquire(keys[1], 1, 5 * SECOND).unwrap();
     let mut all = Task::pending(locks.acquire_all(["a", "b"], 2, SECOND));
     let first = locks.holder(keys[0]).expect("held for all of them").token;
@@ -277,8 +274,7 @@ fn several_keys_that_are_waited_for_hold_nothing_past_the_authority() {
 fn who_resigns_does_not_wait_for_several_keys_that_nobody_polls() {
     let ledger = Ledger::new();
     let locks = ledger.manager(None, 1_000);
-    let mut keys = [locks.key("a"), locks.key("b")];
-    keys.sort_unstable();
+    let keys = two_keys(&locks);
     let last = locks.try_acquire(keys[1], 1, 5 * SECOND).unwrap();
     let all = Task::pending(locks.acquire_all(["a", "b"], 2, SECOND));
     locks.resign();

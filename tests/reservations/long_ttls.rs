@@ -11,8 +11,7 @@ const TICK: Duration = Duration::from_millis(1);
 
 #[test]
 fn a_transaction_lives_by_three_keep_alives_in_a_ttl() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let mut work = locks.transaction(1, TTL);
     work.try_lock("plain", Mode::Exclusive).unwrap();
     work.try_lock("upgraded", Mode::Shared).unwrap();
@@ -33,8 +32,7 @@ fn a_transaction_lives_by_three_keep_alives_in_a_ttl() {
 
 #[test]
 fn a_session_and_a_set_of_keys_last_for_their_ttl() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let session = locks.session(1, TTL).unwrap();
     let _lease = session.try_acquire("a").unwrap();
     let all = locks.acquire_all(["b", "c"], 2, TTL).wait().unwrap();
@@ -51,22 +49,20 @@ fn a_session_and_a_set_of_keys_last_for_their_ttl() {
 
 #[test]
 fn a_range_waits_for_longer_than_a_term() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let space = locks.space("rows");
     let [mut writer, mut reader] = [1, 2].map(|owner| locks.transaction(owner, TTL));
     writer.try_lock_at(&space, 5, Mode::Exclusive).unwrap();
     let mut waits = Task::pending(reader.lock_range(&space, .., Mode::Shared));
     ledger.pass(2 * TERM, &[&locks]);
     writer.commit().unwrap();
-    waits.poll().unwrap().unwrap();
+    waits.granted();
 }
 
 /// I1 across managers.
 #[test]
 fn a_long_ttl_ends_with_the_authority() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let session = locks.session(1, TTL).unwrap();
     let mut work = locks.transaction(2, TTL);
     let (key, token) = (locks.key("a"), work.try_lock("a", Mode::Shared).unwrap());
@@ -85,8 +81,7 @@ fn a_long_ttl_ends_with_the_authority() {
 
 #[test]
 fn a_plain_lease_lasts_for_its_ttl() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     ledger.pass(TTL.saturating_sub(TICK), &[&locks]);
     assert!(lease.is_live());
@@ -96,8 +91,7 @@ fn a_plain_lease_lasts_for_its_ttl() {
 
 #[test]
 fn a_ttl_that_is_set_is_not_cut_to_the_term() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let mut work = locks.transaction(1, TTL);
     let token = work.try_lock("a", Mode::Exclusive).unwrap();
     locks.set_ttl("a", token, 2 * TTL).unwrap();
@@ -109,13 +103,12 @@ fn a_ttl_that_is_set_is_not_cut_to_the_term() {
 
 #[test]
 fn an_upgrade_that_is_polled_after_a_term_has_its_ttl() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let [mut writer, mut reader] = [1, 2].map(|owner| locks.transaction(owner, TTL));
     writer.try_lock("a", Mode::Shared).unwrap();
     reader.try_lock("a", Mode::Shared).unwrap();
     let mut upgrade = Task::pending(writer.lock("a", Mode::Exclusive));
     drop(reader);
     ledger.pass(2 * TERM, &[&locks]);
-    upgrade.poll().unwrap().unwrap();
+    upgrade.granted();
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tenure::reservation::Authority;
 use tenure::{AcquireError, SessionError};
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::setup::share;
 
 #[test]
 fn a_manager_without_leases_gives_its_authority_up_at_once() {
-    let ledger = Ledger::new();
-    let first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, first) = Ledger::with_manager();
     let token = first.try_acquire("a", 1, TTL).unwrap().token();
     first.resign();
     assert_eq!(
@@ -32,11 +32,10 @@ fn a_manager_without_leases_gives_its_authority_up_at_once() {
 
 #[test]
 fn a_manager_with_leases_out_keeps_its_authority_until_they_are_gone() {
-    let ledger = Ledger::new();
-    let first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let lease = first.try_acquire("a", 1, TTL).unwrap();
-    let shared = first.acquire("b", 1, TTL).shared().try_now().unwrap();
+    let shared = share(&first, "b", 1, TTL);
     first.resign();
     let pass = |time| ledger.pass(Duration::from_millis(time), &[&first, &second]);
     pass(2_000);
@@ -52,8 +51,7 @@ fn a_manager_with_leases_out_keeps_its_authority_until_they_are_gone() {
 
 #[test]
 fn a_lease_that_nobody_releases_ends_before_the_successor_begins() {
-    let ledger = Ledger::new();
-    let first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let short = Duration::from_secs(3);
     let lease = first.try_acquire("a", 1, short).unwrap();
@@ -70,8 +68,7 @@ fn a_lease_that_nobody_releases_ends_before_the_successor_begins() {
 fn a_manager_that_is_dropped_leaves_the_authority_to_run_out_if_a_holder_may_believe_in_its_lease()
 {
     for held in [false, true] {
-        let ledger = Ledger::new();
-        let first = ledger.manager(Some(TERM), 1_000);
+        let (ledger, first) = Ledger::with_manager();
         let lease = first.try_acquire("a", 1, TTL).unwrap();
         if held {
             lease.detach();
@@ -89,8 +86,7 @@ fn a_manager_that_is_dropped_leaves_the_authority_to_run_out_if_a_holder_may_bel
 /// It goes on until its end, which nothing puts off.
 #[test]
 fn a_session_of_a_manager_that_resigns_is_kept_alive_no_more() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (_ledger, locks) = Ledger::with_manager();
     let session = locks.session(1, TTL).unwrap();
     let lease = session.try_acquire("a").unwrap();
     let deadline = session.keep_alive().unwrap();

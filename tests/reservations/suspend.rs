@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use tenure::reservation::{Authority, Block, Reservation, ReservationError};
 use tenure::{AcquireError, Clock, LockManager, RenewError, SystemClock, Timestamp};
+use tenure_test_support::ledger::down;
 
 const TERM: Duration = Duration::from_millis(600);
 const TTL: Duration = Duration::from_secs(60);
@@ -60,8 +61,7 @@ struct Backend {
 impl Backend {
     fn answer(&self) -> Result<(), ReservationError> {
         if self.is_down.load(Ordering::SeqCst) {
-            let reason = "it is down".to_owned();
-            return Err(ReservationError::Unavailable { reason });
+            return Err(down());
         }
         Ok(())
     }

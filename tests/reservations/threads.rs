@@ -1,17 +1,17 @@
 //! Real threads and real time.
 
-use std::future::Future;
 use std::num::NonZeroU64;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
-use std::task::{Context, Wake, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::reservation::{Authority, Block, Memory, Reservation, ReservationError};
 use tenure::{AcquireError, LockManager, SystemClock};
 use tenure_test_support::patience::{PATIENCE, eventually, with_enough_time};
+use tenure_test_support::setup::two_keys;
+use tenure_test_support::task::{on_wake, waiting};
+use tenure_test_support::threads::on_threads;
 
 const TERM: Duration = Duration::from_millis(400);
 const TTL: Duration = Duration::from_secs(60);
@@ -150,23 +150,12 @@ fn a_backend_that_panics_stops_nothing_for_good() {
     let panics = Arc::clone(&client.panics);
     let locks = manager(client);
     panics.store(true, Ordering::SeqCst);
-    let begin = Instant::now();
-    while locks.try_acquire("a", 1, TTL).is_ok() {
-        assert!(begin.elapsed() < PATIENCE);
-        thread::sleep(Duration::from_millis(5));
-    }
+    eventually("a refusal", || locks.try_acquire("a", 1, TTL).is_err());
     // Telling of a panic may take the thread longer than the term.
-    let told = || {
-        locks
-            .standing()
-            .unwrap()
-            .error
-            .map(|error| error.to_string())
-    };
-    while !told().is_some_and(|error| error.contains("panicked")) {
-        assert!(begin.elapsed() < PATIENCE, "{:?}", told());
-        thread::sleep(Duration::from_millis(5));
-    }
+    eventually("the report of the panic", || {
+        let error = locks.standing().unwrap().error;
+        error.is_some_and(|error| error.to_string().contains("panicked"))
+    });
     panics.store(false, Ordering::SeqCst);
     let begin = Instant::now();
     // On a machine with more to do, the first term that it wins may be over before it is used.
@@ -176,42 +165,22 @@ fn a_backend_that_panics_stops_nothing_for_good() {
     }
 }
 
-/// Waits for a lease on the thread that wakes it.
-struct Waits {
-    locks: LockManager,
-    granted: AtomicBool,
-}
-
-impl Wake for Waits {
-    fn wake(self: Arc<Self>) {
-        let lease = self.locks.acquire("another", 3, TTL).wait_timeout(PATIENCE);
-        self.granted.store(lease.is_ok(), Ordering::SeqCst);
-    }
-}
-
 /// The thread that has lost the authority calls the waker, and has to win the authority again meanwhile.
 #[test]
 fn a_waker_may_wait_for_the_authority_on_the_thread_that_gets_it() {
     let shared = Shared::new(TERM);
     let locks = manager(Client::new(&shared, 1));
-    let mut keys = ["a", "b"];
-    keys.sort_by_key(|key| locks.key(*key));
+    let keys = two_keys(&locks);
     let _held = locks.try_acquire(keys[1], 1, TTL).unwrap();
-    let waits = Arc::new(Waits {
-        locks: locks.clone(),
-        granted: AtomicBool::new(false),
+    let (theirs, (tell, granted)) = (locks.clone(), mpsc::channel());
+    let waker = on_wake(move || {
+        let lease = theirs.acquire("another", 3, TTL).wait_timeout(PATIENCE);
+        _ = tell.send(lease.is_ok());
     });
-    let waker = Waker::from(Arc::clone(&waits));
-    let mut both = pin!(locks.acquire_all(keys, 2, TTL));
-    let answer = both.as_mut().poll(&mut Context::from_waker(&waker));
-    assert!(answer.is_pending());
+    let _both = waiting(locks.acquire_all(keys, 2, TTL), &waker);
     // An administrator takes it away, which ends the acquisition's hold on its first key.
     *shared.holder.lock().unwrap() = None;
-    let begin = Instant::now();
-    while !waits.granted.load(Ordering::SeqCst) {
-        assert!(begin.elapsed() < PATIENCE, "{:?}", locks.standing());
-        thread::sleep(Duration::from_millis(1));
-    }
+    eventually("the waker's lease", || granted.try_recv() == Ok(true));
 }
 
 #[test]
@@ -226,28 +195,23 @@ fn small_blocks_are_reserved_while_threads_grant_as_fast_as_they_can() {
             grants.load(Ordering::Relaxed) > 10_000 && locks.standing().unwrap().blocks > 5;
         !is_enough && begin.elapsed() < PATIENCE
     };
-    thread::scope(|scope| {
-        for thread in 0..3_u64 {
-            let (locks, grants) = (&locks, &grants);
-            scope.spawn(move || {
-                let mut highest = None;
-                while begin.elapsed() < Duration::from_millis(500) || goes_on() {
-                    let granted = if thread == 2 {
-                        locks.acquire(thread, 1, TTL).shared().try_now()
-                    } else {
-                        locks.try_acquire(thread, 1, TTL)
-                    };
-                    match granted {
-                        Ok(lease) => {
-                            assert!(Some(lease.token()) > highest, "I2");
-                            highest = Some(lease.token());
-                            grants.fetch_add(1, Ordering::Relaxed);
-                        }
-                        Err(AcquireError::TokensNotReserved { .. }) => thread::yield_now(),
-                        Err(error) => panic!("{error}"),
-                    }
+    on_threads(0..3, |thread| {
+        let mut highest = None;
+        while begin.elapsed() < Duration::from_millis(500) || goes_on() {
+            let granted = if thread == 2 {
+                locks.acquire(thread, 1, TTL).shared().try_now()
+            } else {
+                locks.try_acquire(thread, 1, TTL)
+            };
+            match granted {
+                Ok(lease) => {
+                    assert!(Some(lease.token()) > highest, "I2");
+                    highest = Some(lease.token());
+                    grants.fetch_add(1, Ordering::Relaxed);
                 }
-            });
+                Err(AcquireError::TokensNotReserved { .. }) => thread::yield_now(),
+                Err(error) => panic!("{error}"),
+            }
         }
     });
     let standing = locks.standing().unwrap();
@@ -299,11 +263,7 @@ fn one_grant_past_the_half_of_a_block_is_enough_to_have_the_next_reserved() {
         lease.release().unwrap();
         lease = locks.try_acquire("a", 1, TTL).unwrap();
     }
-    let begin = Instant::now();
-    while locks.standing().unwrap().blocks < 2 {
-        assert!(begin.elapsed() < PATIENCE, "{lease:?}");
-        thread::sleep(Duration::from_millis(2));
-    }
+    eventually("the next block", || locks.standing().unwrap().blocks >= 2);
 }
 
 /// Parks its thread in the middle of a call, as much of what blocks does, until it may go on.

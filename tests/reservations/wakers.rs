@@ -1,26 +1,16 @@
 //! Wakers that a step of the reservation calls (I10).
 
-use std::future::Future;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::task::{Context, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
 use tenure::LockManager;
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::task::{on_wake, waiting};
 
 /// Real time, reached only by a test that fails.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-struct Does<F: Fn() + Send + Sync + 'static>(F);
-
-impl<F: Fn() + Send + Sync + 'static> Wake for Does<F> {
-    fn wake(self: Arc<Self>) {
-        (self.0)();
-    }
-}
 
 /// Loses the authority under a live lease. The step that wins it again ends the lease, and so has a waker to call.
 fn end_a_lease_by_a_step(
@@ -29,13 +19,7 @@ fn end_a_lease_by_a_step(
     does: impl Fn() + Send + Sync + 'static,
 ) {
     let lease = locks.try_acquire("a", 1, TTL).expect("free");
-    let mut lost = pin!(lease.lost());
-    let waker = Waker::from(Arc::new(Does(does)));
-    assert!(
-        lost.as_mut()
-            .poll(&mut Context::from_waker(&waker))
-            .is_pending()
-    );
+    let _lost = waiting(lease.lost(), &on_wake(does));
     ledger.clock.advance(TERM);
     for _ in 0..2 {
         locks.tend_reservation(Duration::ZERO);
@@ -60,8 +44,7 @@ fn a_waker_may_wait_for_another_step_of_the_reservation() {
         }),
     ];
     for (name, uses) in uses {
-        let ledger = Ledger::new();
-        let locks = ledger.manager(Some(TERM), 1_000);
+        let (ledger, locks) = Ledger::with_manager();
         let done = Arc::new(AtomicBool::new(false));
         let waker = {
             let (locks, done) = (locks.clone(), Arc::clone(&done));
@@ -83,8 +66,7 @@ fn a_waker_may_wait_for_another_step_of_the_reservation() {
 /// The backend may take long, so it is called after the waker. A panic changes nothing.
 #[test]
 fn a_waker_that_panics_does_not_stop_the_step() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let is_first = Arc::new(AtomicBool::new(false));
     let waker = {
         let (ledger, is_first) = (ledger.clone(), Arc::clone(&is_first));

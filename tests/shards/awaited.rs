@@ -4,6 +4,7 @@ use std::sync::mpsc::{self, Receiver};
 
 use tenure::node::Forwarded;
 use tenure::{Builder, Lease, Prevention, Remedy, SessionError, TransactionError};
+use tenure_test_support::setup::manual;
 
 use super::*;
 
@@ -248,12 +249,9 @@ fn a_cancelled_end_still_frees_the_keys() {
 #[test]
 fn an_awaited_call_is_ready_at_once_without_a_move() {
     fn now<T, E: std::fmt::Debug>(call: impl Future<Output = Result<T, E>>) -> T {
-        Task::new(call).poll().expect("ready").unwrap()
+        Task::new(call).granted()
     }
-    let locks = LockManager::builder()
-        .clock(ManualClock::new())
-        .build()
-        .unwrap();
+    let (locks, _) = manual();
     let lease = locks.try_acquire("a", 1, SECOND).unwrap();
     now(lease.renew_async(TTL));
     assert_eq!(lease.remaining(), TTL);

@@ -216,17 +216,8 @@ fn an_export_of_format_3_is_read() {
 #[test]
 fn a_part_with_a_range_on_two_nodes_ends_on_either() {
     for (at, commits) in [(0, true), (1, true), (0, false), (1, false)] {
-        let (net, middle) = (
-            Net::new(Routing::Ranges, Span::keys("", "")),
-            50_u64.to_be_bytes(),
-        );
-        part(&net[0], 1)
-            .try_lock_range(&net[0].space("index"), 10..90, Mode::Shared)
-            .unwrap();
-        net[0]
-            .split(Span::keys("", middle), Span::keys(middle, ""), 2)
-            .unwrap();
-        net.hand_over(Span::keys(middle, ""), 0, 1);
+        let (net, [_, right], _) = with_divided_range();
+        net.hand_over(right, 0, 1);
         part(&net[at], 1).prepare(NONE).wait().unwrap();
         for part in [at, 1 - at].map(|at| part(&net[at], 1)) {
             let end = if commits {
@@ -275,15 +266,7 @@ fn a_commit_succeeds_if_its_shard_comes_back_after_the_release() {
 
 #[test]
 fn a_commit_of_a_divided_range_succeeds_if_its_parts_meet_meanwhile() {
-    let (net, middle) = (
-        Net::new(Routing::Ranges, Span::keys("", "")),
-        50_u64.to_be_bytes(),
-    );
-    let (left, right) = (Span::keys("", middle), Span::keys(middle, ""));
-    part(&net[0], 1)
-        .try_lock_range(&net[0].space("index"), 10..90, Mode::Shared)
-        .unwrap();
-    net[0].split(&left, &right, 2).unwrap();
+    let (net, [left, right], _) = with_divided_range();
     net.hand_over(&left, 0, 1);
     net.cut(true);
     let commit = part(&net[1], 1).commit(NONE);

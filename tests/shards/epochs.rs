@@ -1,6 +1,7 @@
 //! Opening, closing, splitting and merging; tokens rise with epochs.
 
 use tenure::{FencingToken, Loss};
+use tenure_test_support::task::{on_wake, waiting};
 
 use super::*;
 
@@ -139,7 +140,7 @@ fn guards_and_waiters_go_on_through_a_split_and_a_merge() {
         lease.renew(TTL).unwrap();
         lease.release().unwrap();
     }
-    assert_eq!(waiter.poll().unwrap().unwrap().token().get() >> 43, 3);
+    assert_eq!(waiter.granted().token().get() >> 43, 3);
 }
 
 #[test]
@@ -173,20 +174,11 @@ fn a_shard_that_closes_answers_its_waiters_and_leaves_nothing() {
 
 #[test]
 fn a_waker_may_change_shards() {
-    struct Opens(Node);
-    impl std::task::Wake for Opens {
-        fn wake(self: std::sync::Arc<Self>) {
-            self.0.open(0, 2).unwrap();
-        }
-    }
     let (node, _) = two_shards();
     let _held = node.shard(0).try_acquire("a", 1, TTL).unwrap();
-    let waker = std::task::Waker::from(std::sync::Arc::new(Opens(node.clone())));
-    let mut waiter = Box::pin(node.shard(0).acquire("a", 2, TTL));
-    let polled = waiter
-        .as_mut()
-        .poll(&mut std::task::Context::from_waker(&waker));
-    assert!(polled.is_pending());
+    let theirs = node.clone();
+    let waker = on_wake(move || theirs.open(0, 2).unwrap());
+    let _waiter = waiting(node.shard(0).acquire("a", 2, TTL), &waker);
     node.close(0).unwrap();
     assert_eq!(node.shard(0).info().unwrap().state, ShardState::Open, "I10");
 }

@@ -1,6 +1,7 @@
 //! A frozen shard, and a move that is called off.
 
 use tenure::{LiftError, RevokeError, ValidateError};
+use tenure_test_support::observed::kinds;
 
 use super::*;
 
@@ -190,7 +191,7 @@ fn a_waiter_that_is_polled_after_the_move_gets_the_token_of_its_lease() {
     let mut waiter = Task::pending(from.shard(0).acquire("a", 2, TTL));
     drop(held);
     move_shard(&from, &to, 0, 2);
-    let lease = waiter.poll().unwrap().unwrap();
+    let lease = waiter.granted();
     assert_eq!(to.shard(0).release("a", lease.token()), Ok(()));
 }
 
@@ -251,12 +252,8 @@ fn a_move_is_no_expiry_and_no_revocation() {
     assert!(from.take_expired().is_empty());
     assert_eq!(from.iter().count(), 0);
     from.close(0).unwrap();
-    let kinds = std::iter::from_fn(|| events.try_next())
-        .flatten()
-        .map(|event| event.kind);
-    let ends: Vec<_> = kinds
-        .filter(|kind| *kind != tenure::EventKind::Granted)
-        .collect();
+    let mut ends = kinds(&mut events);
+    ends.retain(|&kind| kind != tenure::EventKind::Granted);
     assert_eq!(
         ends,
         [tenure::EventKind::Moved, tenure::EventKind::Reclaimed].repeat(2)

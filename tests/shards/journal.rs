@@ -11,8 +11,6 @@ mod snapshots;
 mod threads;
 mod waits;
 
-use std::task::{Context, Poll, Waker};
-
 use tenure::node::Journal;
 use tenure::{DurableError, FencingToken, HolderId, Remedy, TransactionError};
 
@@ -85,7 +83,7 @@ impl std::ops::Index<usize> for Group {
     }
 }
 
-fn hold(node: &Node, key: impl tenure::ToKey) -> FencingToken {
+fn take(node: &Node, key: impl tenure::ToKey) -> FencingToken {
     node.try_acquire(key, 1, TTL).unwrap().detach()
 }
 
@@ -117,7 +115,7 @@ fn a_lease_of_each_mode_keeps_its_token_and_its_time_through_two_takeovers() {
         }
         assert_eq!(group.net.lens(), [0, 0, 6]);
         group.net.pass(11, || ());
-        assert!(hold(&group[2], name(modes[0])) > tokens[5], "I2");
+        assert!(take(&group[2], name(modes[0])) > tokens[5], "I2");
         group.commit(2);
         assert_eq!(group.counts(), [1; 3], "the ends by expiry are in the log");
     }
@@ -181,23 +179,12 @@ fn each_sharer_of_a_crowd_and_each_waiter_that_is_served_reaches_the_followers()
         }
 
         let mut lease = request(0).wait().unwrap();
-        let mut waiters: Vec<_> = (1..=5)
-            .map(|owner| Box::pin(request(owner).into_future()))
-            .collect();
-        let mut context = Context::from_waker(Waker::noop());
-        assert!(
-            waiters
-                .iter_mut()
-                .all(|waiter| waiter.as_mut().poll(&mut context).is_pending())
-        );
+        let mut waiters = [1, 2, 3, 4, 5].map(|owner| Task::pending(request(owner)));
         for waiter in &mut waiters {
             group.commit(0);
             drop(lease);
             assert_eq!(group.commit(0).len(), 1);
-            let Poll::Ready(granted) = waiter.as_mut().poll(&mut context) else {
-                panic!("it is not served");
-            };
-            lease = granted.unwrap();
+            lease = waiter.granted();
         }
         group.take_over(1, 2);
         group[1].validate(LONG_NAME, lease.token()).unwrap();
@@ -211,7 +198,7 @@ fn a_lock_that_comes_and_goes_between_two_cuts_is_in_no_delta() {
         for key in 0..1000_u64 {
             drop(group[0].try_acquire(key, 1, TTL).unwrap());
             group[0]
-                .release(LONG_NAME, hold(&group[0], LONG_NAME))
+                .release(LONG_NAME, take(&group[0], LONG_NAME))
                 .unwrap();
             let mut transaction = group[0].transaction(1, TTL);
             transaction
@@ -291,7 +278,7 @@ fn a_lock_that_expires_without_a_leader_leaves_its_lock_delay_and_does_not_come_
     assert!(matches!(refused, Err(AcquireError::Delayed { .. })));
     assert_eq!(group.counts(), [0; 3]);
     group.net.pass(6, || ());
-    assert!(hold(&group[1], "a") > token);
+    assert!(take(&group[1], "a") > token);
 }
 
 #[test]

@@ -23,11 +23,11 @@ use std::time::Duration;
 
 use tenure::node::{Export, Node, NodeBuilder, Routing, ShardError, Span};
 use tenure::{AcquireError, LockManager, ManualClock, Mode, ReleaseError, RenewError, ShardState};
+use tenure_test_support::setup::{SECOND, move_shard};
 use tenure_test_support::task::Task;
 
 use self::net::Net;
 
-const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(30);
 const BY_CALLER: Routing = Routing::Caller { slots: 64 };
 const LONG_NAME: &str = "accounts/zoe/balance/in/euros";
@@ -47,17 +47,6 @@ fn two_shards() -> (Node, ManualClock) {
     node.open(0, 1).unwrap();
     node.open(1, 1).unwrap();
     (node, clock)
-}
-
-/// Moves a shard by way of its bytes.
-fn move_shard(from: &Node, to: &Node, span: impl Into<Span>, epoch: u64) {
-    let span = &span.into();
-    from.freeze(span).unwrap();
-    let export = from.export(span, epoch).unwrap();
-    let read = Export::from_bytes(&export.to_bytes()).unwrap();
-    assert_eq!(read, export);
-    to.import(&read, epoch).unwrap();
-    from.close(span).unwrap();
 }
 
 fn not_served(state: ShardState, epoch: u64) -> AcquireError {

@@ -173,7 +173,7 @@ fn no_name_is_kept_apart_from_its_lease() {
     assert_eq!(node.stats().names, 0);
     let mut waiter = Task::pending(node.acquire(LONG_NAME, 2, TTL));
     drop(held);
-    let lease = waiter.poll().unwrap().unwrap();
+    let lease = waiter.granted();
     drop(waiter);
     assert_eq!(node.stats().names, 0);
     assert_eq!(node.shard(all_keys()).stats().leases, 1);

@@ -1,26 +1,9 @@
 //! A move looks at the spaces of its shard only, and finds all of them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use tenure::{Clock, Timestamp, Transaction};
+use tenure::Transaction;
+use tenure_test_support::clock::ProbedClock;
 
 use super::*;
-
-/// Stands still, and counts its readings. Each look at a space takes some.
-#[derive(Clone, Debug, Default)]
-struct Counting(Arc<AtomicUsize>);
-
-impl Clock for Counting {
-    fn now(&self) -> Timestamp {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        Timestamp::from_nanos(0)
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
 
 /// The positions from `first` hundred on, and below `end` hundred.
 fn hundreds(first: u64, end: u64) -> Span {
@@ -40,17 +23,17 @@ fn lock<'n>(node: &'n Node, space: impl tenure::ToKey, positions: &[u64]) -> Tra
 /// many shards with locks.
 fn assert_linear(routing: Routing, fill: impl Fn(&Node, u64) -> Vec<(Span, Transaction<'_>)>) {
     let readings = |shards| {
-        let clock = Counting::default();
+        let clock = ProbedClock::default();
         let [from, to] = [(); 2].map(|()| {
             let locks = LockManager::builder().clock(clock.clone());
             Node::builder("test", routing).locks(locks).build().unwrap()
         });
         let held = fill(&from, shards);
-        let (locks, before) = (from.len(), clock.0.load(Ordering::Relaxed));
+        let (locks, before) = (from.len(), clock.readings());
         for (span, _) in &held {
             move_shard(&from, &to, span, 1_000);
         }
-        let readings = clock.0.load(Ordering::Relaxed) - before;
+        let readings = clock.readings() - before;
         assert_eq!((from.len(), to.len()), (0, locks));
         readings
     };

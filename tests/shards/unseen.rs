@@ -143,7 +143,7 @@ fn a_late_rollback_of_a_guard_frees_the_key_for_which_its_id_waits() {
     let part = net[1].transaction_by_id(transaction.detach(), TTL);
     let mut lock = Task::pending(part.lock("row", Mode::Exclusive));
     net.replay();
-    assert!(lock.poll().unwrap().unwrap() > old);
+    assert!(lock.granted() > old);
 }
 
 /// The next node knows nothing of a transaction that had no id at the export.

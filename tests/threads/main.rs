@@ -9,14 +9,14 @@ mod waiters;
 
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Barrier, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use tenure::{FencingToken, Lease, ReleaseError, RenewError};
-use tenure_test_support::setup::{HOUR, SECOND, manual, ms};
-use tenure_test_support::task::Task;
+use tenure_test_support::setup::{HOUR, manual};
+use tenure_test_support::threads::{on_threads, spin};
 
 const THREADS: u64 = 4;
 
@@ -28,20 +28,6 @@ fn scaled(optimised: u64) -> u64 {
     }
 }
 
-/// Runs `body(0)` to `body(THREADS - 1)` at once.
-fn on_all_threads(body: impl Fn(u64) + Sync) {
-    let start = Barrier::new(usize::try_from(THREADS).expect("there are few"));
-    thread::scope(|scope| {
-        for number in 0..THREADS {
-            let (start, body) = (&start, &body);
-            scope.spawn(move || {
-                start.wait();
-                body(number);
-            });
-        }
-    });
-}
-
 /// I1, I2: a plain read and write under a lease loses no update, and tokens rise in the order of the
 /// grants. Few keys, so that the threads meet.
 #[test]
@@ -51,7 +37,7 @@ fn a_lease_excludes_and_its_tokens_rise() {
     // (increments, last token): written in two steps, so that a second holder would be noticed.
     let counters: [(AtomicU64, AtomicU64); KEYS] = Default::default();
     let granted = AtomicU64::new(0);
-    on_all_threads(|number| {
+    on_threads(0..THREADS, |number| {
         let mut mine = 0;
         for turn in 0..scaled(200_000) {
             let key = (turn.wrapping_mul(number + 7) % KEYS as u64) as usize;
@@ -123,8 +109,8 @@ fn growth_and_shrinking_under_fire_lose_nothing() {
                 manager.advance();
             }
         });
-        let done = StopOnDrop(&running);
-        on_all_threads(|number| {
+        let done = scopeguard::guard((), |()| running.store(false, Ordering::Release));
+        on_threads(0..THREADS, |number| {
             for round in 0..ROUNDS {
                 let mine = (number + round) % THREADS;
                 let mut last = last[mine as usize].lock().unwrap();
@@ -168,22 +154,13 @@ fn growth_and_shrinking_under_fire_lose_nothing() {
     );
 }
 
-/// Ends a loop of another thread also when this one fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Release);
-    }
-}
-
 /// A holder that panics gives its lease back; one that crashes without a word keeps it until its
 /// deadline, and not longer (I3, I4).
 #[test]
 fn panics_release_and_crashes_expire() {
     const KEYS: u64 = 300;
     let (manager, clock) = manual();
-    on_all_threads(|number| {
+    on_threads(0..THREADS, |number| {
         for key in (number..KEYS).step_by(THREADS as usize) {
             // Told apart by their payload from a failed assertion.
             let unwound = catch_unwind(AssertUnwindSafe(|| {
@@ -207,7 +184,7 @@ fn panics_release_and_crashes_expire() {
     let held = |key| manager.try_acquire(key, 9_u64, HOUR).is_err();
     assert!((0..KEYS).all(held), "I3");
     clock.advance(Duration::from_nanos(1));
-    on_all_threads(|number| {
+    on_threads(0..THREADS, |number| {
         for key in (number..KEYS).step_by(THREADS as usize) {
             assert!(manager.try_acquire(key, number, HOUR).is_ok(), "I4");
         }
@@ -365,7 +342,7 @@ fn leases_in_use_are_told_when_their_manager_goes() {
                 })
             })
             .collect();
-        (0..round % 100).for_each(|_| std::hint::spin_loop());
+        spin(round % 100);
         drop(manager);
         assert!(
             threads

@@ -10,21 +10,11 @@ use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, FencingToken, LockManager, ManualClock, Mode};
 use tenure_test_support::patience::{eventually, give_way};
+use tenure_test_support::setup::{hold, limited, manual, ms};
+use tenure_test_support::task::Task;
+use tenure_test_support::threads::{spin, while_repeating};
 
-use crate::{Task, manual, ms, scaled};
-
-fn next(random: &mut u64) -> u64 {
-    *random ^= *random << 13;
-    *random ^= *random >> 7;
-    *random ^= *random << 17;
-    *random
-}
-
-fn spin(turns: u64) {
-    for _ in 0..turns {
-        std::hint::spin_loop();
-    }
-}
+use crate::scaled;
 
 /// A plain lease that stands before its mark (it was granted to a waiter, and another waits) is released
 /// through its guard while its owner enters it again. If the release unlinked it after `take_out` has killed
@@ -40,28 +30,28 @@ fn a_release_that_races_with_an_entry_frees_the_key() {
     let mut stuck = 0;
     thread::scope(|scope| {
         scope.spawn(|| {
-            let mut random = 0x1234_5678_9abc_def1;
+            let mut random = fastrand::Rng::with_seed(1);
             loop {
                 start.wait();
                 if over.load(Ordering::SeqCst) {
                     return;
                 }
-                spin(next(&mut random) % 60);
+                spin(random.u64(..60));
                 let entered = manager.acquire("k", 1, ttl).reentrant().try_now();
                 drop(entered);
                 end.wait();
             }
         });
-        let mut random = 0x9876_5432_1fed_cba9;
+        let mut random = fastrand::Rng::with_seed(2);
         let began = Instant::now();
         for _ in 0..rounds {
             let held = manager.try_acquire("k", 9, ttl).expect("free");
             let mut first = Task::pending(manager.acquire("k", 1, ttl));
             let mut second = Task::pending(manager.acquire("k", 2, ttl));
             drop(held);
-            let lease = first.poll().expect("granted").expect("granted");
+            let lease = first.granted();
             start.wait();
-            spin(next(&mut random) % 60);
+            spin(random.u64(..60));
             lease.release().expect("live");
             end.wait();
             if second.poll().is_none() {
@@ -86,25 +76,16 @@ fn a_release_that_races_with_an_entry_frees_the_key() {
 /// serves the queue. The lease's place is not given back yet, and can't be before that lock is released.
 #[test]
 fn a_waiter_of_a_full_manager_takes_over_its_keys_own_place() {
-    let clock = ManualClock::new();
-    let manager = LockManager::builder()
-        .clock(clock.clone())
-        .driver(false)
-        .max_keys(1)
-        .build()
-        .expect("in order");
+    let (manager, _) = limited(1);
     let ttl = Duration::from_secs(3600);
-    let over = AtomicBool::new(false);
     let refused = AtomicUsize::new(0);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
-                // Finds the mark, and serves the queue.
-                if let Ok(lease) = manager.try_acquire("k", 7, ttl) {
-                    drop(lease);
-                }
-            }
-        });
+    let meddle = || {
+        // Finds the mark, and serves the queue.
+        if let Ok(lease) = manager.try_acquire("k", 7, ttl) {
+            drop(lease);
+        }
+    };
+    while_repeating(meddle, || {
         let began = Instant::now();
         while began.elapsed() < Duration::from_secs(2) {
             let Ok(held) = manager.acquire("k", 1, ttl).wait_timeout(ms(100)) else {
@@ -118,12 +99,10 @@ fn a_waiter_of_a_full_manager_takes_over_its_keys_own_place() {
                     refused.fetch_add(1, Ordering::Relaxed);
                 }
                 other => {
-                    over.store(true, Ordering::Relaxed);
                     panic!("{other:?}");
                 }
             }
         }
-        over.store(true, Ordering::Relaxed);
     });
     assert_eq!(
         refused.into_inner(),
@@ -164,7 +143,7 @@ fn a_waker_is_not_dropped_under_the_detectors_lock() {
     let over = Arc::new(AtomicBool::new(false));
     let ttl = Duration::from_secs(3600);
     for (key, owner) in [("a", 1), ("b", 2), ("c", 5)] {
-        manager.try_acquire(key, owner, ttl).expect("free").detach();
+        hold(&manager, key, owner, ttl);
     }
     {
         let (manager, over) = (Arc::clone(&manager), Arc::clone(&over));
@@ -206,22 +185,18 @@ fn a_waker_is_not_dropped_under_the_detectors_lock() {
 fn a_snapshot_never_shows_a_shared_and_an_exclusive_holder() {
     let (manager, _clock) = manual();
     let ttl = Duration::from_secs(3600);
-    let over = AtomicBool::new(false);
     let mut mixed = 0;
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
-                drop(manager.acquire("k", 1, ttl).shared().try_now());
-                drop(manager.try_acquire("k", 2, ttl));
-            }
-        });
+    let meddle = || {
+        drop(manager.acquire("k", 1, ttl).shared().try_now());
+        drop(manager.try_acquire("k", 2, ttl));
+    };
+    while_repeating(meddle, || {
         for _ in 0..3_000 {
             for key in manager.snapshot() {
                 let exclusive = key.holders.iter().any(|held| held.mode == Mode::Exclusive);
                 mixed += usize::from(exclusive && key.holders.len() > 1);
             }
         }
-        over.store(true, Ordering::Relaxed);
     });
     assert_eq!(mixed, 0, "snapshots with a shared and an exclusive holder");
 }
@@ -231,18 +206,15 @@ fn a_snapshot_never_shows_a_shared_and_an_exclusive_holder() {
 fn closing_a_session_under_fire_leaves_no_quarantine() {
     let (manager, _clock) = manual();
     let ttl = Duration::from_secs(3600);
-    let over = AtomicBool::new(false);
     let mut delayed = 0;
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
-                for key in 0..64_u64 {
-                    if let Ok(lease) = manager.try_acquire(key, 7, ttl) {
-                        drop(lease);
-                    }
-                }
+    let meddle = || {
+        for key in 0..64_u64 {
+            if let Ok(lease) = manager.try_acquire(key, 7, ttl) {
+                drop(lease);
             }
-        });
+        }
+    };
+    while_repeating(meddle, || {
         for round in 0..200_u64 {
             let session = manager.session(1, ttl).expect("opens").lock_delay(ms(1000));
             for key in 0..64 {
@@ -259,7 +231,6 @@ fn closing_a_session_under_fire_leaves_no_quarantine() {
                 delayed += usize::from(matches!(asked, Err(AcquireError::Delayed { .. })));
             }
         }
-        over.store(true, Ordering::Relaxed);
     });
     assert_eq!(delayed, 0, "keys quarantined after a clean close");
 }
@@ -311,9 +282,7 @@ fn a_lease_that_was_released_by_token_is_not_upgraded() {
             let mut lease = lease.try_now().expect("shared");
             let token = lease.token().get();
             asked.store(token, SeqCst);
-            for _ in 0..round % 40 {
-                std::hint::spin_loop();
-            }
+            spin(round % 40);
             let upgraded = lease.upgrade_to(Mode::IntentionExclusive, ttl).wait();
             while answered.load(SeqCst) >> 1 != token {
                 give_way();

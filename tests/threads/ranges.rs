@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tenure::{AcquireError, Mode, Transaction};
 use tenure_test_support::setup::{HOUR, assert_idle, manual};
+use tenure_test_support::threads::on_threads;
 
-use crate::{THREADS, on_all_threads, scaled};
+use crate::{THREADS, scaled};
 
 const ROWS: u64 = 12;
 
@@ -19,14 +20,9 @@ fn locks_on_ranges_and_positions_lose_no_update_and_see_no_phantom() {
     let space = manager.space("rows");
     let rows: [AtomicU64; ROWS as usize] = Default::default();
     let (added, granted) = (AtomicU64::new(0), AtomicU64::new(0));
-    on_all_threads(|number| {
-        let mut random = number + 1;
-        let mut below = |limit: u64| {
-            random ^= random << 13;
-            random ^= random >> 7;
-            random ^= random << 17;
-            random % limit
-        };
+    on_threads(0..THREADS, |number| {
+        let mut random = fastrand::Rng::with_seed(number);
+        let mut below = |limit: u64| random.u64(..limit);
         let rows_of = |first: u64, last: u64| &rows[first as usize..=last as usize];
         for turn in 0..scaled(10_000) {
             let mut transaction = manager.transaction(turn * THREADS + number + 1, HOUR);

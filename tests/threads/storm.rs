@@ -4,8 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tenure::{Lease, LockManager, ManualClock};
+use tenure_test_support::setup::{HOUR, manual};
+use tenure_test_support::threads::on_threads;
 
-use super::{HOUR, manual, on_all_threads, scaled};
+use super::{THREADS, scaled};
 
 const TICK: Duration = Duration::from_millis(1);
 
@@ -156,14 +158,9 @@ fn in_a_storm_of_all_operations_every_grant_ends_once() {
         granted: AtomicU64::new(0),
         released: AtomicU64::new(0),
     };
-    on_all_threads(|number| {
-        let mut state = number + 1;
-        let mut draw = |below| {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(number * 2 + 1);
-            (state >> 33) % below
-        };
+    on_threads(0..THREADS, |number| {
+        let mut random = fastrand::Rng::with_seed(number);
+        let mut draw = |below| random.u64(..below);
         for _ in 0..scaled(400_000) {
             storm.turn(number, &mut draw);
         }

@@ -7,18 +7,10 @@ use std::time::{Duration, Instant};
 
 use tenure::{Event, EventKind, LockManager, Mode};
 use tenure_test_support::patience::eventually;
-
-use crate::ms;
+use tenure_test_support::setup::ms;
 
 const KEYS: usize = 4;
 const WORKERS: u64 = 6;
-
-fn next(random: &mut u64) -> u64 {
-    *random ^= *random << 13;
-    *random ^= *random >> 7;
-    *random ^= *random << 17;
-    *random
-}
 
 #[derive(Default)]
 struct Key {
@@ -54,13 +46,13 @@ impl Key {
 
 fn worker(manager: &LockManager, keys: &[Key], owner: u64, over: &AtomicBool) {
     let ttl = Duration::from_secs(1000);
-    let mut random = 0x9e37_79b9_7f4a_7c15 ^ (owner + 1) << 20;
+    let mut random = fastrand::Rng::with_seed(owner);
     let session = manager.session(owner, ttl).expect("opens");
     while !over.load(Ordering::Relaxed) {
-        let number = next(&mut random) as usize % KEYS;
+        let number = random.usize(..KEYS);
         let key = &keys[number];
-        let patience = Duration::from_micros(next(&mut random) % 300);
-        let kind = next(&mut random) % 10;
+        let patience = Duration::from_micros(random.u64(..300));
+        let kind = random.u64(..10);
         if kind == 9 {
             let other = (number + 1) % KEYS;
             if let Ok(all) = manager
@@ -75,7 +67,7 @@ fn worker(manager: &LockManager, keys: &[Key], owner: u64, over: &AtomicBool) {
             }
             continue;
         }
-        let in_session = next(&mut random).is_multiple_of(4);
+        let in_session = random.u64(..4) == 0;
         let ask = || {
             if in_session {
                 session.acquire(number)
@@ -106,13 +98,13 @@ fn worker(manager: &LockManager, keys: &[Key], owner: u64, over: &AtomicBool) {
         if lease.mode() == Mode::Exclusive {
             key.enter(Mode::Exclusive);
             key.token(lease.token().get());
-            if next(&mut random).is_multiple_of(8) {
+            if random.u64(..8) == 0 {
                 let _lost = lease.lost();
             }
-            if next(&mut random).is_multiple_of(4) {
+            if random.u64(..4) == 0 {
                 lease.renew(ttl + ttl).ok();
             }
-            if next(&mut random).is_multiple_of(3) {
+            if random.u64(..3) == 0 {
                 key.leave(Mode::Exclusive);
                 key.enter(Mode::Shared);
                 lease.downgrade().expect("live");
@@ -123,7 +115,7 @@ fn worker(manager: &LockManager, keys: &[Key], owner: u64, over: &AtomicBool) {
         } else {
             key.enter(Mode::Shared);
             key.leave(Mode::Shared);
-            if next(&mut random).is_multiple_of(3) {
+            if random.u64(..3) == 0 {
                 let before = lease.token();
                 if lease.upgrade(ttl).wait_timeout(patience).is_ok()
                     || lease.mode() == Mode::Exclusive
@@ -278,34 +270,34 @@ fn all_modes_exclude() {
 }
 
 fn chaos(manager: &LockManager, owner: u64, over: &AtomicBool) {
-    let mut random = 0x1234_5678_9abc_def1 ^ (owner + 1) << 24;
+    let mut random = fastrand::Rng::with_seed(owner);
     while !over.load(Ordering::Relaxed) {
-        let number = next(&mut random) as usize % KEYS;
-        let ttl = Duration::from_micros(200 + next(&mut random) % 6000);
-        let patience = Duration::from_micros(next(&mut random) % 3000);
+        let number = random.usize(..KEYS);
+        let ttl = Duration::from_micros(200 + random.u64(..6000));
+        let patience = Duration::from_micros(random.u64(..3000));
         let session = manager
             .session(owner, ttl)
             .expect("opens")
-            .lock_delay(ms(next(&mut random) % 2));
-        let acquire = match next(&mut random) % 3 {
+            .lock_delay(ms(random.u64(..2)));
+        let acquire = match random.u64(..3) {
             0 => session.acquire(number),
             1 => manager
                 .acquire(number, owner, ttl)
-                .auto_renew(ms(next(&mut random) % 9)),
+                .auto_renew(ms(random.u64(..9))),
             _ => manager.acquire(number, owner, ttl),
         };
-        let acquire = match next(&mut random) % 6 {
+        let acquire = match random.u64(..6) {
             0 => acquire.shared(),
             1 => acquire.permit(3),
             2 => acquire.reentrant(),
-            3 => acquire.lock_delay(ms(next(&mut random) % 3)),
-            4 => acquire.min_hold(ms(next(&mut random) % 3)),
+            3 => acquire.lock_delay(ms(random.u64(..3))),
+            4 => acquire.min_hold(ms(random.u64(..3))),
             _ => acquire,
         };
-        if next(&mut random).is_multiple_of(16) {
+        if random.u64(..16) == 0 {
             let _ = manager.revoke(number);
         }
-        if next(&mut random).is_multiple_of(16) {
+        if random.u64(..16) == 0 {
             let others = [number, (number + 1) % KEYS, (number + 2) % KEYS];
             drop(
                 manager
@@ -316,8 +308,8 @@ fn chaos(manager: &LockManager, owner: u64, over: &AtomicBool) {
         let Ok(mut lease) = acquire.wait_timeout(patience) else {
             continue;
         };
-        let lost = next(&mut random).is_multiple_of(4).then(|| lease.lost());
-        match next(&mut random) % 8 {
+        let lost = (random.u64(..4) == 0).then(|| lease.lost());
+        match random.u64(..8) {
             0 => drop(lease.upgrade(ttl).wait_timeout(patience)),
             1 => drop(lease.downgrade()),
             2 => drop(lease.renew(ttl)),

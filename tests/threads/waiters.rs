@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::patience::eventually;
-
-use super::{HOUR, SECOND, Task};
+use tenure_test_support::setup::{HOUR, SECOND};
+use tenure_test_support::task::Task;
+use tenure_test_support::threads::spin;
 
 const KEYS: usize = 4;
 const THREADS: u64 = 6;
@@ -32,13 +33,6 @@ fn leave(key: &Key, token: u64) {
     assert_eq!(key.inside.swap(0, Ordering::SeqCst), token, "I1");
 }
 
-fn next(random: &mut u64) -> u64 {
-    *random ^= *random << 13;
-    *random ^= *random >> 7;
-    *random ^= *random << 17;
-    *random
-}
-
 /// Every acquisition ends, with a lease or in time; no key is ever held twice, and nothing is left.
 #[test]
 fn waiters_and_passers_by_never_share_a_key_and_all_get_through() {
@@ -49,14 +43,14 @@ fn waiters_and_passers_by_never_share_a_key_and_all_get_through() {
         for thread in 1..=THREADS {
             let (locks, keys, stop) = (&locks, &keys, &stop);
             scope.spawn(move || {
-                let mut random = thread;
+                let mut random = fastrand::Rng::with_seed(thread);
                 while !stop.load(Ordering::Relaxed) {
-                    let at = next(&mut random) as usize % KEYS;
+                    let at = random.usize(..KEYS);
                     let key = &keys[at];
-                    let lease = match next(&mut random) % 8 {
+                    let lease = match random.u64(..8) {
                         0 => locks.try_acquire(at, thread, HOUR).ok(),
                         1 => {
-                            let patience = Duration::from_micros(next(&mut random) % 300);
+                            let patience = Duration::from_micros(random.u64(..300));
                             locks.acquire(at, thread, HOUR).wait_timeout(patience).ok()
                         }
                         2 => {
@@ -72,11 +66,9 @@ fn waiters_and_passers_by_never_share_a_key_and_all_get_through() {
                     let Some(lease) = lease else { continue };
                     let token = lease.token().get();
                     enter(key, token);
-                    for _ in 0..next(&mut random) % 64 {
-                        std::hint::spin_loop();
-                    }
+                    spin(random.u64(..64));
                     leave(key, token);
-                    if next(&mut random).is_multiple_of(2) {
+                    if random.u64(..2) == 0 {
                         lease.release().expect("I3");
                     }
                 }
@@ -144,9 +136,7 @@ fn arrival_is_the_order_also_among_threads() {
                     assert_eq!(turn, number, "I7");
                     drop(lease);
                 });
-                while locks.waiting() <= number as usize {
-                    thread::yield_now();
-                }
+                eventually("the waiters", || locks.waiting() > number as usize);
             }
             held.release().expect("it is live");
         });

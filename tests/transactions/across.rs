@@ -44,7 +44,7 @@ fn under_wait_die_a_transaction_waits_only_for_younger_ones() {
         Some(too_young(1))
     );
     assert_eq!(young.commit(), Ok(()));
-    granted(waits.poll());
+    waits.granted();
 }
 
 #[test]
@@ -55,8 +55,8 @@ fn under_wound_wait_an_older_transaction_takes_the_lock() {
     let before = middle.try_lock_at(&space, 5, Exclusive).unwrap();
     middle.try_lock("other", Exclusive).unwrap();
     let mut waits = Task::pending(young.lock("other", Shared));
-    assert!(granted(Task::new(old.lock_range(&space, 0..10, Shared)).poll()) > before);
-    granted(waits.poll());
+    assert!(Task::new(old.lock_range(&space, 0..10, Shared)).granted() > before);
+    waits.granted();
     let wounded = middle.try_lock("next", Shared).unwrap_err();
     assert_eq!(
         wounded,
@@ -75,7 +75,7 @@ fn a_prepared_transaction_is_not_wounded() {
     young.prepare().unwrap();
     let mut waits = Task::pending(old.lock("key", Exclusive));
     assert_eq!(young.commit(), Ok(()));
-    granted(waits.poll());
+    waits.granted();
 }
 
 /// Without a rule, these threads would soon wait for ever.
@@ -166,7 +166,7 @@ fn a_detector_of_the_embedder_finds_a_cycle_across_managers_and_fails_a_waiter()
     assert!(there.fail_waiter(edges[1].key, edges[1].number));
     assert!(first.wakes() == 1 && is_deadlock(&first.poll()));
     drop((first, one_local));
-    granted(second.poll());
+    second.granted();
     // An old edge does not fail the next wait.
     let _again = Task::pending(one_remote.lock_at(&space, 5, Exclusive));
     assert!(!there.fail_waiter(edges[1].key, edges[1].number));

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use tenure::Transaction;
+use tenure_test_support::threads::on_threads;
 
 use super::*;
 
@@ -59,11 +60,11 @@ fn a_stronger_lock_waits_for_all_and_comes_before_later_ones() {
             assert_eq!(waits.poll(), None);
             transaction.commit().unwrap();
         }
-        let token = granted(waits.poll());
+        let token = waits.granted();
         assert_eq!(follows.poll(), None);
         drop(waits);
         first.commit().unwrap();
-        assert!(granted(follows.poll()) > token);
+        assert!(follows.granted() > token);
     }
 }
 
@@ -178,22 +179,17 @@ fn writers_of_rows_never_meet_the_writer_of_the_table() {
         inside.fetch_sub(weight, SeqCst);
         transaction
     };
-    std::thread::scope(|scope| {
-        for thread in 0..4 {
-            let (work, locks) = (&work, &locks);
-            scope.spawn(move || {
-                for _ in 0..30 {
-                    let first = work(thread, IntentionExclusive, 1);
-                    // Beside its own lock, so that the table is busy on one core too.
-                    for _ in 0..50 {
-                        let _ = locks
-                            .transaction(9, HOUR)
-                            .try_lock(TABLE, IntentionExclusive);
-                    }
-                    first.commit().unwrap();
-                    work(thread, Exclusive, WRITER).commit().unwrap();
-                }
-            });
+    on_threads(0..4, |thread| {
+        for _ in 0..30 {
+            let first = work(thread, IntentionExclusive, 1);
+            // Beside its own lock, so that the table is busy on one core too.
+            for _ in 0..50 {
+                let _ = locks
+                    .transaction(9, HOUR)
+                    .try_lock(TABLE, IntentionExclusive);
+            }
+            first.commit().unwrap();
+            work(thread, Exclusive, WRITER).commit().unwrap();
         }
     });
     assert_idle(&locks);

@@ -1,6 +1,8 @@
 //! One more lock or waiter among very many. If it looked at all the others, each of these tests would take hours. The
 //! operations `crowd_…` of `benches/instructions.txt` have the exact cost.
 
+use tenure_test_support::setup::hold;
+
 use super::*;
 
 const MANY: u64 = if cfg!(debug_assertions) {
@@ -14,7 +16,7 @@ fn ranges_are_locked_beside_many_unrelated_leases() {
     let (locks, _) = manual();
     let space = locks.space("rows");
     for key in 0..MANY {
-        locks.try_acquire(key, 1, HOUR).unwrap().detach();
+        hold(&locks, key, 1, HOUR);
     }
     for first in 0..MANY {
         let mut scan = locks.transaction(2, HOUR);
@@ -78,7 +80,7 @@ fn each_of_many_sharers_upgrades_its_intention() {
         .collect();
     for mode in [IntentionShared, IntentionExclusive] {
         for work in &mut all {
-            granted(Task::new(work.lock("table", mode)).poll());
+            Task::new(work.lock("table", mode)).granted();
         }
     }
     let holders = locks.holders("table");
@@ -108,7 +110,7 @@ fn many_transactions_wait_for_one_position_in_slices() {
         .map(|work| Task::pending(work.lock_at(&space, 5, Exclusive)));
     let mut waits: Vec<_> = again.collect();
     drop(holder);
-    granted(waits.last_mut().unwrap().poll());
+    waits.last_mut().unwrap().granted();
 }
 
 #[test]
@@ -137,7 +139,7 @@ fn a_transaction_waits_for_each_of_its_many_positions() {
         holder.try_lock_at(&space, at, Exclusive).unwrap();
         let mut waits = Task::pending(work.lock_at(&space, at, Exclusive));
         drop(holder);
-        granted(waits.poll());
+        waits.granted();
     }
     assert_eq!(locks.len() as u64, MANY);
 }

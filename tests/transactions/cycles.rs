@@ -18,7 +18,7 @@ fn a_ring_of_any_length_has_one_victim() {
             .map(|owner| locks.transaction(owner, HOUR))
             .collect();
         for (at, work) in (0..).zip(&mut ring) {
-            granted(Task::new(lock(work, at)).poll());
+            Task::new(lock(work, at)).granted();
         }
         let mut last = ring.pop().unwrap();
         let waits = (1..)
@@ -34,7 +34,7 @@ fn a_ring_of_any_length_has_one_victim() {
             (length, 1)
         );
         last.restart();
-        granted(waits.last_mut().unwrap().poll());
+        waits.last_mut().unwrap().granted();
     }
 }
 
@@ -50,11 +50,11 @@ fn two_transactions_of_one_owner_that_hold_nothing_both_wait() {
         let mut first = Task::pending(one.lock("row", Exclusive));
         let mut second = Task::pending(two.lock("row", Exclusive));
         drop(held);
-        granted(first.poll());
+        first.granted();
         drop(first);
         assert!(second.poll().is_none());
         drop(one);
-        granted(second.poll());
+        second.granted();
     }
 }
 
@@ -74,7 +74,7 @@ fn a_large_transaction_that_keeps_its_age_gets_through_among_small_ones() {
                     return false;
                 }
                 assert!(is_deadlock(&small.poll()));
-                granted(step.poll());
+                step.granted();
                 true
             })
         };

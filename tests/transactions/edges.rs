@@ -1,8 +1,8 @@
 //! Transactions in which two features meet: renewal and waits, aborts and restarts, slices and other locks.
 
 use tenure::Mode::{Exclusive, Shared};
-
-use super::{HOUR, Task, manual, ms, pass};
+use tenure_test_support::setup::{HOUR, manual, ms, pass};
+use tenure_test_support::task::Task;
 
 #[test]
 fn locks_last_through_a_wait_that_begins_just_before_the_automatic_renewal_ends() {
@@ -11,9 +11,9 @@ fn locks_last_through_a_wait_that_begins_just_before_the_automatic_renewal_ends(
         let held = locks.try_acquire("row", 2, HOUR).expect("free");
         let mut transaction = locks.transaction(1, ms(30)).auto_renew(ms(42));
         transaction.try_lock("table", Shared).expect("free");
-        (0..begin + 2).for_each(|_| pass(&locks, &clock, 1));
+        pass(&locks, &clock, begin + 2);
         let mut wait = Task::pending(transaction.lock("row", Exclusive));
-        (0..60).for_each(|_| pass(&locks, &clock, 1));
+        pass(&locks, &clock, 60);
         drop(held);
         assert!(matches!(wait.poll(), Some(Ok(_))), "from tick {begin}");
     }
@@ -27,7 +27,7 @@ fn the_automatic_renewal_goes_on_after_an_abort_and_a_restart() {
     pass(&locks, &clock, 20);
     transaction.restart();
     transaction.try_lock("row", Exclusive).expect("free");
-    (0..100).for_each(|_| pass(&locks, &clock, 1));
+    pass(&locks, &clock, 100);
     assert_eq!(transaction.commit(), Ok(()));
 }
 

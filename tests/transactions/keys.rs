@@ -1,13 +1,17 @@
 //! Transactions: locks that are taken one by one and released together, in all modes.
 
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
-use std::task::{Context, Poll, Waker};
-use std::thread;
+use std::task::Poll;
 use std::time::Duration;
 
-use tenure::{AcquireError, LockManager, ManualClock, Mode, Transaction};
-use tenure::{TransactionError, TransactionLock, Victim};
+use tenure::{AcquireError, LockManager, Mode, Transaction};
+use tenure::{TransactionError, Victim};
+use tenure_test_support::lock_modes::both;
 use tenure_test_support::patience::give_way;
+use tenure_test_support::setup::{manual, manual_with};
+use tenure_test_support::threads::on_threads;
+
+use crate::poll;
 
 const TTL: Duration = Duration::from_secs(600);
 
@@ -18,38 +22,6 @@ const MODES: [Mode; 5] = [
     Mode::SharedIntentionExclusive,
     Mode::Exclusive,
 ];
-
-/// Which modes may be held beside each, in the order of `MODES`.
-const BESIDE: [&str; 5] = ["yyyy-", "yy---", "y-y--", "y----", "-----"];
-
-fn manual() -> (LockManager, ManualClock) {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock.clone()).driver(false);
-    (builder.build().expect("in order"), clock)
-}
-
-fn number(mode: Mode) -> usize {
-    let at = MODES.iter().position(|&other| other == mode);
-    at.expect("one of these")
-}
-
-fn excludes(one: Mode, other: Mode) -> bool {
-    BESIDE[number(one)].as_bytes()[number(other)] == b'-'
-}
-
-/// The weakest mode that is excluded by whatever excludes one of the two.
-fn both(one: Mode, other: Mode) -> Mode {
-    let enough = |&mode: &Mode| {
-        let stronger = |than: Mode| {
-            MODES
-                .iter()
-                .all(|&third| !excludes(than, third) || excludes(mode, third))
-        };
-        // An intention to write is not covered by a shared lease, which excludes other readers' writes only.
-        stronger(one) && stronger(other)
-    };
-    MODES.into_iter().find(enough).expect("exclusive is")
-}
 
 #[test]
 fn a_key_that_is_locked_again_gets_the_mode_that_covers_both() {
@@ -132,12 +104,6 @@ fn a_savepoint_gives_back_what_came_after_it() {
     assert!(locks.is_empty());
 }
 
-fn poll(lock: &mut TransactionLock<'_, '_>) -> Poll<bool> {
-    let mut context = Context::from_waker(Waker::noop());
-    let polled = Future::poll(std::pin::Pin::new(lock), &mut context);
-    polled.map(|locked| locked.is_ok())
-}
-
 /// Three that wait for each other. The cycle is closed by the first of them, which has most locks.
 #[test]
 fn the_victim_of_a_deadlock_is_the_one_that_was_chosen() {
@@ -146,9 +112,7 @@ fn the_victim_of_a_deadlock_is_the_one_that_was_chosen() {
         (Victim::Youngest, 3),
         (Victim::FewestLocks, 2),
     ] {
-        let clock = ManualClock::new();
-        let builder = LockManager::builder().clock(clock.clone()).driver(false);
-        let locks = builder.deadlock_victim(victim).build().expect("in order");
+        let (locks, clock) = manual_with(LockManager::builder().deadlock_victim(victim));
         let mut all: Vec<Transaction<'_>> = vec![];
         for owner in 1..4_u64 {
             clock.advance(Duration::from_millis(1));
@@ -213,10 +177,7 @@ fn a_savepoint_has_no_effect_after_a_return_to_an_earlier_one() {
 /// Two share a key, and both want it for themselves.
 #[test]
 fn the_victim_is_chosen_among_upgrades_too() {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock.clone()).driver(false);
-    let locks = builder.deadlock_victim(Victim::Youngest).build();
-    let locks = locks.expect("in order");
+    let (locks, clock) = manual_with(LockManager::builder().deadlock_victim(Victim::Youngest));
     let mut old = locks.transaction(1, TTL);
     clock.advance(Duration::from_millis(1));
     let mut young = locks.transaction(2, TTL);
@@ -295,24 +256,19 @@ fn transfers_and_sums_exclude_each_other() {
         Ok(())
     };
     let (done, broken) = (AtomicI64::new(0), AtomicI64::new(0));
-    thread::scope(|scope| {
-        for me in 0..4_u64 {
-            let (transfer, sum, done, broken) = (&transfer, &sum, &done, &broken);
-            scope.spawn(move || {
-                let mut random = fastrand::Rng::with_seed(me);
-                for _ in 0..500 {
-                    let ended = if random.u8(0..4) == 0 {
-                        sum(me)
-                    } else {
-                        transfer(me, &mut random)
-                    };
-                    match ended {
-                        Ok(()) => done.fetch_add(1, SeqCst),
-                        Err(AcquireError::Deadlock { .. }) => broken.fetch_add(1, SeqCst),
-                        Err(error) => panic!("{error}"),
-                    };
-                }
-            });
+    on_threads(0..4, |me| {
+        let mut random = fastrand::Rng::with_seed(me);
+        for _ in 0..500 {
+            let ended = if random.u8(0..4) == 0 {
+                sum(me)
+            } else {
+                transfer(me, &mut random)
+            };
+            match ended {
+                Ok(()) => done.fetch_add(1, SeqCst),
+                Err(AcquireError::Deadlock { .. }) => broken.fetch_add(1, SeqCst),
+                Err(error) => panic!("{error}"),
+            };
         }
     });
     assert_eq!(done.load(SeqCst) + broken.load(SeqCst), 2_000);
@@ -324,7 +280,7 @@ fn transfers_and_sums_exclude_each_other() {
 fn of_two_transactions_of_one_tick_the_younger_is_the_victim() {
     for victim in [Victim::Youngest, Victim::FewestLocks] {
         for order in [[0, 1], [1, 0]] {
-            let (locks, _) = crate::manual_with(LockManager::builder().deadlock_victim(victim));
+            let (locks, _) = manual_with(LockManager::builder().deadlock_victim(victim));
             let [mut old, mut young] = [2, 1].map(|owner| locks.transaction(owner, TTL));
             young.try_lock("b", Mode::Exclusive).expect("free");
             old.try_lock("a", Mode::Exclusive).expect("free");

@@ -3,6 +3,7 @@
 use std::thread;
 
 use tenure::Transaction;
+use tenure_test_support::setup::limited;
 
 use super::*;
 
@@ -24,7 +25,7 @@ fn locks_last_through_a_wait_that_is_longer_than_their_ttl() {
         assert!(other.try_lock_at(&index, 5, Exclusive).is_err(), "I1");
     }
     drop(row);
-    granted(waits.poll());
+    waits.granted();
     drop(waits);
     assert_eq!(work.commit(), Ok(()));
     assert_idle(&locks);
@@ -75,7 +76,7 @@ fn a_wait_in_slices_keeps_its_place() {
             }
         };
         let mut holder = locks.transaction(9, HOUR);
-        granted(Task::new(lock(&mut holder)).poll());
+        Task::new(lock(&mut holder)).granted();
         let (mut work, mut rivals) = (locks.transaction(1, HOUR), vec![]);
         for rival in 10..310 {
             let slice = Task::pending(lock(&mut work));
@@ -86,7 +87,7 @@ fn a_wait_in_slices_keeps_its_place() {
         }
         let mut slice = Task::pending(lock(&mut work));
         drop(holder);
-        granted(slice.poll());
+        slice.granted();
         assert!(rivals.iter().all(|rival| rival.wakes() == 0));
     }
 }
@@ -106,7 +107,7 @@ fn a_lock_that_was_polled_goes_on_as_a_blocking_wait() {
 
 #[test]
 fn a_lock_beyond_max_keys_fails_at_once() {
-    let (locks, _) = manual_with(LockManager::builder().max_keys(4));
+    let (locks, _) = limited(4);
     let (mut work, space) = (locks.transaction(1, HOUR), locks.space("rows"));
     for key in 0..3 {
         work.try_lock(key, Exclusive).unwrap();
@@ -116,7 +117,7 @@ fn a_lock_beyond_max_keys_fails_at_once() {
     assert_eq!(Task::new(work.lock(4, Exclusive)).poll(), full);
     assert_eq!(Task::new(work.lock_at(&space, 20, Exclusive)).poll(), full);
     assert_eq!(work.unlock(space.key(0..10)), Ok(true));
-    granted(Task::new(work.lock(4, Exclusive)).poll());
+    Task::new(work.lock(4, Exclusive)).granted();
     assert_eq!(work.commit(), Ok(()));
 }
 
@@ -268,7 +269,7 @@ fn a_prepared_transaction_takes_no_further_lock() {
 fn a_transaction_with_a_lock_does_not_wait_behind_one_that_wants_a_place() {
     let full = Some(Err(AcquireError::CapacityExceeded { capacity: 2 }));
     for mode in [Shared, Exclusive] {
-        let (locks, clock) = manual_with(LockManager::builder().max_keys(2));
+        let (locks, clock) = limited(2);
         let [mut holder, mut next, mut last, mut work] =
             [1, 2, 3, 4].map(|owner| locks.transaction(owner, SHORT));
         holder.try_lock("b", mode).unwrap();
@@ -294,12 +295,12 @@ fn a_grant_is_renewed_automatically_before_its_task_has_seen_it() {
     let mut waits = Task::pending(work.lock("row", Exclusive));
     drop(held);
     pass(&locks, &clock, 100);
-    granted(waits.poll());
+    waits.granted();
 }
 
 #[test]
 fn a_full_manager_still_names_the_holder_of_a_key() {
-    let (locks, _) = manual_with(LockManager::builder().max_keys(1));
+    let (locks, _) = limited(1);
     let _held = locks
         .acquire("row", 9, SHORT)
         .auto_renew(HOUR)

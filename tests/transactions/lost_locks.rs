@@ -1,14 +1,9 @@
 //! A transaction that has lost one of its locks gets no further one.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
-
-use tenure::{
-    AcquireError, Clock, Fenced, FencingToken, LockManager, Mode, Timestamp, TransactionError,
-};
-
-use crate::{HOUR, Task, assert_idle, manual, ms, pass};
+use tenure::{AcquireError, Fenced, FencingToken, LockManager, Mode, TransactionError};
+use tenure_test_support::clock::ProbedClock;
+use tenure_test_support::setup::{HOUR, assert_idle, hold, manual, ms, pass};
+use tenure_test_support::task::Task;
 
 /// The ways in which another caller takes the lock on "a" from its transaction, within 10 ms.
 const LOSSES: [fn(&LockManager, FencingToken); 5] = [
@@ -131,29 +126,10 @@ fn a_lock_that_lasts_by_another_entry_is_lost_with_that_entry() {
     );
 }
 
-/// Counts its readings. A look at a lock takes one.
-#[derive(Clone, Debug, Default)]
-struct Counting(Arc<AtomicU64>);
-
-impl Clock for Counting {
-    fn now(&self) -> Timestamp {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        Timestamp::ZERO
-    }
-
-    fn resolution(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
-
 #[test]
 fn a_large_transaction_does_not_look_at_all_locks_for_each_new_one() {
     const LOCKS: u64 = 2_000;
-    let clock = Counting::default();
+    let clock = ProbedClock::default();
     let locks = LockManager::builder()
         .clock(clock.clone())
         .build()
@@ -161,13 +137,10 @@ fn a_large_transaction_does_not_look_at_all_locks_for_each_new_one() {
     let mut work = locks.transaction(1, HOUR);
     for key in 0..LOCKS {
         work.try_lock(key, Mode::Exclusive).expect("free");
-        locks
-            .try_acquire("other", 1 + key % 2 * key, HOUR)
-            .expect("free")
-            .detach();
+        hold(&locks, "other", 1 + key % 2 * key, HOUR);
         locks.revoke("other").expect("held");
     }
-    let readings = clock.0.load(Ordering::Relaxed);
+    let readings = clock.readings() as u64;
     assert!(readings < 20 * LOCKS, "{readings}");
 }
 
@@ -180,7 +153,7 @@ fn a_large_transaction_notices_a_loss_among_other_releases_of_its_owner() {
             if key == place {
                 work.try_lock("a", Mode::Exclusive).expect("free");
             }
-            let other = locks.try_acquire("other", 1, HOUR).expect("free").detach();
+            let other = hold(&locks, "other", 1, HOUR);
             locks.release("other", other).expect("live");
             work.try_lock(key, Mode::Exclusive).expect("free");
         }

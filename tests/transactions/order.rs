@@ -15,15 +15,15 @@ fn the_only_holder_writes_in_its_range_while_a_writer_and_a_reader_wait() {
     let mut reads = Task::pending(reader.lock_range(&space, 0..10, Shared));
     // The writer is in the way of the first. Only the reader is in that of the second, and it waits behind the writer.
     for position in [5, 6] {
-        granted(Task::new(holder.lock_at(&space, position, Exclusive)).poll());
+        Task::new(holder.lock_at(&space, position, Exclusive)).granted();
     }
     assert!(locks.deadlocks().is_empty());
     assert_eq!(holder.commit(), Ok(()));
-    granted(inserts.poll());
+    inserts.granted();
     drop(inserts);
     assert!(reads.poll().is_none());
     assert_eq!(writer.commit(), Ok(()));
-    granted(reads.poll());
+    reads.granted();
 }
 
 #[test]

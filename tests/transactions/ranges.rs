@@ -1,26 +1,15 @@
 //! Locks on positions and ranges of a space.
 
 use std::ops::Bound;
-use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 
-use tenure::{AcquireError, LockManager, ManualClock, Mode, SpaceLock};
+use tenure::{AcquireError, Mode};
+use tenure_test_support::setup::manual;
+
+use crate::poll;
 
 const TTL: Duration = Duration::from_secs(600);
-
-fn manual() -> (LockManager, ManualClock) {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock.clone()).driver(false);
-    (builder.build().expect("in order"), clock)
-}
-
-fn poll(lock: &mut SpaceLock<'_>) -> Poll<bool> {
-    let mut context = Context::from_waker(Waker::noop());
-    Pin::new(lock)
-        .poll(&mut context)
-        .map(|locked| locked.is_ok())
-}
 
 #[test]
 fn bounds_are_those_of_a_range() {

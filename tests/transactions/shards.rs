@@ -2,6 +2,7 @@
 
 use tenure::node::{Export, Node, Routing, Span};
 use tenure::{ManualClock, ShardState, Transaction};
+use tenure_test_support::setup::move_shard;
 
 use super::*;
 
@@ -24,16 +25,6 @@ fn nodes_by_range() -> [Node; 2] {
 
 fn halves() -> (Span, Span) {
     (Span::keys("", "m"), Span::keys("m", ""))
-}
-
-/// Moves a shard by way of its bytes, and returns them.
-fn move_shard(from: &Node, to: &Node, span: &Span, epoch: u64) -> Vec<u8> {
-    from.freeze(span).unwrap();
-    let bytes = from.export(span, epoch).unwrap().to_bytes();
-    to.import(&Export::from_bytes(&bytes).unwrap(), epoch)
-        .unwrap();
-    from.close(span).unwrap();
-    bytes
 }
 
 fn insert(node: &Node, name: &str) -> Result<FencingToken, AcquireError> {
@@ -68,7 +59,7 @@ fn a_space_moves_with_the_shard_of_its_name() {
     let stats = here.shard(0).stats();
     assert_eq!((stats.leases, stats.waiters), (2, 1));
 
-    move_shard(&here, &there, &Span::from(0), 2);
+    move_shard(&here, &there, 0, 2);
     let refusal = AcquireError::NotServed {
         state: ShardState::Closed,
         epoch: 1,
@@ -277,6 +268,6 @@ fn a_grant_is_extended_with_the_term_before_its_task_has_seen_it() {
             pass(&node, &clock, 20);
             extend();
         }
-        granted(waits.poll());
+        waits.granted();
     }
 }

@@ -6,7 +6,6 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,6 +13,7 @@ use fork::{Fork, fork};
 use rustix::process::{Pid, Resource, Rlimit, WaitOptions, setrlimit, waitpid};
 use tenure::LockManager;
 use tenure::reservation::{File, Reservation, ReservationError};
+use tenure_test_support::threads::while_repeating;
 
 use super::{assert_storage, beside, first, unused, used};
 
@@ -154,21 +154,18 @@ fn fill_and_make_room(path: &std::path::Path) {
 #[test]
 fn a_file_that_is_closed_can_be_opened_at_once_while_other_threads_start_processes() {
     let (_directory, path) = used();
-    let over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
-                // Has a copy of every open file until it runs its own program.
-                let status = Command::new("true").status().unwrap();
-                assert!(status.success());
-            }
-        });
+    let meddle = || {
+        // Has a copy of every open file until it runs its own program.
+        let status = Command::new("true").status().unwrap();
+        assert!(status.success());
+    };
+    while_repeating(meddle, || {
         let until = Instant::now() + Duration::from_secs(1);
         let mut outcome = Ok(());
         while Instant::now() < until && outcome.is_ok() {
             outcome = File::open(&path).map(drop);
         }
-        over.store(true, Ordering::Relaxed);
+
         assert_eq!(outcome, Ok(()));
     });
 }

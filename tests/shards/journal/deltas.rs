@@ -7,14 +7,14 @@ use super::*;
 #[test]
 fn repeats_change_nothing_in_any_order() {
     let group = Group::new(HASHED, ALL);
-    let token = hold(&group[0], "a");
+    let token = take(&group[0], "a");
     let mut deltas = group.commit(0);
     deltas.push(group.journals[1].snapshot().unwrap());
     group[0].release("a", token).unwrap();
     deltas.extend(group.commit(0));
     deltas.iter().rev().for_each(|delta| group.apply(delta));
     assert_eq!(group.counts(), [0; 3]);
-    hold(&group[0], "the leader still leads");
+    take(&group[0], "the leader still leads");
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn a_replica_that_has_missed_a_delta_leads_only_after_it_has_caught_up() {
         let group = Group::new(HASHED, ALL);
         let [leader, follower, _] = &group.journals;
         let change = |key| {
-            let token = hold(&group[0], key);
+            let token = take(&group[0], key);
             let delta = leader.cut().unwrap();
             leader.apply(&delta).unwrap();
             (token, delta)
@@ -56,25 +56,25 @@ fn a_replica_that_has_missed_a_delta_leads_only_after_it_has_caught_up() {
 #[test]
 fn a_late_delta_of_a_deposed_leader_is_ignored_and_acknowledges_nothing() {
     let group = Group::new(HASHED, ALL);
-    let durable = group[0].durable("a", hold(&group[0], "a"));
+    let durable = group[0].durable("a", take(&group[0], "a"));
     let late = group.journals[0].cut().unwrap();
     group.take_over(1, 2);
     group.apply(&late);
     assert_eq!(group.counts(), [0; 3]);
     assert_eq!(durable.wait().unwrap_err().remedy(), Remedy::Elsewhere);
-    hold(&group[1], "a");
+    take(&group[1], "a");
 }
 
 #[test]
 fn a_takeover_that_comes_before_the_last_delta_acknowledges_nothing_and_can_be_repeated() {
     let group = Group::new(HASHED, ALL);
-    let token = hold(&group[0], "a");
+    let token = take(&group[0], "a");
     let (first, late) = (
         group[0].durable("a", token),
         group.journals[0].cut().unwrap(),
     );
     group.journals[1].lead(ALL, 2).unwrap();
-    let second = group[1].durable("a", hold(&group[1], "a"));
+    let second = group[1].durable("a", take(&group[1], "a"));
     let early = group.journals[1].cut().unwrap();
     group.apply(&late);
     group.apply(&early);
@@ -101,7 +101,7 @@ fn of_two_leaders_with_one_epoch_only_the_first_in_the_log_stays() {
 #[test]
 fn damaged_and_foreign_bytes_change_nothing() {
     let group = Group::new(HASHED, ALL);
-    hold(&group[0], "a");
+    take(&group[0], "a");
     let (delta, follower) = (group.journals[0].cut().unwrap(), &group.journals[1]);
     for at in 0..delta.len() {
         let mut damaged = delta.clone();
@@ -117,7 +117,7 @@ fn damaged_and_foreign_bytes_change_nothing() {
 #[test]
 fn many_locks_go_in_short_deltas_and_are_acknowledged_with_the_last() {
     let group = Group::new(HASHED, ALL);
-    (0..12_000_u64).for_each(|key| _ = hold(&group[0], key));
+    (0..12_000_u64).for_each(|key| _ = take(&group[0], key));
     let flush = group[0].flush(ALL);
     let mut count = 0;
     while let Some(delta) = group.journals[0].cut() {
@@ -291,9 +291,9 @@ fn a_replica_that_could_not_read_its_last_entry_does_not_lead() {
 #[test]
 fn no_damage_and_no_repeat_hides_an_entry_that_was_not_read() {
     let group = Group::new(HASHED, ALL);
-    hold(&group[0], "a");
+    take(&group[0], "a");
     let earlier = group.commit(0).remove(0);
-    hold(&group[0], "b");
+    take(&group[0], "b");
     let delta = group.journals[0].cut().unwrap();
     let (lagging, current) = (&group.journals[1], &group.journals[2]);
     current.apply(&delta).unwrap();
@@ -324,7 +324,7 @@ fn thousands_of_shards_are_taken_over_in_short_deltas() {
             group.journals[leader]
                 .lead(span(number), 1 + leader as u64)
                 .unwrap();
-            hold(&group[leader], format!("{}/{leader}", name(number)));
+            take(&group[leader], format!("{}/{leader}", name(number)));
         }
         assert!(
             group

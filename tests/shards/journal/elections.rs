@@ -342,13 +342,8 @@ impl World {
             } else {
                 part.lock(first, request.mode)
             };
-            let mut call = Box::pin(call.into_future());
-            let mut context = Context::from_waker(Waker::noop());
-            let mut polls = (0..2).map(|_| call.as_mut().poll(&mut context));
-            let Some(Poll::Ready(Ok(token))) = polls.find(Poll::is_ready) else {
-                return None;
-            };
-            token
+            let mut call = Task::new(call);
+            call.poll().or_else(|| call.poll())?.ok()?
         };
         if owner == OWNER {
             self.deadline = self.deadline.min(self.now + TTL);

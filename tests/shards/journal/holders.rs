@@ -263,7 +263,7 @@ fn a_set_is_in_the_journal_once_it_has_all_its_keys() {
     let mut set = Task::pending(group[0].acquire_all(["a", "b"], 1, TTL));
     drop(in_the_way);
     group.commit(0);
-    let set = set.poll().unwrap().unwrap();
+    let set = set.granted();
     group.commit(0);
     assert_eq!(group.counts(), [2; 3]);
     let durable = set.durable();

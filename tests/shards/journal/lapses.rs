@@ -1,8 +1,8 @@
 //! A leader whose term has lapsed, and that may have a successor.
 
-use super::*;
+use tenure_test_support::setup::HOUR;
 
-const HOUR: Duration = Duration::from_secs(3600);
+use super::*;
 
 /// The first node's term ends after a second.
 fn group() -> Group {
@@ -42,7 +42,7 @@ fn guards_that_end_during_a_lapse_free_their_locks_on_the_next_leader() {
 #[test]
 fn renewals_by_token_keep_a_lease_through_a_lapse() {
     let group = group();
-    let token = hold(&group[0], LONG_NAME);
+    let token = take(&group[0], LONG_NAME);
     group.net.pass(100, || {
         assert_eq!(
             group[0].renew(LONG_NAME, token, TTL),
@@ -56,11 +56,11 @@ fn renewals_by_token_keep_a_lease_through_a_lapse() {
 #[test]
 fn a_deposed_leader_does_not_call_the_locks_of_its_successor_over() {
     let group = group();
-    let renewed = hold(&group[0], "renewed");
+    let renewed = take(&group[0], "renewed");
     group.commit(0);
     group.journals[1].lead(&group.span, 2).unwrap();
     group[1].renew("renewed", renewed, HOUR).unwrap();
-    let (old, token) = (&group[0], hold(&group[1], LONG_NAME));
+    let (old, token) = (&group[0], take(&group[1], LONG_NAME));
     let part = old.transaction_by_id(HolderId::new(1, 1), TTL);
     let remedies = [
         old.validate(LONG_NAME, token).unwrap_err().remedy(),

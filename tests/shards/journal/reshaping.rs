@@ -37,9 +37,9 @@ fn a_range_survives_a_split_in_both_halves_and_is_one_lock_after_their_merge() {
 #[test]
 fn a_half_moves_into_another_log_while_a_delta_of_the_whole_is_in_flight() {
     let (group, [left, right]) = (Group::new(Routing::Ranges, Span::keys("", "")), halves());
-    let durable = ["a", "z"].map(|key| hold(&group[0], key));
+    let durable = ["a", "z"].map(|key| take(&group[0], key));
     group.commit(0);
-    let waits = ["b", "y"].map(|key| group[0].durable(key, hold(&group[0], key)));
+    let waits = ["b", "y"].map(|key| group[0].durable(key, take(&group[0], key)));
     let in_flight = group.journals[0].cut().unwrap();
 
     let epochs = RaftEpochs::default().reshaped();
@@ -62,7 +62,7 @@ fn a_half_moves_into_another_log_while_a_delta_of_the_whole_is_in_flight() {
     for journal in &others {
         journal.apply(&first).unwrap();
     }
-    assert!(hold(&group[1], "y") > hold(&group[0], "c"));
+    assert!(take(&group[1], "y") > take(&group[0], "c"));
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_move_that_is_called_off_leaves_the_shard_its_journal() {
     let group = Group::new(HASHED, ALL);
     drop(group.journals[0].hand_over(ALL).unwrap());
     group[0].thaw(ALL, 3).unwrap();
-    hold(&group[0], "a");
+    take(&group[0], "a");
     group.commit(0);
     assert_eq!(
         (group.counts(), group.journals[2].shards()[0].epoch),

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
+use tenure_test_support::setup::HOUR;
+
 use super::*;
 
-const HOUR: Duration = Duration::from_secs(3600);
 const KEYS: u64 = 24;
 
 /// Threads that wait for nothing leave some locks. A follower has exactly those, so no change has missed its note.

@@ -1,5 +1,7 @@
 //! Callers that wait for a commit, and tasks that wait for a delta.
 
+use tenure_test_support::setup::hold;
+
 use super::*;
 
 #[test]
@@ -20,7 +22,7 @@ fn a_wait_ends_when_its_own_delta_is_applied_and_no_earlier() {
 #[test]
 fn a_wait_for_a_lock_that_is_durable_takes_no_entry() {
     let group = Group::new(HASHED, ALL);
-    let token = hold(&group[0], "a");
+    let token = take(&group[0], "a");
     group.commit(0);
     let wait = group[0].durable("a", token);
     assert_eq!(group.journals[0].cut(), None);
@@ -30,7 +32,7 @@ fn a_wait_for_a_lock_that_is_durable_takes_no_entry() {
 #[test]
 fn a_stalled_log_fails_waits_until_it_commits_again() {
     let group = Group::new(HASHED, ALL);
-    let token = hold(&group[0], "a");
+    let token = take(&group[0], "a");
     let (wait, stuck) = (
         group[0].durable("a", token),
         group.journals[0].cut().unwrap(),
@@ -51,7 +53,7 @@ fn a_stalled_log_fails_waits_until_it_commits_again() {
 #[test]
 fn a_slow_log_that_commits_has_not_stalled() {
     let group = Group::new(HASHED, ALL);
-    let take = |key: u64| group[0].try_acquire(key, 1, 100 * TTL).unwrap().detach();
+    let take = |key: u64| hold(&group[0], key, 1, 100 * TTL);
     let tokens: Vec<_> = (0..10_000).map(take).collect();
     let (wait, mut deltas) = (group[0].durable(0_u64, tokens[0]), 0);
     while let Some(delta) = group.journals[0].cut() {
@@ -67,7 +69,7 @@ fn a_slow_log_that_commits_has_not_stalled() {
 fn a_leader_that_is_behind_does_not_take_the_lock_of_its_successor_for_lost() {
     let group = Group::new(HASHED, ALL);
     group.journals[1].lead(ALL, 2).unwrap();
-    let asked = group[0].durable("a", hold(&group[1], "a"));
+    let asked = group[0].durable("a", take(&group[1], "a"));
     assert_eq!(asked.wait().unwrap_err().remedy(), Remedy::Elsewhere);
 }
 
@@ -96,7 +98,7 @@ fn the_next_delta_comes_for_each_kind_of_change() {
     let _lease = session.try_acquire("in session").unwrap();
     group.commit(0);
     let changes: [&mut dyn FnMut(); 4] = [
-        &mut || _ = hold(&group[0], "a"),
+        &mut || _ = take(&group[0], "a"),
         &mut || _ = group[0].revoke("a").unwrap(),
         &mut || _ = session.keep_alive().unwrap(),
         &mut || {

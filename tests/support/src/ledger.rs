@@ -11,6 +11,12 @@ pub const TERM: Duration = Duration::from_secs(10);
 pub const MARGIN: Duration = Duration::from_secs(1);
 pub const TTL: Duration = Duration::from_secs(60);
 
+/// The error of a backend that can't be reached.
+pub fn down() -> ReservationError {
+    let reason = "it is down".to_owned();
+    ReservationError::Unavailable { reason }
+}
+
 /// The stored state of the backend. Several managers share it.
 #[derive(Clone)]
 pub struct Ledger {
@@ -43,6 +49,13 @@ impl Ledger {
             clock: ManualClock::new(),
             shard: Arc::default(),
         }
+    }
+
+    /// With a manager that has the authority for a [`TERM`], and blocks of 1,000 tokens.
+    pub fn with_manager() -> (Self, LockManager) {
+        let ledger = Self::new();
+        let manager = ledger.manager(Some(TERM), 1_000);
+        (ledger, manager)
     }
 
     pub fn shard(&self) -> MutexGuard<'_, Shard> {

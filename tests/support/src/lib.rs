@@ -11,9 +11,12 @@
     reason = "only tests call it, and a panic fails them"
 )]
 
+pub mod clock;
 pub mod ledger;
 pub mod lock_modes;
+pub mod observed;
 pub mod patience;
+pub mod process;
 #[cfg(unix)]
 pub mod secured;
 #[cfg(unix)]
@@ -22,5 +25,6 @@ pub mod setup;
 pub mod simulator;
 pub mod stores;
 pub mod task;
+pub mod threads;
 #[cfg(target_os = "linux")]
 pub mod unsynced;

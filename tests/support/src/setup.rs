@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tenure::{Builder, LockManager, ManualClock};
+use tenure::node::{Export, Span};
+use tenure::{Builder, FencingToken, Key, Lease, LockManager, ManualClock, Node, ToKey};
 
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const HOUR: Duration = Duration::from_secs(3600);
@@ -20,6 +21,43 @@ pub fn manual_with(builder: Builder) -> (LockManager, ManualClock) {
     let clock = ManualClock::new();
     let manager = builder.clock(clock.clone()).driver(false).build();
     (manager.expect("these options are in order"), clock)
+}
+
+/// With a capacity of so many leases.
+pub fn limited(max_keys: usize) -> (LockManager, ManualClock) {
+    manual_with(LockManager::builder().max_keys(max_keys))
+}
+
+/// Acquires a free key exclusively, without keeping a guard.
+#[track_caller]
+pub fn hold(manager: &LockManager, key: impl ToKey, owner: u64, ttl: Duration) -> FencingToken {
+    let lease = manager.try_acquire(key, owner, ttl);
+    lease.expect("the key is free").detach()
+}
+
+/// Acquires a shared lease that need not wait.
+#[track_caller]
+pub fn share(manager: &LockManager, key: impl ToKey, owner: u64, ttl: Duration) -> Lease<'_> {
+    let lease = manager.acquire(key, owner, ttl).shared().try_now();
+    lease.expect("the key can be shared")
+}
+
+/// The keys "a" and "b", in the order in which `acquire_all` takes them.
+pub fn two_keys(manager: &LockManager) -> [Key; 2] {
+    let mut keys = [manager.key("a"), manager.key("b")];
+    keys.sort_unstable();
+    keys
+}
+
+/// Moves a shard by way of its bytes.
+pub fn move_shard(from: &Node, to: &Node, span: impl Into<Span>, epoch: u64) {
+    let span = &span.into();
+    from.freeze(span).unwrap();
+    let export = from.export(span, epoch).unwrap();
+    let read = Export::from_bytes(&export.to_bytes()).unwrap();
+    assert_eq!(read, export);
+    to.import(&read, epoch).unwrap();
+    from.close(span).unwrap();
 }
 
 /// So many milliseconds, which are so many ticks.
@@ -41,6 +79,7 @@ pub fn pass(manager: &LockManager, clock: &ManualClock, ticks: u64) {
 }
 
 /// Nothing is left of anything that a test did.
+#[track_caller]
 pub fn assert_idle(manager: &LockManager) {
     assert_eq!(manager.len(), 0, "leases are left");
     assert_eq!(manager.iter().count(), 0, "leases are seen");

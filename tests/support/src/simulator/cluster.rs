@@ -11,10 +11,11 @@ use tenure::{
 };
 
 use super::Subject;
-use super::layout::{Layout, NODES, UNITS, ms, ticks};
+use super::layout::{Layout, NODES, UNITS, ticks};
 use super::logs::Logs;
 use super::script::{Link, Setting, Terms};
 use super::spec::{State, Unit};
+use crate::setup::ms;
 
 /// Shorter than most TTLs.
 const TERM: u64 = 16;

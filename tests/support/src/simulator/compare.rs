@@ -7,11 +7,12 @@ use tenure::{AcquireError, Checkpoint, FencingToken, Holder, ManualClock, Mode};
 
 use super::Subject;
 use super::cluster::builder;
-use super::layout::{KEYS, NODES, Target, ms, ticks};
+use super::layout::{KEYS, NODES, Target, ticks};
 use super::script::{Caller, Terms};
 use super::spec::{Delay, Kind, Lock, State};
 use super::waits::{Answer, Event, Request};
 use super::world::World;
+use crate::setup::ms;
 
 /// The locks that the nodes list: each with its node.
 #[derive(Debug, Default)]

@@ -9,13 +9,14 @@ use tenure::{DurableError, ShardState};
 
 use super::Subject;
 use super::cluster::{Shard, Stage};
-use super::layout::{LOGS, UNITS, ms};
+use super::layout::{LOGS, UNITS};
 use super::logs::Committed;
 use super::script::{Failover, Handing, Step};
 use super::sets::GATHERER;
 use super::spec::Kind;
 use super::transactions::LateLock;
 use super::world::World;
+use crate::setup::ms;
 
 impl World {
     pub(crate) fn fail_over(&mut self, at: usize, failover: Failover) -> Option<()> {

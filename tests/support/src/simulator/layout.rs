@@ -54,10 +54,6 @@ impl Target {
     }
 }
 
-pub fn ms(ticks: u64) -> Duration {
-    Duration::from_millis(ticks)
-}
-
 /// A TTL that has to be rounded up to so many ticks (I3).
 pub fn ttl(ticks: u64) -> Duration {
     Duration::from_micros(ticks * 1000 - ticks % 2 * 300)

@@ -7,12 +7,13 @@ use std::rc::Rc;
 use tenure::{Acquire, Durable, FencingToken, Lease, Lost, Mode};
 
 use super::Subject;
-use super::layout::{Target, ms, ticks, ttl};
+use super::layout::{Target, ticks, ttl};
 use super::script::{Acquisition, Caller, GuardCall, LEASES, Options, Step, Style, TokenCall};
 use super::spec::{Delay, Lock, State};
 use super::waits::{Answer, Event, Request};
 use super::world::{Call, Reach, World};
 use crate::lock_modes::{both, covers};
+use crate::setup::ms;
 use crate::task::Task;
 
 /// The last acquisition of a caller.

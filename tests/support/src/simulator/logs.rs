@@ -14,9 +14,10 @@ use tenure::{ManualClock, Node};
 
 use super::Notes;
 use super::cluster::{Cluster, start_standby};
-use super::layout::{KEYS, LOGS, Layout, NODES, UNITS, ms};
+use super::layout::{KEYS, LOGS, Layout, NODES, UNITS};
 use super::script::Setting;
 use super::spec::{Delay, Lock};
+use crate::setup::ms;
 
 pub(crate) const WITNESS: usize = NODES;
 /// A wait for a journal fails after so many ticks without a commit.

@@ -6,10 +6,11 @@ use tenure::replica::{Command, Outcome, Refusal, Replica, ReplicaOptions};
 use tenure::{Checkpoint, FencingToken, HashSeed, Key, Mode, OwnerId, Timestamp};
 
 use super::Notes;
-use super::layout::{KEYS, Target, ms, ticks, ttl};
+use super::layout::{KEYS, Target, ticks, ttl};
 use super::script::{Acquisition, Caller, GuardCall, LEASES, Options, Setting, Step, TokenCall};
 use super::spec::Spec;
 use super::waits::{Answer, Event, Request};
+use crate::setup::ms;
 
 struct World {
     replica: Replica,

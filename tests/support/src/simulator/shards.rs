@@ -7,12 +7,13 @@ use tenure::node::{Export, ShardError};
 
 use super::Subject;
 use super::cluster::{Shard, Stage, Term};
-use super::layout::{LOGS, NODES, Target, UNITS, ms};
+use super::layout::{LOGS, NODES, Target, UNITS};
 use super::script::{Change, Failover, Handing, Link, Step, Terms};
 use super::sets::GATHERER;
 use super::spec::{Delay, Lock, State};
 use super::waits::Request;
 use super::world::World;
+use crate::setup::ms;
 
 impl World {
     #[expect(clippy::too_many_lines, reason = "one arm for each change")]

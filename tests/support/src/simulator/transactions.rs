@@ -12,12 +12,13 @@ use tenure::{
 use super::Subject;
 use super::cluster::Stage;
 use super::groups::{Handle, worst};
-use super::layout::{Name, Target, bounds, ms, ttl};
+use super::layout::{Name, Target, bounds, ttl};
 use super::script::{Begin, Caller, GroupCall, Step};
 use super::spec::{Group, Lock, Member};
 use super::waits::{Answer, Request};
 use super::world::{Call, World};
 use crate::lock_modes::{both, covers};
+use crate::setup::ms;
 use crate::task::Task;
 
 /// A savepoint, with the locks and the number of grants that the transaction had.

@@ -12,7 +12,7 @@ use tenure::{AcquireError, FencingToken, Holder, Lease, Mode};
 use super::cluster::Cluster;
 use super::durability::Wait;
 use super::groups::Client;
-use super::layout::{Target, UNITS, ms};
+use super::layout::{Target, UNITS};
 use super::leases::Slot;
 use super::script::{Caller, GroupCall, GuardCall, LEASES, LONG, Link, SET, Setting, Step, Style};
 use super::sets::GATHERER;
@@ -21,6 +21,7 @@ use super::transactions::LateLock;
 use super::waits::{Answer, Event, Request};
 use super::wakers::with_panicking_waker;
 use super::{Notes, Subject};
+use crate::setup::ms;
 use crate::task::Task;
 
 pub(crate) type Reply = Result<(FencingToken, Option<Lease<'static>>), AcquireError>;
