@@ -77,7 +77,7 @@ const EVENTS: &[&str] = &[
     "acquire_all starts over",
     "acquire_all keeps a key beyond its TTL",
     "acquire_all loses its shard",
-    "place for a waiter",
+    "slot for a waiter",
     "permit in a transaction",
     "cycle through a permit",
     "several wakers panic",
@@ -148,7 +148,7 @@ fn script(seed: u64) -> Script {
     Script::from_bytes(&(0..BYTES).map(|_| rng.u8(..)).collect::<Vec<_>>())
 }
 
-/// Runs a script on a thread of its own. Returns a panic as its place and message, instead of printing it.
+/// Runs a script on a thread of its own. Returns a panic as its location and message, instead of printing it.
 fn check(script: &Script, subject: Subject) -> Result<Notes, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -200,7 +200,7 @@ fn plain(step: Step) -> Step {
     }
 }
 
-/// Leaves out steps and options for as long as the script fails at the same place.
+/// Leaves out steps and options for as long as the script fails at the same location.
 fn shrink(mut script: Script, subject: Subject, mut failure: String) -> (Script, String) {
     let mut keeps_failing = |script: &mut Script, steps: Vec<Step>| {
         let shorter = Script { steps, ..*script };

@@ -1,4 +1,4 @@
-//! What is read is checked: rotten, torn and made-up bytes are errors, and nothing else.
+//! Reading checks its input: rotten, torn and made-up bytes are errors, and nothing else.
 
 use std::hash::Hasher;
 use std::time::Duration;
@@ -98,7 +98,7 @@ fn a_missing_or_added_end_is_seen() {
 fn counts_that_promise_too_much_take_no_memory() {
     let empty = LockManager::new().checkpoint().to_bytes();
     let content = &empty[..empty.len() - 8];
-    // The last two bytes are the numbers of leases and of keys that are kept free.
+    // The last two bytes are the numbers of leases and of lock-delays.
     assert_eq!(content[content.len() - 2..], [0, 0]);
     for at in [1, 2] {
         let mut content = content[..content.len() - at].to_vec();
@@ -128,7 +128,7 @@ fn the_binary_form_is_fixed() {
     let bytes = locks.checkpoint().to_bytes();
     let mut content = b"tenureCP\x01\0\0\0".to_vec();
     // Format, seed, the tick of a million in three bytes, now, floor, no log; one lease: key, owner, token,
-    // exclusive, entered once, a million nanoseconds, no terms; no key that is kept free.
+    // exclusive, entered once, a million nanoseconds, no options; no lock-delay.
     content.extend([1, 5, 0xc0, 0x84, 0x3d, 0, 1, 0]);
     content.extend([1, 7, 9, 1, 0, 1, 0xc0, 0x84, 0x3d, 0, 0]);
     assert_eq!(bytes, sealed(content));
@@ -196,13 +196,13 @@ fn contents_that_no_manager_can_have_are_refused() {
         ("/leases/3/key", key(2), "out of order"),
     ];
     assert!(serde_json::from_value::<Checkpoint>(good.clone()).is_ok());
-    for (place, value, says) in bad {
+    for (pointer, value, says) in bad {
         let mut checkpoint = good.clone();
-        *checkpoint.pointer_mut(place).expect(place) = value.clone();
+        *checkpoint.pointer_mut(pointer).expect(pointer) = value.clone();
         let error = serde_json::from_value::<Checkpoint>(checkpoint).unwrap_err();
         assert!(
             error.to_string().contains(says),
-            "{place}: {value}: {error}"
+            "{pointer}: {value}: {error}"
         );
     }
     // Three on two permits.
@@ -231,16 +231,16 @@ fn entries_that_no_lease_can_have_are_refused() {
     assert_eq!(checkpoint.to_bytes()[8], 2);
     assert_eq!(stored(&checkpoint), checkpoint);
     let good = serde_json::to_value(checkpoint).unwrap();
-    for (place, value, says) in [
+    for (pointer, value, says) in [
         ("/format", json!(1), "out of order"),
         ("/leases/1/owner", json!(2), "not of one lease"),
         ("/leases/1/entries", json!(2), "not of one lease"),
         ("/leases/1/token", json!(0), "out of order"),
     ] {
         let mut checkpoint = good.clone();
-        *checkpoint.pointer_mut(place).expect(place) = value;
+        *checkpoint.pointer_mut(pointer).expect(pointer) = value;
         let error = serde_json::from_value::<Checkpoint>(checkpoint).unwrap_err();
-        assert!(error.to_string().contains(says), "{place}: {error}");
+        assert!(error.to_string().contains(says), "{pointer}: {error}");
     }
     drop(entries);
     let mut one = serde_json::to_value(locks.checkpoint()).unwrap();
@@ -290,7 +290,7 @@ fn from_the_highest_floor_on_there_are_tokens_and_no_more_checkpoints() {
         refused
     );
 
-    // What is raised by hand stays below that for long.
+    // A floor that is raised by hand stays below that for long.
     let mut raised = LockManager::new().checkpoint();
     let most = FencingToken::new((1 << 63) - 1 - (1 << 56)).unwrap();
     raised.raise_floor(most).unwrap();
@@ -305,7 +305,7 @@ fn from_the_highest_floor_on_there_are_tokens_and_no_more_checkpoints() {
 
 /// By a term without end, or by rounding and a grace, more is left than any TTL is long.
 #[test]
-fn what_lasts_for_centuries_can_be_read_again() {
+fn leases_that_last_for_centuries_can_be_read_again() {
     let clock = ManualClock::new();
     let hour = Duration::from_secs(3600);
     let builder = || LockManager::builder().clock(clock.clone()).tick(hour);

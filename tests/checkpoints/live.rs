@@ -77,14 +77,11 @@ fn flap(locks: &LockManager, told: &Told, number: u64) {
 
 /// Takes and gives back keys of a few, in all modes.
 fn churn(locks: &LockManager, told: &Told, owner: u64) {
-    let mut state = owner;
+    let mut rng = fastrand::Rng::with_seed(owner);
     while !told.is_over() {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(owner);
-        let key = (state >> 33) % CHURNED;
+        let key = rng.u64(..CHURNED);
         let asks = locks.acquire(key, owner, ms(500));
-        let lease = match state >> 40 & 3 {
+        let lease = match rng.u8(..4) {
             0 => locks.try_acquire(key, owner, ms(500)).ok(),
             1 => asks.shared().try_now().ok(),
             2 => asks.permit(2).try_now().ok(),
@@ -92,7 +89,7 @@ fn churn(locks: &LockManager, told: &Told, owner: u64) {
         };
         if let Some(lease) = lease {
             told.tell_grant(key, &lease);
-            if (state >> 42).is_multiple_of(8) {
+            if rng.u8(..8) == 0 {
                 let _ = locks.revoke(key);
             }
         }
@@ -133,7 +130,7 @@ fn look(locks: &LockManager, told: &Told, before: &mut HashMap<u64, u64>) -> (us
             assert_eq!(found.count(), 1, "{key} was held all the time");
         }
     }
-    // What is read is checked: order, modes (I1), tokens.
+    // Reading checks the order, modes (I1), tokens.
     (held_throughout, stored(&checkpoint))
 }
 

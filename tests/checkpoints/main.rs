@@ -71,7 +71,7 @@ fn a_plain_lease_goes_on_with_owner_token_and_time() {
 }
 
 #[test]
-fn what_is_over_stays_over_and_what_was_released_is_free() {
+fn expired_and_released_leases_stay_over() {
     let (locks, clock) = manual();
     let expired = hold(&locks, "a", 1, ms(10));
     let released = locks.try_acquire("b", 1, ms(50)).unwrap();
@@ -155,7 +155,7 @@ fn a_lease_that_was_entered_twice_is_left_twice() {
 }
 
 #[test]
-fn terms_hold_after_a_restart() {
+fn lease_options_hold_after_a_restart() {
     let (locks, clock) = manual();
     let delayed = locks.acquire("delay", 1, ms(10)).lock_delay(ms(20));
     delayed.try_now().unwrap().detach();
@@ -180,7 +180,7 @@ fn terms_hold_after_a_restart() {
 /// The guard for which the manager has renewed a lease is gone with its process. So the lease ends after its TTL, unless
 /// its holder renews it by token; and then at the limit that it was given.
 #[test]
-fn what_the_manager_has_renewed_is_its_holders_to_renew_after_a_restart() {
+fn after_a_restart_the_holder_has_to_renew_a_lease_with_auto_renew() {
     for renews in [false, true] {
         let (locks, clock) = manual();
         let kept = locks.acquire("keep", 1, ms(9)).auto_renew(ms(60));
@@ -224,7 +224,7 @@ fn entries_are_kept_apart() {
 }
 
 #[test]
-fn keys_that_are_kept_free_stay_so() {
+fn lock_delays_outlast_a_restart() {
     let (locks, clock) = manual();
     // A lease that is revoked, one that expires and is swept, one that is not swept, and one beside another sharer.
     let acquire = |key: &'static str, ttl| locks.acquire(key, 1, ttl).lock_delay(ms(40));
@@ -292,7 +292,7 @@ fn a_sessions_leases_are_on_their_own() {
 }
 
 #[test]
-fn who_waits_is_not_part_of_it() {
+fn waiters_are_not_part_of_it() {
     let (locks, _) = manual();
     let token = hold(&locks, "a", 1, ms(50));
     let mut waits = Box::pin(locks.acquire("a", 2, ms(50)));
@@ -325,9 +325,9 @@ fn grace_is_added_to_every_lease_and_to_nothing_else() {
     assert!(matches!(endless, Err(RestoreError::TooLong { .. })));
 }
 
-/// What lasts for ever does so under a clock, a tick and a grace for which that is less.
+/// An endless option stays endless under a clock, a tick and a grace for which that is less.
 #[test]
-fn terms_without_an_end_are_restored_as_such() {
+fn lease_options_without_an_end_are_restored_as_such() {
     let (locks, _) = manual();
     let renewed = locks.acquire("a", 1, ms(50)).auto_renew(Duration::MAX);
     let renewed = renewed.try_now().unwrap().detach();
@@ -405,7 +405,7 @@ fn a_checkpoint_says_what_is_in_it_and_prints_no_leases() {
 }
 
 #[test]
-fn plain_leases_take_no_more_room_than_before() {
+fn plain_leases_take_no_more_memory_than_before() {
     let (locks, _) = manual();
     for key in 0..1_000 {
         hold(&locks, key, 1, ms(50));
@@ -417,8 +417,8 @@ fn plain_leases_take_no_more_room_than_before() {
 }
 
 #[test]
-fn more_leases_than_may_be_out_keep_their_places() {
-    // As a checkpoint has that was taken while a place passed from one key to another.
+fn more_leases_than_may_be_out_keep_their_slots() {
+    // As a checkpoint has that was taken while a slot passed from one key to another.
     let (locks, _) = manual();
     for key in 0..3 {
         hold(&locks, key, 1, ms(50));
@@ -443,7 +443,7 @@ fn more_leases_than_may_be_out_keep_their_places() {
 }
 
 #[test]
-fn what_the_builder_refuses_is_refused() {
+fn a_restore_refuses_the_options_that_the_builder_refuses() {
     let checkpoint = LockManager::new().checkpoint();
     let refused = LockManager::builder()
         .tick(Duration::ZERO)
@@ -505,14 +505,14 @@ fn a_million_tokens_later_a_restored_lease_is_still_itself() {
     after.release("a", token).unwrap();
 }
 
-/// In the very tick in which a key is free again, and beside terms that a lease has not.
+/// In the very tick in which a key is free again, and beside options that a lease has not.
 #[test]
-fn no_key_is_kept_free_that_was_not_before() {
+fn a_restore_adds_no_lock_delay() {
     let (locks, clock) = manual();
     let least = locks.acquire("was free", 1, ms(50)).min_hold(ms(10));
     least.try_now().unwrap().release().unwrap();
     let Err(AcquireError::Delayed { remaining }) = locks.try_acquire("was free", 2, ms(5)) else {
-        panic!("it is kept free");
+        panic!("it is delayed");
     };
     let delayed = locks.acquire("delayed", 1, ms(50)).lock_delay(ms(10));
     let delayed = delayed.try_now().unwrap().detach();

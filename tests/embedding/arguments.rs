@@ -137,7 +137,7 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
             Err(error) => assert!(names(&error, ttl)),
         }
         assert!(lease.is_live());
-        // Terms of any length, and patience.
+        // Lease options of any length, and patience.
         for refused in [
             locks.acquire("r", 2, ttl).wait_timeout(Duration::ZERO),
             locks.acquire("r", 2, ttl).wait_until(Instant::now()),
@@ -163,7 +163,7 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
 }
 
 #[test]
-fn terms_of_any_length_end_or_never_do() {
+fn lease_options_of_any_length_end_or_never_do() {
     for length in durations() {
         let (locks, clock) = manual();
         let end_of = |key: &str| locks.acquire(key, 2, HOUR).try_now().map(Lease::detach);

@@ -105,7 +105,7 @@ fn a_manager_goes_in_the_midst_of_everything() {
     });
 }
 
-/// What one thread has made another drops; in a thread's last moments, whichever of its locals go first; and
+/// One thread drops the values that another has made; in a thread's last moments, whichever of its locals go first; and
 /// when the manager has gone before. Nothing is held afterwards.
 #[test]
 fn anything_may_be_dropped_by_any_thread_at_any_time() {

@@ -132,7 +132,7 @@ fn a_million_are_told_that_the_manager_is_gone() {
 
 /// All of them share: one release lets all of them in, and each wakes once.
 #[test]
-fn a_million_who_share_come_in_at_once() {
+fn a_million_sharers_come_in_at_once() {
     let _alone = alone();
     let count = scaled(MILLION / 4);
     let (locks, _clock) = manual();
@@ -193,7 +193,7 @@ fn hand_overs(length: u64, count: usize, reentrant: bool) -> (usize, usize) {
     (asked, wakes.count() - woken)
 }
 
-/// What can be counted from outside is the same for a queue of a thousand and of a million. (Its
+/// The counts that show from outside are the same for a queue of a thousand and of a million. (Its
 /// instructions, `.ci/hand-over` counts, by way of the next test.)
 #[test]
 fn a_hand_over_asks_no_more_of_others_in_a_long_queue() {

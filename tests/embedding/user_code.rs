@@ -61,13 +61,13 @@ fn ask_everything(locks: &LockManager, key: &impl ToKey) {
             .expect("free"),
     );
     drop(locks.acquire_all([key], 1, HOUR).wait().expect("free"));
-    let session = locks.session(1, HOUR).expect("there is room");
+    let session = locks.session(1, HOUR).expect("within capacity");
     drop(session.try_acquire(key).expect("free"));
     let many = locks.try_acquire_many([key, key], 1, HOUR);
     assert!(many[0].is_ok() && many[1].is_err());
 }
 
-/// What the manager keeps for a thread is not lost to a call from within (I9).
+/// The manager's state for a thread is not lost to a call from within (I9).
 #[test]
 fn a_name_may_use_the_manager_and_leaves_nothing_behind() {
     for introspection in [false, true] {
@@ -196,7 +196,7 @@ fn a_clock_that_panics_leaves_no_lock_behind() {
                     let mut shared = waiting(locks.acquire("a", 3, SECOND).shared(), Waker::noop());
                     drop(held);
                     let _ = (poll(&mut next), poll(&mut shared));
-                    let session = locks.session(4, SECOND).expect("there is room");
+                    let session = locks.session(4, SECOND).expect("within capacity");
                     drop(session.try_acquire("b"));
                 }));
                 panics += usize::from(used.is_err());
@@ -228,7 +228,7 @@ fn a_clock_that_panics_leaves_no_lock_behind() {
     });
 }
 
-/// A handle of the manager's that its backend has: a circle, until it is taken away.
+/// A handle of the manager's that its backend has: a cycle, until it is taken away.
 type Handle = Arc<Mutex<Option<LockManager>>>;
 
 fn give(handle: &Handle, locks: &LockManager) {
@@ -309,7 +309,7 @@ impl Reservation for Backend {
     }
 }
 
-/// Real time: the keeper's thread calls the backend, which calls the manager; then it panics for a while.
+/// Real time: the reservation's thread calls the backend, which calls the manager; then it panics for a while.
 #[test]
 fn a_backend_may_use_its_manager_and_may_panic() {
     in_time(|| {
@@ -366,13 +366,13 @@ fn a_backend_may_use_its_manager_and_may_panic() {
     });
 }
 
-/// While a caller tends a reservation by hand, the backend may do so again from within. The inner call changes
+/// While a caller maintains a reservation by hand, the backend may do so again from within. The inner call changes
 /// nothing, and does not hang.
 #[test]
-fn a_backend_that_tends_itself_is_not_stuck() {
+fn a_backend_that_maintains_its_own_reservation_is_not_stuck() {
     #[derive(Clone)]
-    struct Tends(Handle, Arc<AtomicUsize>);
-    impl Reservation for Tends {
+    struct Maintains(Handle, Arc<AtomicUsize>);
+    impl Reservation for Maintains {
         fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
             let calls = self.1.fetch_add(1, Ordering::SeqCst) as u64;
             if let Some(locks) = get(&self.0) {
@@ -383,7 +383,7 @@ fn a_backend_that_tends_itself_is_not_stuck() {
         }
     }
     in_time(|| {
-        let backend = Tends(Arc::default(), Arc::default());
+        let backend = Maintains(Arc::default(), Arc::default());
         let (handle, calls) = (Arc::clone(&backend.0), Arc::clone(&backend.1));
         let builder = LockManager::builder().driver(false).reservation(backend);
         let tokens = NonZeroU64::new(4).expect("not zero");

@@ -50,7 +50,7 @@ fn use_everything(locks: &LockManager) {
     let token = lease.detach();
     assert!(locks.validate(key, token).is_ok() && locks.renew(key, token, HOUR).is_ok());
     assert!(locks.revoke(key).is_ok());
-    let session = locks.session(owner, HOUR).expect("there is room");
+    let session = locks.session(owner, HOUR).expect("within capacity");
     let in_session = session.try_acquire(key).expect("free");
     assert!(!in_session.detach().to_string().is_empty());
     session.close().expect("it is live");
@@ -100,7 +100,7 @@ fn a_waker_may_use_everything_when_woken_and_when_dropped() {
                 };
                 for end in 0..6 {
                     let held = locks.try_acquire("a", 1, SECOND).expect("free");
-                    let session = locks.session(3, SECOND).expect("there is room");
+                    let session = locks.session(3, SECOND).expect("within capacity");
                     let mut first = Some(waiting(locks.acquire("a", 2, HOUR), &waker(0)));
                     let second = waiting(session.acquire("a"), &waker(1));
                     // A second time, which drops the first waker.
@@ -112,7 +112,7 @@ fn a_waker_may_use_everything_when_woken_and_when_dropped() {
                         let context = &mut Context::from_waker(&waker);
                         assert!(lost.as_mut().poll(context).is_pending());
                         assert!(over.as_mut().poll(context).is_pending());
-                        // What its old waker has done may be told.
+                        // The actions of its old waker may be told.
                         let _ = Box::pin(events.next()).as_mut().poll(context);
                     }
                     rounds += 1;
@@ -148,7 +148,7 @@ fn a_waker_that_panics_as_it_is_replaced_harms_nobody_else() {
     let held = locks.try_acquire("a", 1, HOUR).expect("free");
     let bomb = on_drop(|| panic!("on purpose"));
     let mut acquire = waiting(locks.acquire("a", 2, HOUR), &bomb);
-    // What is left is the acquisition's.
+    // The rest is the acquisition's.
     drop(bomb);
     let (wakes, waker) = Wakes::with_waker();
     let polled = catch_unwind(AssertUnwindSafe(|| poll_with(&mut acquire, &waker)));
@@ -378,7 +378,7 @@ fn a_session_that_ends_while_its_acquisitions_are_dropped_frees_all_its_keys() {
         };
         std::panic::set_hook(quiet(std::panic::take_hook()));
         for _ in 0..scaled(20_000) {
-            let session = locks.session(2, HOUR).expect("there is room");
+            let session = locks.session(2, HOUR).expect("within capacity");
             let lease = session.try_acquire("b").expect("free");
             let waits: Vec<_> = (0..4)
                 .map(|_| waiting(session.acquire("a"), &on_drop(bomb.clone())))

@@ -9,7 +9,7 @@ use todc_utils::{Action, History, Specification, WGLChecker};
 use crate::history::{Acquire, Answer, Ask, By, FOREVER, Op, timeline};
 use crate::spec::{
     Event, FencedMutex, Found, Grant, Modes, NEVER, Need, OwnerAwareMutex, ReentrantFencedMutex,
-    ReentrantMutex, Step, Until, Wish, after, begin_search,
+    ReentrantMutex, Request, Step, Until, after, begin_search,
 };
 
 /// A specification to check histories against.
@@ -72,7 +72,7 @@ impl Spec {
         let mut core = self.shortest_prefix(ops);
         loop {
             let before = core.len();
-            // What merely looks first: much else can go only when that has gone.
+            // Pure reads first: much else can go only when that has gone.
             for unit in units(&core) {
                 let less = without(&core, &unit);
                 if let Some(less) = less
@@ -122,7 +122,7 @@ pub(crate) fn prefix(ops: &[Op], end: u64) -> Vec<Op> {
 ///   Nothing that is granted, renewed, ended or found to be over needs more than that. Only a refusal does,
 ///   which may name another lease: a permit is refused since all are out. So there is an order. Refusals must
 ///   be left out first, unless each lease of the key is exclusive. Answers that report a deadlock must be left
-///   out before an upgrade. Answers that the key is kept free, and lists of its holders and waiters, must be
+///   out before an upgrade. Answers that the key is delayed, and lists of its holders and waiters, must be
 ///   left out before any lease. An upgrade ties two leases to each other. A revocation that ends several leases
 ///   can't be left out with one of them.
 /// - An acquisition that has come to nothing, or whose end is not known. Before it, all operations must be left
@@ -309,7 +309,7 @@ struct Unheard {
     revoked: Vec<(u64, u64)>,
     /// Where an entry was given back by token, and whose: it may be that of a waiter which has not looked yet.
     given_back: Vec<(u64, (u64, u64))>,
-    /// The return of the last operation that was told that the key is kept free.
+    /// The return of the last operation that was told that the key is delayed.
     delayed: Option<u64>,
 }
 
@@ -377,10 +377,10 @@ impl Unheard {
         others.any(|&(call, ret)| op.call < ret && (op.cut || call < op.ret))
     }
 
-    /// Whether a lease that its caller never heard of may be the reason why the key was reported as kept free.
+    /// Whether a lease that its caller never heard of may be the reason why the key was reported as delayed.
     fn keeps(&self, op: &Op, acquire: &Acquire) -> bool {
-        let terms = acquire.lock_delay > 0 || acquire.min_hold > 0;
-        terms && is_long(op, acquire) && self.delayed.is_some_and(|ret| op.call < ret)
+        let has_options = acquire.lock_delay > 0 || acquire.min_hold > 0;
+        has_options && is_long(op, acquire) && self.delayed.is_some_and(|ret| op.call < ret)
     }
 
     /// How many leases of the operation's owner others were told of while it was under way.
@@ -521,9 +521,9 @@ fn steps_of(op: &Op, others: &Unheard) -> Vec<Step> {
     match (&op.ask, &op.answer) {
         // Refused like a reentrant acquisition, but before it joins a queue.
         (Ask::Acquire(acquire), Answer::Deadlock) if acquire.one_of_many => {
-            let mut wish = wish_of(acquire);
-            wish.reentrant = true;
-            one(Event::Barred(op.id, wish))
+            let mut request = request_of(acquire);
+            request.reentrant = true;
+            one(Event::Barred(op.id, request))
         }
         (Ask::Acquire(acquire), answer) => acquisition(op, acquire, answer, &step, others),
         (
@@ -609,7 +609,7 @@ fn token_of(ask: &Ask) -> u64 {
 fn at_once(
     op: &Op,
     acquire: &Acquire,
-    (wish, grant): (Wish, Event),
+    (request, grant): (Request, Event),
     matters: bool,
     step: &impl Fn(Event) -> Step,
 ) -> Vec<Step> {
@@ -622,7 +622,7 @@ fn at_once(
             },
             _,
         ) => vec![step(Event::Refuse {
-            wish,
+            request,
             owner,
             token,
             remaining,
@@ -650,14 +650,14 @@ fn guard_of(ask: &Ask) -> Option<u32> {
 }
 
 /// What the acquisition is granted, if it is.
-fn grant_of(op: &Op, acquire: &Acquire, wish: &Wish) -> Grant {
+fn grant_of(op: &Op, acquire: &Acquire, request: &Request) -> Grant {
     let (token, least, most) = match op.answer {
         Answer::Granted { token, least, most } => (Some(token), least, most),
         _ => (None, 0, u64::MAX),
     };
     Grant {
         id: op.id,
-        wish: wish.clone(),
+        request: request.clone(),
         queued: acquire.waits,
         unheard: false,
         unsure: is_unheard(op),
@@ -684,8 +684,8 @@ fn grant_of(op: &Op, acquire: &Acquire, wish: &Wish) -> Grant {
     }
 }
 
-fn wish_of(acquire: &Acquire) -> Wish {
-    Wish {
+fn request_of(acquire: &Acquire) -> Request {
+    Request {
         owner: acquire.owner,
         mode: acquire.mode,
         reentrant: acquire.reentrant,
@@ -702,8 +702,8 @@ fn acquisition(
 ) -> Vec<Step> {
     let matters = others.matters(op, acquire);
 
-    let wish = wish_of(acquire);
-    let grant = grant_of(op, acquire, &wish);
+    let request = request_of(acquire);
+    let grant = grant_of(op, acquire, &request);
     // No caller has had it: it has no delays, and is not renewed. But it ends at its limit.
     let vain = Grant {
         delay: 0,
@@ -725,7 +725,7 @@ fn acquisition(
     });
     let grant = Event::Grant(grant);
     if !acquire.waits {
-        return at_once(op, acquire, (wish, grant), matters, step);
+        return at_once(op, acquire, (request, grant), matters, step);
     }
     let mut arrive = step(Event::Arrive(op.id, acquire.owner));
     let may = |event| {
@@ -737,7 +737,7 @@ fn acquisition(
     };
     let rounds = others.lost(op, acquire);
     let again = Event::Again(op.id, acquire.owner);
-    // Which permit is over before it must be is a choice; and a key may be kept free after a lease that is over.
+    // Which permit is over before it must be is a choice; and a key may be delayed after a lease that is over.
     let permit = matches!(acquire.mode, Mode::Permit { .. });
     let expires = is_long(op, acquire) && (permit || others.keeps(op, acquire));
     let expire = |times| (0..times).map(|_| may(Event::Expire(op.id)));
@@ -789,7 +789,7 @@ fn acquisition(
             }
             steps
         }
-        Answer::Deadlock => vec![arrive, step(Event::Barred(op.id, wish))],
+        Answer::Deadlock => vec![arrive, step(Event::Barred(op.id, request))],
         Answer::SessionOver => {
             let fail = step(fail.expect("it was told of its session's end"));
             // It may have had a lease that ended with the session. Unless that excluded others, they went on meanwhile.
@@ -862,7 +862,7 @@ fn upgrade(
             grant: Grant {
                 id: op.id,
                 // Of the lease that it has been.
-                wish: Wish {
+                request: Request {
                     owner: 0,
                     mode: to,
                     reentrant: false,

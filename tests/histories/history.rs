@@ -73,7 +73,7 @@ pub(crate) struct Acquire {
     pub(crate) waits: bool,
     /// One of several keys, whose deadline is that of the last of them.
     pub(crate) one_of_many: bool,
-    /// How long the key is kept free after an unclean end, and from the grant on.
+    /// How long the key is delayed after an unclean end, and from the grant on.
     pub(crate) lock_delay: u64,
     pub(crate) min_hold: u64,
     /// The manager renews it for so long, or not at all if this is 0.
@@ -98,13 +98,13 @@ pub(crate) struct Seen {
     pub(crate) till: u64,
 }
 
-/// The holders and waiters of a key at one moment, and how long it is kept free, as far as the view tells.
+/// The holders and waiters of a key at one moment, and how long it is delayed, as far as the view tells.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Everyone {
     pub(crate) holders: Vec<Seen>,
     /// Owners, in the order in which they wait.
     pub(crate) waiters: Option<Vec<u64>>,
-    /// Until when the key is kept free, between these; both 0 if it is not.
+    /// Until when the key is delayed, between these; both 0 if it is not.
     pub(crate) kept: Option<(u64, u64)>,
     /// Of a checkpoint: no token so far is above this.
     pub(crate) floor: Option<u64>,
@@ -135,7 +135,7 @@ pub(crate) enum Answer {
     },
     /// It has left the queue: its time was up, or its future was dropped.
     GaveUp,
-    /// The key has no holder, and is kept free for so long.
+    /// The key has no holder, and is delayed for so long.
     Delayed {
         remaining: u64,
     },
@@ -215,7 +215,7 @@ impl Op {
         }
     }
 
-    /// Whether it was told that the key is kept free.
+    /// Whether it was told that the key is delayed.
     pub(crate) fn is_told_of_delay(&self) -> bool {
         let kept = self.everyone().and_then(|all| all.kept);
         matches!(self.answer, Answer::Delayed { .. }) || kept.is_some_and(|(_, till)| till > 0)
@@ -396,7 +396,7 @@ impl fmt::Display for Answer {
                 remaining,
             } => write!(f, "held by o{owner} #{token}, {} left", millis(*remaining)),
             Self::GaveUp => f.write_str("gave up"),
-            Self::Delayed { remaining } => write!(f, "kept free, {} left", millis(*remaining)),
+            Self::Delayed { remaining } => write!(f, "delayed, {} left", millis(*remaining)),
             Self::Everyone(everyone) => everyone.fmt(f),
             Self::SessionOver => f.write_str("session over"),
             Self::Lapsed => f.write_str("lapsed"),

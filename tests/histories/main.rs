@@ -57,9 +57,9 @@
 //!   force;
 //! - a renewal that isn't kept (I5): it moves the deadline in the state, and all of the above goes by that;
 //! - an operation on another's lease (I6): leases are named by their tokens, in the state too;
-//! - a key that is granted while it is kept free, or kept free for longer than by two ticks of rounding: the
+//! - a key that is granted during a lock-delay, or a lock-delay that is longer than by two ticks of rounding: the
 //!   state has until when, at least and at the most;
-//! - a lease, a waiter or a key kept free that a list of holders, a snapshot or a checkpoint lacks, or has too much:
+//! - a lease, a waiter or a lock-delay that a list of holders, a snapshot or a checkpoint lacks, or has too much:
 //!   what it tells has to be all that the state has;
 //! - a waiter out of turn (I7), as far as it shows: the first poll of a task puts it in the queue, so its place
 //!   is known to lie between the call and the end of that poll. The place of a blocked thread lies anywhere
@@ -110,7 +110,7 @@ mod spec;
 mod teeth;
 
 use check::Spec;
-use process::{Choice, Menu, Terms};
+use process::{Choice, LeaseOptions, Menu};
 use run::{As, Kind, PERMITS, Time, Workload};
 use tenure::Mode;
 
@@ -134,7 +134,7 @@ const MENU: Menu = Menu {
     reentrant: false,
     processes_per_owner: 1,
     in_sessions: false,
-    terms: Terms::None,
+    options: LeaseOptions::None,
     steps: 20,
     keys: 2,
 };
@@ -149,7 +149,7 @@ const MUTEX: Workload = Workload {
             (20, Choice::Wait),
             (20, Choice::Release),
             (8, Choice::Drop),
-            (8, Choice::Look),
+            (8, Choice::Holder),
             (12, Choice::Rest),
         ],
         ..MENU
@@ -177,7 +177,7 @@ const FENCED: Workload = Workload {
             (10, Choice::Release),
             (4, Choice::Drop),
             (20, Choice::ByToken),
-            (6, Choice::Look),
+            (6, Choice::Holder),
             (3, Choice::Revoke),
             (2, Choice::Lost),
             (16, Choice::Rest),
@@ -202,7 +202,11 @@ const FENCED: Workload = Workload {
 const LATE: Workload = Workload {
     name: "late renewals",
     menu: Menu {
-        choices: &[(12, Choice::Try), (50, Choice::ByToken), (30, Choice::Look)],
+        choices: &[
+            (12, Choice::Try),
+            (50, Choice::ByToken),
+            (30, Choice::Holder),
+        ],
         keys: 1,
         steps: 12,
         ..MENU
@@ -227,10 +231,10 @@ const WAITERS: Workload = Workload {
             (12, Choice::Release),
             (4, Choice::Drop),
             (12, Choice::ByToken),
-            (4, Choice::Look),
+            (4, Choice::Holder),
             (3, Choice::Revoke),
             (1, Choice::Lost),
-            (4, Choice::LookAtAll),
+            (4, Choice::Scan),
             (8, Choice::Rest),
         ],
         ..MENU
@@ -260,7 +264,7 @@ const REENTRANT: Workload = Workload {
             (16, Choice::Wait),
             (20, Choice::Release),
             (8, Choice::Drop),
-            (8, Choice::Look),
+            (8, Choice::Holder),
             (12, Choice::Rest),
         ],
         reentrant: true,
@@ -312,7 +316,7 @@ const OWNERS: Workload = Workload {
             (16, Choice::Release),
             (6, Choice::Drop),
             (16, Choice::ByToken),
-            (6, Choice::Look),
+            (6, Choice::Holder),
             (2, Choice::Revoke),
             (8, Choice::Rest),
         ],
@@ -344,9 +348,9 @@ const MODES: Workload = Workload {
             (10, Choice::Upgrade),
             (8, Choice::Downgrade),
             (8, Choice::ByToken),
-            (4, Choice::Look),
+            (4, Choice::Holder),
             (2, Choice::Revoke),
-            (4, Choice::LookAtAll),
+            (4, Choice::Scan),
             (10, Choice::Rest),
         ],
         modes: SHARED,
@@ -397,9 +401,9 @@ const SEMAPHORE: Workload = Workload {
             (12, Choice::Release),
             (4, Choice::Drop),
             (12, Choice::ByToken),
-            (4, Choice::Look),
+            (4, Choice::Holder),
             (3, Choice::Revoke),
-            (4, Choice::LookAtAll),
+            (4, Choice::Scan),
             (8, Choice::Rest),
         ],
         modes: &[PERMITS, PERMITS, PERMITS, PERMITS, PERMITS, Mode::Exclusive],
@@ -429,9 +433,9 @@ const SESSIONS: Workload = Workload {
             (16, Choice::KeepAlive),
             (3, Choice::Close),
             (8, Choice::ByToken),
-            (4, Choice::Look),
+            (4, Choice::Holder),
             (2, Choice::Revoke),
-            (4, Choice::LookAtAll),
+            (4, Choice::Scan),
             (10, Choice::Rest),
         ],
         modes: SHARED,
@@ -462,7 +466,7 @@ const MANY: Workload = Workload {
             (10, Choice::Wait),
             (16, Choice::Release),
             (6, Choice::Drop),
-            (6, Choice::Look),
+            (6, Choice::Holder),
             (8, Choice::Rest),
         ],
         keys: 3,
@@ -480,8 +484,8 @@ const MANY: Workload = Workload {
 };
 
 /// Lock-delays and minimum holds.
-const KEPT: Workload = Workload {
-    name: "keys that are kept free",
+const DELAYS: Workload = Workload {
+    name: "lock-delays",
     menu: Menu {
         choices: &[
             (20, Choice::Try),
@@ -490,19 +494,19 @@ const KEPT: Workload = Workload {
             (12, Choice::Release),
             (4, Choice::Drop),
             (10, Choice::ByToken),
-            (4, Choice::Look),
-            (10, Choice::LookAtAll),
+            (4, Choice::Holder),
+            (10, Choice::Scan),
             (4, Choice::Revoke),
             (12, Choice::Rest),
         ],
         reentrant: true,
-        terms: Terms::Delays,
+        options: LeaseOptions::Delays,
         ..MENU
     },
     wants: &[
         (Kind::Granted, 100),
         (Kind::EnteredAgain, 20),
-        (Kind::KeptFree, 50),
+        (Kind::Delayed, 50),
         (Kind::AllSeen, 50),
         (Kind::Waited, 20),
         (Kind::Expired, 20),
@@ -527,32 +531,32 @@ const ENTRIES: Workload = Workload {
             (8, Choice::Downgrade),
             (3, Choice::Upgrade),
             (14, Choice::ByToken),
-            (10, Choice::Look),
-            (6, Choice::LookAtAll),
+            (10, Choice::Holder),
+            (6, Choice::Scan),
             (1, Choice::Revoke),
             (10, Choice::Rest),
         ],
         modes: &[Mode::Exclusive, Mode::Exclusive, Mode::Shared, PERMITS],
         reentrant: true,
-        terms: Terms::All,
+        options: LeaseOptions::All,
         ..MENU
     },
     wants: &[
         (Kind::Granted, 100),
         (Kind::EnteredAgain, 100),
         (Kind::Refused, 20),
-        (Kind::KeptFree, 20),
+        (Kind::Delayed, 20),
         (Kind::Downgraded, 10),
         (Kind::Expired, 20),
         (Kind::Renewed, 30),
         (Kind::Overlaps, 100),
     ],
-    ..KEPT
+    ..DELAYS
 };
 
 /// The same with what sessions leave behind.
-const KEPT_BY_SESSIONS: Workload = Workload {
-    name: "keys that are kept free after sessions",
+const DELAYS_AFTER_SESSIONS: Workload = Workload {
+    name: "lock-delays after sessions",
     spec: Spec::FencedMutex,
     menu: Menu {
         choices: &[
@@ -563,18 +567,18 @@ const KEPT_BY_SESSIONS: Workload = Workload {
             (8, Choice::KeepAlive),
             (4, Choice::Close),
             (8, Choice::ByToken),
-            (4, Choice::Look),
-            (10, Choice::LookAtAll),
+            (4, Choice::Holder),
+            (10, Choice::Scan),
             (3, Choice::Revoke),
             (12, Choice::Rest),
         ],
         in_sessions: true,
-        terms: Terms::Delays,
+        options: LeaseOptions::Delays,
         ..MENU
     },
     wants: &[
         (Kind::Granted, 100),
-        (Kind::KeptFree, 50),
+        (Kind::Delayed, 50),
         (Kind::AllSeen, 30),
         (Kind::Waited, 10),
         (Kind::SessionsOver, 20),
@@ -598,9 +602,9 @@ fn everything() -> Vec<Workload> {
         (SEMAPHORE, BOTH),
         (SESSIONS, BOTH),
         (MANY, THREADS),
-        (KEPT, BOTH),
+        (DELAYS, BOTH),
         (ENTRIES, BOTH),
-        (KEPT_BY_SESSIONS, BOTH),
+        (DELAYS_AFTER_SESSIONS, BOTH),
     ];
     let all = all.into_iter();
     all.flat_map(|(workload, processes)| everywhere(&workload, processes))
@@ -703,8 +707,8 @@ fn many_keys_at_once() {
 
 /// I1 to I7.
 #[test]
-fn keys_that_are_kept_free() {
-    check(&KEPT, BOTH);
+fn lock_delays() {
+    check(&DELAYS, BOTH);
 }
 
 /// I1 to I7.
@@ -715,6 +719,6 @@ fn entries_of_reentrant_leases() {
 
 /// I1 to I7.
 #[test]
-fn keys_that_are_kept_free_after_sessions() {
-    check(&KEPT_BY_SESSIONS, BOTH);
+fn lock_delays_after_sessions() {
+    check(&DELAYS_AFTER_SESSIONS, BOTH);
 }

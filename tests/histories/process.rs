@@ -36,16 +36,16 @@ pub(crate) enum Choice {
     Close,
     /// By the token that was published last, or by one that was held before.
     ByToken,
-    Look,
+    Holder,
     /// Lists all holders and waiters of a key.
-    LookAtAll,
+    Scan,
     Revoke,
     Rest,
 }
 
 /// What acquisitions ask for beside a TTL, now and then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Terms {
+pub(crate) enum LeaseOptions {
     None,
     /// Lock-delays and minimum holds.
     Delays,
@@ -64,7 +64,7 @@ pub(crate) struct Menu {
     /// So many processes are one owner.
     pub(crate) processes_per_owner: usize,
     pub(crate) in_sessions: bool,
-    pub(crate) terms: Terms,
+    pub(crate) options: LeaseOptions,
     pub(crate) steps: usize,
     pub(crate) keys: u64,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Pace {
     /// How long a process waits in real time.
     pub(crate) patience: (u64, u64),
     pub(crate) rest: (u64, u64),
-    /// For how long a key is kept free.
+    /// For how long a key is delayed.
     pub(crate) delay: (u64, u64),
 }
 
@@ -373,15 +373,15 @@ impl<'m> Process<'m> {
                 self.open();
             }
             Choice::ByToken => self.by_token(),
-            Choice::Look => self.look(),
-            Choice::LookAtAll => self.look_at_all(),
+            Choice::Holder => self.holder(),
+            Choice::Scan => self.scan(),
             Choice::Revoke => self.revoke(),
             Choice::Wait | Choice::Rest => unreachable!("these are the executor's"),
         }
     }
 
     /// What it asks for next, and the same as a future.
-    fn wish(&mut self, key: u64, waits: bool) -> (Acquire, tenure::Acquire<'m>) {
+    fn request(&mut self, key: u64, waits: bool) -> (Acquire, tenure::Acquire<'m>) {
         let shared = self.shared;
         let ttl = self.between(shared.pace.ttl);
         let mode = *self.rng.choice(shared.menu.modes).expect("there is one");
@@ -398,7 +398,7 @@ impl<'m> Process<'m> {
             Mode::Permit { of } => acquire.permit(of),
             intention => acquire.mode(intention),
         };
-        let wish = Acquire {
+        let request = Acquire {
             owner: self.owner,
             ttl,
             mode,
@@ -414,24 +414,24 @@ impl<'m> Process<'m> {
             min_hold: self.delay(),
             limit: self.limit(),
         };
-        if wish.reentrant {
+        if request.reentrant {
             acquire = acquire.reentrant();
         }
-        if wish.lock_delay > 0 && wish.session.is_none() {
-            acquire = acquire.lock_delay(nanos(wish.lock_delay));
+        if request.lock_delay > 0 && request.session.is_none() {
+            acquire = acquire.lock_delay(nanos(request.lock_delay));
         }
-        if wish.min_hold > 0 {
-            acquire = acquire.min_hold(nanos(wish.min_hold));
+        if request.min_hold > 0 {
+            acquire = acquire.min_hold(nanos(request.min_hold));
         }
-        if wish.limit > 0 {
-            acquire = acquire.auto_renew(nanos(wish.limit));
+        if request.limit > 0 {
+            acquire = acquire.auto_renew(nanos(request.limit));
         }
-        (wish, acquire)
+        (request, acquire)
     }
 
-    /// For how long a key is kept free, if it is.
+    /// For how long a key is delayed, if it is.
     fn delay(&mut self) -> u64 {
-        if self.shared.menu.terms != Terms::None && self.rng.u8(..) < 120 {
+        if self.shared.menu.options != LeaseOptions::None && self.rng.u8(..) < 120 {
             self.between(self.shared.pace.delay)
         } else {
             0
@@ -440,7 +440,7 @@ impl<'m> Process<'m> {
 
     /// For how long the manager renews a lease, if it does.
     fn limit(&mut self) -> u64 {
-        if self.shared.menu.terms == Terms::All && self.rng.u8(..) < 60 {
+        if self.shared.menu.options == LeaseOptions::All && self.rng.u8(..) < 60 {
             self.between(self.shared.pace.ttl)
         } else {
             0
@@ -461,16 +461,17 @@ impl<'m> Process<'m> {
             let answer = denied(&result.expect_err("it is one"));
             return self.record(key, call, answer, end);
         };
-        let Ask::Acquire(wish) = &call.ask else {
+        let Ask::Acquire(request) = &call.ask else {
             unreachable!("acquisitions are granted")
         };
         let token = lease.token().get();
         let (mut from, mut till) = (deadline, deadline);
-        if wish.session.is_some() {
+        if request.session.is_some() {
             (from, till) = (0, u64::MAX);
-        } else if wish.reentrant || wish.limit > 0 || self.shared.menu.processes_per_owner > 1 {
+        } else if request.reentrant || request.limit > 0 || self.shared.menu.processes_per_owner > 1
+        {
             // Others may know the lease already, and have prolonged it since. Or it has a longer entry.
-            from = call.lo.saturating_add(wish.ttl);
+            from = call.lo.saturating_add(request.ttl);
         }
         self.board(key).store(token, Ordering::Release);
         let id = self.next_id();
@@ -486,12 +487,12 @@ impl<'m> Process<'m> {
 
     fn try_acquire(&mut self) {
         let key = self.key();
-        let (wish, acquire) = self.wish(key, false);
-        let (owner, ttl) = (wish.owner, nanos(wish.ttl));
-        let terms = wish.lock_delay > 0 || wish.min_hold > 0 || wish.limit > 0;
-        let special = wish.reentrant || wish.session.is_some() || terms;
-        let plain = wish.mode == Mode::Exclusive && !special;
-        let call = self.call(Ask::Acquire(wish));
+        let (request, acquire) = self.request(key, false);
+        let (owner, ttl) = (request.owner, nanos(request.ttl));
+        let has_options = request.lock_delay > 0 || request.min_hold > 0 || request.limit > 0;
+        let special = request.reentrant || request.session.is_some() || has_options;
+        let plain = request.mode == Mode::Exclusive && !special;
+        let call = self.call(Ask::Acquire(request));
         let result = if plain {
             self.shared.manager.try_acquire(key, owner, ttl)
         } else {
@@ -502,20 +503,20 @@ impl<'m> Process<'m> {
 
     fn wait_blocking(&mut self) {
         let key = self.key();
-        let (wish, acquire) = self.wish(key, true);
+        let (request, acquire) = self.request(key, true);
         let patience = nanos(self.between(self.shared.pace.patience));
-        let call = self.call(Ask::Acquire(wish));
+        let call = self.call(Ask::Acquire(request));
         let result = acquire.wait_timeout(patience);
         self.granted(key, call, result);
     }
 
     async fn wait_as_task(&mut self) {
         let key = self.key();
-        let (wish, acquire) = self.wish(key, true);
+        let (request, acquire) = self.request(key, true);
         let mut polls = self.rng.u32(0..6);
         let patience = nanos(self.between(self.shared.pace.patience));
         let by_time = self.rng.bool();
-        let call = self.call(Ask::Acquire(wish));
+        let call = self.call(Ask::Acquire(request));
         let mut future = Box::pin(acquire);
         let first = poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await;
         if let Poll::Ready(result) = first {
@@ -903,7 +904,7 @@ impl<'m> Process<'m> {
         self.returned(key, call, answer);
     }
 
-    fn look(&mut self) {
+    fn holder(&mut self) {
         let key = self.key();
         let call = self.call(Ask::Holder);
         let holder = self.shared.manager.holder(Slow(key));
@@ -911,7 +912,7 @@ impl<'m> Process<'m> {
         self.returned(key, call, answer);
     }
 
-    fn look_at_all(&mut self) {
+    fn scan(&mut self) {
         let manager = self.shared.manager;
         let view = match self.rng.u8(0..3) {
             0 => View::Holders,
@@ -936,7 +937,7 @@ impl<'m> Process<'m> {
             from: holder.deadline.as_nanos(),
             till: holder.deadline.as_nanos(),
         };
-        // What is left counts from a reading that is not known.
+        // The remaining time counts from a reading that is not known.
         let within = |left: Duration| {
             let left = left.as_nanos() as u64;
             (lo + left, end.0.saturating_add(left))

@@ -71,8 +71,8 @@ pub(crate) enum Kind {
     KeptAlive,
     SessionsOver,
     Lost,
-    /// An operation was told that the key is kept free.
-    KeptFree,
+    /// An operation was told that the key is delayed.
+    Delayed,
     /// An operation listed all holders of a key, and there was at least one.
     AllSeen,
     /// Operations of different processes on the same key at the same time.
@@ -108,8 +108,8 @@ impl Counts {
                     Kind::Granted
                 }
                 (_, Answer::Held { .. }) => Kind::Refused,
-                (_, Answer::Delayed { .. }) => Kind::KeptFree,
-                (_, Answer::Everyone(_)) if op.is_told_of_delay() => Kind::KeptFree,
+                (_, Answer::Delayed { .. }) => Kind::Delayed,
+                (_, Answer::Everyone(_)) if op.is_told_of_delay() => Kind::Delayed,
                 (_, Answer::Everyone(all)) if !all.holders.is_empty() => Kind::AllSeen,
                 (_, Answer::Deadlock) => Kind::Deadlocks,
                 (_, Answer::Lost) => Kind::Lost,
@@ -339,8 +339,8 @@ impl World {
     }
 
     fn clear_board(&self) {
-        for place in &self.board {
-            place.store(0, Ordering::Release);
+        for slot in &self.board {
+            slot.store(0, Ordering::Release);
         }
     }
 }

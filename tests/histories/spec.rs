@@ -50,7 +50,7 @@ pub(crate) enum Event {
     /// A waiter is told that its session is over.
     Fail(u32, u32),
     Refuse {
-        wish: Wish,
+        request: Request,
         owner: u64,
         token: u64,
         remaining: u64,
@@ -89,7 +89,7 @@ pub(crate) enum Event {
         token: u64,
     },
     Found(Found),
-    /// The key has no holder, and is kept free until some time between these.
+    /// The key has no holder, and is delayed until some time between these.
     Delayed(u64, u64),
     Everyone(Box<Everyone>),
     Free,
@@ -113,7 +113,7 @@ pub(crate) enum Event {
     /// An upgrade of that lease to that mode would wait for another that waits for it.
     Deadlock(u64, Mode),
     /// A waiter is told that its own owner's lease keeps it out.
-    Barred(u32, Wish),
+    Barred(u32, Request),
     Open {
         session: u32,
         end: u64,
@@ -134,7 +134,7 @@ pub(crate) enum Event {
 
 /// What decides whether an acquisition is admitted.
 #[derive(Clone, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct Request {
     pub(crate) owner: u64,
     pub(crate) mode: Mode,
     pub(crate) reentrant: bool,
@@ -144,7 +144,7 @@ pub(crate) struct Wish {
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
     pub(crate) id: u32,
-    pub(crate) wish: Wish,
+    pub(crate) request: Request,
     pub(crate) queued: bool,
     /// It comes to nothing, and the waiter may ask again.
     pub(crate) unheard: bool,
@@ -256,7 +256,7 @@ struct State {
     last: u64,
     /// In the order of their grants.
     leases: Vec<Held>,
-    /// The key is kept free until some time between these.
+    /// The key is delayed until some time between these.
     kept: (u64, u64),
     /// The operations that wait, each with its owner.
     queue: Vec<(u32, u64)>,
@@ -346,7 +346,7 @@ fn may_go_on() -> bool {
     !was_cut_short()
 }
 
-/// By how much a key may be kept free, or a lease last, longer than was asked for: two ticks, of a millisecond at
+/// By how much a key may be delayed, or a lease last, longer than was asked for: two ticks, of a millisecond at
 /// the most.
 const ROUNDING: u64 = 2_000_000;
 
@@ -379,9 +379,9 @@ fn is_alike(mode: Mode, other: Mode) -> bool {
 impl Grant {
     /// What it asks of the lease that it enters, or is granted.
     fn entry(&self, first: bool) -> Option<Entry> {
-        let wish = &self.wish;
+        let request = &self.request;
         let (mut from, mut till) = self.cap;
-        if wish.session.is_none() {
+        if request.session.is_none() {
             from = self.least.max(self.end).min(self.cap.0);
             if self.cap == NEVER {
                 let is_exact = self.least == self.most;
@@ -390,11 +390,11 @@ impl Grant {
             }
             that(from <= till)?;
         }
-        let terms = self.delay > 0 || self.hold != (0, 0) || self.cap != NEVER;
-        let plain = wish.session.is_none() && !terms;
+        let has_options = self.delay > 0 || self.hold != (0, 0) || self.cap != NEVER;
+        let plain = request.session.is_none() && !has_options;
         Some(Entry {
             id: self.id,
-            mode: wish.mode,
+            mode: request.mode,
             from,
             till,
             cap: self.cap,
@@ -471,7 +471,7 @@ impl State {
         match &step.event {
             Event::Release { token, guard } => self.after_release(step, *token, *guard),
             Event::Drop { token, guard } => self.after_drop(step, *token, *guard),
-            Event::Grant(grant) if grant.wish.reentrant => {
+            Event::Grant(grant) if grant.request.reentrant => {
                 let mut entered = self.clone();
                 let mut after = vec![];
                 if entered.enter_unheard(step, grant, rules).is_some() {
@@ -515,11 +515,11 @@ impl State {
                 Some(())
             }
             Event::Refuse {
-                wish,
+                request,
                 owner,
                 token,
                 remaining,
-            } => self.refuse(step, wish, (*owner, *token, *remaining), rules),
+            } => self.refuse(step, request, (*owner, *token, *remaining), rules),
             Event::Renew {
                 token,
                 guard,
@@ -561,7 +561,7 @@ impl State {
                 let at = self.live(step, *token)?;
                 that(self.is_deadlocked(at, *mode))
             }
-            Event::Barred(id, wish) => self.be_barred(*id, wish),
+            Event::Barred(id, request) => self.be_barred(*id, request),
             Event::Open {
                 session,
                 end,
@@ -625,10 +625,10 @@ impl State {
     }
 
     /// A lease of its own owner keeps a waiter out.
-    fn be_barred(&mut self, id: u32, wish: &Wish) -> Option<()> {
+    fn be_barred(&mut self, id: u32, request: &Request) -> Option<()> {
         self.queue.retain(|other| other.0 != id);
-        let bars = |held: &Held| held.owner == wish.owner && self.ends(held).1 > self.now;
-        that(wish.reentrant && self.leases.iter().any(bars))
+        let bars = |held: &Held| held.owner == request.owner && self.ends(held).1 > self.now;
+        that(request.reentrant && self.leases.iter().any(bars))
     }
 
     /// A waiter has lost a lease before it looked.
@@ -748,8 +748,8 @@ impl State {
         let held = &self.leases[at];
         let gone = |entry: &&Entry| !entry.lapsed && is_gone(entry);
         let ends = held.entries.iter().filter(gone);
-        let room = ends.map(|entry| self.entry_ends(held, entry).0).max();
-        self.at(step, room.unwrap_or(0))?;
+        let free_at = ends.map(|entry| self.entry_ends(held, entry).0).max();
+        self.at(step, free_at.unwrap_or(0))?;
         let held = &mut self.leases[at];
         if held.session.is_none() {
             for entry in held.entries.iter_mut().filter(|entry| is_gone(entry)) {
@@ -812,13 +812,13 @@ impl State {
         }
     }
 
-    /// An operation is told that the key is kept free until some time between these.
+    /// An operation is told that the key is delayed until some time between these.
     fn be_kept(&mut self, (from, till): (u64, u64)) -> Option<()> {
         self.kept = (self.kept.0.max(from), self.kept.1.min(till));
         that(self.kept.0 <= self.kept.1 && self.now < self.kept.1)
     }
 
-    /// Whether the key may be kept free of others beside that lease, after one that may be over.
+    /// Whether the key may be closed to others beside that lease, after one that may be over.
     fn may_be_kept(&self, step: &Step, but: usize) -> bool {
         let mut then = self.clone();
         for at in (0..self.leases.len()).rev().filter(|&at| at != but) {
@@ -847,8 +847,8 @@ impl State {
     }
 
     /// Has those leases end by time that are in the way of such a grant.
-    fn make_room(&mut self, step: &Step, mode: Mode, but: Option<usize>) -> Option<()> {
-        let mut room = 0;
+    fn end_blockers(&mut self, step: &Step, mode: Mode, but: Option<usize>) -> Option<()> {
+        let mut free_at = 0;
         let mut gone = vec![];
         let mut ends: Vec<(u64, u64, usize)> = vec![];
         for (at, held) in self.leases.iter().enumerate() {
@@ -858,7 +858,7 @@ impl State {
             }
             let lasting = || held.entries.iter().filter(|entry| !entry.lapsed);
             if !lasting().any(|entry| may_be_beside(entry.mode, mode)) {
-                room = room.max(may);
+                free_at = free_at.max(may);
                 gone.push(at);
                 continue;
             }
@@ -867,14 +867,16 @@ impl State {
             }
             // Of a lease that stays, the entries that are in the way have lapsed.
             let others = lasting().filter(|entry| !may_be_beside(entry.mode, mode));
-            room = others.fold(room, |room, other| room.max(self.entry_ends(held, other).0));
+            free_at = others.fold(free_at, |free_at, other| {
+                free_at.max(self.entry_ends(held, other).0)
+            });
         }
         if let Mode::Permit { of } = mode {
             let out = self.leases.len() - gone.len();
             let spare = (out + 1).saturating_sub(of as usize);
             ends.sort_unstable();
             for &(may, must, at) in ends.iter().take(spare) {
-                room = room.max(may);
+                free_at = free_at.max(may);
                 // Which one is over before it must be is a choice, so that it stays in the state.
                 if may == must {
                     gone.push(at);
@@ -882,7 +884,7 @@ impl State {
             }
             that(ends.len() >= spare)?;
         }
-        self.at(step, room)?;
+        self.at(step, free_at)?;
         for at in 0..self.leases.len() {
             if Some(at) != but && !gone.contains(&at) {
                 self.lapse(step, at, |entry| !may_be_beside(entry.mode, mode))?;
@@ -897,8 +899,8 @@ impl State {
     }
 
     fn grant(&mut self, step: &Step, grant: &Grant, rules: Rules) -> Option<()> {
-        let wish = &grant.wish;
-        if let Some(id) = wish.session {
+        let request = &grant.request;
+        if let Some(id) = request.session {
             self.live_session(step, id)?;
         }
         if let Some(at) = grant.token.and_then(|token| self.known(token)) {
@@ -906,7 +908,7 @@ impl State {
             that(grant.token.map(Token::Known) == Some(self.leases[at].token))?;
             return self.enter(at, grant, rules);
         }
-        that(rules.sharing || wish.mode == Mode::Exclusive)?;
+        that(rules.sharing || request.mode == Mode::Exclusive)?;
         that(self.upgraders.is_empty())?;
         if grant.queued {
             // In the order of their arrival.
@@ -915,12 +917,12 @@ impl State {
         } else {
             that(self.queue.is_empty())?;
         }
-        self.make_room(step, wish.mode, None)?;
+        self.end_blockers(step, request.mode, None)?;
         let held = Held {
             token: self.token(grant.token, rules)?,
-            owner: wish.owner,
+            owner: request.owner,
             entries: vec![grant.entry(true)?],
-            session: wish.session,
+            session: request.session,
             whole: grant.whole,
             left: (0, 0),
         };
@@ -934,12 +936,12 @@ impl State {
 
     /// Enters the lease that the owner has there.
     fn enter(&mut self, at: usize, grant: &Grant, rules: Rules) -> Option<()> {
-        let (wish, held) = (&grant.wish, &mut self.leases[at]);
-        that(rules.reentrant && wish.reentrant)?;
-        that(wish.owner == held.owner && wish.session == held.session)?;
+        let (request, held) = (&grant.request, &mut self.leases[at]);
+        that(rules.reentrant && request.reentrant)?;
+        that(request.owner == held.owner && request.session == held.session)?;
         // One that has lost a lease joins the queue first.
         that(!self.unheard.contains(&grant.id))?;
-        that(held.may_cover(wish.mode, self.now))?;
+        that(held.may_cover(request.mode, self.now))?;
         held.entries.push(grant.entry(false)?);
         self.queue.retain(|other| other.0 != grant.id);
         Some(())
@@ -948,7 +950,7 @@ impl State {
     /// The same where the caller of this one, or that of the lease, has not heard of its token.
     fn enter_unheard(&mut self, step: &Step, grant: &Grant, rules: Rules) -> Option<()> {
         self.at(step, 0)?;
-        let owner = grant.wish.owner;
+        let owner = grant.request.owner;
         let at = if let Some(token) = grant.token {
             that(self.known(token).is_none())?;
             self.live_of(step, token, Some(owner))?
@@ -1011,25 +1013,25 @@ impl State {
     fn refuse(
         &mut self,
         step: &Step,
-        wish: &Wish,
+        request: &Request,
         (owner, token, remaining): (u64, u64, u64),
         rules: Rules,
     ) -> Option<()> {
         let at = self.live_of(step, token, Some(owner))?;
         that(self.leases[at].owner == owner)?;
         self.lasts(at, step.lo + remaining, step.hi.saturating_add(remaining))?;
-        if rules.reentrant && wish.reentrant {
+        if rules.reentrant && request.reentrant {
             // It would enter its own lease, if that held all that it asks for.
             for own in 0..self.leases.len() {
                 let held = &self.leases[own];
-                if held.owner == wish.owner && held.session == wish.session {
-                    self.lapse(step, own, |entry| covers(entry.mode, wish.mode))?;
+                if held.owner == request.owner && held.session == request.session {
+                    self.lapse(step, own, |entry| covers(entry.mode, request.mode))?;
                 }
             }
             self.live_at(at)?;
         }
         let comes_after = !self.queue.is_empty() || !self.upgraders.is_empty();
-        that(comes_after || !self.admits(wish.mode) || self.may_be_kept(step, at))
+        that(comes_after || !self.admits(request.mode) || self.may_be_kept(step, at))
     }
 
     /// The deadline of the lease is between these.
@@ -1370,12 +1372,12 @@ impl State {
         rules: Rules,
     ) -> Option<()> {
         let (at, _) = self.good(step, token, guard)?;
-        let mode = grant.wish.mode;
+        let mode = grant.request.mode;
         let own = self.upgraders.iter().position(|&(id, ..)| id == grant.id)?;
         that(rules.sharing)?;
         self.be_in(step, at, from)?;
         self.upgraders.remove(own);
-        self.make_room(step, mode, Some(at))?;
+        self.end_blockers(step, mode, Some(at))?;
         // It must still be in force.
         let (at, entry) = self.good(step, token, guard)?;
         let mut held = self.leases.remove(at);

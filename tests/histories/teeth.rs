@@ -55,7 +55,7 @@ fn op(process: usize, from: u64, to: u64, ask: Ask, answer: Answer) -> Op {
     }
 }
 
-fn wish(owner: u64) -> Acquire {
+fn request(owner: u64) -> Acquire {
     Acquire {
         owner,
         ttl: TTL * MS,
@@ -87,25 +87,25 @@ fn held(owner: u64, token: u64, remaining: u64) -> Answer {
 
 /// The process is the owner.
 fn grant(owner: usize, from: u64, to: u64, token: u64, until: u64) -> Op {
-    let ask = Ask::Acquire(wish(owner as u64));
+    let ask = Ask::Acquire(request(owner as u64));
     op(owner, from, to, ask, granted(token, until))
 }
 
 fn refuse(owner: usize, from: u64, to: u64, answer: Answer) -> Op {
-    op(owner, from, to, Ask::Acquire(wish(owner as u64)), answer)
+    op(owner, from, to, Ask::Acquire(request(owner as u64)), answer)
 }
 
 fn enter(owner: usize, from: u64, to: u64, token: u64, until: u64) -> Op {
     let again = Acquire {
         reentrant: true,
-        ..wish(owner as u64)
+        ..request(owner as u64)
     };
     op(owner, from, to, Ask::Acquire(again), granted(token, until))
 }
 
 fn with_mode(mode: Mode, mut op: Op) -> Op {
-    if let Ask::Acquire(wish) = &mut op.ask {
-        wish.mode = mode;
+    if let Ask::Acquire(request) = &mut op.ask {
+        request.mode = mode;
     }
     op
 }
@@ -116,8 +116,8 @@ fn share(owner: usize, from: u64, to: u64, token: u64, until: u64) -> Op {
 
 /// One that was known to be in the queue at a point.
 fn waited(queued: u64, mut op: Op) -> Op {
-    if let Ask::Acquire(wish) = &mut op.ask {
-        wish.waits = true;
+    if let Ask::Acquire(request) = &mut op.ask {
+        request.waits = true;
     }
     op.queued = Some(queued);
     op
@@ -346,8 +346,8 @@ fn a_refusal_names_the_lease_in_the_way() {
 fn a_waiter_may_have_lost_a_lease_that_was_over_at_its_limit() {
     for (limit, good) in [(0, false), (2, true), (12, false)] {
         let mut waiter = waited(2, share(1, 1, 9, 3, 12));
-        if let Ask::Acquire(wish) = &mut waiter.ask {
-            wish.limit = limit * MS;
+        if let Ask::Acquire(request) = &mut waiter.ask {
+            request.limit = limit * MS;
         }
         if limit > 0 {
             let (least, most) = (0, u64::MAX);
@@ -434,7 +434,7 @@ fn more_permits_than_there_are_are_refused() {
 }
 
 #[test]
-fn who_shares_and_who_does_not_are_kept_apart() {
+fn shared_and_exclusive_leases_are_kept_apart() {
     let modes = &[Spec::Modes];
     let both = [share(1, 1, 2, 5, 11), share(2, 3, 4, 6, 13)];
     let then = |ops: Vec<Op>| [both.to_vec(), ops].concat();
@@ -543,8 +543,8 @@ fn a_revocation_of_several_leases_may_take_longer_than_one_of_them_lasts() {
 #[test]
 fn a_waiter_out_of_turn_is_refused() {
     let mut first = grant(1, 1, 2, 5, 31);
-    if let Ask::Acquire(wish) = &mut first.ask {
-        wish.ttl = 30 * MS;
+    if let Ask::Acquire(request) = &mut first.ask {
+        request.ttl = 30 * MS;
     }
     let freed = release(1, 10, 11, 5);
     let a = waited(4, grant(2, 3, 13, 6, 20));
@@ -577,8 +577,8 @@ fn a_waiter_out_of_turn_is_refused() {
         hi: 14 * MS,
         ..gave_up
     };
-    if let Ask::Acquire(wish) = &mut later.ask {
-        wish.ttl = 30 * MS;
+    if let Ask::Acquire(request) = &mut later.ask {
+        request.ttl = 30 * MS;
     }
     let taken = Op {
         ret: 12,
@@ -610,8 +610,8 @@ fn a_waiter_out_of_turn_is_refused() {
 }
 
 #[test]
-fn what_nobody_has_heard_may_have_happened_or_not() {
-    let unheard = |from, owner: u64| lost(from, owner as usize, Ask::Acquire(wish(owner)));
+fn an_unanswered_call_may_have_happened_or_not() {
+    let unheard = |from, owner: u64| lost(from, owner as usize, Ask::Acquire(request(owner)));
     // It did: it is in the way, and its token is as good as another.
     let known = [unheard(1, 1), refuse(2, 3, 4, held(1, 5, 8))];
     let then = |op: Op| [known[0].clone(), known[1].clone(), op];
@@ -647,7 +647,7 @@ fn what_nobody_has_heard_may_have_happened_or_not() {
 }
 
 #[test]
-fn who_gave_up_may_have_held_the_key_until_then_and_no_longer() {
+fn a_waiter_that_gave_up_may_have_held_the_key_until_then_and_no_longer() {
     let first = grant(1, 1, 2, 5, 11);
     let mut gave_up = waited(4, grant(2, 3, 9, 0, 0));
     gave_up.answer = Answer::GaveUp;
@@ -691,8 +691,8 @@ fn a_lease_lasts_as_long_as_its_session() {
         least: 0,
         most: u64::MAX,
     };
-    if let Ask::Acquire(wish) = &mut first.ask {
-        wish.session = Some(session);
+    if let Ask::Acquire(request) = &mut first.ask {
+        request.session = Some(session);
     }
     let kept = op(1, 9, 10, Ask::KeepAlive { session, ttl }, until(19));
     let ops = |ops: Vec<Op>| [vec![open.clone(), first.clone()], ops].concat();
@@ -714,8 +714,8 @@ fn a_lease_lasts_as_long_as_its_session() {
 /// The opening of owner 1's session, which lasts until 11, and an acquisition in it.
 fn in_session(mut acquisition: Op) -> [Op; 2] {
     let (session, ttl) = (3, TTL * MS);
-    if let Ask::Acquire(wish) = &mut acquisition.ask {
-        wish.session = Some(session);
+    if let Ask::Acquire(request) = &mut acquisition.ask {
+        request.session = Some(session);
     }
     if let Answer::Granted { least, most, .. } = &mut acquisition.answer {
         (*least, *most) = (0, u64::MAX);
@@ -843,8 +843,8 @@ fn the_timeline_shows_the_fault() {
     assert_eq!(timeline(&ops), expected.join("\n"));
 }
 
-/// What the minimiser may leave out of a real history, and where it may cut it, leaves one that is as good:
-/// so what is left of a bad one is bad in its own right.
+/// The omissions and cuts of the minimiser leave a good history good:
+/// so the rest of a bad one is bad in its own right.
 #[test]
 fn nothing_that_may_be_left_out_makes_a_good_history_bad() {
     let mut rng = fastrand::Rng::with_seed(5);
@@ -889,9 +889,9 @@ fn nothing_that_may_be_left_out_makes_a_good_history_bad() {
     assert!(reduced > 5 * histories, "{reduced} of {histories}");
 }
 
-fn with_terms(delay: u64, hold: u64, mut op: Op) -> Op {
-    if let Ask::Acquire(wish) = &mut op.ask {
-        (wish.lock_delay, wish.min_hold) = (delay * MS, hold * MS);
+fn with_options(delay: u64, hold: u64, mut op: Op) -> Op {
+    if let Ask::Acquire(request) = &mut op.ask {
+        (request.lock_delay, request.min_hold) = (delay * MS, hold * MS);
     }
     op
 }
@@ -930,9 +930,9 @@ fn snapshot(from: u64, to: u64, waiters: &[u64]) -> Op {
 }
 
 #[test]
-fn a_key_that_is_kept_free_is_not_granted() {
-    // Expired at 11, and kept free to 16.
-    let first = with_terms(5, 0, grant(1, 1, 2, 5, 11));
+fn a_key_in_a_lock_delay_is_not_granted() {
+    // Expired at 11, and delayed to 16.
+    let first = with_options(5, 0, grant(1, 1, 2, 5, 11));
     refused(&ALL, &[first.clone(), grant(2, 14, 15, 6, 25)]);
     accepted(&ALL, &[first.clone(), grant(2, 15, 16, 6, 25)]);
     accepted(&ALL, &[first.clone(), refuse(2, 13, 14, delayed(3))]);
@@ -940,7 +940,7 @@ fn a_key_that_is_kept_free_is_not_granted() {
     refused(&ALL, &[first.clone(), refuse(2, 13, 14, delayed(6))]);
     refused(&ALL, &[first.clone(), refuse(2, 13, 14, delayed(1))]);
     refused(&ALL, &[first.clone(), refuse(2, 9, 10, delayed(6))]);
-    // If one process is told that the key is kept free, that holds for all of them.
+    // If one process is told that the key is delayed, that holds for all of them.
     let told = refuse(2, 13, 14, delayed(4));
     accepted(&ALL, &[first.clone(), told.clone()]);
     refused(&ALL, &[first.clone(), told, grant(3, 15, 16, 6, 25)]);
@@ -959,7 +959,10 @@ fn a_key_that_is_kept_free_is_not_granted() {
 
 #[test]
 fn a_minimum_hold_outlasts_the_release() {
-    let ops = [with_terms(0, 6, grant(1, 1, 2, 5, 11)), release(1, 3, 4, 5)];
+    let ops = [
+        with_options(0, 6, grant(1, 1, 2, 5, 11)),
+        release(1, 3, 4, 5),
+    ];
     let then = |op: Op| [ops[0].clone(), ops[1].clone(), op];
     refused(&ALL, &then(grant(2, 5, 6, 6, 15)));
     accepted(&ALL, &then(grant(2, 6, 7, 6, 17)));
@@ -972,15 +975,15 @@ fn a_minimum_hold_outlasts_the_release() {
 }
 
 #[test]
-fn the_sessions_end_tells_whether_its_keys_are_kept_free() {
+fn the_sessions_end_tells_whether_its_keys_have_a_lock_delay() {
     let session = 3;
     let ttl = TTL * MS;
     let open = op(1, 1, 2, Ask::Open { session, ttl }, until(11));
-    let mut first = with_terms(5, 0, grant(1, 3, 4, 5, 0));
-    if let (Ask::Acquire(wish), Answer::Granted { least, most, .. }) =
+    let mut first = with_options(5, 0, grant(1, 3, 4, 5, 0));
+    if let (Ask::Acquire(request), Answer::Granted { least, most, .. }) =
         (&mut first.ask, &mut first.answer)
     {
-        wish.session = Some(session);
+        request.session = Some(session);
         (*least, *most) = (0, u64::MAX);
     }
     let ops = |end: Op, then: Op| [open.clone(), first.clone(), end, then];
@@ -1007,10 +1010,10 @@ fn a_checkpoint_has_all_that_there_is() {
         &then(checkpoint(3, 4, &[(1, 5, 11), (2, 6, 11)], 0, 6)),
     );
     refused(&FENCED, &then(checkpoint(3, 4, &[(1, 5, 11)], 0, 4)));
-    // It says that the key is kept free, and it is not; and the other way round.
+    // It says that the key is delayed, and it is not; and the other way round.
     refused(&ALL, &then(checkpoint(12, 13, &[], 15, 5)));
     accepted(&ALL, &then(checkpoint(12, 13, &[], 0, 5)));
-    let kept = with_terms(5, 0, first.clone());
+    let kept = with_options(5, 0, first.clone());
     let then = |op: Op| [kept.clone(), op];
     accepted(&ALL, &then(checkpoint(12, 13, &[], 16, 5)));
     refused(&ALL, &then(checkpoint(12, 13, &[], 0, 5)));
@@ -1021,8 +1024,8 @@ fn a_checkpoint_has_all_that_there_is() {
     accepted(&ALL, &ops(checkpoint(4, 5, &[(1, 5, 11)], 0, 5)));
     // A part of many keys is not in it; the whole is, with its deadline.
     let mut part = grant(1, 1, 5, 5, 12);
-    if let Ask::Acquire(wish) = &mut part.ask {
-        wish.one_of_many = true;
+    if let Ask::Acquire(request) = &mut part.ask {
+        request.one_of_many = true;
     }
     let held = refuse(2, 2, 3, held(1, 5, 99));
     let ops = |op: Op| [part.clone(), held.clone(), op];
@@ -1033,9 +1036,9 @@ fn a_checkpoint_has_all_that_there_is() {
 }
 
 #[test]
-fn a_snapshot_has_those_who_wait_in_their_order() {
+fn a_snapshot_has_the_waiters_in_their_order() {
     let gives_up = |owner: usize, from: u64, queued| {
-        let ask = Ask::Acquire(wish(owner as u64));
+        let ask = Ask::Acquire(request(owner as u64));
         let mut op = waited(queued, op(owner, from, 10, ask, Answer::GaveUp));
         op.dropped = Some((9, 9 * MS));
         op
@@ -1059,8 +1062,8 @@ fn a_waiter_that_is_held_up_is_overtaken_twice() {
     };
     let ops = |ttl: u64| {
         let mut late = waits(2, 3, 60, 10, 59 + ttl);
-        if let Ask::Acquire(wish) = &mut late.ask {
-            wish.ttl = ttl * MS;
+        if let Ask::Acquire(request) = &mut late.ask {
+            request.ttl = ttl * MS;
         }
         let mut view = snapshot(27, 28, &[2]);
         if let Answer::Everyone(all) = &mut view.answer {
@@ -1078,8 +1081,8 @@ fn a_waiter_that_is_held_up_is_overtaken_twice() {
 /// One that enters, or may be entered, with a TTL and a limit of its own. The lease lasts until then.
 fn entry(from: u64, (ttl, limit): (u64, u64), until: u64) -> Op {
     let mut op = enter(1, from, from + 1, 5, until);
-    if let Ask::Acquire(wish) = &mut op.ask {
-        (wish.ttl, wish.limit) = (ttl * MS, limit * MS);
+    if let Ask::Acquire(request) = &mut op.ask {
+        (request.ttl, request.limit) = (ttl * MS, limit * MS);
     }
     op.answer = Answer::Granted {
         token: 5,
@@ -1142,7 +1145,7 @@ fn an_entry_that_is_lost_lapses_at_its_own_deadline() {
     let kept = [outer.clone(), inner.clone(), renewed, over(2, 20, 21, 5)];
     refused(&REENTRANT, &kept);
     // Its lock-delay has begun at its deadline.
-    let outer = with_terms(9, 0, outer);
+    let outer = with_options(9, 0, outer);
     let all = |then| [outer.clone(), inner.clone(), leave.clone(), then];
     refused(&REENTRANT, &all(grant(2, 16, 17, 6, 26)));
     accepted(&REENTRANT, &all(refuse(2, 16, 17, delayed(4))));
@@ -1154,13 +1157,13 @@ fn an_entry_that_is_lost_lapses_at_its_own_deadline() {
 fn an_entry_takes_its_lock_delay_with_it_but_not_its_minimum_hold() {
     let outer = entry(1, (10, 0), 11);
     let inner = entry(3, (5, 0), 11);
-    let delay = with_terms(9, 0, inner.clone());
+    let delay = with_options(9, 0, inner.clone());
     accepted(&REENTRANT, &left(&outer, &delay, grant(2, 13, 14, 6, 23)));
     refused(
         &REENTRANT,
         &left(&outer, &delay, refuse(2, 14, 15, delayed(4))),
     );
-    let hold = with_terms(0, 15, inner);
+    let hold = with_options(0, 15, inner);
     refused(&REENTRANT, &left(&outer, &hold, grant(2, 13, 14, 6, 23)));
     accepted(
         &REENTRANT,
@@ -1210,7 +1213,7 @@ fn a_release_by_token_gives_back_the_entry_without_a_guard() {
     accepted(&REENTRANT, &all(told(3, until(23))));
     refused(&REENTRANT, &all(told(1, until(17))));
     // The outer one has a guard as far as the manager knows, and the inner one is the latest; unless it is detached.
-    let outer = with_terms(1, 0, outer);
+    let outer = with_options(1, 0, outer);
     let all = |then| [outer.clone(), inner.clone(), by_token.clone(), then];
     accepted(&REENTRANT, &all(told(3, Answer::Over)));
     refused(&REENTRANT, &all(told(1, Answer::Over)));
@@ -1225,7 +1228,7 @@ fn a_cancelled_entry_leaves_no_trace() {
     // Both wait as one owner; the one that gives up may have entered the lease of the other.
     let first = grant(2, 1, 2, 4, 11);
     let heard = waited(4, enter(1, 3, 8, 5, 17));
-    let mut gives_up = with_terms(0, 30, waited(6, enter(1, 5, 14, 0, 0)));
+    let mut gives_up = with_options(0, 30, waited(6, enter(1, 5, 14, 0, 0)));
     (gives_up.process, gives_up.answer) = (3, Answer::GaveUp);
     gives_up.dropped = Some((13, 13 * MS));
     let freed = release(2, 7, 7, 4);
@@ -1271,7 +1274,7 @@ fn an_upgrade_keeps_other_entries_and_their_minimum_holds() {
     let (free, kept) = (grant(2, 11, 12, 7, 21), refuse(2, 11, 12, delayed(7)));
     accepted(modes, &all(inner.clone(), free.clone()));
     refused(modes, &all(inner.clone(), kept.clone()));
-    let inner = with_terms(0, 15, inner);
+    let inner = with_options(0, 15, inner);
     refused(modes, &all(inner.clone(), free));
     accepted(modes, &all(inner, kept));
 }
@@ -1286,8 +1289,8 @@ fn an_acquisition_of_many_keys_that_is_held_up_loses_its_place() {
         [first.clone(), held_up.clone(), next.clone(), view]
     };
     refused(&FENCED, &all(&held_up));
-    if let Ask::Acquire(wish) = &mut held_up.ask {
-        wish.one_of_many = true;
+    if let Ask::Acquire(request) = &mut held_up.ask {
+        request.one_of_many = true;
     }
     accepted(&FENCED, &all(&held_up));
     // Not within its first TTL.

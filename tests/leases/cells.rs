@@ -44,7 +44,7 @@ fn a_shared_lease_leaves_no_cell_behind() {
 }
 
 #[test]
-fn who_asks_after_a_lease_that_is_over_leaves_no_cell_behind() {
+fn watching_a_lease_that_is_over_leaves_no_cell_behind() {
     let cells = cells_of_many(|manager, _, key| {
         let over = manager.try_acquire(key, 1, ms(10)).expect("free").token();
         let next = manager.try_acquire(key, 2, ms(10)).expect("free");
@@ -56,7 +56,7 @@ fn who_asks_after_a_lease_that_is_over_leaves_no_cell_behind() {
 
 /// A call that changes nothing leaves a plain lease plain, whether it is the caller's own or another owner's.
 #[test]
-fn who_is_refused_takes_no_cell() {
+fn a_refusal_takes_no_cell() {
     let (manager, _) = manual();
     let leases: Vec<_> = (0..1_000_u64)
         .map(|key| {
@@ -113,10 +113,10 @@ fn guards_that_are_gone_keep_nothing_of_their_manager() {
     assert_eq!(Arc::strong_count(&count), 1);
 }
 
-/// I9: a key that is kept free takes the place of the lease that was there. Waiters that are granted a key in
-/// the same turn of the wheel do not get that place.
+/// I9: a lock-delay takes the slot of the lease that was there. Waiters that are granted a key in
+/// the same turn of the wheel do not get that slot.
 #[test]
-fn a_quarantine_takes_its_place_before_a_waiter_does() {
+fn a_lock_delay_takes_its_slot_before_a_waiter_does() {
     for round in 0..50_u64 {
         let (manager, clock) = limited(2);
         let session = manager.session(1, ms(10)).expect("in range");

@@ -426,7 +426,7 @@ fn a_session_and_a_subscription_say_what_is_wrong_and_what_to_do_next() {
 }
 
 #[test]
-fn what_a_restoration_failed_of_is_its_source() {
+fn the_cause_of_a_failed_restore_is_its_source() {
     let cause = BuildError::OutOfMemory;
     let error = RestoreError::Build(cause.clone());
     let source = error.source().expect("the builder's error");

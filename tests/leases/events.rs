@@ -97,7 +97,7 @@ fn changes_of_other_leases_are_told_too() {
             (Reclaimed, 1)
         ]
     );
-    // Quarantined, it is not reclaimed before that is over.
+    // In a lock-delay, it is not reclaimed before that is over.
     let _delayed = manager
         .acquire("k", 1, ms(5))
         .lock_delay(ms(5))
@@ -160,7 +160,7 @@ fn an_event_can_be_waited_for_in_a_thread() {
     let told = events.wait_timeout(Duration::from_secs(30));
     let event = told
         .expect("something has happened")
-        .expect("there is room");
+        .expect("within capacity");
     assert_eq!(
         (event.kind, event.token),
         (EventKind::Granted, lease.token())

@@ -34,7 +34,7 @@ fn take_all(manager: &LockManager) -> BTreeMap<Key, Timestamp> {
         .collect()
 }
 
-/// What is live by the deadlines is exactly what the manager has left after a sweep.
+/// After a sweep the manager has exactly the leases that are live by their deadlines.
 fn check(manager: &LockManager, deadlines: &BTreeMap<Key, Timestamp>) {
     let now = manager.now();
     let expected = deadlines.values().filter(|&&deadline| deadline > now);
@@ -191,7 +191,7 @@ impl Clock for Hasty {
     }
 }
 
-/// What a turn of the wheel does last is later than what it does first.
+/// Time passes during a turn of the wheel.
 #[test]
 fn the_lag_of_a_long_turn_is_counted_to_its_end() {
     let manager = LockManager::builder()

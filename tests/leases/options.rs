@@ -121,7 +121,7 @@ fn the_defaults_are_what_the_documentation_says() {
 }
 
 #[test]
-fn a_table_has_room_for_its_initial_capacity_and_never_less() {
+fn a_table_never_shrinks_below_its_initial_capacity() {
     const LEASES: u64 = 10_000;
     let (manager, clock) = manual_with(LockManager::builder().initial_capacity(LEASES as usize));
     let buckets = manager.stats().buckets;

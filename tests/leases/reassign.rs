@@ -140,16 +140,16 @@ fn automatic_renewal_ends_with_a_ttl_that_is_set() {
     assert!(!lease.is_live());
 }
 
-/// A full manager has room for it, since the old lease ends. Another key's waiter stands in line for a place.
+/// A full manager has capacity for it, since the old lease ends. Another key's waiter stands in line for a slot.
 #[test]
 fn a_holder_is_replaced_in_a_full_manager() {
     let (manager, _clock) = limited(2);
     let old = manager.try_acquire("a", 1, HOUR).expect("free");
     let other = manager.try_acquire("b", 1, HOUR).expect("free");
     let mut waits = Task::pending(manager.acquire("c", 1, HOUR));
-    let new = manager.replace("a", 2, HOUR).expect("it has a place");
+    let new = manager.replace("a", 2, HOUR).expect("it has a slot");
     assert!(!old.is_live() && new.is_live());
-    assert!(waits.poll().is_none(), "there is no place");
+    assert!(waits.poll().is_none(), "there is no slot");
     drop(other);
     assert!(waits.poll().is_some());
 }
@@ -272,7 +272,7 @@ fn a_changed_lease_is_told_to_subscribers() {
     let mut events = manager.events(10);
     manager.set_ttl("a", token, ms(5)).expect("in force");
     let deadline = manager.now().saturating_add(ms(5));
-    let renewed = events.try_next().expect("told").expect("there is room");
+    let renewed = events.try_next().expect("told").expect("within capacity");
     assert_eq!(
         (renewed.kind, renewed.deadline),
         (EventKind::Renewed, deadline)
@@ -282,7 +282,7 @@ fn a_changed_lease_is_told_to_subscribers() {
     drop(replaced);
 }
 
-/// Different parts, in whatever places, are different keys.
+/// Different parts, in whatever positions, are different keys.
 #[test]
 fn keys_of_several_parts_are_equal_only_if_all_parts_are() {
     let (manager, _) = manual();

@@ -130,8 +130,8 @@ impl Gate {
     }
 
     fn pass(&self) {
-        let place = self.arrived.fetch_add(1, Ordering::AcqRel);
-        let full = (place / self.threads + 1) * self.threads;
+        let arrival = self.arrived.fetch_add(1, Ordering::AcqRel);
+        let full = (arrival / self.threads + 1) * self.threads;
         let started = Instant::now();
         while self.arrived.load(Ordering::Acquire) < full {
             assert!(started.elapsed() < PATIENCE, "another thread failed");

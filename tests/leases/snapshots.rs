@@ -29,7 +29,7 @@ fn a_lease_at_its_deadline_is_on_no_list() {
 }
 
 #[test]
-fn a_snapshot_says_for_how_long_a_key_is_kept_free() {
+fn a_snapshot_says_how_much_of_a_lock_delay_is_left() {
     let (manager, clock) = manual();
     let lease = manager
         .acquire("k", 1, ms(50))
@@ -38,7 +38,7 @@ fn a_snapshot_says_for_how_long_a_key_is_kept_free() {
         .expect("free");
     lease.release().expect("live");
     let delayed = || manager.snapshot().first().and_then(|key| key.delayed);
-    let told = delayed().expect("kept free");
+    let told = delayed().expect("delayed");
     assert!(told >= ms(10) && told <= ms(12), "{told:?}");
     clock.advance(just_under(told));
     assert_eq!(delayed(), Some(Duration::from_nanos(1)));

@@ -10,7 +10,7 @@ use tenure_test_support::task::Task;
 
 /// As long as the second key is held by another, and also if it is granted and the future woken in vain.
 #[test]
-fn what_an_abandoned_acquisition_holds_is_free_after_a_ttl() {
+fn the_keys_of_an_abandoned_acquisition_are_free_after_a_ttl() {
     for granted in [false, true] {
         let (locks, clock) = manual();
         let keys = two_keys(&locks);

@@ -100,7 +100,7 @@ fn dropped_or_timed_out_it_leaves_nothing() {
 
 /// AB against BA, with cancellation: all or nothing, and always progress.
 #[test]
-fn those_who_want_the_same_keys_in_any_order_all_get_them() {
+fn callers_that_want_the_same_keys_in_any_order_all_get_them() {
     let manager = LockManager::new();
     let keys = [0_u64, 1, 2, 3];
     on_threads(0..4, |owner| {

@@ -13,9 +13,9 @@ fn renewed(manager: &LockManager, ttl: u64, max_hold: u64) -> Lease<'_> {
     acquire.try_now().expect("free")
 }
 
-/// A keeper whose lease was renewed past its cap never stops, and tells of renewals that are none.
+/// Once a lease was renewed past its cap, further renewals would be none and are not told of.
 #[test]
-fn a_keeper_tells_of_no_renewal_that_changes_nothing() {
+fn auto_renew_tells_of_no_renewal_that_changes_nothing() {
     let (manager, clock) = manual();
     let mut events = manager.events(10_000);
     let lease = renewed(&manager, 10, 35);
@@ -31,7 +31,7 @@ fn a_keeper_tells_of_no_renewal_that_changes_nothing() {
 
 /// A lease that is shorter than three ticks is kept for three, and not for longer.
 #[test]
-fn a_short_lease_that_is_kept_is_renewed_for_a_few_ticks_each_time() {
+fn a_short_lease_is_renewed_for_a_few_ticks_each_time() {
     let (manager, clock) = manual();
     clock.advance(ms(1000));
     let _lease = renewed(&manager, 1, 500);
@@ -43,7 +43,7 @@ fn a_short_lease_that_is_kept_is_renewed_for_a_few_ticks_each_time() {
 }
 
 #[test]
-fn a_keeper_tells_of_renewals_that_move_the_deadline_only() {
+fn auto_renew_tells_only_of_renewals_that_move_the_deadline() {
     let (manager, clock) = manual();
     let mut events = manager.events(1000);
     let lease = renewed(&manager, 9, 10_000);
@@ -73,7 +73,7 @@ fn automatic_renewal_stops_at_its_cap_even_if_the_holder_renews() {
 
 /// A turn of the wheel that comes too late: the lease has expired like any other (I4).
 #[test]
-fn a_keeper_that_is_held_up_revives_nothing() {
+fn a_renewal_that_is_held_up_revives_nothing() {
     let (manager, clock) = manual();
     let lease = renewed(&manager, 10, 1000);
     clock.advance(ms(10));
@@ -86,7 +86,7 @@ fn a_keeper_that_is_held_up_revives_nothing() {
 /// No renewal outlives the lease. (Whether a lease is kept in time is for the manual clock to tell:
 /// here any thread may be held up.)
 #[test]
-fn a_storm_of_kept_leases_leaves_nothing() {
+fn a_storm_of_renewed_leases_leaves_nothing() {
     let manager = LockManager::new();
     on_threads(0..4, |owner| {
         for round in 0..3_000 {
@@ -110,7 +110,7 @@ fn a_storm_of_kept_leases_leaves_nothing() {
 }
 
 #[test]
-fn a_lease_that_is_entered_to_be_kept_is_kept_from_then_on() {
+fn a_lease_that_is_entered_with_auto_renew_is_renewed_from_then_on() {
     let (manager, clock) = manual();
     let plain = manager.try_acquire("k", 1, ms(2)).expect("free");
     pass(&manager, &clock, 1);
@@ -152,7 +152,7 @@ fn in_a_session_the_limit_of_an_entry_is_that_of_the_lease() {
 }
 
 #[test]
-fn a_lease_of_one_tick_is_kept_though_its_waiter_takes_it_in_its_last_tick() {
+fn a_lease_of_one_tick_is_renewed_though_its_waiter_takes_it_in_its_last_tick() {
     let (manager, clock) = manual();
     let first = manager.try_acquire("k", 1, ms(10)).expect("free");
     let mut waits = Task::pending(manager.acquire("k", 2, ms(1)).auto_renew(ms(100)));

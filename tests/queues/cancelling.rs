@@ -21,7 +21,7 @@ fn a_grant_that_comes_as_its_waiter_leaves_passes_on() {
 }
 
 #[test]
-fn what_was_never_polled_has_no_place() {
+fn a_future_that_was_never_polled_is_not_in_the_queue() {
     let (locks, _clock) = manual();
     let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
     let mut first = Task::new(locks.acquire("a", 2, HOUR));

@@ -9,7 +9,7 @@ use tenure_test_support::patience::PATIENCE;
 use tenure_test_support::setup::{hold, share};
 
 #[test]
-fn all_who_wait_come_back_when_the_manager_goes() {
+fn all_waiters_come_back_when_the_manager_goes() {
     let ttl = Duration::from_secs(1000);
     for round in 0..300_u64 {
         let mut builder =
@@ -89,7 +89,7 @@ fn all_who_wait_come_back_when_the_manager_goes() {
 
 /// The guards outlive their manager. Their leases are over, and no later signal will say so.
 #[test]
-fn who_asks_after_the_end_of_a_lease_when_the_manager_is_gone_is_told_at_once() {
+fn a_watcher_that_comes_when_the_manager_is_gone_is_told_at_once() {
     let ttl = Duration::from_secs(1000);
     let manager = LockManager::builder().build().expect("in order");
     let plain = manager.try_acquire("p", 1, ttl).expect("free").into_owned();

@@ -1,4 +1,4 @@
-//! Circles of owners that wait for each other.
+//! Cycles of owners that wait for each other.
 
 use std::thread;
 
@@ -12,7 +12,7 @@ fn detecting(depth: usize) -> LockManager {
 }
 
 #[test]
-fn whoever_closes_a_circle_is_told_of_it() {
+fn the_waiter_that_closes_a_cycle_is_told_of_it() {
     let manager = detecting(8);
     let take = |key: u64| manager.try_acquire(key, key, ms(100)).expect("free");
     let _held: Vec<_> = (1..=3).map(take).collect();
@@ -23,12 +23,12 @@ fn whoever_closes_a_circle_is_told_of_it() {
         panic!("nobody noticed");
     };
     let key = |key: u64| manager.key(key);
-    let circle = vec![
+    let waits = vec![
         (OwnerId(3), key(1)),
         (OwnerId(1), key(2)),
         (OwnerId(2), key(3)),
     ];
-    assert_eq!(cycle.waits, circle);
+    assert_eq!(cycle.waits, waits);
     assert_eq!(
         cycle.to_string(),
         "deadlock: owner 3 waits for 1 held by owner 1 waits for 2 held by owner 2 waits for 3 held by \
@@ -58,14 +58,14 @@ fn waiting_in_line_or_beyond_the_bound_is_no_deadlock() {
     let _a = Task::pending(manager.acquire(2_u64, 1, ms(100)));
     let _b = Task::pending(manager.acquire(2_u64, 4, ms(100)));
     let _c = Task::pending(manager.acquire(3_u64, 2, ms(100)));
-    // Three owners in a circle are more than two.
+    // Three owners in a cycle are more than two.
     let _d = Task::pending(manager.acquire(1_u64, 3, ms(100)));
     assert!(manager.deadlocks().is_empty());
 }
 
 /// A reader would share the key again behind a writer that waits for the reader's first lease.
 #[test]
-fn a_circle_through_the_queue_is_seen() {
+fn a_cycle_through_the_queue_is_seen() {
     let manager = detecting(8);
     let share = |owner| manager.acquire("a", owner, ms(100)).shared();
     let _reader = share(1).try_now().expect("free");
@@ -82,13 +82,13 @@ fn a_circle_through_the_queue_is_seen() {
 
 /// A task that has been granted the key, and has not been polled since, waits for nothing any more.
 #[test]
-fn who_has_been_granted_the_key_waits_no_more() {
+fn a_waiter_that_has_been_granted_the_key_waits_no_more() {
     let manager = detecting(8);
     let before = manager.try_acquire("a", 9, ms(100)).expect("free");
     let mut granted = Task::pending(manager.acquire("a", 2, ms(100)));
     before.release().expect("live");
     assert_eq!(granted.wakes(), 1);
-    // And has lost it again, without a look at it.
+    // And has lost it again, without being polled.
     manager.revoke("a").expect("held");
     let _first = manager.try_acquire("a", 1, ms(100)).expect("free");
     let second = manager.try_acquire("b", 2, ms(100)).expect("free");
@@ -102,7 +102,7 @@ fn who_has_been_granted_the_key_waits_no_more() {
 }
 
 #[test]
-fn an_upgrade_in_a_circle_with_another_key_is_told() {
+fn an_upgrade_in_a_cycle_with_another_key_is_told() {
     let manager = detecting(8);
     let mut a = share(&manager, "a", 1, ms(100));
     let _b = share(&manager, "a", 2, ms(100));
@@ -176,7 +176,7 @@ fn each_wait_of_an_owner_counts() {
 /// The search comes to the queue twice: to the place of one waiter, and then to a waiter further behind, which
 /// waits for one in between.
 #[test]
-fn a_circle_through_a_place_further_behind_in_a_queue_is_seen() {
+fn a_cycle_through_a_place_further_behind_in_a_queue_is_seen() {
     let manager = detecting(8);
     let share = |owner| manager.acquire("shared", owner, ms(100)).shared();
     let _shared = [
@@ -192,15 +192,15 @@ fn a_circle_through_a_place_further_behind_in_a_queue_is_seen() {
     else {
         panic!("nobody noticed");
     };
-    let circle = [
+    let waits = [
         (OwnerId(3), manager.key("shared")),
         (OwnerId(2), manager.key("queue")),
     ];
-    assert_eq!(cycle.waits, circle);
+    assert_eq!(cycle.waits, waits);
 }
 
 #[test]
-fn who_would_upgrade_is_not_in_its_own_way() {
+fn an_upgrade_is_not_in_its_own_way() {
     let manager = detecting(8);
     let share = |owner| manager.acquire("a", owner, ms(100)).shared();
     let mut mine = share(1).try_now().expect("free");
@@ -213,12 +213,12 @@ fn who_would_upgrade_is_not_in_its_own_way() {
 
 /// No owner waits for a lease that is over, whether the wheel has come to it or not.
 #[test]
-fn a_circle_through_a_lease_that_is_over_is_none() {
+fn a_cycle_through_a_lease_that_is_over_is_none() {
     for shared in [false, true] {
         let (manager, clock) = manual_with(LockManager::builder().deadlock_detection(8));
-        let wish = manager.acquire("over", 1, ms(10));
-        let wish = if shared { wish.shared() } else { wish };
-        let _over = wish.try_now().expect("free");
+        let request = manager.acquire("over", 1, ms(10));
+        let request = if shared { request.shared() } else { request };
+        let _over = request.try_now().expect("free");
         let _live = manager.try_acquire("live", 2, ms(100)).expect("free");
         let mut granted = Task::pending(manager.acquire("over", 2, ms(100)));
         clock.advance(ms(10));
@@ -229,10 +229,10 @@ fn a_circle_through_a_lease_that_is_over_is_none() {
     }
 }
 
-/// A shared acquisition waits for the exclusive holder, also if that lease has terms of its own and is not in
+/// A shared acquisition waits for the exclusive holder, also if that lease has options of its own and is not in
 /// the table.
 #[test]
-fn who_would_share_waits_for_who_is_alone_with_the_key() {
+fn a_shared_acquisition_waits_for_the_exclusive_holder() {
     let manager = detecting(8);
     let _alone = manager
         .acquire("a", 1, ms(100))
@@ -260,7 +260,7 @@ fn a_long_chain_of_owners_overflows_no_stack() {
         .map(|owner| Task::pending(manager.acquire(owner + 1, owner, ms(3_600_000))))
         .collect();
     let mut closes = Task::new(manager.acquire(0_u64, LENGTH - 1, ms(3_600_000)));
-    let told = closes.poll().expect("a circle").map(drop);
+    let told = closes.poll().expect("a cycle").map(drop);
     assert!(matches!(told, Err(AcquireError::Deadlock { .. })));
     waiting.clear();
 }
@@ -268,7 +268,7 @@ fn a_long_chain_of_owners_overflows_no_stack() {
 /// The search comes to the queue of `a` by a waiter that the holder does not keep out, and goes on with one ahead of it
 /// that the holder does keep out.
 #[test]
-fn a_circle_through_a_waiter_in_another_mode_is_seen() {
+fn a_cycle_through_a_waiter_in_another_mode_is_seen() {
     let manager = detecting(8);
     let [mut one, mut two, mut three] =
         [1_u64, 2, 3].map(|owner| manager.transaction(owner, ms(100)));
@@ -398,7 +398,7 @@ fn two_transactions_that_upgrade_from_or_to_permits_are_a_deadlock() {
         let manager = detecting(0);
         let [mut one, mut two] = [1, 2].map(|owner| manager.transaction(owner, ms(100)));
         for work in [&mut one, &mut two] {
-            work.try_lock("a", held).expect("there is room");
+            work.try_lock("a", held).expect("within capacity");
         }
         let _waits = Task::pending(one.lock("a", wanted));
         assert!(is_deadlock(Task::new(two.lock("a", wanted)).poll()));

@@ -64,7 +64,7 @@ fn every_call_that_blocks_turns_the_wheel() {
     let election = Election::new(&locks, "indexer");
     let leader = election.campaign(1, HOUR).try_now().expect("none leads");
     let mut observer = election.observe();
-    observer.wait().expect("there is room").expect("owner 1");
+    observer.wait().expect("within capacity").expect("owner 1");
     let shortened = locks.set_ttl(election.key(), leader.token(), soon);
     shortened.expect("it leads");
     let next = observer

@@ -1,4 +1,4 @@
-//! `lock_delay`: a key is kept free for a time after a lease; `lift_delay`: an operator ends that time.
+//! `lock_delay`: a key is not granted for a time after a lease; `lift_delay`: an operator ends that time.
 
 use std::time::Duration;
 
@@ -83,14 +83,14 @@ fn the_delay_of_a_live_lease_stays() {
 }
 
 #[test]
-fn a_key_that_is_not_kept_free_has_nothing_to_lift() {
+fn a_key_without_a_lock_delay_has_nothing_to_lift() {
     let (locks, clock) = manual();
     assert_eq!(locks.lift_delay("never seen"), Err(LiftError::NotDelayed));
     let held = locks.try_acquire("held", 1, ms(10)).expect("free");
     assert_eq!(locks.lift_delay("held"), Err(LiftError::NotDelayed));
     assert!(held.is_live());
     crash(&locks, &clock, true);
-    locks.lift_delay("a").expect("kept free");
+    locks.lift_delay("a").expect("delayed");
     assert_eq!(locks.lift_delay("a"), Err(LiftError::NotDelayed), "twice");
     crash(&locks, &clock, true);
     clock.advance(MINUTE);
@@ -99,9 +99,9 @@ fn a_key_that_is_not_kept_free_has_nothing_to_lift() {
     assert!(error.contains("acquire") && error.contains("revoke"));
 }
 
-/// I9: a key that is kept free has a place under `max_keys`.
+/// I9: a key in a lock-delay has a slot under `max_keys`.
 #[test]
-fn the_place_of_a_key_comes_back_when_its_delay_is_lifted() {
+fn the_slot_of_a_key_comes_back_when_its_delay_is_lifted() {
     for waits in [false, true] {
         let (locks, clock) = limited(1);
         crash(&locks, &clock, true);
@@ -110,7 +110,7 @@ fn the_place_of_a_key_comes_back_when_its_delay_is_lifted() {
         let other = || locks.try_acquire("b", 3, ms(10)).map(drop);
         let full = Err(AcquireError::CapacityExceeded { capacity: 1 });
         assert_eq!(other(), full);
-        locks.lift_delay("a").expect("kept free");
+        locks.lift_delay("a").expect("delayed");
         assert_eq!(locks.len(), usize::from(waits), "the waiter has it");
         assert_eq!(other(), if waits { full } else { Ok(()) });
         drop(locks.try_acquire("c", 3, ms(10)));
@@ -129,7 +129,7 @@ fn events_and_snapshots_tell_of_a_lifted_delay_as_of_one_that_is_past() {
             assert!(!waits || waiter.poll().is_none());
             assert_eq!(locks.snapshot()[0].delayed, Some(MINUTE));
             if lifts {
-                locks.lift_delay("a").expect("kept free");
+                locks.lift_delay("a").expect("delayed");
             } else {
                 clock.advance(MINUTE);
                 locks.advance();
@@ -149,17 +149,20 @@ fn events_and_snapshots_tell_of_a_lifted_delay_as_of_one_that_is_past() {
     }
 }
 
-/// Logs and answers that were stored hold commands and outcomes by their places.
+/// Logs and answers that were stored hold commands and outcomes by their discriminants.
 #[test]
-fn stored_commands_and_outcomes_keep_their_places() {
+fn stored_commands_and_outcomes_keep_their_discriminants() {
     let key = Key::from_raw(7);
-    let place = |command: &Command| postcard::to_allocvec(command).expect("memory")[0];
-    assert_eq!(place(&Command::Revoke { key }), 3);
-    assert_eq!(place(&Command::Advance), 6);
-    assert_eq!(place(&Command::LiftDelay { key }), 7);
-    let place = |outcome: &Outcome| postcard::to_allocvec(outcome).expect("memory")[0];
+    let discriminant = |command: &Command| postcard::to_allocvec(command).expect("memory")[0];
+    assert_eq!(discriminant(&Command::Revoke { key }), 3);
+    assert_eq!(discriminant(&Command::Advance), 6);
+    assert_eq!(discriminant(&Command::LiftDelay { key }), 7);
+    let discriminant = |outcome: &Outcome| postcard::to_allocvec(outcome).expect("memory")[0];
     let refused = Outcome::Refused(Refusal::Permits { of: 0 });
-    assert_eq!((place(&Outcome::NotHeld), place(&refused)), (7, 8));
+    assert_eq!(
+        (discriminant(&Outcome::NotHeld), discriminant(&refused)),
+        (7, 8)
+    );
     let remaining = MINUTE;
     let lifted = Outcome::DelayLifted { remaining };
     let bytes = postcard::to_allocvec(&lifted).expect("memory");

@@ -39,7 +39,7 @@ fn a_late_watcher_takes_nothing_from_an_early_one() {
 
 /// Some of the watchers have gone, and the list of watchers has been tidied meanwhile.
 #[test]
-fn all_who_still_watch_a_lease_are_told() {
+fn all_remaining_watchers_of_a_lease_are_told() {
     let (manager, _) = manual();
     let plain = manager.try_acquire("plain", 1, ms(10)).expect("free");
     let shared = manager.acquire("shared", 1, ms(10)).shared();
@@ -108,7 +108,7 @@ fn an_observer_that_panics_delays_nothing() {
 }
 
 #[test]
-fn closing_the_manager_tells_all_who_watch() {
+fn closing_the_manager_tells_all_watchers() {
     let (manager, _) = manual();
     let lease = manager
         .try_acquire("k", 1, ms(10))

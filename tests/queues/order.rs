@@ -141,7 +141,7 @@ fn bad_requests_are_refused_at_once() {
 }
 
 #[test]
-fn those_who_wait_hear_that_the_manager_is_gone() {
+fn waiters_hear_that_the_manager_is_gone() {
     let (locks, _clock) = manual();
     let lease = locks
         .try_acquire("a", 1, HOUR)

@@ -62,7 +62,7 @@ fn no_reentrant_acquisition_waits_for_its_owners_own_lease() {
         assert!(is_deadlock(told.as_ref()), "{name}: {told:?}");
     }
     assert_eq!(locks.waiting(), 0);
-    // What others can resolve is waited for, and what can be entered is.
+    // It waits if others can resolve the conflict, and enters a lease that can be entered.
     let _other = locks
         .acquire("permit", 2, HOUR)
         .permit(2)

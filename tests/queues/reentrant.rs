@@ -183,7 +183,7 @@ fn a_guard_that_a_panic_drops_has_ended_uncleanly() {
     }
 }
 
-/// What a destructor does in good order during a panic is no crash of its own.
+/// An orderly call by a destructor during a panic is no crash of its own.
 #[test]
 fn a_lease_that_is_taken_and_dropped_during_a_panic_ends_cleanly() {
     struct CleansUp<'m>(&'m LockManager);

@@ -193,14 +193,11 @@ fn sessions_and_others_never_hold_a_key_at_once() {
     let granted = AtomicU64::new(0);
     let ttl = Duration::from_secs(60);
     on_threads(1..=4, |thread| {
-        let mut random = thread;
+        let mut rng = fastrand::Rng::with_seed(thread);
         let mut session = manager.session(thread, ttl).expect("in range");
         for _ in 0..30_000 {
-            random = random
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(thread);
-            let key = (random >> 40) as usize % KEYS;
-            let lease = match random >> 60 {
+            let key = rng.usize(..KEYS);
+            let lease = match rng.u8(..16) {
                 0..9 => session.try_acquire(key as u64),
                 9..14 => manager.try_acquire(key as u64, thread, ttl),
                 _ => manager.acquire(key as u64, thread, ttl).wait(),
@@ -213,7 +210,7 @@ fn sessions_and_others_never_hold_a_key_at_once() {
             assert!(before < lease.token().get(), "I2");
             granted.fetch_add(1, Ordering::Relaxed);
             assert_eq!(held[key].swap(0, Ordering::SeqCst), thread, "I1");
-            if random >> 56 & 15 == 1 {
+            if rng.u8(..16) == 0 {
                 // Ends the lease if it is the session's.
                 session = manager.session(thread, ttl).expect("in range");
             } else {

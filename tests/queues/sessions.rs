@@ -94,7 +94,7 @@ fn closing_a_session_frees_its_keys_and_skips_its_waiters() {
 }
 
 #[test]
-fn an_expired_session_is_quarantined_if_it_says_so_and_a_closed_one_is_not() {
+fn a_lock_delay_follows_an_expired_session_and_not_a_closed_one() {
     let (manager, clock) = manual();
     let session = || {
         manager
@@ -150,10 +150,10 @@ fn a_keep_alive_and_the_death_of_a_session_agree() {
         let lease = session.try_acquire(round).expect("free");
         clock.advance(ms(9));
         let kept = thread::scope(|scope| {
-            let keeper = scope.spawn(|| session.keep_alive());
+            let renewer = scope.spawn(|| session.keep_alive());
             clock.advance(ms(1));
             manager.advance();
-            keeper.join().expect("no panic")
+            renewer.join().expect("no panic")
         });
         match kept {
             Ok(deadline) => {
@@ -287,7 +287,7 @@ fn of_several_sessions_that_share_a_key_the_longest_is_told() {
 
 /// The thread that first finds the session over answers its waiters. Each of them counts as one that has waited.
 #[test]
-fn those_who_wait_in_a_session_that_is_closed_are_counted() {
+fn the_waiters_of_a_closed_session_are_counted() {
     let (manager, _) = manual();
     let _held = manager.try_acquire("k", 9, ms(50)).expect("free");
     let session = manager.session(1, ms(10)).expect("in range").into_owned();
@@ -304,7 +304,7 @@ fn those_who_wait_in_a_session_that_is_closed_are_counted() {
 /// `close` is a clean end. A thread that sweeps the key before `close` has got to it would take it for an
 /// unclean one. Here `close` itself sweeps the key, when it refuses the session's waiter.
 #[test]
-fn a_closed_session_leaves_no_quarantine() {
+fn a_closed_session_leaves_no_lock_delay() {
     let (manager, _) = manual();
     let session = manager
         .session(1, ms(1000))

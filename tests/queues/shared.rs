@@ -84,7 +84,7 @@ fn nobody_overtakes_a_waiting_writer() {
 }
 
 #[test]
-fn a_revocation_ends_all_who_share() {
+fn a_revocation_ends_all_shared_leases() {
     let (manager, _) = manual();
     let read = |owner| share(&manager, "k", owner, ms(50));
     let (a, b) = (read(1), read(2));

@@ -104,7 +104,7 @@ fn a_thread_can_wait_on() {
 
 /// To ask once says nothing of how the next call waits.
 #[test]
-fn a_wait_for_no_time_does_not_keep_a_later_one_from_waiting_for_a_place() {
+fn a_wait_for_no_time_does_not_keep_a_later_one_from_waiting_for_a_slot() {
     let (locks, clock) = limited(1);
     let held = locks.try_acquire("a", 1, HOUR).expect("free");
     let mut waits = locks.acquire("a", 2, SOON);
@@ -116,6 +116,6 @@ fn a_wait_for_no_time_does_not_keep_a_later_one_from_waiting_for_a_place() {
     // It has been granted the key, and has lost it.
     clock.advance(SECOND);
     locks.advance();
-    let _other = locks.try_acquire("b", 3, HOUR).expect("there is a place");
+    let _other = locks.try_acquire("b", 3, HOUR).expect("within capacity");
     assert_eq!(waits.wait_for(SOON).map(drop), Err(AcquireError::TimedOut));
 }

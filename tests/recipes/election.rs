@@ -181,7 +181,7 @@ fn keeping_a_leader_alive_wakes_an_observer_once_in_a_ttl_at_most() {
 }
 
 #[test]
-fn what_happens_past_the_election_is_seen_within_a_second() {
+fn a_change_that_bypasses_the_election_is_seen_within_a_second() {
     let (locks, clock) = manual();
     let election = Election::new(&locks, "e");
     let _leadership = election.campaign(1, ms(60_000)).try_now().expect("free");
@@ -200,7 +200,7 @@ fn what_happens_past_the_election_is_seen_within_a_second() {
     assert_eq!(leader.map(|leader| leader.owner), Some(OwnerId(7)));
 }
 
-/// What an observer has not told, the next call tells, however often it is given up in between.
+/// An observer's next call tells a change that is not told yet, however often it is given up in between.
 #[test]
 fn an_observer_may_be_given_up_at_any_time() {
     let (locks, _) = manual();
@@ -254,7 +254,7 @@ fn an_observer_can_wait_in_a_thread_for_as_long_as_it_takes() {
 }
 
 #[test]
-fn who_stands_and_who_leads_can_be_printed() {
+fn candidates_and_leaders_can_be_printed() {
     let (locks, _) = manual();
     let election = Election::new(&locks, "e");
     let campaign = election.campaign(7, ms(10));

@@ -78,7 +78,7 @@ fn a_newcomer_gets_its_share_and_nothing_else_moves() {
 }
 
 #[test]
-fn only_the_shards_of_those_who_leave_move() {
+fn only_the_shards_of_members_that_leave_move() {
     let (locks, clock) = manual();
     let pool = ShardPool::new(&locks, "pool", 23);
     let mut members = join_all(&pool, 1..=6);
@@ -253,7 +253,7 @@ fn the_first_member_beyond_a_block_of_slots_is_seen() {
 }
 
 #[test]
-fn a_manager_with_too_few_places_says_so_and_a_member_keeps_what_it_has() {
+fn a_manager_with_too_little_capacity_says_so_and_a_member_keeps_its_shards() {
     let (locks, _) = limited(8);
     let pool = ShardPool::new(&locks, "pool", 20);
     let mut member = pool.join(1, ms(10)).expect("not a member");

@@ -35,10 +35,10 @@ impl Fleet {
 
     fn leave(&mut self, worker: u64) {
         for (_, members) in &mut self.pools {
-            let place = members
+            let position = members
                 .iter()
                 .position(|member| member.worker() == OwnerId(worker));
-            let member = members.remove(place.expect("a member"));
+            let member = members.remove(position.expect("a member"));
             member.leave().expect("live");
         }
     }
@@ -118,7 +118,7 @@ fn the_first_shards_of_many_pools_fall_to_all_workers() {
 }
 
 #[test]
-fn shards_of_many_pools_move_only_to_who_joins_and_from_who_leaves() {
+fn shards_of_many_pools_move_only_to_new_members_and_from_leaving_ones() {
     for shards in [1, 4] {
         let (locks, _) = manual();
         let all = POOLS * shards;

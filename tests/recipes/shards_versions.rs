@@ -66,8 +66,8 @@ impl Earlier {
             released.expect("its own");
         }
         let slots = Self::slots(&self.locks);
-        let place = slots.iter().position(|slot| *slot == self.slot);
-        let left = pool.shards().saturating_sub(place.expect("a member"));
+        let position = slots.iter().position(|slot| *slot == self.slot);
+        let left = pool.shards().saturating_sub(position.expect("a member"));
         let share = left.div_ceil(slots.len());
         while self.held.len() > share {
             self.surplus.extend(self.held.pop_last());

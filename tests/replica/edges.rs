@@ -89,7 +89,7 @@ fn granted(outcome: &Outcome) -> FencingToken {
 }
 
 #[test]
-fn what_is_asked_for_is_granted_within_its_limits_and_refused_beyond() {
+fn a_request_is_granted_within_its_limits_and_refused_beyond() {
     let mut replica = replica();
     let mut apply = |command: Command| apply_next(&mut replica, &command);
     let nanosecond = Duration::from_nanos(1);
@@ -134,7 +134,7 @@ fn what_is_asked_for_is_granted_within_its_limits_and_refused_beyond() {
 }
 
 #[test]
-fn a_key_that_is_kept_free_says_for_how_long() {
+fn a_key_in_a_lock_delay_says_how_long_it_lasts() {
     let mut replica = replica();
     let kept = acquire(1, 1, 10 * MS).lock_delay(20 * MS);
     replica.apply(&kept, at(0), 1).unwrap();
@@ -262,7 +262,7 @@ fn a_full_replica_refuses_and_evicts_nothing() {
             let outcome = replica.apply(command, at(1), 3 + index as u64);
             assert_eq!(outcome, Ok(full.clone()));
         }
-        // At the deadline there is a place, whether the wheel has turned or not.
+        // At the deadline there is a pointer, whether the wheel has turned or not.
         let outcome = replica.apply(&acquire(3, 1, MS), at(10), 10).unwrap();
         assert!(matches!(outcome, Outcome::Granted { .. }), "{outcome:?}");
     }
@@ -349,7 +349,7 @@ fn a_manager_can_go_on_where_a_replica_was() {
 }
 
 #[test]
-fn what_no_replica_can_have_written_is_refused() {
+fn a_state_that_no_replica_can_have_written_is_refused() {
     let mut replica = replica();
     let shared = acquire(1, 7, 10 * MS)
         .shared()
@@ -378,19 +378,19 @@ fn what_no_replica_can_have_written_is_refused() {
         ("/leases/0/terms/lock_delay", u64::MAX.into()),
         ("/leases/0/terms/max_hold", u64::MAX.into()),
     ];
-    for (place, value) in bad {
+    for (pointer, value) in bad {
         let mut checkpoint = good.clone();
-        *checkpoint.pointer_mut(place).unwrap() = value.clone();
-        assert!(read(checkpoint).is_err(), "{place}: {value}");
+        *checkpoint.pointer_mut(pointer).unwrap() = value.clone();
+        assert!(read(checkpoint).is_err(), "{pointer}: {value}");
     }
 }
 
 #[test]
-fn what_lasts_as_long_as_anything_can_is_read_again_and_nothing_longer() {
+fn the_longest_durations_are_read_again_and_no_longer_ones() {
     let mut replica = replica();
     replica.apply(&acquire(1, 7, 10 * MS), at(5), 38).unwrap();
-    let terms = acquire(2, 7, 10 * MS).lock_delay(MS).min_hold(MS);
-    replica.apply(&terms, at(5), 39).unwrap();
+    let with_options = acquire(2, 7, 10 * MS).lock_delay(MS).min_hold(MS);
+    replica.apply(&with_options, at(5), 39).unwrap();
     let kept = acquire(3, 7, 10 * MS).min_hold(20 * MS);
     replica.apply(&kept, at(5), 40).unwrap();
     let release = Command::release(Key::from_raw(3), token(40));
@@ -398,7 +398,7 @@ fn what_lasts_as_long_as_anything_can_is_read_again_and_nothing_longer() {
     let good = serde_json::to_value(replica.checkpoint()).unwrap();
     let left = (replica.end().as_nanos() - at(5).as_nanos(), "lasts longer");
     let longest = LONGEST.as_nanos() as u64;
-    for (place, (most, says)) in [
+    for (pointer, (most, says)) in [
         ("/leases/0/remaining", left),
         ("/leases/1/terms/lock_delay", (longest, "lasts longer")),
         ("/leases/1/terms/min_hold", (2 * longest, "lasts longer")),
@@ -406,20 +406,20 @@ fn what_lasts_as_long_as_anything_can_is_read_again_and_nothing_longer() {
     ] {
         let read = |value: u64| {
             let mut checkpoint = good.clone();
-            *checkpoint.pointer_mut(place).expect(place) = value.into();
+            *checkpoint.pointer_mut(pointer).expect(pointer) = value.into();
             let checkpoint: Checkpoint = serde_json::from_value(checkpoint).unwrap();
             Replica::from_checkpoint(&checkpoint)
         };
-        assert!(read(most).is_ok(), "{place}: {most}");
+        assert!(read(most).is_ok(), "{pointer}: {most}");
         for longer in [most + 1, most + MS.as_nanos() as u64] {
             let error = read(longer).unwrap_err().to_string();
-            assert!(error.contains(says), "{place}: {longer}: {error}");
+            assert!(error.contains(says), "{pointer}: {longer}: {error}");
         }
     }
 }
 
 #[test]
-fn leases_and_keys_that_are_kept_free_count_together_when_a_replica_is_read() {
+fn leases_and_lock_delays_count_together_when_a_replica_is_read() {
     let mut replica = replica();
     replica.apply(&acquire(1, 7, 10 * MS), at(5), 1).unwrap();
     for key in [2, 3] {
@@ -544,7 +544,7 @@ fn entries_that_cannot_be_counted_are_refused() {
 
 /// What the docs of the module say of answers that were lost.
 #[test]
-fn who_tries_again_is_told_so_only_of_an_exclusive_lease() {
+fn a_retry_is_recognised_only_for_an_exclusive_lease() {
     let key = Key::from_raw(1);
     let twice = |first: &[Command], command: &Command| {
         let mut replica = replica();

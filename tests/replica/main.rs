@@ -32,7 +32,7 @@ enum Step {
     /// Replica 2 is thrown away for a snapshot of another.
     Install(u8),
     /// Replica 3 is looked at, which changes nothing.
-    Look(u8),
+    Holders(u8),
     /// The entries of the log that are no commands.
     Skip(u8),
 }
@@ -184,7 +184,7 @@ impl Cluster {
                 let checkpoint = serde_json::from_str(&json).unwrap();
                 self.replicas[2] = Replica::from_checkpoint(&checkpoint).unwrap();
             }
-            Step::Look(number) => {
+            Step::Holders(number) => {
                 let key = key(u64::from(number));
                 let held = self.replicas[3].holders(key);
                 assert_eq!(held, self.replicas[1].holders(key));
@@ -278,7 +278,7 @@ fn step(burst: u16) -> impl Strategy<Value = Step> {
         1 => (1..burst).prop_map(Step::Burst),
         4 => Just(Step::Crash),
         4 => any::<u8>().prop_map(Step::Install),
-        4 => (0_u8..5).prop_map(Step::Look),
+        4 => (0_u8..5).prop_map(Step::Holders),
         1 => any::<u8>().prop_map(Step::Skip),
     ]
 }

@@ -179,7 +179,7 @@ fn the_next_owner_grants_higher_tokens_and_the_last_one_campaigns_again() {
 }
 
 #[test]
-fn what_was_granted_under_an_authority_that_is_taken_away_ends_before_there_are_new_grants() {
+fn the_leases_of_an_authority_that_is_taken_away_end_before_there_are_new_grants() {
     let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     let until = lease.deadline();
@@ -259,7 +259,7 @@ fn a_term_that_leaves_no_time_to_grant_is_refused() {
 }
 
 #[test]
-fn what_many_keys_wait_for_is_told_of_only_with_an_authority() {
+fn the_grants_of_an_acquire_all_are_told_of_only_with_an_authority() {
     let (ledger, locks) = Ledger::with_manager();
     let _held = locks.try_acquire("b", 2, TTL).unwrap();
     let _all = Task::pending(locks.acquire_all(["a", "b"], 1, TTL));

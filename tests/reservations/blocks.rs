@@ -110,7 +110,7 @@ fn a_block_that_is_used_up_while_the_backend_is_down_is_an_error_and_passes() {
 }
 
 #[test]
-fn who_waits_for_a_key_is_granted_it_when_there_are_tokens_again() {
+fn a_waiter_is_granted_its_key_when_there_are_tokens_again() {
     let ledger = Ledger::new();
     let locks = ledger.manager(None, 4);
     ledger.shard().fails = Some(down());
@@ -247,7 +247,7 @@ fn a_manager_whose_first_block_cannot_be_had_is_not_built() {
 
 /// A token that no block to come will reach is refused when the turn comes, and holds no other waiter up.
 #[test]
-fn who_waits_for_a_token_beyond_the_block_is_told_so_when_its_turn_comes() {
+fn a_waiter_for_a_token_beyond_the_block_is_told_so_when_its_turn_comes() {
     let ledger = Ledger::new();
     let locks = ledger.manager(None, 100);
     let held = locks.try_acquire("a", 1, TTL).unwrap();
@@ -266,15 +266,15 @@ fn who_waits_for_a_token_beyond_the_block_is_told_so_when_its_turn_comes() {
     assert!(next.poll().expect("its turn").is_ok());
 }
 
-/// A place that was found for a refused waiter goes to the next one.
+/// A slot that was found for a refused waiter goes to the next one.
 #[test]
-fn who_is_refused_at_the_head_of_the_queue_leaves_its_place_to_the_next() {
+fn a_waiter_that_is_refused_at_the_head_of_the_queue_leaves_its_slot_to_the_next() {
     let ledger = Ledger::new();
     let locks = ledger.builder(None, 100).max_keys(1).build().unwrap();
     let first = locks.acquire("a", 1, TTL).min_hold(TTL).try_now();
     first.unwrap().release().unwrap();
     let Err(AcquireError::Delayed { remaining }) = locks.try_acquire("a", 1, TTL) else {
-        panic!("it is kept free");
+        panic!("it is delayed");
     };
     let far = FencingToken::new(1_000_000).unwrap();
     let mut refused = Task::pending(locks.acquire("a", 2, TTL).at_least(far));

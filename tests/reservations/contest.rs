@@ -29,7 +29,7 @@ enum Step {
         who: usize,
         key: u64,
     },
-    Tend {
+    Maintain {
         who: usize,
     },
     Pass {
@@ -57,7 +57,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (who.clone(), key.clone(), seconds)
             .prop_map(|(who, key, seconds)| Step::Renew { who, key, seconds }),
         4 => (who.clone(), key).prop_map(|(who, key)| Step::Release { who, key }),
-        60 => who.clone().prop_map(|who| Step::Tend { who }),
+        60 => who.clone().prop_map(|who| Step::Maintain { who }),
         24 => prop_oneof![20 => 1..1_000_u64, 1 => 1_000..12_000_u64].prop_map(|millis| Step::Pass { millis }),
         4 => prop::bool::weighted(0.2).prop_map(|fails| Step::Fail { fails }),
         1 => who.clone().prop_map(|who| Step::Resign { who }),
@@ -168,7 +168,7 @@ impl World {
                     .unwrap()
                     .retain(|other| other.token != lease.token);
             }
-            Step::Tend { who } => {
+            Step::Maintain { who } => {
                 self.managers[who].tend_reservation(Duration::ZERO);
                 self.managers[who].advance();
             }

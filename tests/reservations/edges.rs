@@ -134,7 +134,7 @@ fn an_authority_that_turns_out_to_last_for_ever_does() {
 }
 
 #[test]
-fn who_waits_for_leases_of_an_earlier_term_does_not_spin() {
+fn a_wait_for_leases_of_an_earlier_term_does_not_spin() {
     let backend = Scripted::with_term(9 * SECOND);
     let builder = LockManager::builder().clock(ManualClock::new());
     let builder = builder.block_size(NonZeroU64::new(4).unwrap());
@@ -159,7 +159,7 @@ fn who_waits_for_leases_of_an_earlier_term_does_not_spin() {
 }
 
 #[test]
-fn what_was_recorded_is_restored_whatever_the_blocks_are() {
+fn a_checkpoint_is_restored_whatever_the_blocks_are() {
     let before = LockManager::builder().clock(ManualClock::new()).build();
     let before = before.unwrap();
     let tokens: Vec<_> = (0..200_u64)
@@ -201,7 +201,7 @@ fn extreme_terms_and_margins_are_errors_or_as_good_as_for_ever() {
 }
 
 #[test]
-fn what_was_restored_keeps_its_terms_while_the_authority_is_kept_alive() {
+fn restored_leases_keep_their_options_while_the_authority_is_kept_alive() {
     let before = LockManager::builder().clock(ManualClock::new()).build();
     let before = before.unwrap();
     let (ttl, hour) = (6 * SECOND, 3_600 * SECOND);
@@ -271,7 +271,7 @@ fn several_keys_that_are_waited_for_hold_nothing_past_the_authority() {
 }
 
 #[test]
-fn who_resigns_does_not_wait_for_several_keys_that_nobody_polls() {
+fn resigning_does_not_wait_for_an_acquire_all_that_is_not_polled() {
     let ledger = Ledger::new();
     let locks = ledger.manager(None, 1_000);
     let keys = two_keys(&locks);

@@ -105,7 +105,7 @@ fn a_manager_whose_backend_stalls_is_succeeded_and_comes_back() {
     with_enough_time(TERM, stall_and_come_back);
 }
 
-/// Fails if a manager has lost an authority that it should keep, as it does when its keeper is descheduled for a term.
+/// Fails if a manager has lost an authority that it should keep, as it does when its reservation's thread is descheduled for a term.
 fn stall_and_come_back(term: Duration) -> Result<(), String> {
     let shared = Shared::new(term);
     let client = Client::new(&shared, 1);

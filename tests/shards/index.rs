@@ -148,7 +148,7 @@ fn a_waiter_for_a_free_key_is_found() {
     let node = node.build().unwrap();
     node.open(0, 1).unwrap();
     node.open(1, 1).unwrap();
-    let _only_place = node.shard(1).try_acquire("a", 1, TTL).unwrap();
+    let _only_lease = node.shard(1).try_acquire("a", 1, TTL).unwrap();
     let mut waiter = Task::pending(node.shard(0).acquire("b", 2, TTL));
     node.close(0).unwrap();
     assert!(matches!(

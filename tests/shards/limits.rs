@@ -12,7 +12,7 @@ fn limited(clock: &ManualClock) -> Node {
 }
 
 /// How many more leases the shard of that slot takes.
-fn room(node: &Node, slot: u32) -> usize {
+fn capacity_left(node: &Node, slot: u32) -> usize {
     let asks = (1_000..1_010).map(|key| node.shard(slot).try_acquire(key, 1, TTL));
     asks.flatten().collect::<Vec<_>>().len()
 }
@@ -37,14 +37,14 @@ fn a_full_shard_refuses_new_leases_and_other_shards_do_not() {
         shard.try_acquire(1, 2, TTL),
         Err(AcquireError::Held { .. })
     ));
-    assert_eq!(room(&node, 1), 3);
+    assert_eq!(capacity_left(&node, 1), 3);
     let mut waiter = Task::pending(shard.acquire(1, 2, TTL));
     drop(first);
     assert!(matches!(waiter.poll(), Some(Ok(_))));
 }
 
 #[test]
-fn every_end_of_a_lease_makes_room() {
+fn every_end_of_a_lease_frees_capacity() {
     let clock = ManualClock::new();
     let node = limited(&clock);
     node.open(0, 1).unwrap();
@@ -66,12 +66,12 @@ fn every_end_of_a_lease_makes_room() {
             .try_acquire(7)
             .unwrap()
             .detach();
-        assert_eq!(room(&node, 0), 3);
+        assert_eq!(capacity_left(&node, 0), 3);
         ask(8).wait().unwrap().detach();
         ask(9).min_hold(SECOND).wait().unwrap().detach();
-        assert_eq!(room(&node, 0), 1);
+        assert_eq!(capacity_left(&node, 0), 1);
         clock.advance(2 * SECOND);
-        assert_eq!(room(&node, 0), 3);
+        assert_eq!(capacity_left(&node, 0), 3);
     }
 }
 
@@ -84,18 +84,18 @@ fn counts_follow_leases_through_splits_merges_and_moves() {
     let tokens = [take(0, 0), take(0, 1)];
     take(1, 0);
     from.split(0, 1, 2).unwrap();
-    assert_eq!((room(&from, 0), room(&from, 1)), (1, 2));
+    assert_eq!((capacity_left(&from, 0), capacity_left(&from, 1)), (1, 2));
     take(1, 1);
     from.merge(0, 1, 3).unwrap();
     move_shard(&from, &to, 0..2, 4);
     assert_eq!(to.shard(0).replace(0, 2, TTL).map(drop), FULL);
-    assert_eq!((to.len(), room(&to, 0)), (4, 0));
+    assert_eq!((to.len(), capacity_left(&to, 0)), (4, 0));
     for (key, token) in tokens.into_iter().enumerate() {
         to.shard(0).release(key, token).unwrap();
     }
-    assert_eq!(room(&to, 0), 1);
+    assert_eq!(capacity_left(&to, 0), 1);
     from.open(0..2, 5).unwrap();
-    assert_eq!(room(&from, 0), 3);
+    assert_eq!(capacity_left(&from, 0), 3);
 }
 
 #[test]
@@ -104,18 +104,18 @@ fn the_slots_of_a_shard_share_its_limit() {
     node.open(0..8, 1).unwrap();
     let take = |slot: u32| node.shard(slot).try_acquire(0, 1, TTL).unwrap();
     for slot in 0..8 {
-        assert_eq!(room(&node, slot), 3);
+        assert_eq!(capacity_left(&node, slot), 3);
     }
     let held = [take(0), take(3)];
-    assert_eq!([0, 3, 7].map(|slot| room(&node, slot)), [1; 3]);
+    assert_eq!([0, 3, 7].map(|slot| capacity_left(&node, slot)), [1; 3]);
     node.split(0..2, 2..8, 2).unwrap();
-    assert_eq!([1, 7].map(|slot| room(&node, slot)), [2; 2]);
+    assert_eq!([1, 7].map(|slot| capacity_left(&node, slot)), [2; 2]);
     drop(held);
-    assert_eq!([1, 7].map(|slot| room(&node, slot)), [3; 2]);
+    assert_eq!([1, 7].map(|slot| capacity_left(&node, slot)), [3; 2]);
 }
 
 #[test]
-fn a_shard_above_its_limit_has_no_room_until_it_is_below() {
+fn a_shard_above_its_limit_grants_nothing_until_it_is_below() {
     let node = limited(&ManualClock::new());
     node.open(0, 1).unwrap();
     node.open(1, 1).unwrap();
@@ -124,7 +124,7 @@ fn a_shard_above_its_limit_has_no_room_until_it_is_below() {
     node.merge(0, 1, 2).unwrap();
     for expected in [0, 0, 1, 2, 3] {
         drop(held.pop());
-        assert_eq!([0, 1].map(|slot| room(&node, slot)), [expected; 2]);
+        assert_eq!([0, 1].map(|slot| capacity_left(&node, slot)), [expected; 2]);
     }
 }
 
@@ -132,7 +132,7 @@ fn a_shard_above_its_limit_has_no_room_until_it_is_below() {
 fn a_split_of_a_range_divides_its_count() {
     let node = builder(Routing::Ranges, &ManualClock::new()).max_leases_per_shard(3);
     let (node, all) = (node.build().unwrap(), Span::keys("", ""));
-    let room = |side: &str| {
+    let capacity_left = |side: &str| {
         let asks = (0..500).map(|row| node.try_acquire(format!("{side}{LONG_NAME}{row}"), 1, TTL));
         asks.flatten().collect::<Vec<_>>().len()
     };
@@ -142,16 +142,16 @@ fn a_split_of_a_range_divides_its_count() {
         node.try_acquire(LONG_NAME, 1, TTL).unwrap(),
         node.try_acquire("z", 1, TTL).unwrap(),
     );
-    assert_eq!(room("a"), 0);
+    assert_eq!(capacity_left("a"), 0);
     let (left, right) = all.split_at_key("m").unwrap();
     node.split(&left, &right, 2).unwrap();
-    assert_eq!((room("a"), room("x")), (1, 2));
+    assert_eq!((capacity_left("a"), capacity_left("x")), (1, 2));
     drop(held);
-    assert_eq!((room("a"), room("x")), (3, 3));
+    assert_eq!((capacity_left("a"), capacity_left("x")), (3, 3));
 }
 
 #[test]
-fn imported_leases_take_the_places_of_max_keys() {
+fn imported_leases_count_towards_max_keys() {
     let (from, clock) = two_shards();
     let locks = LockManager::builder().clock(clock).max_keys(8);
     let to = Node::builder("test", BY_CALLER)
@@ -164,5 +164,5 @@ fn imported_leases_take_the_places_of_max_keys() {
         from.shard(0).try_acquire(key, 1, TTL).unwrap().detach();
     }
     move_shard(&from, &to, 0, 2);
-    assert_eq!(room(&to, 1), 0);
+    assert_eq!(capacity_left(&to, 1), 0);
 }

@@ -16,7 +16,7 @@ fn ranged(locks: tenure::Builder, clock: &ManualClock) -> Node {
 }
 
 /// A node that serves all keys, with a table that never shrinks.
-fn roomy(clock: &ManualClock) -> Node {
+fn large_node(clock: &ManualClock) -> Node {
     let node = ranged(LockManager::builder().initial_capacity(2 * MANY), clock);
     node.open(all_keys(), 1).unwrap();
     node
@@ -52,7 +52,7 @@ fn names_go_when_the_table_shrinks() {
 
 #[test]
 fn trim_drops_the_names_that_are_not_in_use() {
-    let node = roomy(&ManualClock::new());
+    let node = large_node(&ManualClock::new());
     let mut leases = fill(&node);
     leases.truncate(10);
     node.trim();
@@ -62,7 +62,7 @@ fn trim_drops_the_names_that_are_not_in_use() {
 
 #[test]
 fn names_of_ended_leases_go_when_their_shard_closes() {
-    let node = roomy(&ManualClock::new());
+    let node = large_node(&ManualClock::new());
     drop(fill(&node));
     node.close(all_keys()).unwrap();
     drive(&node);
@@ -72,7 +72,7 @@ fn names_of_ended_leases_go_when_their_shard_closes() {
 #[test]
 fn the_name_of_a_moved_lease_goes_a_minute_after_its_deadline() {
     let clock = ManualClock::new();
-    let (from, to) = (roomy(&clock), node(Routing::Ranges, &clock));
+    let (from, to) = (large_node(&clock), node(Routing::Ranges, &clock));
     for lease in fill(&from) {
         lease.detach();
     }
@@ -96,7 +96,7 @@ fn the_name_of_a_moved_lease_goes_a_minute_after_its_deadline() {
 #[test]
 fn a_name_stays_beyond_its_old_deadline_if_the_lease_has_come_back() {
     let clock = ManualClock::new();
-    let (a, b) = (roomy(&clock), node(Routing::Ranges, &clock));
+    let (a, b) = (large_node(&clock), node(Routing::Ranges, &clock));
     let lease = a.try_acquire(LONG_NAME, 1, TTL).unwrap();
     let (key, token) = (lease.key(), lease.detach());
     move_shard(&a, &b, all_keys(), 2);
@@ -120,7 +120,7 @@ fn a_snapshot_has_the_long_names_of_a_range_that_has_moved() {
     assert_eq!(to.stats().names, 0);
 }
 
-/// Names of each length up to beyond the longest that a cell has room for, in two shards.
+/// Names of each length up to beyond the longest that fits in a cell, in two shards.
 fn of_each_length() -> Vec<String> {
     let name = |length: usize| ["a", "z"].map(|first| format!("{first}{length:é<length$}"));
     let ascii = |length: usize| ["a", "z"].map(|first| format!("{first}{length:-<length$}"));
@@ -168,7 +168,7 @@ fn names_of_any_length_go_with_their_shard_after_the_table_has_grown() {
 /// I9.
 #[test]
 fn no_name_is_kept_apart_from_its_lease() {
-    let node = roomy(&ManualClock::new());
+    let node = large_node(&ManualClock::new());
     let held = node.try_acquire(LONG_NAME, 1, TTL).unwrap();
     assert_eq!(node.stats().names, 0);
     let mut waiter = Task::pending(node.acquire(LONG_NAME, 2, TTL));
@@ -233,14 +233,14 @@ fn forget_lost_names(node: &Node) {
 /// I9.
 #[test]
 fn only_the_last_lost_names_stay() {
-    let node = roomy(&ManualClock::new());
+    let node = large_node(&ManualClock::new());
     forget_lost_names(&node);
     assert_eq!(node.stats().names, 8_192);
 }
 
 /// A node that has a shard with `LONG_NAME`, and has given its other shard away.
 fn with_a_part(clock: &ManualClock) -> Node {
-    let (node, other) = (roomy(clock), node(Routing::Ranges, clock));
+    let (node, other) = (large_node(clock), node(Routing::Ranges, clock));
     node.split(Span::keys("", "m"), Span::keys("m", ""), 2)
         .unwrap();
     move_shard(&node, &other, Span::keys("m", ""), 3);
@@ -325,7 +325,7 @@ fn a_lock_that_is_resumed_by_its_name_is_lost_on_its_node_and_has_moved_on_anoth
 #[test]
 fn a_lock_that_was_lost_with_its_name_fails_the_resumption_after_a_move() {
     let clock = ManualClock::new();
-    let (from, to) = (roomy(&clock), node(Routing::Ranges, &clock));
+    let (from, to) = (large_node(&clock), node(Routing::Ranges, &clock));
     let (mut before, mut after) = (from.transaction(1, TTL), to.transaction(1, TTL));
     for key in [LONG_NAME, "short"] {
         before.try_lock(key, Mode::Exclusive).unwrap();
@@ -338,7 +338,7 @@ fn a_lock_that_was_lost_with_its_name_fails_the_resumption_after_a_move() {
 
 #[test]
 fn the_upgrade_of_a_lease_that_has_ended_with_its_name_says_that_it_is_over() {
-    let node = roomy(&ManualClock::new());
+    let node = large_node(&ManualClock::new());
     let mut lease = node.acquire(LONG_NAME, 1, TTL).shared().wait().unwrap();
     node.revoke(LONG_NAME).unwrap();
     forget_lost_names(&node);

@@ -73,9 +73,9 @@ fn a_release_that_races_with_an_entry_frees_the_key() {
 }
 
 /// A lease of a manager with a limit ends. Before its thread has the lock of the key's queue, another thread
-/// serves the queue. The lease's place is not given back yet, and can't be before that lock is released.
+/// serves the queue. The lease's slot is not given back yet, and can't be before that lock is released.
 #[test]
-fn a_waiter_of_a_full_manager_takes_over_its_keys_own_place() {
+fn a_waiter_of_a_full_manager_takes_over_its_keys_own_slot() {
     let (manager, _) = limited(1);
     let ttl = Duration::from_secs(3600);
     let refused = AtomicUsize::new(0);
@@ -107,7 +107,7 @@ fn a_waiter_of_a_full_manager_takes_over_its_keys_own_place() {
     assert_eq!(
         refused.into_inner(),
         0,
-        "waiters refused for want of a place"
+        "waiters refused for want of a slot"
     );
 }
 
@@ -203,7 +203,7 @@ fn a_snapshot_never_shows_a_shared_and_an_exclusive_holder() {
 
 /// Another thread that asks for the key while its session is being closed makes the close an unclean one.
 #[test]
-fn closing_a_session_under_fire_leaves_no_quarantine() {
+fn closing_a_session_under_fire_leaves_no_lock_delay() {
     let (manager, _clock) = manual();
     let ttl = Duration::from_secs(3600);
     let mut delayed = 0;
@@ -232,7 +232,7 @@ fn closing_a_session_under_fire_leaves_no_quarantine() {
             }
         }
     });
-    assert_eq!(delayed, 0, "keys quarantined after a clean close");
+    assert_eq!(delayed, 0, "keys delayed after a clean close");
 }
 
 /// The check for waiters must not miss one. A release and an enqueueing that meet never

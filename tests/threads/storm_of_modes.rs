@@ -238,7 +238,7 @@ fn storm(
             // The driver may not have told of the last ends yet.
             eventually("the last event of each key", || {
                 let all = std::iter::from_fn(|| events.try_next());
-                told.extend(all.map(|event| event.expect("room")));
+                told.extend(all.map(|event| event.expect("within capacity")));
                 let last: BTreeMap<_, _> =
                     told.iter().map(|event| (event.key, event.kind)).collect();
                 last.values().all(|&kind| kind == EventKind::Reclaimed)

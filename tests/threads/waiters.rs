@@ -54,7 +54,7 @@ fn waiters_and_passers_by_never_share_a_key_and_all_get_through() {
                             locks.acquire(at, thread, HOUR).wait_timeout(patience).ok()
                         }
                         2 => {
-                            // Given up after one look.
+                            // Given up after one poll.
                             let mut task = Task::new(locks.acquire(at, thread, HOUR));
                             if let Some(lease) = task.poll() {
                                 drop(lease);

@@ -31,9 +31,9 @@ fn transactions_have_many_ranges() {
     let (locks, _) = manual();
     let space = locks.space("rows");
     let mut both = [1, 2].map(|owner| locks.transaction(owner, HOUR));
-    for place in 0..MANY {
-        let range = 4 * place..4 * place + 3;
-        both[place as usize % 2]
+    for index in 0..MANY {
+        let range = 4 * index..4 * index + 3;
+        both[index as usize % 2]
             .try_lock_range(&space, range, Exclusive)
             .unwrap();
     }

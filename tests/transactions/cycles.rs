@@ -99,7 +99,7 @@ fn a_cycle_through_permits_is_found_within_a_third_of_the_ttl() {
     three.try_lock("row", Exclusive).unwrap();
     let _third = Task::pending(three.lock("pool", permit));
     let mut first = Task::pending(one.lock("row", Shared));
-    // The second holder of a permit may still make room.
+    // The second holder of a permit may still give it back.
     for _ in 0..5 {
         pass(&locks, &clock, 10);
         two.keep_alive().unwrap();

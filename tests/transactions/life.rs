@@ -264,9 +264,9 @@ fn a_prepared_transaction_takes_no_further_lock() {
     assert!(locks.is_empty() && work.try_lock("b", Shared).is_ok());
 }
 
-/// All places may be those of transactions that wait.
+/// All slots may be those of transactions that wait.
 #[test]
-fn a_transaction_with_a_lock_does_not_wait_behind_one_that_wants_a_place() {
+fn a_transaction_with_a_lock_does_not_wait_behind_one_that_wants_a_slot() {
     let full = Some(Err(AcquireError::CapacityExceeded { capacity: 2 }));
     for mode in [Shared, Exclusive] {
         let (locks, clock) = limited(2);
@@ -278,7 +278,7 @@ fn a_transaction_with_a_lock_does_not_wait_behind_one_that_wants_a_place() {
         let mut waits = Task::new(work.lock("b", Shared));
         if mode == Exclusive {
             assert!(waits.poll().is_none());
-            // Its place is enough for one of the sharers.
+            // Its slot is enough for one of the sharers.
             drop(holder);
             pass(&locks, &clock, 11);
         }

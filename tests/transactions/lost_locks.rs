@@ -146,11 +146,11 @@ fn a_large_transaction_does_not_look_at_all_locks_for_each_new_one() {
 
 #[test]
 fn a_large_transaction_notices_a_loss_among_other_releases_of_its_owner() {
-    for (lose, place) in LOSSES.into_iter().flat_map(|lose| [(lose, 0), (lose, 299)]) {
+    for (lose, position) in LOSSES.into_iter().flat_map(|lose| [(lose, 0), (lose, 299)]) {
         let (locks, clock) = manual();
         let mut work = locks.transaction(1, HOUR);
         for key in 0..300 {
-            if key == place {
+            if key == position {
                 work.try_lock("a", Mode::Exclusive).expect("free");
             }
             let other = hold(&locks, "other", 1, HOUR);

@@ -173,27 +173,32 @@ fn the_locks_of_spaces_count_for_the_limit_of_their_shard_wherever_it_moves() {
             .max_leases_per_shard(2)
     };
     let [here, there] = [(); 2].map(|()| limited().build().unwrap());
-    let room = |node: &Node, names: [&str; 3]| {
+    let capacity_left = |node: &Node, names: [&str; 3]| {
         let (mut work, space) = (node.transaction(9, HOUR), node.space("other"));
         let answers = names.map(|name| work.try_lock_bytes(&space, name, Shared));
         assert_eq!(answers[2], Err(AcquireError::ShardFull { limit: 2 }));
-        // An upgrade takes no room.
+        // An upgrade takes no capacity.
         work.try_lock_bytes(&space, names[0], Exclusive).unwrap();
         work.len()
     };
     here.open(Span::keys("", ""), 1).unwrap();
     let (mut work, _) = scan(&here);
-    assert_eq!(room(&here, ["a", "b", "z"]), 1);
+    assert_eq!(capacity_left(&here, ["a", "b", "z"]), 1);
     here.split(&low, &high, 2).unwrap();
     move_shard(&here, &there, &low, 3);
-    let rooms = || [room(&there, ["a", "b", "c"]), room(&here, ["x", "y", "z"])];
-    assert_eq!(rooms(), [1, 1]);
+    let capacities = || {
+        [
+            capacity_left(&there, ["a", "b", "c"]),
+            capacity_left(&here, ["x", "y", "z"]),
+        ]
+    };
+    assert_eq!(capacities(), [1, 1]);
     there
         .transaction(1, HOUR)
         .resume(work.take_moved())
         .unwrap();
     assert_eq!(work.commit(), Ok(()));
-    assert_eq!(rooms(), [2, 2]);
+    assert_eq!(capacities(), [2, 2]);
 }
 
 /// The file has the upper part of `scan`.

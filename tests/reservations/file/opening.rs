@@ -67,19 +67,19 @@ fn a_left_over_temporary_file_is_replaced_and_a_link_there_is_not_followed() {
 }
 
 #[test]
-fn what_is_no_regular_file_is_refused_and_named() {
+fn anything_but_a_regular_file_is_refused_and_named() {
     let (directory, path) = unused();
-    for place in [path.clone(), beside(&path, ".lock")] {
-        fs::create_dir(&place).unwrap();
-        let text = assert_storage(File::open(&path), &place);
+    for occupied in [path.clone(), beside(&path, ".lock")] {
+        fs::create_dir(&occupied).unwrap();
+        let text = assert_storage(File::open(&path), &occupied);
         assert!(text.contains("is a directory"), "{text}");
-        fs::remove_dir(&place).unwrap();
+        fs::remove_dir(&occupied).unwrap();
         // Opening a pipe would wait for a process at its other end.
-        let made = Command::new("mkfifo").arg(&place).status().unwrap();
+        let made = Command::new("mkfifo").arg(&occupied).status().unwrap();
         assert!(made.success());
-        let text = assert_storage(File::open(&path), &place);
+        let text = assert_storage(File::open(&path), &occupied);
         assert!(text.contains("no regular file"), "{text}");
-        fs::remove_file(&place).unwrap();
+        fs::remove_file(&occupied).unwrap();
     }
     assert_storage(File::open("/"), Path::new("/"));
     let missing = directory.path().join("missing/tokens");

@@ -105,12 +105,12 @@ fn a_second_time_in_the_same_process_is_refused_and_says_so() {
 }
 
 #[test]
-fn a_full_disk_is_an_error_before_a_token_is_at_risk_and_the_next_try_works_when_there_is_room() {
+fn a_full_disk_is_an_error_that_risks_no_token_and_ends_when_there_is_space() {
     if let Some(path) = as_child() {
-        return fill_and_make_room(&path);
+        return fill_and_free_space(&path);
     }
     let (_directory, path) = used();
-    let test = "a_full_disk_is_an_error_before_a_token_is_at_risk_and_the_next_try_works_when_there_is_room";
+    let test = "a_full_disk_is_an_error_that_risks_no_token_and_ends_when_there_is_space";
     // A process that exceeds its limit for the size of files is killed by a signal, unless it ignores the signal. The
     // program inherits that from the shell. Then it gets an error, like that of a full disk, in the middle of a write.
     // This works for root, too.
@@ -118,12 +118,12 @@ fn a_full_disk_is_an_error_before_a_token_is_at_risk_and_the_next_try_works_when
     shell.args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""]);
     shell.arg(env::current_exe().unwrap());
     let mut other = Running::start(shell, test, &path);
-    other.wait_for("made room");
+    other.wait_for("made space");
     drop(other);
     assert_eq!(first(&mut File::open(&path).unwrap(), 10), 31);
 }
 
-fn fill_and_make_room(path: &std::path::Path) {
+fn fill_and_free_space(path: &std::path::Path) {
     let ten = NonZeroU64::new(10).unwrap();
     let limit = |bytes| {
         let limit = Rlimit {
@@ -135,8 +135,8 @@ fn fill_and_make_room(path: &std::path::Path) {
     let mut file = File::open(path).unwrap();
     assert_eq!(first(&mut file, 10), 11);
     let before = std::fs::read(path).unwrap();
-    for room in [0, 1, 20] {
-        limit(Some(room));
+    for space in [0, 1, 20] {
+        limit(Some(space));
         let failed = file.reserve(ten);
         let opened = File::open(beside(path, ".other"));
         limit(None);
@@ -144,11 +144,11 @@ fn fill_and_make_room(path: &std::path::Path) {
         assert!(text.contains("could not write"), "{text}");
         assert_storage(opened, &beside(path, ".other"));
         assert_eq!(std::fs::read(path).unwrap(), before);
-        // It does not keep the room that others need.
+        // It does not keep the space that others need.
         assert!(!beside(path, ".tmp").exists());
     }
     assert_eq!(first(&mut file, 10), 21);
-    println!("\nmade room");
+    println!("\nmade space");
 }
 
 #[test]

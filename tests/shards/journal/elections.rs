@@ -18,21 +18,21 @@ use tenure::{Key, Prevention, TransactionPart};
 use super::*;
 
 const SEEDS: u64 = 300;
-/// A place is an index of a key. Each key lies between two bounds, at which shards may split.
+/// A position is an index of a key. Each key lies between two bounds, at which shards may split.
 const KEYS: [&str; 4] = ["b", "d", "f", "h"];
 const BOUNDS: [&str; 5] = ["", "c", "e", "g", ""];
 const SPACE: &str = "index";
 /// The owner of the transaction. Its rivals have lower numbers and are older, so they wound it.
 const OWNER: u64 = 1000;
 
-fn span(places: &Range<usize>) -> Span {
-    Span::keys(BOUNDS[places.start], BOUNDS[places.end])
+fn span(positions: &Range<usize>) -> Span {
+    Span::keys(BOUNDS[positions.start], BOUNDS[positions.end])
 }
 
 /// A lock on one key, or on a range of a space.
 #[derive(Clone, Debug)]
 struct Request {
-    places: Range<usize>,
+    positions: Range<usize>,
     is_range: bool,
     mode: Mode,
 }
@@ -54,12 +54,12 @@ enum Step {
     Steal(Request),
     RevokeIfDeposed {
         node: usize,
-        place: usize,
+        position: usize,
     },
     Prepare(Range<usize>),
     PrepareUnanswered {
         node: usize,
-        place: usize,
+        position: usize,
     },
     Heartbeat,
     Flush {
@@ -86,21 +86,24 @@ enum Step {
     Deliver,
 }
 
-/// Each seed leaves out some nodes, places and kinds of steps, so that the others meet more often.
+/// Each seed leaves out some nodes, positions and kinds of steps, so that the others meet more often.
 fn script(rng: &mut Rng) -> Vec<Step> {
     let (nodes, ranges) = (rng.usize(2..=3), rng.u8(..3));
-    let places = rng.choice([&[0, 1, 2, 3][..], &[0, 1], &[0, 2]]).unwrap();
+    let positions = rng.choice([&[0, 1, 2, 3][..], &[0, 1], &[0, 2]]).unwrap();
     let kinds: Vec<_> = (0..34).filter(|_| rng.u8(..4) > 0).collect();
     let step = |rng: &mut Rng, kind, is_preparing: bool| {
-        let (node, log, place) = (
+        let (node, log, position) = (
             rng.usize(..nodes),
             rng.usize(..2),
-            *rng.choice(places).unwrap(),
+            *rng.choice(positions).unwrap(),
         );
         let is_range = rng.u8(..2) < ranges;
-        let (single, pair) = (place..place + 1, place / 2 * 2..place / 2 * 2 + 2);
-        let request = |places, mode| Request {
-            places,
+        let (single, pair) = (
+            position..position + 1,
+            position / 2 * 2..position / 2 * 2 + 2,
+        );
+        let request = |positions, mode| Request {
+            positions,
             is_range,
             mode,
         };
@@ -118,8 +121,8 @@ fn script(rng: &mut Rng) -> Vec<Step> {
                 request: rival,
             },
             9 | 10 => Step::Steal(rival),
-            11 => Step::RevokeIfDeposed { node, place },
-            12 if is_preparing => Step::PrepareUnanswered { node, place },
+            11 => Step::RevokeIfDeposed { node, position },
+            12 if is_preparing => Step::PrepareUnanswered { node, position },
             12 | 13 => Step::Heartbeat,
             14..=16 => Step::Flush { log },
             17..=24 => Step::Elect { node, log },
@@ -127,7 +130,7 @@ fn script(rng: &mut Rng) -> Vec<Step> {
             26 | 27 => Step::Follow { node, log },
             28 => Step::SplitBefore(rng.usize(1..4)),
             29 => Step::MergeBefore(rng.usize(1..4)),
-            30 => Step::MoveToOtherLog(place),
+            30 => Step::MoveToOtherLog(position),
             31 => Step::Pass(rng.u32(1..=25) * SECOND),
             _ => Step::Deliver,
         }
@@ -136,7 +139,7 @@ fn script(rng: &mut Rng) -> Vec<Step> {
     if rng.u8(..4) > 0 {
         steps.extend([0, 1].map(|log| Step::Flush { log }));
     }
-    if places == [0, 1] && rng.bool() {
+    if positions == [0, 1] && rng.bool() {
         steps.extend([Step::SplitBefore(1), Step::MoveToOtherLog(rng.usize(..2))]);
     }
     for is_preparing in [false, true, true] {
@@ -206,7 +209,7 @@ struct World {
     nodes: [Node; 3],
     calls: mpsc::Receiver<(usize, Forwarded)>,
     logs: [Log; 2],
-    /// The places and the log of each shard, in their order.
+    /// The positions and the log of each shard, in their order.
     shards: Vec<(Range<usize>, usize)>,
     epoch: u64,
     locks: Vec<(Request, FencingToken)>,
@@ -257,16 +260,16 @@ impl World {
         world
     }
 
-    fn shard(&self, place: usize) -> usize {
-        self.shards.partition_point(|shard| shard.0.end <= place)
+    fn shard(&self, position: usize) -> usize {
+        self.shards.partition_point(|shard| shard.0.end <= position)
     }
 
-    fn leader(&self, place: usize) -> usize {
-        self.logs[self.shards[self.shard(place)].1].leader
+    fn leader(&self, position: usize) -> usize {
+        self.logs[self.shards[self.shard(position)].1].leader
     }
 
-    fn lead(&mut self, places: &Range<usize>, log: usize) {
-        let (node, span) = (self.logs[log].leader, span(places));
+    fn lead(&mut self, positions: &Range<usize>, log: usize) {
+        let (node, span) = (self.logs[log].leader, span(positions));
         // The node first has to learn that the shard has left the other log.
         let other = &mut self.logs[1 - log];
         let (known, mut served) = (other.journals[node].shards(), self.nodes[node].shards());
@@ -282,35 +285,38 @@ impl World {
         self.logs[log].journals[node].resign();
         self.logs[log].catch_up(node);
         self.logs[log].leader = node;
-        for (places, _) in self.shards.clone().iter().filter(|shard| shard.1 == log) {
-            self.lead(places, log);
+        for (positions, _) in self.shards.clone().iter().filter(|shard| shard.1 == log) {
+            self.lead(positions, log);
         }
     }
 
-    /// Splits, merges or moves the shard of that place, if it can.
-    fn reshape(&mut self, step: &Step, place: usize) {
-        let (index, node) = (self.shard(place), &self.nodes[self.leader(place)]);
-        let (places, log) = self.shards[index].clone();
+    /// Splits, merges or moves the shard of that position, if it can.
+    fn reshape(&mut self, step: &Step, position: usize) {
+        let (index, node) = (self.shard(position), &self.nodes[self.leader(position)]);
+        let (positions, log) = self.shards[index].clone();
         self.epoch += 1;
         match step {
-            Step::SplitBefore(_) if places.start < place => {
-                let (left, right) = (places.start..place, place..places.end);
+            Step::SplitBefore(_) if positions.start < position => {
+                let (left, right) = (positions.start..position, position..positions.end);
                 node.split(span(&left), span(&right), self.epoch).unwrap();
                 self.shards[index].0 = right;
                 self.shards.insert(index, (left, log));
             }
-            Step::MergeBefore(_) if places.start == place && self.shards[index - 1].1 == log => {
+            Step::MergeBefore(_)
+                if positions.start == position && self.shards[index - 1].1 == log =>
+            {
                 let (left, _) = self.shards.remove(index - 1);
-                node.merge(span(&left), span(&places), self.epoch).unwrap();
+                node.merge(span(&left), span(&positions), self.epoch)
+                    .unwrap();
                 self.shards[index - 1].0.start = left.start;
             }
             Step::MoveToOtherLog(_) => {
                 self.logs[log].flush();
-                let snapshot = self.logs[log].leading().snapshot_of(span(&places));
-                self.logs[log].append(Entry::Forget(span(&places)));
+                let snapshot = self.logs[log].leading().snapshot_of(span(&positions));
+                self.logs[log].append(Entry::Forget(span(&positions)));
                 self.logs[1 - log].append(Entry::Delta(snapshot.unwrap()));
                 self.shards[index].1 = 1 - log;
-                self.lead(&places, 1 - log);
+                self.lead(&positions, 1 - log);
             }
             _ => {}
         }
@@ -319,8 +325,9 @@ impl World {
     /// Takes forwarded calls to the true leaders. Their number is bounded, since each may cause another.
     fn deliver(&self) {
         for (from, call) in self.calls.try_iter().take(60) {
-            let place = (0..4).find(|&place| span(&(place..place + 1)).overlaps(call.span()));
-            let leader = &self.nodes[self.leader(place.unwrap())];
+            let position =
+                (0..4).find(|&position| span(&(position..position + 1)).overlaps(call.span()));
+            let leader = &self.nodes[self.leader(position.unwrap())];
             if let Some(answer) = leader.receive(call.bytes()).unwrap() {
                 self.nodes[from].receive(&answer).unwrap();
             }
@@ -336,7 +343,10 @@ impl World {
     fn lock(&mut self, node: usize, owner: u64, request: &Request) -> Option<FencingToken> {
         let token = {
             let (part, space) = (self.part(node, owner), self.nodes[node].space(SPACE));
-            let (first, last) = (KEYS[request.places.start], KEYS[request.places.end - 1]);
+            let (first, last) = (
+                KEYS[request.positions.start],
+                KEYS[request.positions.end - 1],
+            );
             let call = if request.is_range {
                 part.lock_byte_range(&space, first..=last, request.mode)
             } else {
@@ -351,29 +361,32 @@ impl World {
         Some(token)
     }
 
-    /// The transaction's locks at the chosen places, as a call to that node names them.
+    /// The transaction's locks at the chosen positions, as a call to that node names them.
     fn named(&self, node: usize, is_chosen: impl Fn(usize) -> bool) -> Vec<(Key, FencingToken)> {
         let node = &self.nodes[node];
         let name = |(lock, token): &(Request, FencingToken)| {
-            let (first, last) = (KEYS[lock.places.start], KEYS[lock.places.end - 1]);
+            let (first, last) = (KEYS[lock.positions.start], KEYS[lock.positions.end - 1]);
             let key = if lock.is_range {
                 node.space(SPACE).byte_key(first..=last)
             } else {
                 node.key(first)
             };
-            lock.places.clone().any(&is_chosen).then_some((key, *token))
+            lock.positions
+                .clone()
+                .any(&is_chosen)
+                .then_some((key, *token))
         };
         self.locks.iter().filter_map(name).collect()
     }
 
-    /// Prepares all locks of the node that leads that place.
-    fn prepare(&mut self, place: usize) {
-        let node = self.leader(place);
-        if self.prepared[place] || self.named(node, |other| other == place).is_empty() {
+    /// Prepares all locks of the node that leads that position.
+    fn prepare(&mut self, position: usize) {
+        let node = self.leader(position);
+        if self.prepared[position] || self.named(node, |other| other == position).is_empty() {
             return;
         }
         self.is_preparing = true;
-        let locks = self.named(node, |place| self.leader(place) == node);
+        let locks = self.named(node, |position| self.leader(position) == node);
         let answer = self.part(node, OWNER).prepare(locks);
         let own = self.logs.iter_mut().filter(|log| log.leader == node);
         own.for_each(Log::flush);
@@ -381,14 +394,15 @@ impl World {
             self.deliver();
             self.logs.iter_mut().for_each(Log::flush);
         }
-        for place in 0..4 {
-            self.prepared[place] |= self.leader(place) == node && answer.now() == Some(Ok(()));
+        for position in 0..4 {
+            self.prepared[position] |=
+                self.leader(position) == node && answer.now() == Some(Ok(()));
         }
     }
 
     fn heartbeat(&mut self) {
         let confirmed = self.logs.each_ref().map(|&Log { leader, .. }| {
-            let locks = self.named(leader, |place| self.leader(place) == leader);
+            let locks = self.named(leader, |position| self.leader(position) == leader);
             self.part(leader, OWNER).keep_alive().now() == Some(Ok(())) || locks.is_empty()
         });
         if confirmed == [true; 2] && self.is_fully_prepared() && self.now < self.deadline {
@@ -403,7 +417,8 @@ impl World {
             Step::LockUnanswered { .. } if self.is_preparing => {}
             Step::LockUnanswered { node, ref request } => _ = self.lock(node, OWNER, request),
             Step::Lock(ref request) => {
-                if let Some(token) = self.lock(self.leader(request.places.start), OWNER, request) {
+                if let Some(token) = self.lock(self.leader(request.positions.start), OWNER, request)
+                {
                     self.locks.push((request.clone(), token));
                 }
             }
@@ -412,7 +427,7 @@ impl World {
                 drop(self.part(node, rival).abort());
             }
             Step::Steal(ref request) => {
-                let log = self.shards[self.shard(request.places.start)].1;
+                let log = self.shards[self.shard(request.positions.start)].1;
                 let token = self.lock(self.logs[log].leader, rival, request);
                 self.logs[log].flush();
                 if let Some(token) =
@@ -423,20 +438,22 @@ impl World {
                 drop(self.part(self.logs[log].leader, rival).abort());
                 self.logs[log].flush();
             }
-            Step::RevokeIfDeposed { node, place } if node == self.leader(place) => {}
-            Step::RevokeIfDeposed { node, place } => _ = self.nodes[node].revoke(KEYS[place]),
-            Step::Prepare(ref places) => places.clone().for_each(|place| self.prepare(place)),
-            Step::PrepareUnanswered { node, place } => {
+            Step::RevokeIfDeposed { node, position } if node == self.leader(position) => {}
+            Step::RevokeIfDeposed { node, position } => _ = self.nodes[node].revoke(KEYS[position]),
+            Step::Prepare(ref positions) => positions
+                .clone()
+                .for_each(|position| self.prepare(position)),
+            Step::PrepareUnanswered { node, position } => {
                 self.is_preparing = true;
-                let locks = self.named(node, |other| other == place);
+                let locks = self.named(node, |other| other == position);
                 drop(self.part(node, OWNER).prepare(locks));
             }
             Step::Heartbeat => self.heartbeat(),
             Step::Flush { log } => self.logs[log].flush(),
             Step::Elect { node, log } => self.elect(node, log),
             Step::HandOver { node, log } => {
-                for (places, _) in self.shards.iter().filter(|shard| shard.1 == log) {
-                    drop(self.logs[log].leading().hand_over(span(places)).unwrap());
+                for (positions, _) in self.shards.iter().filter(|shard| shard.1 == log) {
+                    drop(self.logs[log].leading().hand_over(span(positions)).unwrap());
                 }
                 self.logs[log].flush();
                 self.logs[log].leading().resign();
@@ -447,8 +464,10 @@ impl World {
                 self.logs[log].catch_up(node);
                 self.logs[log].journals[node].resign();
             }
-            Step::SplitBefore(place) | Step::MergeBefore(place) | Step::MoveToOtherLog(place) => {
-                self.reshape(step, place);
+            Step::SplitBefore(position)
+            | Step::MergeBefore(position)
+            | Step::MoveToOtherLog(position) => {
+                self.reshape(step, position);
             }
             Step::Pass(time) => {
                 self.now += time;
@@ -460,12 +479,18 @@ impl World {
     }
 
     fn is_fully_prepared(&self) -> bool {
-        let mut places = self.locks.iter().flat_map(|(lock, _)| lock.places.clone());
-        !self.locks.is_empty() && places.all(|place| self.prepared[place])
+        let mut positions = self
+            .locks
+            .iter()
+            .flat_map(|(lock, _)| lock.positions.clone());
+        !self.locks.is_empty() && positions.all(|position| self.prepared[position])
     }
 
-    fn is_held(&self, lock: &Request, token: FencingToken, place: usize) -> bool {
-        let (node, is_shared) = (&self.nodes[self.leader(place)], lock.mode == Mode::Shared);
+    fn is_held(&self, lock: &Request, token: FencingToken, position: usize) -> bool {
+        let (node, is_shared) = (
+            &self.nodes[self.leader(position)],
+            lock.mode == Mode::Shared,
+        );
         if lock.is_range {
             let mode = if is_shared {
                 Mode::Exclusive
@@ -473,9 +498,9 @@ impl World {
                 Mode::Shared
             };
             let (mut probe, space) = (node.transaction(OWNER + 1, SECOND), node.space(SPACE));
-            return probe.try_lock_bytes(&space, KEYS[place], mode).is_err();
+            return probe.try_lock_bytes(&space, KEYS[position], mode).is_err();
         }
-        node.holders(KEYS[place]).unwrap().iter().any(|held| {
+        node.holders(KEYS[position]).unwrap().iter().any(|held| {
             held.owner.0 == OWNER && held.token >= token && (is_shared || held.mode == lock.mode)
         })
     }
@@ -483,12 +508,12 @@ impl World {
     fn check(&self) {
         for (lock, token) in &self.locks {
             if self.now < self.deadline {
-                let is_held = |place| self.is_held(lock, *token, place);
-                assert!(lock.places.clone().all(is_held), "I1: {lock:?} is free");
+                let is_held = |position| self.is_held(lock, *token, position);
+                assert!(lock.positions.clone().all(is_held), "I1: {lock:?} is free");
             }
             for (rival, _) in self.stolen.iter().filter(|(_, other)| other > token) {
-                let conflicts =
-                    rival.is_range == lock.is_range && lock.places.contains(&rival.places.start);
+                let conflicts = rival.is_range == lock.is_range
+                    && lock.positions.contains(&rival.positions.start);
                 assert!(!conflicts, "I1: a rival has had {lock:?}");
             }
         }

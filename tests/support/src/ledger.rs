@@ -85,7 +85,7 @@ impl Ledger {
         self.builder(term, block).build().expect("a good builder")
     }
 
-    /// Lets time pass in small steps, in which the managers tend to their reservations.
+    /// Lets time pass in small steps, in which the managers maintain their reservations.
     pub fn pass(&self, time: Duration, managers: &[&LockManager]) {
         let step = Duration::from_millis(100);
         let mut left = time;

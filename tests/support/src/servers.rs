@@ -537,7 +537,7 @@ impl Kind {
                 let mut command = self.command("postgres", directory);
                 command.arg("-D").arg(data);
                 let port = format!("port={}", ports[0]);
-                // What a killed server has written is with the system already: fsync only guards against
+                // The writes of a killed server are with the system already: fsync only guards against
                 // the machine's own end, which no test brings about.
                 for setting in [
                     port.as_str(),
@@ -573,7 +573,7 @@ impl Kind {
             // The test's own variables must not configure the server.
             .env_remove("PGDATA")
             .env("LC_ALL", "C")
-            // What the terminal sends to the test's group is not for the server: it is ended by the test.
+            // The terminal's signals to the test's group are not for the server: it is ended by the test.
             .process_group(0);
         for (variable, _) in env::vars_os() {
             if variable.to_string_lossy().starts_with("ETCD_") {

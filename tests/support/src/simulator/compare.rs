@@ -33,7 +33,7 @@ impl World {
         let late = self.poll_woken();
         assert!(
             late.is_empty(),
-            "it took a look at the locks to wake a waiter (I8)"
+            "it took a scan of the locks to wake a waiter (I8)"
         );
 
         let delays = self.delays_before_releases(&events);
@@ -94,7 +94,7 @@ impl World {
                     (caller, request.mode),
                     (Caller::Group(_), Mode::Permit { .. })
                 );
-                self.note_if(is_granted && request.is_in_line, "place for a waiter");
+                self.note_if(is_granted && request.is_in_line, "slot for a waiter");
                 self.note_if(is_granted && is_permit, "permit in a transaction");
                 self.note_if(
                     answer == Answer::Deadlock && request.due.is_some(),

@@ -102,7 +102,7 @@ impl World {
             LogStep::Apply(log, node) => self.logs().apply(log, node)?,
             LogStep::Drain => self.logs().drain(),
             LogStep::Rest(unit) => self.rest(self.cluster.shard_of(unit)),
-            LogStep::Damage(log, node, place) => self.logs().damage(log, node, place)?,
+            LogStep::Damage(log, node, position) => self.logs().damage(log, node, position)?,
             LogStep::Skip(log, node) if is_faulty && follows(self, (log, node)) => {
                 self.logs().skip(log, node)?;
             }

@@ -21,7 +21,7 @@ pub(crate) enum Handle {
     Transaction(Rc<RefCell<Transaction<'static>>>),
     Session(Session<'static>),
     Set(MultiLease<'static>),
-    /// An `acquire_all` that has not returned, with room for its result.
+    /// An `acquire_all` that has not returned, with a slot for its result.
     Gathering(Rc<Cell<Option<MultiLease<'static>>>>),
     Id(HolderId),
 }
@@ -530,7 +530,7 @@ impl World {
         }
     }
 
-    pub(crate) fn look_at_groups(&mut self) {
+    pub(crate) fn probe_groups(&mut self) {
         if let Some(Client {
             handle: Handle::Set(guard),
             ..

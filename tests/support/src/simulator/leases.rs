@@ -419,7 +419,7 @@ impl World {
                 passes: Some(true),
                 ..request
             },
-            Step::Look,
+            Step::Probe,
             Box::pin(call),
         );
         Some(())
@@ -542,7 +542,7 @@ impl World {
     }
 
     /// Asks each guard, on whichever node, whether it is live.
-    pub(crate) fn look(&mut self) {
+    pub(crate) fn probe(&mut self) {
         for at in 0..LEASES {
             let Some(slot) = &self.leases[at] else {
                 continue;
@@ -556,7 +556,7 @@ impl World {
             };
             self.judge_liveness(says, self.is_live(self.lock_of(slot)), self.reach_of(slot));
         }
-        self.look_at_groups();
+        self.probe_groups();
     }
 
     pub(crate) fn judge_liveness(&mut self, says: bool, is_live: Option<bool>, reach: Reach) {

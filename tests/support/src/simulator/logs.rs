@@ -421,14 +421,14 @@ impl Logs {
     }
 
     /// A replica gets its next delta with a wrong bit, or without its end.
-    pub(crate) fn damage(&mut self, log: usize, node: usize, place: usize) -> Option<()> {
+    pub(crate) fn damage(&mut self, log: usize, node: usize, position: usize) -> Option<()> {
         let (before, replica) = (self.versions(log, node), &self.replicas[log][node]);
         let Content::Delta(proposal) = &self.entries[log].get(replica.applied)?.content else {
             return None;
         };
         let mut bytes = proposal.bytes.clone();
-        let at = place * bytes.len() / 256;
-        match place % 9 {
+        let at = position * bytes.len() / 256;
+        match position % 9 {
             8 => bytes.truncate(at),
             bit => bytes[at] ^= 1 << bit,
         }

@@ -222,7 +222,7 @@ pub enum Step {
     /// Repeats a lock by id after its rollback, commit or abort.
     LateLock,
     /// Asks all guards whether they are live.
-    Look,
+    Probe,
     Pass(u64),
     /// Moves the clocks to the deadline of that slot's lease, without a call of `advance`.
     Leap(usize),
@@ -489,7 +489,7 @@ impl Decoder<'_> {
             32 | 38 => Step::AcquireAll([self.key(), self.key(), self.key()], self.ttl()),
             33..37 => Step::Group(group, GroupCall::KeepAlive),
             37 => Step::Group(group, self.pick(&[GroupCall::Finish, GroupCall::Abort])),
-            _ => Step::Look,
+            _ => Step::Probe,
         }
     }
 
@@ -608,7 +608,7 @@ impl Decoder<'_> {
             44..57 => Step::Leap(self.below(LEASES)),
             57..61 => Step::Snapshot,
             61..63 => Step::BadTtl(self.key()),
-            _ => self.pick(&[Step::Crowd, Step::Look]),
+            _ => self.pick(&[Step::Crowd, Step::Probe]),
         }
     }
 }

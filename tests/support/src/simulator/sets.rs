@@ -59,7 +59,7 @@ impl World {
         };
         self.asked.extend(&targets);
         self.client(SET).targets = targets;
-        self.add_waiter(request, Step::Look, Box::pin(call));
+        self.add_waiter(request, Step::Probe, Box::pin(call));
         self.gather();
         Some(())
     }

@@ -415,7 +415,7 @@ impl World {
                 "a shard grants beside its successor"
             );
         }
-        self.look();
+        self.probe();
         old.close(self.cluster.span(at)).unwrap();
         self.follow(&units);
         self.note("takeover");

@@ -1,4 +1,4 @@
-//! The specification of waits that any of several holders can end: for a place within `max_keys`, and for a permit.
+//! The specification of waits that any of several holders can end: for a slot within `max_keys`, and for a permit.
 
 use super::layout::Target;
 use super::script::Caller;
@@ -7,7 +7,7 @@ use super::waits::{Request, Waits};
 
 impl Spec {
     /// Whether a request waits at the limit. One that has other locks does not: it might wait for itself.
-    pub(crate) fn waits_for_place(&self, request: &Request) -> bool {
+    pub(crate) fn waits_for_slot(&self, request: &Request) -> bool {
         let is_first = |group| self.groups[&group].members.is_empty();
         self.has_line
             && request.may_wait
@@ -17,7 +17,7 @@ impl Spec {
                 || self.transaction(request.group).is_some_and(is_first))
     }
 
-    pub(crate) fn lacks_only_a_place(&self, request: &Request) -> bool {
+    pub(crate) fn lacks_only_a_slot(&self, request: &Request) -> bool {
         self.has_line
             && request.target.is_key()
             && request.upgrades.is_none()
@@ -25,7 +25,7 @@ impl Spec {
             && self.is_full(request, Waits::Possible)
     }
 
-    /// Whether a grant takes the place that is due to an earlier waiter. A key's next waiter inherits its place.
+    /// Whether a grant takes the slot that is due to an earlier waiter. A key's next waiter inherits its slot.
     pub(crate) fn passes_line(&self, request: &Request) -> bool {
         let is_passed =
             |other: &Request| other.is_in_line && other.id < request.id && !self.is_kept_out(other);
@@ -58,7 +58,7 @@ impl Spec {
         stuck.iter().map(|request| request.id).collect()
     }
 
-    /// Notes which requests wait for a place after a call. Checks the waits that have to end within a third of a TTL.
+    /// Notes which requests wait for a slot after a call. Checks the waits that have to end within a third of a TTL.
     pub(crate) fn check_shortages(&mut self) {
         let delayed = (0..self.delays.len()).filter(|&key| self.delays[key].latest > self.now);
         self.vacated = delayed.map(|key| Target::Key(key).cover()).sum();
@@ -78,13 +78,13 @@ impl Spec {
                     && node(other) == node(request)
                     && self.is_served(other.target)
             };
-            let is_in_line = self.lacks_only_a_place(request);
-            let is_futile = is_in_line && !self.waits_for_place(request)
+            let is_in_line = self.lacks_only_a_slot(request);
+            let is_futile = is_in_line && !self.waits_for_slot(request)
                 || is_seen(request) && self.stuck(Waits::Certain, is_seen).contains(&request.id);
             let due = is_futile.then(|| request.due.unwrap_or(self.now + patience));
             assert!(
                 due.is_none_or(|due| self.now <= due),
-                "a request waits in vain for a place or a permit: {request:?}"
+                "a request waits in vain for a slot or a permit: {request:?}"
             );
             (self.requests[at].is_in_line, self.requests[at].due) = (is_in_line, due);
         }

@@ -141,7 +141,7 @@ pub(crate) struct Spec {
     pub(crate) ended: usize,
     /// The points at which the present call may have ended a lock or a delay.
     pub(crate) vacated: u16,
-    /// Requests wait in a line for places. At the limit of a shard they fail instead.
+    /// Requests wait in a line for slots. At the limit of a shard they fail instead.
     pub(crate) has_line: bool,
     /// The highest token of each key and position.
     pub(crate) highest: [u64; KEYS + POSITIONS],

@@ -31,7 +31,7 @@ pub(crate) struct Request {
     pub(crate) passes: Option<bool>,
     /// The caller's node may be unable to confirm its other locks.
     pub(crate) may_be_unconfirmed: bool,
-    /// After the last call it lacked only a place.
+    /// After the last call it lacked only a slot.
     pub(crate) is_in_line: bool,
     /// It waits in vain, and has to be refused by that tick.
     pub(crate) due: Option<u64>,
@@ -301,7 +301,7 @@ impl Spec {
         let (mut next, mut seen) = (vec![start], BTreeSet::new());
         while let Some(from) = next.pop() {
             let mut holders = self.holders_against(from);
-            // Any holder of a permit may make room.
+            // Any holder of a permit may give it back.
             holders
                 .retain(|lock| waits == Waits::Possible || from.excludes(lock.cover, lock.mode()));
             let of_holders = self
@@ -377,7 +377,7 @@ impl Spec {
         } else if request.target.is_key() {
             // It also waits for the holders that keep out the waiters before it.
             holders.extend(before.iter().flat_map(|other| self.holders_against(other)));
-            // A waiter for a permit may count all holders, even if it lacks only its turn or a place.
+            // A waiter for a permit may count all holders, even if it lacks only its turn or a slot.
             if before
                 .iter()
                 .chain([&request])
@@ -415,7 +415,7 @@ impl Spec {
         self.setting.prevention == Some(Prevention::WoundWait) && self.requests.iter().any(wounds)
     }
 
-    /// Whether a waiter for a permit may wound any of several transactions. It stops when it has room.
+    /// Whether a waiter for a permit may wound any of several transactions. It stops when enough permits are free.
     pub(crate) fn may_choose_a_wound(&self) -> bool {
         self.setting.prevention == Some(Prevention::WoundWait)
             && self.requests.iter().any(|request| {
@@ -579,9 +579,7 @@ impl Spec {
                     && self.locks.iter().any(|lock| lock.token == token)
             }
             Answer::Delayed => !request.may_wait && self.is_delayed(request, Waits::Possible),
-            Answer::Full => {
-                self.is_full(request, Waits::Possible) && !self.waits_for_place(request)
-            }
+            Answer::Full => self.is_full(request, Waits::Possible) && !self.waits_for_slot(request),
             Answer::QueueFull => self
                 .setting
                 .max_waiters_per_key
@@ -659,7 +657,7 @@ impl Spec {
         let queued = self
             .waiters_of(request.target)
             .filter(|other| other.upgrades.is_none() && other.target.is_key());
-        let fault = if !self.is_kept_out(request) && !self.lacks_only_a_place(request)
+        let fault = if !self.is_kept_out(request) && !self.lacks_only_a_slot(request)
             || self.enterable(request).next().is_some()
         {
             "for nothing"

@@ -149,7 +149,7 @@ impl World {
             Step::AcquireAll(keys, ttl) => self.acquire_all(keys, ttl)?,
             Step::Group(slot, call) => self.call_group(slot, call)?,
             Step::LateLock => self.late_lock()?,
-            Step::Look => self.look(),
+            Step::Probe => self.probe(),
             Step::Pass(ticks) => {
                 (0..ticks).for_each(|_| self.pass(1));
                 return Some(());

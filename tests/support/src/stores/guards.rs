@@ -108,7 +108,7 @@ pub fn guards_work_on_a_member_that_has_left(fixture: &impl Fixture) {
     assert_eq!(b.routes().members().len(), 1);
 }
 
-/// The items of a parcel that a member of 475c954 uses: exports of the formats 1 and 2.
+/// The items of a snapshot that a member of 475c954 uses: exports of the formats 1 and 2.
 fn as_an_earlier_version(blob: &[u8]) -> Vec<u8> {
     let (mut rest, mut kept) = (blob, Vec::new());
     while let Some(last) = rest.iter().position(|byte| *byte < 0x80) {
