@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tenure::{Checkpoint, Lease, LockManager};
+use tenure_test_support::setup::{ms, share};
+use tenure_test_support::threads::{spin, while_repeating};
 
-use crate::{ms, restored, stored};
+use crate::{restored, stored};
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -58,9 +60,7 @@ fn flap(locks: &LockManager, told: &Told, number: u64) {
         epoch.fetch_add(1, Ordering::SeqCst);
         if told.wait(&told.begun, seen) {
             // At some point on the way.
-            for _ in 0..(round * 37) % 2000 {
-                std::hint::spin_loop();
-            }
+            spin((round * 37) % 2000);
             lease.downgrade().expect("it is live");
         }
         for _ in 0..100 {
@@ -77,14 +77,11 @@ fn flap(locks: &LockManager, told: &Told, number: u64) {
 
 /// Takes and gives back keys of a few, in all modes.
 fn churn(locks: &LockManager, told: &Told, owner: u64) {
-    let mut state = owner;
+    let mut rng = fastrand::Rng::with_seed(owner);
     while !told.is_over() {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(owner);
-        let key = (state >> 33) % CHURNED;
+        let key = rng.u64(..CHURNED);
         let asks = locks.acquire(key, owner, ms(500));
-        let lease = match state >> 40 & 3 {
+        let lease = match rng.u8(..4) {
             0 => locks.try_acquire(key, owner, ms(500)).ok(),
             1 => asks.shared().try_now().ok(),
             2 => asks.permit(2).try_now().ok(),
@@ -92,7 +89,7 @@ fn churn(locks: &LockManager, told: &Told, owner: u64) {
         };
         if let Some(lease) = lease {
             told.tell_grant(key, &lease);
-            if (state >> 42).is_multiple_of(8) {
+            if rng.u8(..8) == 0 {
                 let _ = locks.revoke(key);
             }
         }
@@ -133,7 +130,7 @@ fn look(locks: &LockManager, told: &Told, before: &mut HashMap<u64, u64>) -> (us
             assert_eq!(found.count(), 1, "{key} was held all the time");
         }
     }
-    // What is read is checked: order, modes (I1), tokens.
+    // Reading checks the order, modes (I1), tokens.
     (held_throughout, stored(&checkpoint))
 }
 
@@ -149,7 +146,7 @@ fn a_manager_at_work_is_stored_whole() {
     };
     // Held all the time, in every way.
     let plain = locks.try_acquire("plain", 1, LONG).unwrap();
-    let shared = locks.acquire("shared", 1, LONG).shared().try_now().unwrap();
+    let shared = share(&locks, "shared", 1, LONG);
     let session = locks.session(1, LONG).unwrap();
     let in_session = session.try_acquire("session").unwrap();
     let throughout = [
@@ -191,10 +188,12 @@ fn a_manager_at_work_is_stored_whole() {
                 for (&key, &highest) in &before {
                     let next = after.acquire(key, 77, ms(1)).try_now();
                     assert!(
-                        next.is_ok_and(|it| it.token().get() > highest)
+                        next.is_ok_and(|lease| lease.token().get() > highest)
                             || highest == 0
                             || after.holder(key).is_some()
-                            || checkpoint.delayed().any(|it| it.0 == locks.key(key)),
+                            || checkpoint
+                                .delayed()
+                                .any(|(delayed, _)| delayed == locks.key(key)),
                         "I2"
                     );
                 }
@@ -214,24 +213,17 @@ fn a_lease_that_is_kept_by_renewals_is_in_every_checkpoint() {
     let clock = tenure::ManualClock::new();
     let builder = LockManager::builder().clock(clock.clone()).driver(false);
     let locks = builder.initial_capacity(2_000).build().unwrap();
-    let over = AtomicBool::new(false);
     let lease = locks.try_acquire("a", 1, ms(2)).unwrap();
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            // Time flies: a checkpoint takes many ticks.
-            while !over.load(Ordering::Relaxed) {
-                lease.renew(ms(2)).expect("in time");
-                clock.advance(ms(1));
-            }
-        });
+    // Time flies: a checkpoint takes many ticks.
+    let meddle = || {
+        lease.renew(ms(2)).expect("in time");
+        clock.advance(ms(1));
+    };
+    while_repeating(meddle, || {
         for _ in 0..50 {
             let checkpoint = locks.checkpoint();
-            if checkpoint.len() != 1 {
-                over.store(true, Ordering::Relaxed);
-            }
             assert_eq!(checkpoint.len(), 1);
             assert!(checkpoint.leases().all(|lease| !lease.remaining.is_zero()));
         }
-        over.store(true, Ordering::Relaxed);
     });
 }

@@ -11,6 +11,7 @@ use tenure::{
     BuildError, Checkpoint, Clock, CoarseClock, Fence, FencingToken, HashSeed, Key, Mode, OwnerId,
     ReleaseError, RenewError, Timestamp, ToKey, ValidateError,
 };
+use tenure_test_support::setup::share;
 
 const NANO: Duration = Duration::from_nanos(1);
 /// What the longest TTL is by default.
@@ -116,17 +117,14 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
         let pool = ShardPool::new(&locks, "p", 2).lock_delay(ttl);
         assert_eq!(pool.join(1, ttl).is_ok(), is_good(ttl));
         // Renewals, of a lease that is left as it was if they are refused.
-        let mut lease = locks
-            .acquire("r", 1, HOUR)
-            .shared()
-            .try_now()
-            .expect("free");
+        let mut lease = share(&locks, "r", 1, HOUR);
         let before = lease.deadline();
         let bad = |renewed: &Result<Timestamp, RenewError>| match renewed {
             Ok(deadline) => *deadline < before,
             Err(
-                RenewError::TtlTooShort { ttl: it, .. } | RenewError::TtlTooLong { ttl: it, .. },
-            ) => *it != ttl,
+                RenewError::TtlTooShort { ttl: named, .. }
+                | RenewError::TtlTooLong { ttl: named, .. },
+            ) => *named != ttl,
             Err(_) => true,
         };
         for renewed in [lease.renew(ttl), locks.renew("r", lease.token(), ttl)] {
@@ -139,7 +137,7 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
             Err(error) => assert!(names(&error, ttl)),
         }
         assert!(lease.is_live());
-        // Terms of any length, and patience.
+        // Lease options of any length, and patience.
         for refused in [
             locks.acquire("r", 2, ttl).wait_timeout(Duration::ZERO),
             locks.acquire("r", 2, ttl).wait_until(Instant::now()),
@@ -165,7 +163,7 @@ fn every_ttl_is_granted_or_named_by_every_verb() {
 }
 
 #[test]
-fn terms_of_any_length_end_or_never_do() {
+fn lease_options_of_any_length_end_or_never_do() {
     for length in durations() {
         let (locks, clock) = manual();
         let end_of = |key: &str| locks.acquire(key, 2, HOUR).try_now().map(Lease::detach);
@@ -378,7 +376,7 @@ fn every_option_of_time_is_taken_or_named() {
         let short = on(&clock).min_ttl(length).build();
         assert_eq!(short.is_ok(), is_good(length), "{length:?}: {short:?}");
         let long = on(&clock).max_ttl(length).build();
-        assert!(long.is_err() || long.is_ok_and(|it| it.try_acquire("a", 1, length).is_ok()));
+        assert!(long.is_err() || long.is_ok_and(|locks| locks.try_acquire("a", 1, length).is_ok()));
         let ticks = on(&clock).tick(length).build();
         let good = (Duration::from_micros(100)..=HOUR).contains(&length);
         assert_eq!(ticks.is_ok(), good, "{length:?}: {ticks:?}");
@@ -390,8 +388,8 @@ fn every_option_of_time_is_taken_or_named() {
         clock.advance(length);
         let at = clock.now();
         assert!(at.saturating_add(length) >= at && at.saturating_sub(length) <= at);
-        assert!(at.checked_add(length).is_none_or(|it| it >= at));
-        assert!(at.checked_sub(length).is_none_or(|it| it <= at));
+        assert!(at.checked_add(length).is_none_or(|later| later >= at));
+        assert!(at.checked_sub(length).is_none_or(|earlier| earlier <= at));
         let locks = on(&clock).build().expect("in order");
         assert_eq!(locks.tend_reservation(length), None);
         let mut events = locks.events(0);
@@ -432,12 +430,14 @@ fn a_replica_takes_any_log() {
             ] {
                 let answers = replicas
                     .each_mut()
-                    .map(|it| format!("{:?}", it.apply(&command, at, index)));
+                    .map(|replica| format!("{:?}", replica.apply(&command, at, index)));
                 assert_eq!(answers[0], answers[1], "{index} {at} {command:?}");
                 index = index.saturating_add(1);
             }
         }
-        let bytes = replicas.each_ref().map(|it| it.checkpoint().to_bytes());
+        let bytes = replicas
+            .each_ref()
+            .map(|replica| replica.checkpoint().to_bytes());
         assert_eq!(bytes[0], bytes[1]);
     }
 }

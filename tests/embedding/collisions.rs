@@ -40,7 +40,7 @@ impl Placing {
     fn colliding(&self, count: u64) -> Vec<Key> {
         let printed = format!("{:?}", self.shared);
         let digits = printed.split(|c: char| !c.is_ascii_digit());
-        let mut numbers = digits.filter_map(|it| it.parse::<u64>().ok());
+        let mut numbers = digits.filter_map(|text| text.parse::<u64>().ok());
         let factor = numbers.next().expect("it prints its numbers");
         let raw = |low| u128::from(factor) << 64 | u128::from(low);
         (0..count).map(|low| Key::from_raw(raw(low))).collect()
@@ -151,13 +151,13 @@ fn no_keys_collide_under_a_random_seed() {
         };
         let (locks, _clock) = seeded(seed);
         for &key in &keys {
-            locks.try_acquire(key, 1, HOUR).expect("free").detach();
+            hold(&locks, key, 1, HOUR);
         }
         settle(&locks);
         let buckets = locks.stats().buckets;
         let walk = locks
             .iter()
-            .map(|it| placing.hash(it.key) as usize & (buckets - 1));
+            .map(|holder| placing.hash(holder.key) as usize & (buckets - 1));
         assert!(walk.is_sorted(), "where the table has them");
         let longest = placing.longest_chain(&keys, buckets);
         println!("{count} keys in {buckets} buckets: {longest} at the most in one");
@@ -199,7 +199,7 @@ fn names_that_collide_in_a_small_table_part_as_it_grows() {
 /// Whether the table places keys as one with that seed would. A walk goes bucket by bucket.
 fn places_keys_by(seed: HashSeed, locks: &LockManager) -> bool {
     for key in 0..100_u64 {
-        locks.try_acquire(key, 1, HOUR).expect("free").detach();
+        hold(locks, key, 1, HOUR);
     }
     settle(locks);
     let (placing, buckets) = (Placing::of(seed), locks.stats().buckets);

@@ -9,7 +9,9 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use tenure::reservation::{Authority, Block, Reservation, ReservationError};
-use tenure::{Clock, HashSeed, Key, OwnerId, Timestamp, ToKey};
+use tenure::{HashSeed, Key, OwnerId, ToKey};
+use tenure_test_support::clock::ProbedClock;
+use tenure_test_support::setup::manual_with;
 
 /// A name that looks around while it is turned into a key, and while it is asked for its text.
 struct Curious<'a> {
@@ -59,19 +61,17 @@ fn ask_everything(locks: &LockManager, key: &impl ToKey) {
             .expect("free"),
     );
     drop(locks.acquire_all([key], 1, HOUR).wait().expect("free"));
-    let session = locks.session(1, HOUR).expect("there is room");
+    let session = locks.session(1, HOUR).expect("within capacity");
     drop(session.try_acquire(key).expect("free"));
     let many = locks.try_acquire_many([key, key], 1, HOUR);
     assert!(many[0].is_ok() && many[1].is_err());
 }
 
-/// What the manager keeps for a thread is not lost to a call from within (I9).
+/// The manager's state for a thread is not lost to a call from within (I9).
 #[test]
 fn a_name_may_use_the_manager_and_leaves_nothing_behind() {
     for introspection in [false, true] {
-        let clock = ManualClock::new();
-        let locks = on(&clock).introspection(introspection).build();
-        let locks = locks.expect("in order");
+        let (locks, _) = manual_with(LockManager::builder().introspection(introspection));
         let curious = Curious {
             locks: &locks,
             name: "a",
@@ -124,9 +124,7 @@ impl From<Bad<'_>> for OwnerId {
 #[test]
 fn a_name_an_owner_or_an_iterator_that_panics_leaves_nothing_behind() {
     for introspection in [false, true] {
-        let clock = ManualClock::new();
-        let locks = on(&clock).introspection(introspection).build();
-        let locks = locks.expect("in order");
+        let (locks, _) = manual_with(LockManager::builder().introspection(introspection));
         let mut panics = 0;
         for turn in 0..60 {
             let left = AtomicUsize::new(turn);
@@ -171,74 +169,52 @@ fn a_name_an_owner_or_an_iterator_that_panics_leaves_nothing_behind() {
     }
 }
 
-/// Breaks the rule that a clock must not panic, now and then.
-#[derive(Debug, Default)]
-struct Faulty {
-    time: ManualClock,
-    panics: AtomicBool,
-    asked: AtomicUsize,
-    every: AtomicUsize,
-}
-
-#[derive(Clone, Debug, Default)]
-struct FaultyClock(Arc<Faulty>);
-
-impl Clock for FaultyClock {
-    fn now(&self) -> Timestamp {
-        let asked = self.0.asked.fetch_add(1, Ordering::SeqCst);
-        let panics = self.0.panics.load(Ordering::SeqCst) && !thread::panicking();
-        assert!(
-            !panics || !asked.is_multiple_of(self.0.every.load(Ordering::SeqCst)),
-            "on purpose"
-        );
-        self.0.time.now()
-    }
-
-    fn is_real_time(&self) -> bool {
-        false
-    }
-}
-
 /// A panic of the clock propagates from the operation that has read it, and leaves no lock behind. Other
 /// callers go on, and waiters are served once the clock works again. (A lease that was being granted may be
 /// lost to its caller and to the counts. It may then last until its deadline.)
 #[test]
 fn a_clock_that_panics_leaves_no_lock_behind() {
     in_time(|| {
-        let clock = FaultyClock::default();
+        // It panics at every so many readings. Zero stands for never.
+        let period = Arc::new(AtomicUsize::new(0));
+        let of_clock = Arc::clone(&period);
+        let clock = ProbedClock::with_hook(move |clock| {
+            let is_due = clock
+                .readings()
+                .is_multiple_of(of_clock.load(Ordering::SeqCst));
+            assert!(!is_due || thread::panicking(), "on purpose");
+        });
         let builder = LockManager::builder().clock(clock.clone()).driver(false);
         let locks = builder.introspection(true).build().expect("in order");
         let mut panics = 0;
         for every in 2..40 {
-            clock.0.every.store(every, Ordering::SeqCst);
             for _ in 0..3 {
-                clock.0.panics.store(true, Ordering::SeqCst);
+                period.store(every, Ordering::SeqCst);
                 let used = catch_unwind(AssertUnwindSafe(|| {
                     let held = locks.try_acquire("a", 1, SECOND).expect("free");
                     let mut next = waiting(locks.acquire("a", 2, SECOND), Waker::noop());
                     let mut shared = waiting(locks.acquire("a", 3, SECOND).shared(), Waker::noop());
                     drop(held);
                     let _ = (poll(&mut next), poll(&mut shared));
-                    let session = locks.session(4, SECOND).expect("there is room");
+                    let session = locks.session(4, SECOND).expect("within capacity");
                     drop(session.try_acquire("b"));
                 }));
                 panics += usize::from(used.is_err());
-                clock.0.panics.store(false, Ordering::SeqCst);
+                period.store(0, Ordering::SeqCst);
                 // Another owner comes and waits. It is served when the leases that were left have expired.
-                let wakes = Arc::new(Wakes::default());
-                let waker = Waker::from(Arc::clone(&wakes));
+
                 let mut after = locks.acquire("a", 5, SECOND);
-                let mut answer = poll_with(&mut after, &waker);
+                let mut answer = poll(&mut after);
                 for _ in 0..4 {
-                    clock.0.time.advance(SECOND);
+                    clock.time.advance(SECOND);
                     locks.advance();
                     if answer.is_pending() {
-                        answer = poll_with(&mut after, &waker);
+                        answer = poll(&mut after);
                     }
                 }
                 assert!(matches!(answer, Poll::Ready(Ok(_))), "{answer:?}");
                 drop(answer);
-                clock.0.time.advance(SECOND);
+                clock.time.advance(SECOND);
                 for key in ["a", "b"] {
                     drop(
                         locks
@@ -252,7 +228,7 @@ fn a_clock_that_panics_leaves_no_lock_behind() {
     });
 }
 
-/// A handle of the manager's that its backend has: a circle, until it is taken away.
+/// A handle of the manager's that its backend has: a cycle, until it is taken away.
 type Handle = Arc<Mutex<Option<LockManager>>>;
 
 fn give(handle: &Handle, locks: &LockManager) {
@@ -333,7 +309,7 @@ impl Reservation for Backend {
     }
 }
 
-/// Real time: the keeper's thread calls the backend, which calls the manager; then it panics for a while.
+/// Real time: the reservation's thread calls the backend, which calls the manager; then it panics for a while.
 #[test]
 fn a_backend_may_use_its_manager_and_may_panic() {
     in_time(|| {
@@ -372,13 +348,15 @@ fn a_backend_may_use_its_manager_and_may_panic() {
             more()
         });
         eventually("that to be told", || {
-            locks.standing().is_some_and(|it| it.error.is_some())
+            locks
+                .standing()
+                .is_some_and(|standing| standing.error.is_some())
         });
         state.panics.store(false, Ordering::SeqCst);
         grant_some();
         locks.resign();
         eventually("it to resign", || {
-            locks.standing().map(|it| it.authority) == Some(Authority::Resigned)
+            locks.standing().map(|standing| standing.authority) == Some(Authority::Resigned)
         });
         // It owns a handle, and so its own end.
         drop(locks);
@@ -388,13 +366,13 @@ fn a_backend_may_use_its_manager_and_may_panic() {
     });
 }
 
-/// While a caller tends a reservation by hand, the backend may do so again from within. The inner call changes
+/// While a caller maintains a reservation by hand, the backend may do so again from within. The inner call changes
 /// nothing, and does not hang.
 #[test]
-fn a_backend_that_tends_itself_is_not_stuck() {
+fn a_backend_that_maintains_its_own_reservation_is_not_stuck() {
     #[derive(Clone)]
-    struct Tends(Handle, Arc<AtomicUsize>);
-    impl Reservation for Tends {
+    struct Maintains(Handle, Arc<AtomicUsize>);
+    impl Reservation for Maintains {
         fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
             let calls = self.1.fetch_add(1, Ordering::SeqCst) as u64;
             if let Some(locks) = get(&self.0) {
@@ -405,7 +383,7 @@ fn a_backend_that_tends_itself_is_not_stuck() {
         }
     }
     in_time(|| {
-        let backend = Tends(Arc::default(), Arc::default());
+        let backend = Maintains(Arc::default(), Arc::default());
         let (handle, calls) = (Arc::clone(&backend.0), Arc::clone(&backend.1));
         let builder = LockManager::builder().driver(false).reservation(backend);
         let tokens = NonZeroU64::new(4).expect("not zero");

@@ -71,8 +71,8 @@ pub(crate) enum Kind {
     KeptAlive,
     SessionsOver,
     Lost,
-    /// An operation was told that the key is kept free.
-    KeptFree,
+    /// An operation was told that the key is delayed.
+    Delayed,
     /// An operation listed all holders of a key, and there was at least one.
     AllSeen,
     /// Operations of different processes on the same key at the same time.
@@ -108,8 +108,8 @@ impl Counts {
                     Kind::Granted
                 }
                 (_, Answer::Held { .. }) => Kind::Refused,
-                (_, Answer::Delayed { .. }) => Kind::KeptFree,
-                (_, Answer::Everyone(_)) if op.is_told_of_delay() => Kind::KeptFree,
+                (_, Answer::Delayed { .. }) => Kind::Delayed,
+                (_, Answer::Everyone(_)) if op.is_told_of_delay() => Kind::Delayed,
                 (_, Answer::Everyone(all)) if !all.holders.is_empty() => Kind::AllSeen,
                 (_, Answer::Deadlock) => Kind::Deadlocks,
                 (_, Answer::Lost) => Kind::Lost,
@@ -124,8 +124,10 @@ impl Counts {
                 _ => continue,
             };
             self.add(kind, 1);
-            let later = ops[at + 1..].iter().filter(|it| it.process != op.process);
-            let met = later.take_while(|it| it.call < op.ret).count();
+            let later = ops[at + 1..]
+                .iter()
+                .filter(|other| other.process != op.process);
+            let met = later.take_while(|other| other.call < op.ret).count();
             self.add(Kind::Overlaps, met as u64);
         }
     }
@@ -337,8 +339,8 @@ impl World {
     }
 
     fn clear_board(&self) {
-        for place in &self.board {
-            place.store(0, Ordering::Release);
+        for slot in &self.board {
+            slot.store(0, Ordering::Release);
         }
     }
 }
@@ -371,7 +373,9 @@ fn on_threads(world: &World) -> Vec<Op> {
                 })
             })
             .collect();
-        let all = processes.into_iter().map(|it| it.join().expect("no panic"));
+        let all = processes
+            .into_iter()
+            .map(|thread| thread.join().expect("no panic"));
         all.flatten().collect()
     })
 }

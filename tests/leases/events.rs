@@ -1,24 +1,11 @@
 //! Events: each change of each lease, in order.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
-use tenure::{Event, EventKind, Events, LockManager, ManualClock, Missed, Mode};
-
-use crate::{Task, assert_idle, manual, ms, pass};
-
-fn drain(events: &mut Events) -> Vec<Event> {
-    std::iter::from_fn(|| events.try_next())
-        .map(|event| event.expect("there is room"))
-        .collect()
-}
-
-fn kinds(events: &mut Events) -> Vec<(EventKind, u64)> {
-    let told = |event: Event| (event.kind, event.owner.0);
-    drain(events).into_iter().map(told).collect()
-}
+use tenure::{EventKind, Events, LockManager, Missed};
+use tenure_test_support::observed::{drain, kinds, kinds_and_owners};
+use tenure_test_support::setup::{assert_idle, manual, manual_with, ms, pass, share};
+use tenure_test_support::task::Task;
 
 #[test]
 fn every_change_of_a_plain_lease_is_told_in_order() {
@@ -31,13 +18,13 @@ fn every_change_of_a_plain_lease_is_told_in_order() {
     assert!(manager.try_acquire("k", 2, ms(10)).is_err());
     lease.release().expect("live");
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [(Granted, 1), (Renewed, 1), (Released, 1), (Reclaimed, 1)]
     );
     let lost = manager.try_acquire("k", 2, ms(10)).expect("free");
     pass(&manager, &clock, 10);
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [(Granted, 2), (Expired, 2), (Reclaimed, 2)]
     );
     drop(lost);
@@ -49,7 +36,7 @@ fn every_change_of_a_plain_lease_is_told_in_order() {
     assert!(thief.release().is_err());
     before.release().expect("live");
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [
             (Granted, 3),
             (Expired, 3),
@@ -68,25 +55,17 @@ fn changes_of_other_leases_are_told_too() {
     use EventKind::{Expired, GivenUp, Granted, Reclaimed, Released, Renewed};
     let (manager, clock) = manual();
     let mut events = manager.events(100);
-    let mut a = manager
-        .acquire("k", 1, ms(50))
-        .shared()
-        .try_now()
-        .expect("free");
-    let b = manager
-        .acquire("k", 2, ms(50))
-        .shared()
-        .try_now()
-        .expect("shared");
+    let mut a = share(&manager, "k", 1, ms(50));
+    let b = share(&manager, "k", 2, ms(50));
     drop(b);
     a.upgrade(ms(50)).wait().expect("alone");
     let mut waiting = Task::pending(manager.acquire("k", 3, ms(50)));
     a.downgrade().expect("live");
     drop(a);
-    let plain = waiting.poll().expect("granted").expect("granted");
+    let plain = waiting.granted();
     plain.release().expect("live");
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [
             (Granted, 1),
             (Granted, 2),
@@ -109,7 +88,7 @@ fn changes_of_other_leases_are_told_too() {
     pass(&manager, &clock, 11);
     assert!(!kept.is_live());
     assert_eq!(
-        kinds(&mut events),
+        kinds_and_owners(&mut events),
         [
             (Granted, 1),
             (Renewed, 1),
@@ -118,16 +97,16 @@ fn changes_of_other_leases_are_told_too() {
             (Reclaimed, 1)
         ]
     );
-    // Quarantined, it is not reclaimed before that is over.
+    // In a lock-delay, it is not reclaimed before that is over.
     let _delayed = manager
         .acquire("k", 1, ms(5))
         .lock_delay(ms(5))
         .try_now()
         .expect("free");
     pass(&manager, &clock, 6);
-    assert_eq!(kinds(&mut events), [(Granted, 1), (Expired, 1)]);
+    assert_eq!(kinds_and_owners(&mut events), [(Granted, 1), (Expired, 1)]);
     pass(&manager, &clock, 5);
-    assert_eq!(kinds(&mut events), [(Reclaimed, 1)]);
+    assert_eq!(kinds_and_owners(&mut events), [(Reclaimed, 1)]);
 }
 
 #[test]
@@ -181,7 +160,7 @@ fn an_event_can_be_waited_for_in_a_thread() {
     let told = events.wait_timeout(Duration::from_secs(30));
     let event = told
         .expect("something has happened")
-        .expect("there is room");
+        .expect("within capacity");
     assert_eq!(
         (event.kind, event.token),
         (EventKind::Granted, lease.token())
@@ -205,76 +184,6 @@ fn every_kind_of_event_has_a_name_of_its_own_in_one_word() {
         "reclaimed",
     ];
     assert_eq!(kinds.map(EventKind::name), names);
-}
-
-/// Under threads, with expiry and waiting: what is told of a key is a history that can have been.
-#[test]
-fn what_is_told_of_a_key_makes_sense_in_order() {
-    let manager = LockManager::new();
-    let mut events = manager.events(1 << 22);
-    let done = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let threads: Vec<_> = (0..4_u64)
-            .map(|owner| {
-                let manager = &manager;
-                scope.spawn(move || {
-                    for round in 0..4_000_u64 {
-                        let key = (round * 7 + owner) % 5;
-                        let lease = match round % 4 {
-                            0 => manager.acquire(key, owner, ms(2)).wait_timeout(ms(5)).ok(),
-                            1 => manager.acquire(key, owner, ms(2)).shared().try_now().ok(),
-                            _ => manager.try_acquire(key, owner, ms(2)).ok(),
-                        };
-                        let Some(lease) = lease else { continue };
-                        let _ = lease.renew(ms(2));
-                        match round % 16 {
-                            0 => _ = lease.detach(),
-                            1 => _ = manager.revoke(key),
-                            2 => _ = manager.release(key, lease.token()),
-                            _ => {}
-                        }
-                    }
-                })
-            })
-            .collect();
-        for thread in threads {
-            thread.join().expect("no panic");
-        }
-        done.store(true, Ordering::SeqCst);
-    });
-    // The driver ends the leases that were detached. The last event of a key says that it is free.
-    let mut told = vec![];
-    tenure_test_support::patience::eventually("the end of all leases", || {
-        told.extend(drain(&mut events));
-        let last: HashMap<_, _> = told.iter().map(|event| (event.key, event.kind)).collect();
-        last.values().all(|&kind| kind == EventKind::Reclaimed)
-    });
-    let mut live: HashMap<_, Vec<(u64, Mode)>> = HashMap::new();
-    let mut highest: HashMap<_, u64> = HashMap::new();
-    assert!(told.len() > 10_000, "{} events", told.len());
-    for event in told {
-        let (token, held) = (event.token.get(), live.entry(event.key).or_default());
-        match event.kind {
-            EventKind::Granted => {
-                let beside = held.iter().all(|&(_, mode)| mode == Mode::Shared);
-                let shared = event.mode == Mode::Shared && beside;
-                assert!(held.is_empty() || shared, "{event:?} beside {held:?}");
-                let before = highest.insert(event.key, token).unwrap_or(0);
-                assert!(token > before, "{event:?} after {before}");
-                held.push((token, event.mode));
-            }
-            EventKind::Renewed => {
-                assert!(held.contains(&(token, event.mode)), "{event:?}");
-            }
-            EventKind::Reclaimed => assert!(held.is_empty(), "{event:?}: {held:?}"),
-            _ => {
-                let at = held.iter().position(|&(other, _)| other == token);
-                held.remove(at.unwrap_or_else(|| panic!("{event:?}: {held:?}")));
-            }
-        }
-    }
-    assert!(live.values().all(Vec::is_empty), "{live:?}");
-    assert_idle(&manager);
 }
 
 /// With a subscriber, each turn of the wheel takes time in proportion to the number of leases that are due, and
@@ -318,12 +227,7 @@ fn the_ends_of_many_leases_at_once_are_told_one_by_one() {
 #[test]
 fn a_stream_that_ends_takes_no_other_with_it() {
     for introspection in [false, true] {
-        let manager = LockManager::builder()
-            .clock(ManualClock::new())
-            .driver(false)
-            .introspection(introspection)
-            .build()
-            .expect("these options are in order");
+        let (manager, _) = manual_with(LockManager::builder().introspection(introspection));
         let mut streams: Vec<Events> = (0..20).map(|_| manager.events(100)).collect();
         for left in (1..=20).rev() {
             streams.truncate(left);

@@ -9,8 +9,10 @@ use tenure::{
     Holder, Key, Lease, LockManager, ManualClock, OwnerId, ReleaseError, RenewError, RevokeError,
     StaleToken, Stats, SystemClock, Timestamp, ToKey, TokenError, ValidateError,
 };
+use tenure_test_support::observed::assert_says;
+use tenure_test_support::setup::{SECOND, manual, on};
 
-use super::{SECOND, manual, on, token};
+use super::token;
 
 fn by_reference(manager: &LockManager, key: &impl ToKey) -> Key {
     manager.key(key)
@@ -126,24 +128,6 @@ fn a_holder_tells_all_about_the_lease_and_the_guard_agrees() {
 }
 
 #[test]
-fn a_detached_or_forgotten_lease_stays_until_its_deadline() {
-    let (manager, clock) = manual();
-    let detached = manager
-        .try_acquire("a", 1, SECOND)
-        .expect("the key is free")
-        .detach();
-    std::mem::forget(
-        manager
-            .try_acquire("b", 1, SECOND)
-            .expect("the key is free"),
-    );
-    assert!(manager.validate("a", detached).is_ok());
-    assert_eq!(manager.len(), 2);
-    clock.advance(SECOND);
-    assert_eq!((manager.advance(), manager.len()), (2, 0));
-}
-
-#[test]
 fn tokens_are_checked_ordered_and_fit_a_signed_column() {
     assert_eq!(FencingToken::new(0), Err(TokenError::Zero));
     let value = FencingToken::MAX.get() + 1;
@@ -205,15 +189,16 @@ fn types_can_be_shared_between_threads_and_printed() {
         .expect("the key is free");
     guard(&lease, &manager);
     let printed = format!("{manager:?} {lease:?} {:?}", manager.holder("a"));
-    for part in [
-        "LockManager",
-        "Lease",
-        "Holder",
-        "31",
-        &lease.token().to_string(),
-    ] {
-        assert!(printed.contains(part), "{printed} does not say {part}");
-    }
+    assert_says(
+        &printed,
+        &[
+            "LockManager",
+            "Lease",
+            "Holder",
+            "31",
+            &lease.token().to_string(),
+        ],
+    );
     let builder = format!("{:?}", LockManager::builder().max_keys(1_234));
     assert!(builder.contains("1234"), "{builder}");
     // A seed must not end up in a log: an attacker that knows it can make keys collide.

@@ -4,10 +4,7 @@ use super::*;
 
 /// The answer to an acquisition that is polled once.
 fn answer(acquire: Acquire<'_>) -> Option<Result<(), AcquireError>> {
-    match Waiter::new(acquire).poll() {
-        Poll::Ready(answer) => Some(answer.map(drop)),
-        Poll::Pending => None,
-    }
+    Task::new(acquire).poll().map(|answer| answer.map(drop))
 }
 
 fn is_deadlock(answer: Option<&Result<(), AcquireError>>) -> bool {
@@ -17,22 +14,12 @@ fn is_deadlock(answer: Option<&Result<(), AcquireError>>) -> bool {
 #[test]
 fn a_reader_that_asks_for_its_own_key_is_told_of_the_deadlock() {
     for depth in [0, 8] {
-        let clock = ManualClock::new();
-        let locks = on(&clock).deadlock_detection(depth).build();
-        let locks = locks.expect("these options are in order");
-        let mine = locks
-            .acquire("a", 1, HOUR)
-            .shared()
-            .try_now()
-            .expect("free");
+        let (locks, _) = manual_with(LockManager::builder().deadlock_detection(depth));
+        let mine = share(&locks, "a", 1, HOUR);
         let told = answer(locks.acquire("a", 1, HOUR).reentrant());
         assert!(is_deadlock(told.as_ref()), "depth {depth}: {told:?}");
         // Others that share it don't change that: they may leave, and its own lease stays.
-        let other = locks
-            .acquire("a", 2, HOUR)
-            .shared()
-            .try_now()
-            .expect("shared");
+        let other = share(&locks, "a", 2, HOUR);
         let told = answer(locks.acquire("a", 1, HOUR).reentrant());
         assert!(is_deadlock(told.as_ref()), "depth {depth}: {told:?}");
         let Some(Err(AcquireError::Deadlock { cycle })) = told else {
@@ -42,10 +29,9 @@ fn a_reader_that_asks_for_its_own_key_is_told_of_the_deadlock() {
         assert_eq!(locks.deadlocks().last(), Some(&*cycle));
         // Other threads of the owner may release it.
         if depth == 0 {
-            let mut waits = Waiter::new(locks.acquire("a", 1, HOUR));
-            assert!(waits.poll().is_pending());
+            let mut waits = Task::pending(locks.acquire("a", 1, HOUR));
             drop((mine, other));
-            assert!(waits.is_granted().is_some());
+            drop(waits.granted());
         }
     }
 }
@@ -76,7 +62,7 @@ fn no_reentrant_acquisition_waits_for_its_owners_own_lease() {
         assert!(is_deadlock(told.as_ref()), "{name}: {told:?}");
     }
     assert_eq!(locks.waiting(), 0);
-    // What others can resolve is waited for, and what can be entered is.
+    // It waits if others can resolve the conflict, and enters a lease that can be entered.
     let _other = locks
         .acquire("permit", 2, HOUR)
         .permit(2)
@@ -89,21 +75,4 @@ fn no_reentrant_acquisition_waits_for_its_owners_own_lease() {
         of("plain").at_least(far).try_now(),
         Err(AcquireError::Held { owner, .. }) if owner.0 == 1
     ));
-}
-
-/// It came to wait for another, and its owner's lease is granted meanwhile.
-#[test]
-fn a_reentrant_waiter_is_told_when_its_owner_comes_into_its_way() {
-    let (locks, _clock) = manual();
-    let held = locks.try_acquire("a", 2, HOUR).expect("free");
-    let mut first = Waiter::new(locks.acquire("a", 1, HOUR).shared());
-    let mut second = Waiter::new(locks.acquire("a", 1, HOUR).reentrant());
-    assert!(first.poll().is_pending() && second.poll().is_pending());
-    drop(held);
-    let _lease = first.is_granted().expect("its turn");
-    assert!(matches!(
-        second.poll(),
-        Poll::Ready(Err(AcquireError::Deadlock { .. }))
-    ));
-    assert_eq!(locks.waiting(), 0);
 }

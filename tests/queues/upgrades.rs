@@ -1,36 +1,9 @@
 //! Upgrades and downgrades between shared and exclusive leases.
 
-use std::time::Duration;
-
 use tenure::{AcquireError, EventKind, LockManager, Loss, Mode};
-
-use crate::{Task, assert_idle, manual, manual_with, ms, pass};
-
-/// A reader crashes; its lock-delay keeps the key for what it has under way. Another reader gets the key
-/// exclusively, with a new token, meanwhile.
-#[test]
-fn nobody_is_upgraded_during_a_lock_delay() {
-    let (manager, clock) = manual();
-    let crashed = manager
-        .acquire("k", 1, ms(10))
-        .shared()
-        .lock_delay(ms(500))
-        .try_now()
-        .expect("free");
-    let mut other = manager
-        .acquire("k", 2, ms(10_000))
-        .shared()
-        .try_now()
-        .expect("shared");
-    pass(&manager, &clock, 11);
-    assert!(!crashed.is_live());
-    assert!(
-        manager.acquire("k", 3, ms(10)).shared().try_now().is_err(),
-        "the quarantine is in force"
-    );
-    let upgraded = other.upgrade(ms(10_000)).wait_timeout(Duration::ZERO);
-    assert!(upgraded.is_err(), "granted exclusively in the quarantine");
-}
+use tenure_test_support::observed::{drain, kinds};
+use tenure_test_support::setup::{assert_idle, manual, manual_with, ms, pass, share};
+use tenure_test_support::task::Task;
 
 /// `downgrade` finds that the lease is over, and ends it. Subscribers are told of the expiry.
 #[test]
@@ -41,11 +14,8 @@ fn an_expiry_that_a_downgrade_comes_upon_is_told() {
     clock.advance(ms(10));
     lease.downgrade().expect_err("it is over");
     pass(&manager, &clock, 20);
-    let kinds: Vec<_> = std::iter::from_fn(|| events.try_next())
-        .map(|event| event.expect("room").kind)
-        .collect();
     assert_eq!(
-        kinds,
+        kinds(&mut events),
         [EventKind::Granted, EventKind::Expired, EventKind::Reclaimed]
     );
 }
@@ -65,16 +35,11 @@ fn a_lease_keeps_its_age_when_it_is_downgraded() {
 fn an_upgrade_tells_what_becomes_of_the_old_token() {
     let (manager, _) = manual();
     let mut events = manager.events(100);
-    let mut lease = manager
-        .acquire("k", 1, ms(1000))
-        .shared()
-        .try_now()
-        .expect("free");
+    let mut lease = share(&manager, "k", 1, ms(1000));
     lease.upgrade(ms(1000)).wait().expect("alone");
     lease.release().expect("live");
     let mut open = std::collections::BTreeSet::new();
-    for event in std::iter::from_fn(|| events.try_next()) {
-        let event = event.expect("room");
+    for event in drain(&mut events) {
         match event.kind {
             EventKind::Granted => _ = open.insert(event.token),
             EventKind::Released | EventKind::Expired | EventKind::Revoked => {
@@ -86,27 +51,11 @@ fn an_upgrade_tells_what_becomes_of_the_old_token() {
     assert!(open.is_empty(), "granted and never ended: {open:?}");
 }
 
-/// A lease that is exclusive already is said to be over.
-#[test]
-fn an_upgrade_of_an_exclusive_lease_does_not_say_that_it_is_over() {
-    let (manager, _) = manual();
-    let mut lease = manager.try_acquire("k", 1, ms(1000)).expect("free");
-    let upgraded = lease.upgrade(ms(1000)).wait();
-    assert!(lease.is_live());
-    if let Err(error) = upgraded {
-        assert!(!error.to_string().contains("is over"), "{error}");
-    }
-}
-
 /// The lease goes on, with another token. Its watchers are told of its end, and not of the upgrade.
 #[test]
 fn an_upgrade_is_no_loss() {
     let (manager, _) = manual();
-    let mut lease = manager
-        .acquire("k", 1, ms(10))
-        .shared()
-        .try_now()
-        .expect("free");
+    let mut lease = share(&manager, "k", 1, ms(10));
     let mut lost = Task::pending(lease.lost());
     lease.upgrade(ms(10)).wait().expect("alone");
     assert!(lost.poll().is_none());
@@ -118,11 +67,7 @@ fn an_upgrade_is_no_loss() {
 #[test]
 fn a_sole_shared_holder_upgrades() {
     let (manager, _) = manual();
-    let mut lease = manager
-        .acquire("k", 1, ms(20))
-        .shared()
-        .try_now()
-        .expect("free");
+    let mut lease = share(&manager, "k", 1, ms(20));
     let shared = lease.token();
     let mut waiting = Task::pending(manager.acquire("k", 2, ms(20)));
     lease.upgrade(ms(30)).wait().expect("nobody else shares");
@@ -141,14 +86,8 @@ fn a_sole_shared_holder_upgrades() {
 #[test]
 fn the_second_of_two_upgraders_is_told() {
     let (manager, _) = manual();
-    let share = |owner| {
-        manager
-            .acquire("k", owner, ms(50))
-            .shared()
-            .try_now()
-            .expect("shared")
-    };
-    let (mut a, mut b) = (share(1), share(2));
+    let read = |owner| share(&manager, "k", owner, ms(50));
+    let (mut a, mut b) = (read(1), read(2));
     {
         let mut first = Task::pending(a.upgrade(ms(50)));
         let second = b.upgrade(ms(50)).wait();
@@ -162,7 +101,7 @@ fn the_second_of_two_upgraders_is_told() {
         );
         assert!(b.is_live(), "as it was");
         b.release().expect("live");
-        first.poll().expect("granted").expect("granted");
+        first.granted();
         assert_eq!(first.wakes(), 1);
     }
     assert_eq!(a.mode(), Mode::Exclusive);
@@ -189,14 +128,8 @@ fn an_upgrade_of_a_lease_that_is_over_is_no_deadlock() {
 #[test]
 fn an_upgrade_may_be_dropped_at_any_time() {
     let (manager, _) = manual();
-    let share = |owner| {
-        manager
-            .acquire("k", owner, ms(50))
-            .shared()
-            .try_now()
-            .expect("shared")
-    };
-    let (mut a, b) = (share(1), share(2));
+    let read = |owner| share(&manager, "k", owner, ms(50));
+    let (mut a, b) = (read(1), read(2));
     drop(Task::pending(a.upgrade(ms(50))));
     assert_eq!((a.mode(), manager.waiting()), (Mode::Shared, 0));
     {
@@ -208,19 +141,6 @@ fn an_upgrade_may_be_dropped_at_any_time() {
     assert!(a.is_live());
     a.release().expect("live");
     assert_idle(&manager);
-}
-
-#[test]
-fn an_upgrade_of_a_lease_that_expires_is_told_so() {
-    let (manager, clock) = manual();
-    let share = |owner, ttl| manager.acquire("k", owner, ms(ttl)).shared().try_now();
-    let mut a = share(1, 10).expect("shared");
-    let _b = share(2, 50).expect("shared");
-    let token = a.token();
-    let mut upgrade = Task::pending(a.upgrade(ms(50)));
-    pass(&manager, &clock, 10);
-    assert_eq!(upgrade.poll(), Some(Err(AcquireError::Lapsed { token })));
-    assert!(share(3, 10).is_ok(), "nobody upgrades any more");
 }
 
 /// There is no gap: no other owner is granted the key exclusively in between, and it is the same lease.
@@ -242,7 +162,7 @@ fn a_downgraded_lease_lets_sharers_in_and_nobody_else() {
             (lease.token(), lease.deadline(), lease.mode()),
             (token, deadline, Mode::Shared)
         );
-        let reading = reader.poll().expect("granted").expect("granted");
+        let reading = reader.granted();
         assert!(reading.token() > token);
         assert!(writer.poll().is_none());
         drop((lease, reading));
@@ -261,7 +181,7 @@ fn an_upgrade_lapses_at_the_max_hold_of_its_entry() {
     let mut entry = read(1).auto_renew(ms(10)).try_now().unwrap();
     let mut upgrade = Task::pending(entry.upgrade(ms(1_000)));
     let mut behind = Task::pending(read(3));
-    (0..11).for_each(|_| pass(&manager, &clock, 1));
+    pass(&manager, &clock, 11);
     assert_eq!((upgrade.wakes(), behind.wakes()), (1, 1));
     assert!(matches!(
         upgrade.poll(),

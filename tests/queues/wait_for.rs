@@ -5,9 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, Mode};
+use tenure_test_support::setup::{HOUR, SECOND, limited, manual};
 use tenure_test_support::task::Task;
-
-use super::{HOUR, SECOND, manual};
 
 const SOON: Duration = Duration::from_millis(10);
 
@@ -16,7 +15,10 @@ fn a_wait_that_runs_out_tells_who_holds_the_key_and_keeps_its_place() {
     let (locks, clock) = manual();
     let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
     let mut first = locks.acquire("a", 2, HOUR);
-    assert_eq!(first.holder().map(|it| it.owner), Some(held.owner()));
+    assert_eq!(
+        first.holder().map(|holder| holder.owner),
+        Some(held.owner())
+    );
     let start = Instant::now();
     assert_eq!(first.wait_for(SOON).map(drop), Err(AcquireError::TimedOut));
     assert!(start.elapsed() >= SOON);
@@ -51,7 +53,10 @@ fn a_lease_that_is_over_between_two_waits_is_waited_for_again() {
     let other = locks.try_acquire("a", 3, HOUR).expect("it is free again");
     let late = waiting.wait_for(SOON).map(drop);
     assert_eq!(late, Err(AcquireError::TimedOut), "I1");
-    assert_eq!(waiting.holder().map(|it| it.owner), Some(other.owner()));
+    assert_eq!(
+        waiting.holder().map(|holder| holder.owner),
+        Some(other.owner())
+    );
     drop(waiting);
     assert_eq!(locks.waiting(), 0, "dropped, it has left the queue");
 }
@@ -99,12 +104,8 @@ fn a_thread_can_wait_on() {
 
 /// To ask once says nothing of how the next call waits.
 #[test]
-fn a_wait_for_no_time_does_not_keep_a_later_one_from_waiting_for_a_place() {
-    let clock = tenure::ManualClock::new();
-    let builder = tenure::LockManager::builder()
-        .clock(clock.clone())
-        .driver(false);
-    let locks = builder.max_keys(1).build().expect("in order");
+fn a_wait_for_no_time_does_not_keep_a_later_one_from_waiting_for_a_slot() {
+    let (locks, clock) = limited(1);
     let held = locks.try_acquire("a", 1, HOUR).expect("free");
     let mut waits = locks.acquire("a", 2, SOON);
     assert_eq!(
@@ -115,6 +116,6 @@ fn a_wait_for_no_time_does_not_keep_a_later_one_from_waiting_for_a_place() {
     // It has been granted the key, and has lost it.
     clock.advance(SECOND);
     locks.advance();
-    let _other = locks.try_acquire("b", 3, HOUR).expect("there is a place");
+    let _other = locks.try_acquire("b", 3, HOUR).expect("within capacity");
     assert_eq!(waits.wait_for(SOON).map(drop), Err(AcquireError::TimedOut));
 }

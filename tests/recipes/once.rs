@@ -6,10 +6,13 @@ use std::thread;
 use std::time::Duration;
 
 use rusqlite::Connection;
+use tenure::LockManager;
 use tenure::recipes::{Once, OnceError, once};
-use tenure::{LockManager, ManualClock};
+use tenure_test_support::patience::eventually;
+use tenure_test_support::setup::manual;
+use tenure_test_support::task::Task;
 
-use crate::{Task, manual, work};
+use crate::work;
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -33,7 +36,9 @@ fn callers_that_come_at_the_same_time_get_one_outcome() {
             })
         };
         let callers: Vec<_> = (0..8).map(call).collect();
-        let mut outcomes = callers.into_iter().map(|it| it.join().unwrap().unwrap());
+        let mut outcomes = callers
+            .into_iter()
+            .map(|caller| caller.join().unwrap().unwrap());
         let first = outcomes.next().unwrap();
         assert!(outcomes.all(|outcome| outcome == first));
     });
@@ -57,7 +62,9 @@ fn tasks_get_one_outcome_too() {
         })
     };
     let callers: Vec<_> = (0..8).map(call).collect();
-    let outcomes = callers.into_iter().map(|it| runtime.block_on(it).unwrap());
+    let outcomes = callers
+        .into_iter()
+        .map(|caller| runtime.block_on(caller).unwrap());
     let outcomes: Vec<Outcome<u32>> = outcomes.collect();
     assert!(outcomes[0].is_ok());
     assert!(outcomes.iter().all(|outcome| *outcome == outcomes[0]));
@@ -91,8 +98,7 @@ fn a_failure_or_a_panic_lets_the_next_caller_run_with_a_higher_token() {
 #[test]
 fn an_operation_that_is_overtaken_gets_the_outcome_of_the_later_one() {
     for succeeds in [true, false] {
-        let clock = ManualClock::new();
-        let locks = LockManager::builder().clock(clock.clone()).build().unwrap();
+        let (locks, clock) = manual();
         let once = Once::new(&locks, "pay", TTL);
         let (begun, has_begun) = mpsc::channel();
         let (go_on, goes_on) = mpsc::channel();
@@ -112,9 +118,7 @@ fn an_operation_that_is_overtaken_gets_the_outcome_of_the_later_one() {
                 assert!(lease.token() > token);
                 go_on.send(()).unwrap();
                 // The first one has to wait for this one now.
-                while locks.waiting() == 0 {
-                    thread::yield_now();
-                }
+                eventually("the waiters", || locks.waiting() > 0);
                 if succeeds { Ok(2) } else { Err("declined") }
             });
             let expected = if succeeds {
@@ -130,8 +134,7 @@ fn an_operation_that_is_overtaken_gets_the_outcome_of_the_later_one() {
 
 #[test]
 fn outcomes_are_forgotten_in_time() {
-    let clock = ManualClock::new();
-    let locks = LockManager::builder().clock(clock.clone()).build().unwrap();
+    let (locks, clock) = manual();
     let once = Once::new(&locks, "pay", TTL).keep_for(TTL);
     let run = |value| -> Outcome<u32> { once.run("order", |_| Ok(value)) };
     assert_eq!(run(1), Ok(1));
@@ -203,7 +206,12 @@ fn no_run_begins_after_a_success_that_took_longer_than_the_ttl() {
     while !callers.is_empty() {
         clock.advance(TTL / 20);
         locks.advance();
-        callers.retain_mut(|caller| caller.poll().map(|it| outcomes.push(it)).is_none());
+        callers.retain_mut(|caller| {
+            caller
+                .poll()
+                .map(|outcome| outcomes.push(outcome))
+                .is_none()
+        });
     }
     assert_eq!(
         runs.load(Ordering::Relaxed),
@@ -236,7 +244,7 @@ fn a_caller_that_is_polled_late_has_the_whole_ttl() {
         Task::pending(once.run_async("order", async |lease| Ok::<_, ()>(lease.remaining())));
     drop(first);
     clock.advance(TTL / 2);
-    assert!(second.poll().unwrap().unwrap() >= TTL);
+    assert!(second.granted() >= TTL);
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use tenure::LockManager;
 use tenure::recipes::{Once, OnceError};
+use tenure_test_support::setup::{manual, ms, pass};
+use tenure_test_support::task::Task;
 
-use crate::{Task, manual, ms, pass, work};
+use crate::work;
 
 /// A call whose operation takes so many ticks.
 async fn call(
@@ -54,7 +56,12 @@ fn a_run_that_hangs_blocks_no_caller_for_ever() {
     let mut errors = vec![];
     for _ in 0..40 {
         pass(&locks, &clock, 1);
-        callers.retain_mut(|it| it.poll().map(|it| errors.push(it.unwrap_err())).is_none());
+        callers.retain_mut(|caller| {
+            caller
+                .poll()
+                .map(|outcome| errors.push(outcome.unwrap_err()))
+                .is_none()
+        });
     }
     errors.retain(|error| !matches!(error, OnceError::Overtaken { .. }));
     assert!(callers.is_empty());
@@ -117,7 +124,8 @@ fn callers_that_wait_get_the_outcome_however_briefly_it_is_kept() {
         let (locks, clock) = manual();
         let once = Once::new(&locks, "pay", ms(10)).keep_for(ms(kept));
         let mut first = Task::pending(call(&once, &locks, 2, Ok(1)));
-        let mut duplicates = [2, 3, 4].map(|it| Task::pending(call(&once, &locks, 0, Ok(it))));
+        let mut duplicates =
+            [2, 3, 4].map(|outcome| Task::pending(call(&once, &locks, 0, Ok(outcome))));
         pass(&locks, &clock, 2);
         assert_eq!(first.poll(), Some(Ok(1)));
         pass(&locks, &clock, 5);
@@ -143,7 +151,7 @@ fn an_outcome_that_is_overdue_is_dropped_with_its_last_caller() {
     };
     let [mut first, second, third] = [call(), call(), call()];
     pass(&locks, &clock, 1);
-    first.poll().unwrap().unwrap();
+    first.granted();
     once.run("other", |_| Err(())).unwrap_err();
     for (waiter, left) in [(second, 2), (third, 1)] {
         drop(waiter);

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use tenure::recipes::{Member, ShardPool};
 use tenure::{FencingToken, Key, LockManager, OwnerId, Session};
-
-use crate::{manual, ms};
+use tenure_test_support::setup::{manual, ms};
 
 const NAME: &str = "pool";
 /// More than there are workers.
@@ -32,7 +31,10 @@ struct Earlier {
 impl Earlier {
     fn slots(locks: &LockManager) -> Vec<FencingToken> {
         let holder = |number| locks.holder(key(locks, "slot", number));
-        let mut slots: Vec<_> = (0..SLOTS).filter_map(holder).map(|it| it.token).collect();
+        let mut slots: Vec<_> = (0..SLOTS)
+            .filter_map(holder)
+            .map(|slot| slot.token)
+            .collect();
         slots.sort_unstable();
         slots
     }
@@ -64,8 +66,8 @@ impl Earlier {
             released.expect("its own");
         }
         let slots = Self::slots(&self.locks);
-        let place = slots.iter().position(|slot| *slot == self.slot);
-        let left = pool.shards().saturating_sub(place.expect("a member"));
+        let position = slots.iter().position(|slot| *slot == self.slot);
+        let left = pool.shards().saturating_sub(position.expect("a member"));
         let share = left.div_ceil(slots.len());
         while self.held.len() > share {
             self.surplus.extend(self.held.pop_last());

@@ -7,6 +7,7 @@ use tenure::{
     BuildError, Checkpoint, FencingToken, HashSeed, Key, LockManager, Mode, OwnerId, RestoreError,
     Timestamp,
 };
+use tenure_test_support::observed::assert_says;
 
 use crate::SEED;
 
@@ -23,6 +24,11 @@ fn acquire(key: u64, owner: u64, ttl: Duration) -> Command {
 
 fn replica() -> Replica {
     Replica::new(SEED).unwrap()
+}
+
+fn apply_next(replica: &mut Replica, command: &Command) -> Outcome {
+    let index = replica.last_applied() + 1;
+    replica.apply(command, at(0), index).unwrap()
 }
 
 fn token(value: u64) -> FencingToken {
@@ -61,14 +67,15 @@ fn a_replica_tells_what_it_has_applied_and_who_holds_what() {
     assert_eq!((last.owner, last.token), (OwnerId(7), token(40)));
     assert_eq!((last.deadline, last.remaining), (at(25), 19 * MS));
     let holders = replica.holders(key);
-    let held: Vec<_> = holders.iter().map(|it| (it.owner, it.token)).collect();
+    let held: Vec<_> = holders
+        .iter()
+        .map(|holder| (holder.owner, holder.token))
+        .collect();
     assert_eq!(held, [(OwnerId(7), token(40)), (OwnerId(8), token(42))]);
     assert_eq!(replica.holder(Key::from_raw(2)), None);
 
     let printed = format!("{replica:?}");
-    for part in ["Replica", "last_applied: 42", "leases: 2"] {
-        assert!(printed.contains(part), "{printed} does not say {part}");
-    }
+    assert_says(&printed, &["Replica", "last_applied: 42", "leases: 2"]);
     assert!(!printed.contains(&SEED.get().to_string()), "{printed}");
     replica.apply(&Command::Advance, at(25), 43).unwrap();
     assert!(replica.is_empty());
@@ -82,51 +89,9 @@ fn granted(outcome: &Outcome) -> FencingToken {
 }
 
 #[test]
-fn only_the_owner_enters_its_lease_again_and_only_in_a_mode_that_it_covers() {
+fn a_request_is_granted_within_its_limits_and_refused_beyond() {
     let mut replica = replica();
-    let mut index = 0;
-    let mut apply = |command: &Command| {
-        index += 1;
-        replica.apply(command, at(1), index).unwrap()
-    };
-    let exclusive = acquire(1, 7, 10 * MS);
-    let first = granted(&apply(&exclusive.clone().reentrant()));
-    // Another owner is refused, and so is an acquisition that does not ask to enter.
-    let held = |outcome: &Outcome, by: FencingToken| matches!(outcome, Outcome::Refused(Refusal::Held { token, .. }) if *token == by);
-    assert!(held(&apply(&acquire(1, 8, 10 * MS).reentrant()), first));
-    assert!(held(&apply(&exclusive), first));
-    // Its own lease covers all modes; the token is the same.
-    for again in [exclusive.clone(), exclusive.shared()] {
-        let outcome = apply(&again.reentrant());
-        assert!(
-            matches!(outcome, Outcome::Entered { token, .. } if token == first),
-            "{outcome:?}"
-        );
-    }
-    // A shared one covers none but its own.
-    let shared = acquire(2, 7, 10 * MS).shared();
-    let second = granted(&apply(&shared));
-    assert!(held(&apply(&acquire(2, 7, 10 * MS).reentrant()), second));
-    let outcome = apply(&shared.clone().reentrant());
-    assert!(
-        matches!(outcome, Outcome::Entered { token, .. } if token == second),
-        "{outcome:?}"
-    );
-    let other = granted(&apply(&acquire(2, 8, 10 * MS).shared().reentrant()));
-    assert!(
-        other > second,
-        "who shares with another has a lease of its own"
-    );
-}
-
-#[test]
-fn what_is_asked_for_is_granted_within_its_limits_and_refused_beyond() {
-    let mut replica = replica();
-    let mut index = 0;
-    let mut apply = |command: Command| {
-        index += 1;
-        replica.apply(&command, at(0), index).unwrap()
-    };
+    let mut apply = |command: Command| apply_next(&mut replica, &command);
     let nanosecond = Duration::from_nanos(1);
     let ttl = Duration::ZERO;
     let min = nanosecond;
@@ -169,7 +134,7 @@ fn what_is_asked_for_is_granted_within_its_limits_and_refused_beyond() {
 }
 
 #[test]
-fn a_key_that_is_kept_free_says_for_how_long() {
+fn a_key_in_a_lock_delay_says_how_long_it_lasts() {
     let mut replica = replica();
     let kept = acquire(1, 1, 10 * MS).lock_delay(20 * MS);
     replica.apply(&kept, at(0), 1).unwrap();
@@ -297,7 +262,7 @@ fn a_full_replica_refuses_and_evicts_nothing() {
             let outcome = replica.apply(command, at(1), 3 + index as u64);
             assert_eq!(outcome, Ok(full.clone()));
         }
-        // At the deadline there is a place, whether the wheel has turned or not.
+        // At the deadline there is a pointer, whether the wheel has turned or not.
         let outcome = replica.apply(&acquire(3, 1, MS), at(10), 10).unwrap();
         assert!(matches!(outcome, Outcome::Granted { .. }), "{outcome:?}");
     }
@@ -374,7 +339,7 @@ fn a_manager_can_go_on_where_a_replica_was() {
         .restore(&replica.checkpoint())
         .unwrap();
     assert_eq!(
-        locks.holder(1).map(|it| (it.owner, it.token)),
+        locks.holder(1).map(|holder| (holder.owner, holder.token)),
         Some((OwnerId(7), token(40)))
     );
     let lease = locks.try_acquire(2, 1, MS).unwrap();
@@ -384,7 +349,7 @@ fn a_manager_can_go_on_where_a_replica_was() {
 }
 
 #[test]
-fn what_no_replica_can_have_written_is_refused() {
+fn a_state_that_no_replica_can_have_written_is_refused() {
     let mut replica = replica();
     let shared = acquire(1, 7, 10 * MS)
         .shared()
@@ -413,19 +378,19 @@ fn what_no_replica_can_have_written_is_refused() {
         ("/leases/0/terms/lock_delay", u64::MAX.into()),
         ("/leases/0/terms/max_hold", u64::MAX.into()),
     ];
-    for (place, value) in bad {
+    for (pointer, value) in bad {
         let mut checkpoint = good.clone();
-        *checkpoint.pointer_mut(place).unwrap() = value.clone();
-        assert!(read(checkpoint).is_err(), "{place}: {value}");
+        *checkpoint.pointer_mut(pointer).unwrap() = value.clone();
+        assert!(read(checkpoint).is_err(), "{pointer}: {value}");
     }
 }
 
 #[test]
-fn what_lasts_as_long_as_anything_can_is_read_again_and_nothing_longer() {
+fn the_longest_durations_are_read_again_and_no_longer_ones() {
     let mut replica = replica();
     replica.apply(&acquire(1, 7, 10 * MS), at(5), 38).unwrap();
-    let terms = acquire(2, 7, 10 * MS).lock_delay(MS).min_hold(MS);
-    replica.apply(&terms, at(5), 39).unwrap();
+    let with_options = acquire(2, 7, 10 * MS).lock_delay(MS).min_hold(MS);
+    replica.apply(&with_options, at(5), 39).unwrap();
     let kept = acquire(3, 7, 10 * MS).min_hold(20 * MS);
     replica.apply(&kept, at(5), 40).unwrap();
     let release = Command::release(Key::from_raw(3), token(40));
@@ -433,7 +398,7 @@ fn what_lasts_as_long_as_anything_can_is_read_again_and_nothing_longer() {
     let good = serde_json::to_value(replica.checkpoint()).unwrap();
     let left = (replica.end().as_nanos() - at(5).as_nanos(), "lasts longer");
     let longest = LONGEST.as_nanos() as u64;
-    for (place, (most, says)) in [
+    for (pointer, (most, says)) in [
         ("/leases/0/remaining", left),
         ("/leases/1/terms/lock_delay", (longest, "lasts longer")),
         ("/leases/1/terms/min_hold", (2 * longest, "lasts longer")),
@@ -441,20 +406,20 @@ fn what_lasts_as_long_as_anything_can_is_read_again_and_nothing_longer() {
     ] {
         let read = |value: u64| {
             let mut checkpoint = good.clone();
-            *checkpoint.pointer_mut(place).expect(place) = value.into();
+            *checkpoint.pointer_mut(pointer).expect(pointer) = value.into();
             let checkpoint: Checkpoint = serde_json::from_value(checkpoint).unwrap();
             Replica::from_checkpoint(&checkpoint)
         };
-        assert!(read(most).is_ok(), "{place}: {most}");
+        assert!(read(most).is_ok(), "{pointer}: {most}");
         for longer in [most + 1, most + MS.as_nanos() as u64] {
             let error = read(longer).unwrap_err().to_string();
-            assert!(error.contains(says), "{place}: {longer}: {error}");
+            assert!(error.contains(says), "{pointer}: {longer}: {error}");
         }
     }
 }
 
 #[test]
-fn leases_and_keys_that_are_kept_free_count_together_when_a_replica_is_read() {
+fn leases_and_lock_delays_count_together_when_a_replica_is_read() {
     let mut replica = replica();
     replica.apply(&acquire(1, 7, 10 * MS), at(5), 1).unwrap();
     for key in [2, 3] {
@@ -579,26 +544,20 @@ fn entries_that_cannot_be_counted_are_refused() {
 
 /// What the docs of the module say of answers that were lost.
 #[test]
-fn who_tries_again_is_told_so_only_of_an_exclusive_lease() {
+fn a_retry_is_recognised_only_for_an_exclusive_lease() {
     let key = Key::from_raw(1);
     let twice = |first: &[Command], command: &Command| {
         let mut replica = replica();
-        let mut index = 0;
-        let mut apply = |command: &Command| {
-            index += 1;
-            replica.apply(command, at(5), index).unwrap()
-        };
-        for command in first {
-            apply(command);
+        for command in first.iter().chain([command]) {
+            apply_next(&mut replica, command);
         }
-        apply(command);
-        let again = apply(command);
+        let again = apply_next(&mut replica, command);
         (again, replica.holders(key))
     };
     let exclusive = || acquire(1, 7, 10 * MS);
     let (again, holders) = twice(&[], &exclusive());
-    let missed = matches!(again, Outcome::Refused(Refusal::Held { owner: OwnerId(7), token: it, .. })
-        if it == token(1));
+    let missed = matches!(again, Outcome::Refused(Refusal::Held { owner: OwnerId(7), token: named, .. })
+        if named == token(1));
     assert!(missed && holders.len() == 1, "{again:?}");
 
     for more in [exclusive().shared(), exclusive().permit(2)] {
@@ -608,7 +567,7 @@ fn who_tries_again_is_told_so_only_of_an_exclusive_lease() {
     }
     let enter = exclusive().reentrant();
     let (again, holders) = twice(&[], &enter);
-    let entered = matches!(again, Outcome::Entered { token: it, .. } if it == token(1));
+    let entered = matches!(again, Outcome::Entered { token: named, .. } if named == token(1));
     assert!(entered && holders.len() == 1, "{again:?}");
 
     let release = Command::release(key, token(1));

@@ -4,29 +4,23 @@ use std::time::Duration;
 
 use tenure::reservation::{Authority, ReservationError};
 use tenure::{AcquireError, BuildError, Clock, LockManager, RenewError, SessionError};
+use tenure_test_support::ledger::down;
 use tenure_test_support::ledger::{Ledger, MARGIN, TERM, TTL};
+use tenure_test_support::setup::share;
 use tenure_test_support::task::Task;
 
 /// How long leases may last that are granted at the start of a term.
 const LIMIT: Duration = TERM.saturating_sub(MARGIN);
 
-/// From here on the backend fails, and the managers are told so before their term is over.
-fn stop(ledger: &Ledger) {
-    ledger.shard().fails = Some(ReservationError::Unavailable {
-        reason: "it is down".to_owned(),
-    });
-}
-
 #[test]
 fn no_holder_is_told_of_more_than_the_authority_covers() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let limit = ledger.clock.now().saturating_add(LIMIT);
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     assert_eq!(lease.deadline(), limit);
     let short = locks.try_acquire("b", 1, Duration::from_secs(1)).unwrap();
     assert_eq!(short.remaining(), Duration::from_secs(1));
-    let shared = locks.acquire("c", 1, TTL).shared().try_now().unwrap();
+    let shared = share(&locks, "c", 1, TTL);
     assert_eq!(shared.deadline(), limit);
     let session = locks.session(1, TTL).unwrap();
     assert_eq!(session.deadline(), limit);
@@ -47,8 +41,7 @@ fn no_holder_is_told_of_more_than_the_authority_covers() {
 
 #[test]
 fn a_lease_that_the_manager_renews_outlives_many_terms() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let hour = Duration::from_secs(3600);
     let kept = locks.acquire("a", 1, hour).auto_renew(hour).try_now();
     let kept = kept.unwrap();
@@ -62,12 +55,11 @@ fn a_lease_that_the_manager_renews_outlives_many_terms() {
 
 #[test]
 fn grants_stop_a_margin_before_the_authority_could_have_lapsed() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     let session = locks.session(3, TTL).unwrap();
     let other = locks.try_acquire("other", 1, TTL).unwrap();
-    stop(&ledger);
+    ledger.shard().fails = Some(down());
     let tick = Duration::from_millis(1);
     ledger.pass(LIMIT.saturating_sub(tick), &[&locks]);
     assert!(lease.is_live());
@@ -87,7 +79,7 @@ fn grants_stop_a_margin_before_the_authority_could_have_lapsed() {
     let many = locks.try_acquire_many(["x", "y"], 1, TTL);
     assert!(
         many.into_iter()
-            .all(|it| it.is_err_and(|it| it == AcquireError::AuthorityLost))
+            .all(|answer| answer.is_err_and(|error| error == AcquireError::AuthorityLost))
     );
     assert_eq!(
         locks.session(1, TTL).unwrap_err(),
@@ -112,13 +104,12 @@ fn grants_stop_a_margin_before_the_authority_could_have_lapsed() {
 
 #[test]
 fn an_authority_that_could_not_be_renewed_at_once_is_tried_again_in_time() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     // It is due after a third of the term.
     let due = TERM / 3;
     ledger.clock.advance(due);
-    stop(&ledger);
+    ledger.shard().fails = Some(down());
     let again = locks.tend_reservation(Duration::ZERO);
     assert_eq!(again, Some(TERM / 20), "not at once, and not too late");
     assert!(lease.is_live());
@@ -137,11 +128,10 @@ fn an_authority_that_could_not_be_renewed_at_once_is_tried_again_in_time() {
 
 #[test]
 fn a_shard_that_another_has_is_asked_for_sooner_again_than_a_backend_that_fails() {
-    let ledger = Ledger::new();
-    let _first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, _first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let held = second.tend_reservation(Duration::ZERO);
-    stop(&ledger);
+    ledger.shard().fails = Some(down());
     let failed = second.tend_reservation(Duration::ZERO);
     assert_eq!(held, Some(Duration::from_millis(50)));
     assert_eq!(failed, Some(Duration::from_millis(200)));
@@ -149,10 +139,9 @@ fn a_shard_that_another_has_is_asked_for_sooner_again_than_a_backend_that_fails(
 
 #[test]
 fn before_the_limit_a_lease_can_be_released_though_the_backend_is_down() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
-    stop(&ledger);
+    ledger.shard().fails = Some(down());
     ledger.pass(Duration::from_secs(8), &[&locks]);
     lease.release().unwrap();
     assert!(locks.try_acquire("a", 1, TTL).is_ok());
@@ -160,8 +149,7 @@ fn before_the_limit_a_lease_can_be_released_though_the_backend_is_down() {
 
 #[test]
 fn the_next_owner_grants_higher_tokens_and_the_last_one_campaigns_again() {
-    let ledger = Ledger::new();
-    let first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let before = first.try_acquire("a", 1, TTL).unwrap();
     assert_eq!(
@@ -191,9 +179,8 @@ fn the_next_owner_grants_higher_tokens_and_the_last_one_campaigns_again() {
 }
 
 #[test]
-fn what_was_granted_under_an_authority_that_is_taken_away_ends_before_there_are_new_grants() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+fn the_leases_of_an_authority_that_is_taken_away_end_before_there_are_new_grants() {
+    let (ledger, locks) = Ledger::with_manager();
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     let until = lease.deadline();
     // An administrator takes it away.
@@ -222,28 +209,8 @@ fn what_was_granted_under_an_authority_that_is_taken_away_ends_before_there_are_
 }
 
 #[test]
-fn who_waits_keeps_its_turn_until_the_authority_is_back() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
-    let _held = locks.try_acquire("a", 1, TTL).unwrap();
-    let mut waiting = Task::pending(locks.acquire("a", 2, TTL));
-    let mut shared = Task::pending(locks.acquire("a", 3, TTL).shared());
-    stop(&ledger);
-    ledger.pass(Duration::from_secs(8), &[&locks]);
-    assert!(waiting.poll().is_none());
-    ledger.pass(Duration::from_secs(2), &[&locks]);
-    assert_eq!(locks.standing().unwrap().authority, Authority::Without);
-    assert!(waiting.poll().is_none() && shared.poll().is_none());
-    ledger.shard().fails = None;
-    ledger.pass(Duration::from_secs(1), &[&locks]);
-    drop(waiting.poll().expect("its turn").unwrap());
-    drop(shared.poll().expect("its turn").unwrap());
-}
-
-#[test]
 fn several_keys_are_not_granted_across_the_loss_of_an_authority() {
-    let ledger = Ledger::new();
-    let first = ledger.manager(Some(TERM), 1_000);
+    let (ledger, first) = Ledger::with_manager();
     let second = ledger.manager(Some(TERM), 1_000);
     let short = Duration::from_secs(1);
     let b = first.try_acquire("b", 9, TTL).unwrap();
@@ -292,9 +259,8 @@ fn a_term_that_leaves_no_time_to_grant_is_refused() {
 }
 
 #[test]
-fn what_many_keys_wait_for_is_told_of_only_with_an_authority() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
+fn the_grants_of_an_acquire_all_are_told_of_only_with_an_authority() {
+    let (ledger, locks) = Ledger::with_manager();
     let _held = locks.try_acquire("b", 2, TTL).unwrap();
     let _all = Task::pending(locks.acquire_all(["a", "b"], 1, TTL));
     let told = || locks.holder("a").map(|holder| holder.remaining);

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use tenure::reservation::ReservationError;
 use tenure::{Clock, FencingToken, LockManager, Mode, Timestamp};
+use tenure_test_support::ledger::down;
 use tenure_test_support::ledger::{Ledger, TERM};
 
 const MANAGERS: usize = 3;
@@ -29,7 +29,7 @@ enum Step {
         who: usize,
         key: u64,
     },
-    Tend {
+    Maintain {
         who: usize,
     },
     Pass {
@@ -57,7 +57,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (who.clone(), key.clone(), seconds)
             .prop_map(|(who, key, seconds)| Step::Renew { who, key, seconds }),
         4 => (who.clone(), key).prop_map(|(who, key)| Step::Release { who, key }),
-        60 => who.clone().prop_map(|who| Step::Tend { who }),
+        60 => who.clone().prop_map(|who| Step::Maintain { who }),
         24 => prop_oneof![20 => 1..1_000_u64, 1 => 1_000..12_000_u64].prop_map(|millis| Step::Pass { millis }),
         4 => prop::bool::weighted(0.2).prop_map(|fails| Step::Fail { fails }),
         1 => who.clone().prop_map(|who| Step::Resign { who }),
@@ -153,7 +153,7 @@ impl World {
                     let leases = self.leases.get_mut(&key).unwrap();
                     let renewed = leases
                         .iter_mut()
-                        .find(|it| it.token == lease.token)
+                        .find(|other| other.token == lease.token)
                         .unwrap();
                     renewed.deadline = renewed.deadline.max(deadline);
                 }
@@ -166,18 +166,14 @@ impl World {
                 self.leases
                     .get_mut(&key)
                     .unwrap()
-                    .retain(|it| it.token != lease.token);
+                    .retain(|other| other.token != lease.token);
             }
-            Step::Tend { who } => {
+            Step::Maintain { who } => {
                 self.managers[who].tend_reservation(Duration::ZERO);
                 self.managers[who].advance();
             }
             Step::Pass { millis } => self.ledger.clock.advance(Duration::from_millis(millis)),
-            Step::Fail { fails } => {
-                let reason = "it is down".to_owned();
-                let error = ReservationError::Unavailable { reason };
-                self.ledger.shard().fails = fails.then_some(error);
-            }
+            Step::Fail { fails } => self.ledger.shard().fails = fails.then(down),
             Step::Resign { who } => self.managers[who].resign(),
             Step::Crash { who } => {
                 if self.ledger.shard().fails.is_none() {

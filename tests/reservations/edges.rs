@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use tenure::reservation::{Authority, Block, Memory, Reservation, ReservationError};
 use tenure::{AcquireError, BuildError, FencingToken, LockManager, ManualClock};
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::setup::{SECOND, two_keys};
 use tenure_test_support::task::Task;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Says what it is told to.
 #[derive(Clone, Default)]
@@ -135,7 +134,7 @@ fn an_authority_that_turns_out_to_last_for_ever_does() {
 }
 
 #[test]
-fn who_waits_for_leases_of_an_earlier_term_does_not_spin() {
+fn a_wait_for_leases_of_an_earlier_term_does_not_spin() {
     let backend = Scripted::with_term(9 * SECOND);
     let builder = LockManager::builder().clock(ManualClock::new());
     let builder = builder.block_size(NonZeroU64::new(4).unwrap());
@@ -160,7 +159,7 @@ fn who_waits_for_leases_of_an_earlier_term_does_not_spin() {
 }
 
 #[test]
-fn what_was_recorded_is_restored_whatever_the_blocks_are() {
+fn a_checkpoint_is_restored_whatever_the_blocks_are() {
     let before = LockManager::builder().clock(ManualClock::new()).build();
     let before = before.unwrap();
     let tokens: Vec<_> = (0..200_u64)
@@ -175,7 +174,7 @@ fn what_was_recorded_is_restored_whatever_the_blocks_are() {
         let after = ledger.builder(None, block).restore(&before.checkpoint());
         let after = after.unwrap();
         for (key, token) in (0_u64..).zip(&tokens) {
-            assert_eq!(after.holder(key).map(|it| it.token), Some(*token));
+            assert_eq!(after.holder(key).map(|holder| holder.token), Some(*token));
             after.release(key, *token).unwrap();
         }
         assert!(after.is_empty());
@@ -202,7 +201,7 @@ fn extreme_terms_and_margins_are_errors_or_as_good_as_for_ever() {
 }
 
 #[test]
-fn what_was_restored_keeps_its_terms_while_the_authority_is_kept_alive() {
+fn restored_leases_keep_their_options_while_the_authority_is_kept_alive() {
     let before = LockManager::builder().clock(ManualClock::new()).build();
     let before = before.unwrap();
     let (ttl, hour) = (6 * SECOND, 3_600 * SECOND);
@@ -244,10 +243,8 @@ fn a_restored_floor_above_the_mark_is_reached_at_once() {
 
 #[test]
 fn several_keys_that_are_waited_for_hold_nothing_past_the_authority() {
-    let ledger = Ledger::new();
-    let locks = ledger.manager(Some(TERM), 1_000);
-    let mut keys = [locks.key("a"), locks.key("b")];
-    keys.sort_unstable();
+    let (ledger, locks) = Ledger::with_manager();
+    let keys = two_keys(&locks);
     let last = locks.try_acquire(keys[1], 1, 5 * SECOND).unwrap();
     let mut all = Task::pending(locks.acquire_all(["a", "b"], 2, SECOND));
     let first = locks.holder(keys[0]).expect("held for all of them").token;
@@ -274,11 +271,10 @@ fn several_keys_that_are_waited_for_hold_nothing_past_the_authority() {
 }
 
 #[test]
-fn who_resigns_does_not_wait_for_several_keys_that_nobody_polls() {
+fn resigning_does_not_wait_for_an_acquire_all_that_is_not_polled() {
     let ledger = Ledger::new();
     let locks = ledger.manager(None, 1_000);
-    let mut keys = [locks.key("a"), locks.key("b")];
-    keys.sort_unstable();
+    let keys = two_keys(&locks);
     let last = locks.try_acquire(keys[1], 1, 5 * SECOND).unwrap();
     let all = Task::pending(locks.acquire_all(["a", "b"], 2, SECOND));
     locks.resign();

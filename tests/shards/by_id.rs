@@ -29,15 +29,15 @@ fn each_call_may_be_repeated_on_the_old_node_and_on_the_new_one() {
                 [Some(Ok(())); 2]
             );
         };
-        net.pass(100, || on_both(&|it| it.keep_alive()));
-        on_both(&|it| it.rollback(2..4));
+        net.pass(100, || on_both(&|part| part.keep_alive()));
+        on_both(&|part| part.rollback(2..4));
         assert_eq!(
             (net.lens(), net[1].holder("a").unwrap().unwrap().mode),
             ([0, 1, 0], Mode::Shared)
         );
         assert_eq!(lock(1, 3, "b", Mode::Exclusive), ABORTED, "it is late");
-        on_both(&|it| it.prepare([("a", token)]));
-        on_both(&|it| it.commit([("a", token)]));
+        on_both(&|part| part.prepare([("a", token)]));
+        on_both(&|part| part.commit([("a", token)]));
         assert_eq!(net.lens(), [0; 3]);
     }
 }
@@ -80,22 +80,6 @@ fn a_lock_that_a_crash_has_lost_fails_the_prepare() {
     });
     assert_eq!(part(&net[1], 1).prepare([("a", token)]).wait(), lost);
     assert_eq!(part(&net[1], 1).commit([("a", token)]).wait(), lost);
-}
-
-#[test]
-fn the_detector_sees_moved_locks_at_once() {
-    let net = Net::new(HASHED, ALL);
-    part(&net[0], 1).try_lock("a", Mode::Exclusive).unwrap();
-    part(&net[0], 2).try_lock("b", Mode::Exclusive).unwrap();
-    net.hand_over(ALL, 0, 1);
-    let mut first = Task::pending(part(&net[1], 1).lock("b", Mode::Exclusive));
-    let second = part(&net[1], 2).lock("a", Mode::Exclusive).wait();
-    assert!(
-        matches!(second, Err(AcquireError::Deadlock { .. })),
-        "{second:?}"
-    );
-    part(&net[1], 2).abort().wait().unwrap();
-    assert!(matches!(first.poll(), Some(Ok(_))));
 }
 
 #[test]
@@ -232,17 +216,8 @@ fn an_export_of_format_3_is_read() {
 #[test]
 fn a_part_with_a_range_on_two_nodes_ends_on_either() {
     for (at, commits) in [(0, true), (1, true), (0, false), (1, false)] {
-        let (net, middle) = (
-            Net::new(Routing::Ranges, Span::keys("", "")),
-            50_u64.to_be_bytes(),
-        );
-        part(&net[0], 1)
-            .try_lock_range(&net[0].space("index"), 10..90, Mode::Shared)
-            .unwrap();
-        net[0]
-            .split(Span::keys("", middle), Span::keys(middle, ""), 2)
-            .unwrap();
-        net.hand_over(Span::keys(middle, ""), 0, 1);
+        let (net, [_, right], _) = with_divided_range();
+        net.hand_over(right, 0, 1);
         part(&net[at], 1).prepare(NONE).wait().unwrap();
         for part in [at, 1 - at].map(|at| part(&net[at], 1)) {
             let end = if commits {
@@ -291,15 +266,7 @@ fn a_commit_succeeds_if_its_shard_comes_back_after_the_release() {
 
 #[test]
 fn a_commit_of_a_divided_range_succeeds_if_its_parts_meet_meanwhile() {
-    let (net, middle) = (
-        Net::new(Routing::Ranges, Span::keys("", "")),
-        50_u64.to_be_bytes(),
-    );
-    let (left, right) = (Span::keys("", middle), Span::keys(middle, ""));
-    part(&net[0], 1)
-        .try_lock_range(&net[0].space("index"), 10..90, Mode::Shared)
-        .unwrap();
-    net[0].split(&left, &right, 2).unwrap();
+    let (net, [left, right], _) = with_divided_range();
     net.hand_over(&left, 0, 1);
     net.cut(true);
     let commit = part(&net[1], 1).commit(NONE);

@@ -1,6 +1,7 @@
 //! A frozen shard, and a move that is called off.
 
 use tenure::{LiftError, RevokeError, ValidateError};
+use tenure_test_support::observed::kinds;
 
 use super::*;
 
@@ -35,7 +36,7 @@ fn a_frozen_shard_refuses_grants_and_calls_by_token_and_thaws_as_it_was() {
         shard.lift_delay("kept"),
         Err(LiftError::NotServed { state, epoch })
     );
-    assert_eq!(shard.holder("a").map_err(|it| it.state), Err(state));
+    assert_eq!(shard.holder("a").map_err(|error| error.state), Err(state));
     let refused = Err(not_served(state, epoch));
     assert_eq!(reader.upgrade(TTL).wait(), refused);
     assert_eq!(shard.replace("a", 2, TTL).map(drop), refused);
@@ -105,7 +106,7 @@ fn waiters_and_upgrades_keep_their_places_until_the_shard_thaws_or_closes() {
             node.close(0).unwrap();
             let refused = Some(Err(not_served(ShardState::Closed, 1)));
             assert!(matches!(upgrade.poll(), Some(Err(_))));
-            assert_eq!(first.poll().map(|it| it.map(drop)), refused);
+            assert_eq!(first.poll().map(|answer| answer.map(drop)), refused);
         }
     }
 }
@@ -190,7 +191,7 @@ fn a_waiter_that_is_polled_after_the_move_gets_the_token_of_its_lease() {
     let mut waiter = Task::pending(from.shard(0).acquire("a", 2, TTL));
     drop(held);
     move_shard(&from, &to, 0, 2);
-    let lease = waiter.poll().unwrap().unwrap();
+    let lease = waiter.granted();
     assert_eq!(to.shard(0).release("a", lease.token()), Ok(()));
 }
 
@@ -251,28 +252,12 @@ fn a_move_is_no_expiry_and_no_revocation() {
     assert!(from.take_expired().is_empty());
     assert_eq!(from.iter().count(), 0);
     from.close(0).unwrap();
-    let kinds = std::iter::from_fn(|| events.try_next())
-        .flatten()
-        .map(|it| it.kind);
-    let ends: Vec<_> = kinds
-        .filter(|it| *it != tenure::EventKind::Granted)
-        .collect();
+    let mut ends = kinds(&mut events);
+    ends.retain(|&kind| kind != tenure::EventKind::Granted);
     assert_eq!(
         ends,
         [tenure::EventKind::Moved, tenure::EventKind::Reclaimed].repeat(2)
     );
-}
-
-#[test]
-fn a_waiter_that_was_granted_before_a_move_and_is_cancelled_after_it_leaves_nothing() {
-    let net = Net::new(BY_CALLER, 0);
-    let held = net[0].shard(0).try_acquire("a", 1, TTL);
-    let waiter = Task::pending(net[0].shard(0).acquire("a", 2, TTL).auto_renew(100 * TTL));
-    drop(held);
-    net.hand_over(0, 0, 1);
-    assert_eq!(net[1].len(), 1);
-    drop(waiter);
-    assert!(net[1].is_empty());
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use tenure::Transaction;
+use tenure_test_support::threads::on_threads;
 
 use super::*;
 
@@ -19,7 +20,10 @@ fn crowd(locks: &LockManager, count: u64, mode: Mode, ttl: Duration) -> Vec<Tran
 }
 
 fn tokens(crowd: &[Transaction<'_>]) -> Vec<FencingToken> {
-    crowd.iter().map(|it| it.token(TABLE).unwrap()).collect()
+    crowd
+        .iter()
+        .map(|work| work.token(TABLE).unwrap())
+        .collect()
 }
 
 /// I2.
@@ -31,9 +35,13 @@ fn each_lock_has_a_token_of_its_own_and_needs_no_cell() {
         assert!(locks.stats().cells < 100);
         let tokens = tokens(&crowd);
         assert!(tokens.is_sorted_by(|one, next| one < next));
-        let held: Vec<_> = locks.holders(TABLE).iter().map(|it| it.token).collect();
+        let held: Vec<_> = locks
+            .holders(TABLE)
+            .iter()
+            .map(|holder| holder.token)
+            .collect();
         assert_eq!(held, tokens);
-        assert!(crowd.into_iter().all(|it| it.commit().is_ok()));
+        assert!(crowd.into_iter().all(|work| work.commit().is_ok()));
         let writer = locks.try_acquire(TABLE, 1, HOUR).unwrap();
         assert!(Some(&writer.token()) > tokens.last());
     }
@@ -52,11 +60,11 @@ fn a_stronger_lock_waits_for_all_and_comes_before_later_ones() {
             assert_eq!(waits.poll(), None);
             transaction.commit().unwrap();
         }
-        let token = granted(waits.poll());
+        let token = waits.granted();
         assert_eq!(follows.poll(), None);
         drop(waits);
         first.commit().unwrap();
-        assert!(granted(follows.poll()) > token);
+        assert!(follows.granted() > token);
     }
 }
 
@@ -93,9 +101,10 @@ fn each_lock_expires_at_its_own_deadline() {
     assert_eq!(short.pop().unwrap().commit(), Ok(()));
     pass(&locks, &clock, 1);
     assert_eq!((locks.len(), locks.stats().expired), (20, 19));
-    let is_lost = |it: Transaction<'_>| matches!(it.commit(), Err(TransactionError::Lost { .. }));
+    let is_lost =
+        |work: Transaction<'_>| matches!(work.commit(), Err(TransactionError::Lost { .. }));
     assert!(short.into_iter().all(is_lost));
-    assert!(long.into_iter().all(|it| it.commit().is_ok()));
+    assert!(long.into_iter().all(|work| work.commit().is_ok()));
     assert_idle(&locks);
 }
 
@@ -170,22 +179,17 @@ fn writers_of_rows_never_meet_the_writer_of_the_table() {
         inside.fetch_sub(weight, SeqCst);
         transaction
     };
-    std::thread::scope(|scope| {
-        for thread in 0..4 {
-            let (work, locks) = (&work, &locks);
-            scope.spawn(move || {
-                for _ in 0..30 {
-                    let first = work(thread, IntentionExclusive, 1);
-                    // Beside its own lock, so that the table is busy on one core too.
-                    for _ in 0..50 {
-                        let _ = locks
-                            .transaction(9, HOUR)
-                            .try_lock(TABLE, IntentionExclusive);
-                    }
-                    first.commit().unwrap();
-                    work(thread, Exclusive, WRITER).commit().unwrap();
-                }
-            });
+    on_threads(0..4, |thread| {
+        for _ in 0..30 {
+            let first = work(thread, IntentionExclusive, 1);
+            // Beside its own lock, so that the table is busy on one core too.
+            for _ in 0..50 {
+                let _ = locks
+                    .transaction(9, HOUR)
+                    .try_lock(TABLE, IntentionExclusive);
+            }
+            first.commit().unwrap();
+            work(thread, Exclusive, WRITER).commit().unwrap();
         }
     });
     assert_idle(&locks);

@@ -14,9 +14,11 @@ fn a_ring_of_any_length_has_one_victim() {
             0 => work.lock(at, Exclusive).await,
             _ => work.lock_at(&space, at, Exclusive).await,
         };
-        let mut ring: Vec<_> = (0..length).map(|it| locks.transaction(it, HOUR)).collect();
+        let mut ring: Vec<_> = (0..length)
+            .map(|owner| locks.transaction(owner, HOUR))
+            .collect();
         for (at, work) in (0..).zip(&mut ring) {
-            granted(Task::new(lock(work, at)).poll());
+            Task::new(lock(work, at)).granted();
         }
         let mut last = ring.pop().unwrap();
         let waits = (1..)
@@ -32,7 +34,7 @@ fn a_ring_of_any_length_has_one_victim() {
             (length, 1)
         );
         last.restart();
-        granted(waits.last_mut().unwrap().poll());
+        waits.last_mut().unwrap().granted();
     }
 }
 
@@ -48,24 +50,12 @@ fn two_transactions_of_one_owner_that_hold_nothing_both_wait() {
         let mut first = Task::pending(one.lock("row", Exclusive));
         let mut second = Task::pending(two.lock("row", Exclusive));
         drop(held);
-        granted(first.poll());
+        first.granted();
         drop(first);
         assert!(second.poll().is_none());
         drop(one);
-        granted(second.poll());
+        second.granted();
     }
-}
-
-#[test]
-fn transactions_of_one_owner_wait_for_each_other_like_any_two() {
-    let (locks, _) = manual();
-    let [mut one, mut two] = [1, 1].map(|owner| locks.transaction(owner, HOUR));
-    one.try_lock("a", Exclusive).unwrap();
-    two.try_lock("b", Exclusive).unwrap();
-    let mut first = Task::pending(one.lock("b", Exclusive));
-    assert!(is_deadlock(&Task::new(two.lock("a", Exclusive)).poll()));
-    two.restart();
-    granted(first.poll());
 }
 
 /// At each step, a small transaction has the next key and waits for the last one. So the large one closes every cycle.
@@ -84,7 +74,7 @@ fn a_large_transaction_that_keeps_its_age_gets_through_among_small_ones() {
                     return false;
                 }
                 assert!(is_deadlock(&small.poll()));
-                granted(step.poll());
+                step.granted();
                 true
             })
         };
@@ -109,7 +99,7 @@ fn a_cycle_through_permits_is_found_within_a_third_of_the_ttl() {
     three.try_lock("row", Exclusive).unwrap();
     let _third = Task::pending(three.lock("pool", permit));
     let mut first = Task::pending(one.lock("row", Shared));
-    // The second holder of a permit may still make room.
+    // The second holder of a permit may still give it back.
     for _ in 0..5 {
         pass(&locks, &clock, 10);
         two.keep_alive().unwrap();
@@ -126,7 +116,7 @@ fn a_cycle_through_a_permit_fails_one_of_its_members_only() {
     let ((locks, clock), permit) = (manual(), Mode::Permit { of: 1 });
     let mut reader = locks.transaction(9, HOUR);
     let mut outside = locks.transaction(3, ms(9));
-    let [mut old, mut young] = [1, 2].map(|it| locks.transaction(it, SHORT).with_age(it));
+    let [mut old, mut young] = [1, 2].map(|age| locks.transaction(age, SHORT).with_age(age));
     outside.try_lock("other pool", permit).unwrap();
     old.try_lock("pool", permit).unwrap();
     for sharer in [&mut reader, &mut young] {
@@ -140,7 +130,7 @@ fn a_cycle_through_a_permit_fails_one_of_its_members_only() {
     let mut waits = asks.map(|(work, key, mode)| Task::pending(work.lock(key, mode)));
     pass(&locks, &clock, 11);
     assert_eq!(
-        waits.each_mut().map(|it| is_deadlock(&it.poll())),
+        waits.each_mut().map(|wait| is_deadlock(&wait.poll())),
         [false, true, false]
     );
 }

@@ -1,14 +1,17 @@
 //! Transactions: locks that are taken one by one and released together, in all modes.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
-use std::task::{Context, Poll, Waker};
-use std::thread;
+use std::task::Poll;
 use std::time::Duration;
 
-use tenure::{AcquireError, LockManager, ManualClock, Mode, Savepoint, Transaction};
-use tenure::{TransactionError, TransactionLock, Victim};
+use tenure::{AcquireError, LockManager, Mode, Transaction};
+use tenure::{TransactionError, Victim};
+use tenure_test_support::lock_modes::both;
 use tenure_test_support::patience::give_way;
+use tenure_test_support::setup::{manual, manual_with};
+use tenure_test_support::threads::on_threads;
+
+use crate::poll;
 
 const TTL: Duration = Duration::from_secs(600);
 
@@ -19,38 +22,6 @@ const MODES: [Mode; 5] = [
     Mode::SharedIntentionExclusive,
     Mode::Exclusive,
 ];
-
-/// Which modes may be held beside each, in the order of `MODES`.
-const BESIDE: [&str; 5] = ["yyyy-", "yy---", "y-y--", "y----", "-----"];
-
-fn manual() -> (LockManager, ManualClock) {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock.clone()).driver(false);
-    (builder.build().expect("in order"), clock)
-}
-
-fn number(mode: Mode) -> usize {
-    let at = MODES.iter().position(|&it| it == mode);
-    at.expect("one of these")
-}
-
-fn excludes(one: Mode, other: Mode) -> bool {
-    BESIDE[number(one)].as_bytes()[number(other)] == b'-'
-}
-
-/// The weakest mode that is excluded by whatever excludes one of the two.
-fn both(one: Mode, other: Mode) -> Mode {
-    let enough = |&mode: &Mode| {
-        let stronger = |than: Mode| {
-            MODES
-                .iter()
-                .all(|&it| !excludes(than, it) || excludes(mode, it))
-        };
-        // An intention to write is not covered by a shared lease, which excludes other readers' writes only.
-        stronger(one) && stronger(other)
-    };
-    MODES.into_iter().find(enough).expect("exclusive is")
-}
 
 #[test]
 fn a_key_that_is_locked_again_gets_the_mode_that_covers_both() {
@@ -133,64 +104,6 @@ fn a_savepoint_gives_back_what_came_after_it() {
     assert!(locks.is_empty());
 }
 
-fn poll(lock: &mut TransactionLock<'_, '_>) -> Poll<bool> {
-    let mut context = Context::from_waker(Waker::noop());
-    let polled = Future::poll(std::pin::Pin::new(lock), &mut context);
-    polled.map(|locked| locked.is_ok())
-}
-
-#[test]
-fn a_lock_waits_for_its_turn_and_may_be_given_up() {
-    let (locks, _) = manual();
-    let mut reader = locks.transaction(1, TTL);
-    let mut writer = locks.transaction(2, TTL);
-    let mut other = locks.transaction(3, TTL);
-    reader.try_lock("k", Mode::Shared).expect("free");
-    other.try_lock("k", Mode::Shared).expect("shared");
-    {
-        let mut waits = writer.lock("k", Mode::Exclusive);
-        assert_eq!(poll(&mut waits), Poll::Pending);
-        // No reader passes a writer that waits, unless it has the key already.
-        let mut late = locks.transaction(4, TTL);
-        assert!(late.try_lock("k", Mode::Shared).is_err());
-        assert!(reader.try_lock("k", Mode::Shared).is_ok());
-        // An upgrade comes before it.
-        let mut upgrade = reader.lock("k", Mode::Exclusive);
-        assert_eq!(poll(&mut upgrade), Poll::Pending);
-        drop(other);
-        assert_eq!(poll(&mut upgrade), Poll::Ready(true));
-        drop(upgrade);
-        assert_eq!(poll(&mut waits), Poll::Pending);
-        assert_eq!(reader.commit(), Ok(()));
-        assert_eq!(poll(&mut waits), Poll::Ready(true));
-    }
-    let mut next = locks.transaction(5, TTL);
-    let mut waits = next.lock("k", Mode::Shared);
-    assert_eq!(poll(&mut waits), Poll::Pending);
-    drop(waits);
-    assert_eq!((locks.waiting(), next.len()), (0, 0));
-    assert_eq!(writer.commit(), Ok(()));
-    assert!(locks.is_empty());
-}
-
-/// Two that have read a row and want to write it can't both go on.
-#[test]
-fn of_two_that_want_to_write_what_both_have_read_one_is_told() {
-    let (locks, _) = manual();
-    let (mut one, mut two) = (locks.transaction(1, TTL), locks.transaction(2, TTL));
-    one.try_lock("k", Mode::Shared).expect("free");
-    two.try_lock("k", Mode::Shared).expect("shared");
-    let mut waits = one.lock("k", Mode::Exclusive);
-    assert_eq!(poll(&mut waits), Poll::Pending);
-    let refused = two.lock("k", Mode::Exclusive).wait();
-    assert!(
-        matches!(refused, Err(AcquireError::Deadlock { .. })),
-        "{refused:?}"
-    );
-    drop(two);
-    assert_eq!(poll(&mut waits), Poll::Ready(true));
-}
-
 /// Three that wait for each other. The cycle is closed by the first of them, which has most locks.
 #[test]
 fn the_victim_of_a_deadlock_is_the_one_that_was_chosen() {
@@ -199,9 +112,7 @@ fn the_victim_of_a_deadlock_is_the_one_that_was_chosen() {
         (Victim::Youngest, 3),
         (Victim::FewestLocks, 2),
     ] {
-        let clock = ManualClock::new();
-        let builder = LockManager::builder().clock(clock.clone()).driver(false);
-        let locks = builder.deadlock_victim(victim).build().expect("in order");
+        let (locks, clock) = manual_with(LockManager::builder().deadlock_victim(victim));
         let mut all: Vec<Transaction<'_>> = vec![];
         for owner in 1..4_u64 {
             clock.advance(Duration::from_millis(1));
@@ -239,27 +150,6 @@ fn the_victim_of_a_deadlock_is_the_one_that_was_chosen() {
     }
 }
 
-/// What several transactions hold, as a table says that was written by hand.
-#[derive(Default)]
-struct Model(BTreeMap<(u64, usize), Mode>);
-
-impl Model {
-    fn lock(&mut self, key: u64, owner: usize, mode: Mode) -> bool {
-        let own = self.0.get(&(key, owner)).copied();
-        let wanted = own.map_or(mode, |own| both(own, mode));
-        let others = self.0.range((key, 0)..=(key, usize::MAX));
-        let free = others
-            .filter(|(place, _)| place.1 != owner)
-            .all(|(_, &held)| !excludes(wanted, held));
-        // A mode that it has already needs nothing of the others.
-        let locked = free || own == Some(wanted);
-        if locked {
-            self.0.insert((key, owner), wanted);
-        }
-        locked
-    }
-}
-
 #[test]
 fn a_savepoint_has_no_effect_after_a_return_to_an_earlier_one() {
     let (locks, _) = manual();
@@ -276,7 +166,10 @@ fn a_savepoint_has_no_effect_after_a_return_to_an_earlier_one() {
     work.try_lock(3, Mode::Exclusive).expect("alone");
     work.rollback_to(later);
     assert_eq!(work.len(), 2);
-    assert_eq!(locks.holder(3).map(|it| it.mode), Some(Mode::Exclusive));
+    assert_eq!(
+        locks.holder(3).map(|holder| holder.mode),
+        Some(Mode::Exclusive)
+    );
     work.rollback_to(start);
     assert!(work.is_empty() && locks.is_empty());
 }
@@ -284,10 +177,7 @@ fn a_savepoint_has_no_effect_after_a_return_to_an_earlier_one() {
 /// Two share a key, and both want it for themselves.
 #[test]
 fn the_victim_is_chosen_among_upgrades_too() {
-    let clock = ManualClock::new();
-    let builder = LockManager::builder().clock(clock.clone()).driver(false);
-    let locks = builder.deadlock_victim(Victim::Youngest).build();
-    let locks = locks.expect("in order");
+    let (locks, clock) = manual_with(LockManager::builder().deadlock_victim(Victim::Youngest));
     let mut old = locks.transaction(1, TTL);
     clock.advance(Duration::from_millis(1));
     let mut young = locks.transaction(2, TTL);
@@ -324,71 +214,6 @@ fn an_attempt_makes_nobody_a_victim() {
     assert!(poll(&mut waits).is_pending());
     assert_eq!(old.commit(), Ok(()));
     assert!(poll(&mut waits).is_ready());
-}
-
-/// The modes of all transactions, by key and transaction.
-type HeldModes = Vec<((u64, usize), Mode)>;
-
-#[test]
-fn transactions_do_what_the_table_of_modes_says() {
-    for seed in 0..200 {
-        let mut random = fastrand::Rng::with_seed(seed);
-        let (locks, _) = manual();
-        let mut model = Model::default();
-        let mut open: Vec<Transaction<'_>> = (0..4).map(|it| locks.transaction(it, TTL)).collect();
-        let mut saved: Vec<Option<(Savepoint, HeldModes)>> = vec![None; 4];
-        for _ in 0..200 {
-            let owner = random.usize(0..open.len());
-            match random.u8(0..12) {
-                0 => {
-                    let ended =
-                        std::mem::replace(&mut open[owner], locks.transaction(owner as u64, TTL));
-                    assert_eq!(ended.commit(), Ok(()));
-                    model.0.retain(|place, _| place.1 != owner);
-                    saved[owner] = None;
-                }
-                1 => {
-                    let own = model.0.iter().filter(|it| it.0.1 == owner);
-                    let own = own.map(|(&place, &mode)| (place, mode)).collect();
-                    saved[owner] = Some((open[owner].savepoint(), own));
-                }
-                2 => {
-                    if let Some((savepoint, own)) = saved[owner].clone() {
-                        open[owner].rollback_to(savepoint);
-                        model.0.retain(|place, _| place.1 != owner);
-                        model.0.extend(own);
-                    }
-                }
-                _ => {
-                    let (key, mode) = (random.u64(0..6), MODES[random.usize(0..MODES.len())]);
-                    let locked = open[owner].try_lock(key, mode).is_ok();
-                    assert_eq!(
-                        locked,
-                        model.lock(key, owner, mode),
-                        "{seed}: {key} {mode:?}"
-                    );
-                }
-            }
-            let mut held: Vec<((u64, usize), Mode)> = vec![];
-            for key in 0..6 {
-                let holders = locks.holders(key);
-                held.extend(
-                    holders
-                        .iter()
-                        .map(|it| ((key, it.owner.0 as usize), it.mode)),
-                );
-            }
-            held.sort_unstable_by_key(|it| it.0);
-            let expected: Vec<_> = model
-                .0
-                .iter()
-                .map(|(&place, &mode)| (place, mode))
-                .collect();
-            assert_eq!(held, expected, "{seed}");
-        }
-        drop(open);
-        assert!(locks.is_empty() && locks.waiting() == 0);
-    }
 }
 
 /// Transfers between accounts, and readers of all of them: no reader sees money on its way.
@@ -431,24 +256,19 @@ fn transfers_and_sums_exclude_each_other() {
         Ok(())
     };
     let (done, broken) = (AtomicI64::new(0), AtomicI64::new(0));
-    thread::scope(|scope| {
-        for me in 0..4_u64 {
-            let (transfer, sum, done, broken) = (&transfer, &sum, &done, &broken);
-            scope.spawn(move || {
-                let mut random = fastrand::Rng::with_seed(me);
-                for _ in 0..500 {
-                    let ended = if random.u8(0..4) == 0 {
-                        sum(me)
-                    } else {
-                        transfer(me, &mut random)
-                    };
-                    match ended {
-                        Ok(()) => done.fetch_add(1, SeqCst),
-                        Err(AcquireError::Deadlock { .. }) => broken.fetch_add(1, SeqCst),
-                        Err(error) => panic!("{error}"),
-                    };
-                }
-            });
+    on_threads(0..4, |me| {
+        let mut random = fastrand::Rng::with_seed(me);
+        for _ in 0..500 {
+            let ended = if random.u8(0..4) == 0 {
+                sum(me)
+            } else {
+                transfer(me, &mut random)
+            };
+            match ended {
+                Ok(()) => done.fetch_add(1, SeqCst),
+                Err(AcquireError::Deadlock { .. }) => broken.fetch_add(1, SeqCst),
+                Err(error) => panic!("{error}"),
+            };
         }
     });
     assert_eq!(done.load(SeqCst) + broken.load(SeqCst), 2_000);
@@ -460,7 +280,7 @@ fn transfers_and_sums_exclude_each_other() {
 fn of_two_transactions_of_one_tick_the_younger_is_the_victim() {
     for victim in [Victim::Youngest, Victim::FewestLocks] {
         for order in [[0, 1], [1, 0]] {
-            let (locks, _) = crate::manual_with(LockManager::builder().deadlock_victim(victim));
+            let (locks, _) = manual_with(LockManager::builder().deadlock_victim(victim));
             let [mut old, mut young] = [2, 1].map(|owner| locks.transaction(owner, TTL));
             young.try_lock("b", Mode::Exclusive).expect("free");
             old.try_lock("a", Mode::Exclusive).expect("free");

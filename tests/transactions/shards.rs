@@ -2,6 +2,7 @@
 
 use tenure::node::{Export, Node, Routing, Span};
 use tenure::{ManualClock, ShardState, Transaction};
+use tenure_test_support::setup::move_shard;
 
 use super::*;
 
@@ -24,16 +25,6 @@ fn nodes_by_range() -> [Node; 2] {
 
 fn halves() -> (Span, Span) {
     (Span::keys("", "m"), Span::keys("m", ""))
-}
-
-/// Moves a shard by way of its bytes, and returns them.
-fn move_shard(from: &Node, to: &Node, span: &Span, epoch: u64) -> Vec<u8> {
-    from.freeze(span).unwrap();
-    let bytes = from.export(span, epoch).unwrap().to_bytes();
-    to.import(&Export::from_bytes(&bytes).unwrap(), epoch)
-        .unwrap();
-    from.close(span).unwrap();
-    bytes
 }
 
 fn insert(node: &Node, name: &str) -> Result<FencingToken, AcquireError> {
@@ -68,7 +59,7 @@ fn a_space_moves_with_the_shard_of_its_name() {
     let stats = here.shard(0).stats();
     assert_eq!((stats.leases, stats.waiters), (2, 1));
 
-    move_shard(&here, &there, &Span::from(0), 2);
+    move_shard(&here, &there, 0, 2);
     let refusal = AcquireError::NotServed {
         state: ShardState::Closed,
         epoch: 1,
@@ -100,11 +91,11 @@ fn a_split_divides_a_range_and_each_part_moves_with_its_shard() {
     assert!(work.keep_alive().is_ok());
     move_shard(&here, &there, &high, 3);
     assert_eq!(
-        ["b", "c", "l"].map(|it| is_held(&here, it)),
+        ["b", "c", "l"].map(|name| is_held(&here, name)),
         [false, true, true]
     );
     assert_eq!(
-        ["m", "s", "t"].map(|it| is_held(&there, it)),
+        ["m", "s", "t"].map(|name| is_held(&there, name)),
         [true, true, false]
     );
 
@@ -169,7 +160,7 @@ fn a_range_is_asked_for_within_one_open_shard() {
     node.thaw(&high, 2).unwrap();
     work.try_lock_byte_range(&space, "m".."t", Shared).unwrap();
     let holders = node.shard(&high).holders(space.byte_key("m".."t"));
-    assert_eq!(holders.map(|it| it.len()), Ok(1));
+    assert_eq!(holders.map(|holders| holders.len()), Ok(1));
     assert_eq!(work.commit(), Ok(()));
 }
 
@@ -182,27 +173,32 @@ fn the_locks_of_spaces_count_for_the_limit_of_their_shard_wherever_it_moves() {
             .max_leases_per_shard(2)
     };
     let [here, there] = [(); 2].map(|()| limited().build().unwrap());
-    let room = |node: &Node, names: [&str; 3]| {
+    let capacity_left = |node: &Node, names: [&str; 3]| {
         let (mut work, space) = (node.transaction(9, HOUR), node.space("other"));
         let answers = names.map(|name| work.try_lock_bytes(&space, name, Shared));
         assert_eq!(answers[2], Err(AcquireError::ShardFull { limit: 2 }));
-        // An upgrade takes no room.
+        // An upgrade takes no capacity.
         work.try_lock_bytes(&space, names[0], Exclusive).unwrap();
         work.len()
     };
     here.open(Span::keys("", ""), 1).unwrap();
     let (mut work, _) = scan(&here);
-    assert_eq!(room(&here, ["a", "b", "z"]), 1);
+    assert_eq!(capacity_left(&here, ["a", "b", "z"]), 1);
     here.split(&low, &high, 2).unwrap();
     move_shard(&here, &there, &low, 3);
-    let rooms = || [room(&there, ["a", "b", "c"]), room(&here, ["x", "y", "z"])];
-    assert_eq!(rooms(), [1, 1]);
+    let capacities = || {
+        [
+            capacity_left(&there, ["a", "b", "c"]),
+            capacity_left(&here, ["x", "y", "z"]),
+        ]
+    };
+    assert_eq!(capacities(), [1, 1]);
     there
         .transaction(1, HOUR)
         .resume(work.take_moved())
         .unwrap();
     assert_eq!(work.commit(), Ok(()));
-    assert_eq!(rooms(), [2, 2]);
+    assert_eq!(capacities(), [2, 2]);
 }
 
 /// The file has the upper part of `scan`.
@@ -213,7 +209,7 @@ fn an_export_of_format_2_is_read() {
     assert_eq!((export.to_bytes(), bytes[8]), (bytes.to_vec(), 2));
     node.import(&export, 3).unwrap();
     assert_eq!(
-        ["m", "s", "t"].map(|it| is_held(&node, it)),
+        ["m", "s", "t"].map(|name| is_held(&node, name)),
         [true, true, false]
     );
 }
@@ -265,7 +261,7 @@ fn a_grant_is_extended_with_the_term_before_its_task_has_seen_it() {
     let extend = || node.extend_term(node.precise_now().saturating_add(SHORT));
     extend();
     node.open(0, 1).unwrap();
-    let [mut holder, mut first, mut second] = [1, 2, 3].map(|it| node.transaction(it, HOUR));
+    let [mut holder, mut first, mut second] = [1, 2, 3].map(|owner| node.transaction(owner, HOUR));
     holder.try_lock("row", Exclusive).unwrap();
     first.try_lock("a", Shared).unwrap();
     second.try_lock("b", Shared).unwrap();
@@ -277,6 +273,6 @@ fn a_grant_is_extended_with_the_term_before_its_task_has_seen_it() {
             pass(&node, &clock, 20);
             extend();
         }
-        granted(waits.poll());
+        waits.granted();
     }
 }

@@ -7,11 +7,12 @@ use tenure::{AcquireError, Checkpoint, FencingToken, Holder, ManualClock, Mode};
 
 use super::Subject;
 use super::cluster::builder;
-use super::layout::{KEYS, NODES, Target, ms, ticks};
+use super::layout::{KEYS, NODES, Target, ticks};
 use super::script::{Caller, Terms};
 use super::spec::{Delay, Kind, Lock, State};
 use super::waits::{Answer, Event, Request};
 use super::world::World;
+use crate::setup::ms;
 
 /// The locks that the nodes list: each with its node.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ impl World {
         let late = self.poll_woken();
         assert!(
             late.is_empty(),
-            "it took a look at the locks to wake a waiter (I8)"
+            "it took a scan of the locks to wake a waiter (I8)"
         );
 
         let delays = self.delays_before_releases(&events);
@@ -93,7 +94,7 @@ impl World {
                     (caller, request.mode),
                     (Caller::Group(_), Mode::Permit { .. })
                 );
-                self.note_if(is_granted && request.is_in_line, "place for a waiter");
+                self.note_if(is_granted && request.is_in_line, "slot for a waiter");
                 self.note_if(is_granted && is_permit, "permit in a transaction");
                 self.note_if(
                     answer == Answer::Deadlock && request.due.is_some(),
@@ -188,9 +189,9 @@ impl World {
             let own = keys.filter(|key| key.key == self.cluster.layout.keys[&lock.target]);
             let own = own
                 .flat_map(|key| key.holders)
-                .find(|it| it.token.get() == lock.token);
+                .find(|holder| holder.token.get() == lock.token);
             let left = own
-                .map(|it| ticks(it.remaining))
+                .map(|holder| ticks(holder.remaining))
                 .filter(|&left| left <= lock.doubt.renewal);
             if let Some(left) = left {
                 self.spec.locks[at].entries[0].extend(self.spec.now + left);
@@ -234,7 +235,7 @@ impl World {
         // A lock that was given up and is still there can have its transaction wounded. It stays to explain that.
         let is_unexplained = |lock: &&Lock| {
             let is_upgraded =
-                |request: &Request| request.upgrades.is_some_and(|it| it.0 == lock.id);
+                |request: &Request| request.upgrades.is_some_and(|(id, _)| id == lock.id);
             lock.is_missing
                 && !lock.doubt.may_end
                 && lock.deadline() > now

@@ -1,4 +1,4 @@
-//! The specification of waits that any of several holders can end: for a place within `max_keys`, and for a permit.
+//! The specification of waits that any of several holders can end: for a slot within `max_keys`, and for a permit.
 
 use super::layout::Target;
 use super::script::Caller;
@@ -7,7 +7,7 @@ use super::waits::{Request, Waits};
 
 impl Spec {
     /// Whether a request waits at the limit. One that has other locks does not: it might wait for itself.
-    pub(crate) fn waits_for_place(&self, request: &Request) -> bool {
+    pub(crate) fn waits_for_slot(&self, request: &Request) -> bool {
         let is_first = |group| self.groups[&group].members.is_empty();
         self.has_line
             && request.may_wait
@@ -17,7 +17,7 @@ impl Spec {
                 || self.transaction(request.group).is_some_and(is_first))
     }
 
-    pub(crate) fn lacks_only_a_place(&self, request: &Request) -> bool {
+    pub(crate) fn lacks_only_a_slot(&self, request: &Request) -> bool {
         self.has_line
             && request.target.is_key()
             && request.upgrades.is_none()
@@ -25,7 +25,7 @@ impl Spec {
             && self.is_full(request, Waits::Possible)
     }
 
-    /// Whether a grant takes the place that is due to an earlier waiter. A key's next waiter inherits its place.
+    /// Whether a grant takes the slot that is due to an earlier waiter. A key's next waiter inherits its slot.
     pub(crate) fn passes_line(&self, request: &Request) -> bool {
         let is_passed =
             |other: &Request| other.is_in_line && other.id < request.id && !self.is_kept_out(other);
@@ -35,7 +35,11 @@ impl Spec {
     /// The requests that can never go on, among those that `counts` accepts. One that waits for a permit is stuck only
     /// if all holders are.
     pub(crate) fn stuck(&self, waits: Waits, counts: impl Fn(&Request) -> bool) -> Vec<u64> {
-        let mut stuck: Vec<_> = self.requests.iter().filter(|it| counts(it)).collect();
+        let mut stuck: Vec<_> = self
+            .requests
+            .iter()
+            .filter(|request| counts(request))
+            .collect();
         while let Some(free) = stuck.iter().position(|request| {
             let is_stuck = |lock| stuck.iter().any(|other| self.holds(other, lock));
             let (excluding, permits): (Vec<_>, Vec<_>) = self
@@ -47,22 +51,25 @@ impl Spec {
                 || !permits.is_empty() && permits.into_iter().all(is_stuck)
                 || before
                     .iter()
-                    .any(|it| stuck.iter().any(|other| other.id == it.id)))
+                    .any(|earlier| stuck.iter().any(|other| other.id == earlier.id)))
         }) {
             stuck.remove(free);
         }
         stuck.iter().map(|request| request.id).collect()
     }
 
-    /// Notes which requests wait for a place after a call. Checks the waits that have to end within a third of a TTL.
+    /// Notes which requests wait for a slot after a call. Checks the waits that have to end within a third of a TTL.
     pub(crate) fn check_shortages(&mut self) {
         let delayed = (0..self.delays.len()).filter(|&key| self.delays[key].latest > self.now);
         self.vacated = delayed.map(|key| Target::Key(key).cover()).sum();
         let transactions = self
             .requests
             .iter()
-            .filter(|it| self.transaction(it.group).is_some());
-        let patience = transactions.map(|it| it.ttl / 3 + 2).max().unwrap_or(0);
+            .filter(|request| self.transaction(request.group).is_some());
+        let patience = transactions
+            .map(|request| request.ttl / 3 + 2)
+            .max()
+            .unwrap_or(0);
         for at in 0..self.requests.len() {
             let request = &self.requests[at];
             let node = |request: &Request| self.units_of(request.target)[0].node;
@@ -71,13 +78,13 @@ impl Spec {
                     && node(other) == node(request)
                     && self.is_served(other.target)
             };
-            let is_in_line = self.lacks_only_a_place(request);
-            let is_futile = is_in_line && !self.waits_for_place(request)
+            let is_in_line = self.lacks_only_a_slot(request);
+            let is_futile = is_in_line && !self.waits_for_slot(request)
                 || is_seen(request) && self.stuck(Waits::Certain, is_seen).contains(&request.id);
             let due = is_futile.then(|| request.due.unwrap_or(self.now + patience));
             assert!(
                 due.is_none_or(|due| self.now <= due),
-                "a request waits in vain for a place or a permit: {request:?}"
+                "a request waits in vain for a slot or a permit: {request:?}"
             );
             (self.requests[at].is_in_line, self.requests[at].due) = (is_in_line, due);
         }

@@ -12,12 +12,13 @@ use tenure::{
 use super::Subject;
 use super::cluster::Stage;
 use super::groups::{Handle, worst};
-use super::layout::{Name, Target, bounds, ms, ttl};
+use super::layout::{Name, Target, bounds, ttl};
 use super::script::{Begin, Caller, GroupCall, Step};
 use super::spec::{Group, Lock, Member};
 use super::waits::{Answer, Request};
 use super::world::{Call, World};
 use crate::lock_modes::{both, covers};
+use crate::setup::ms;
 use crate::task::Task;
 
 /// A savepoint, with the locks and the number of grants that the transaction had.
@@ -597,7 +598,8 @@ impl World {
         let certain: Vec<_> = client.targets.iter().copied().filter(is_certain).collect();
         let present = self.spec.groups[&id].members.clone();
         let mode = |id| {
-            let among = |members: &[Member]| Some(members.iter().find(|it| it.id == id)?.mode);
+            let among =
+                |members: &[Member]| Some(members.iter().find(|member| member.id == id)?.mode);
             match among(kept)? {
                 // A permit that was made exclusive stays exclusive.
                 Mode::Permit { .. } => among(&present),

@@ -12,7 +12,7 @@ use tenure::{AcquireError, FencingToken, Holder, Lease, Mode};
 use super::cluster::Cluster;
 use super::durability::Wait;
 use super::groups::Client;
-use super::layout::{Target, UNITS, ms};
+use super::layout::{Target, UNITS};
 use super::leases::Slot;
 use super::script::{Caller, GroupCall, GuardCall, LEASES, LONG, Link, SET, Setting, Step, Style};
 use super::sets::GATHERER;
@@ -21,6 +21,7 @@ use super::transactions::LateLock;
 use super::waits::{Answer, Event, Request};
 use super::wakers::with_panicking_waker;
 use super::{Notes, Subject};
+use crate::setup::ms;
 use crate::task::Task;
 
 pub(crate) type Reply = Result<(FencingToken, Option<Lease<'static>>), AcquireError>;
@@ -148,7 +149,7 @@ impl World {
             Step::AcquireAll(keys, ttl) => self.acquire_all(keys, ttl)?,
             Step::Group(slot, call) => self.call_group(slot, call)?,
             Step::LateLock => self.late_lock()?,
-            Step::Look => self.look(),
+            Step::Probe => self.probe(),
             Step::Pass(ticks) => {
                 (0..ticks).for_each(|_| self.pass(1));
                 return Some(());
@@ -378,7 +379,7 @@ impl World {
                 .spec
                 .requests
                 .iter_mut()
-                .rfind(|it| it.caller == caller)?;
+                .rfind(|request| request.caller == caller)?;
             own.may_be_unconfirmed = has_left;
             self.end_gathering();
         }
@@ -618,7 +619,10 @@ impl World {
             .iter()
             .flat_map(|key| key.units(self.spec.setting.routing));
         if units.any(|unit| self.cluster.term_end(unit) <= self.spec.now + ticks)
-            || self.waiters.get(&GATHERER).is_some_and(|it| it.is_stranded)
+            || self
+                .waiters
+                .get(&GATHERER)
+                .is_some_and(|waiter| waiter.is_stranded)
         {
             self.abandon(SET);
         }
