@@ -326,8 +326,11 @@ mod all_commands {
             ];
             stress(&[&arguments, options].concat(), 0)
         };
-        let is_enough =
-            |report: &Value| own.iter().chain(counts).all(|it| number(report, it) > 0.0);
+        let is_enough = |report: &Value| {
+            own.iter()
+                .chain(counts)
+                .all(|count| number(report, count) > 0.0)
+        };
         let report = until_enough(&["1", "4", "16"], run, is_enough);
         assert!(is_enough(&report), "{report}");
         assert_eq!(report["passed"], true);

@@ -110,7 +110,7 @@ impl Args {
                 .shard
                 .server
                 .as_ref()
-                .is_some_and(|it| it.contains('@'))
+                .is_some_and(|server| server.contains('@'))
         {
             return Some("--server: a user and a password for etcd are not supported".to_owned());
         }

@@ -177,7 +177,7 @@ pub(super) enum Scenario {
     Transactions,
 }
 
-/// A place for the resource.
+/// The storage of the resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Kind {
@@ -185,17 +185,6 @@ pub(super) enum Kind {
     Memory,
     /// In a database file in a temporary directory
     Sqlite,
-}
-
-/// The settings of one worker.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct WorkerConfig {
-    pub(super) index: u32,
-    pub(super) workers: u32,
-    pub(super) seed: u64,
-    pub(super) pause: Duration,
-    /// Visits between two looks at the clock for the end of a slice.
-    pub(super) batch: u32,
 }
 
 /// Waiting workers for each of `--threads`.
@@ -217,7 +206,7 @@ impl Args {
                 10 * SPIKE_REST
             ));
         }
-        if self.shards.is_some() && self.mode.is_some_and(|it| it != Scenario::Transactions) {
+        if self.shards.is_some() && self.mode.is_some_and(|mode| mode != Scenario::Transactions) {
             return Some("--mode: only transactions with --shards".to_owned());
         }
         if self.shards.is_some() && self.fills() {
@@ -322,7 +311,33 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
         })
 }
 
-// A fuzz target includes this file by `#[path]`, where the default path of this module would be another one.
 #[cfg(test)]
-#[path = "args/tests.rs"]
-mod tests;
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_read_with_their_unit() {
+        assert_eq!(parse_duration("20ms"), Ok(Duration::from_millis(20)));
+        assert_eq!(parse_duration("20"), Ok(Duration::from_millis(20)));
+        assert_eq!(parse_duration("1.5 s"), Ok(Duration::from_millis(1500)));
+        assert_eq!(parse_duration("300us"), Ok(Duration::from_micros(300)));
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse_duration("1.5h"), Ok(Duration::from_secs(5400)));
+        assert_eq!(parse_duration("1d"), Ok(Duration::from_secs(86_400)));
+    }
+
+    #[test]
+    fn a_text_that_is_no_duration_is_refused() {
+        for text in ["", "ms", "-1ms", "1w", "1e400s", "nan", "inf", "1ms2"] {
+            assert!(parse_duration(text).is_err(), "{text:?} was accepted");
+        }
+    }
+
+    #[test]
+    fn a_ttl_below_the_tick_or_above_the_limit_is_refused() {
+        for text in ["0", "999us", "61s", "1h"] {
+            assert!(parse_ttl(text).is_err(), "{text:?} was accepted");
+        }
+        assert_eq!(parse_ttl("1ms"), Ok(TICK));
+    }
+}

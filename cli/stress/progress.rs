@@ -1,42 +1,10 @@
-//! The progress bar, and the counters behind it.
+//! The progress bar.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::args::Args;
-use super::tally::Tally;
-
-/// The workers' counters for the progress bar.
-#[derive(Debug)]
-pub(super) struct Progress {
-    grants: Vec<AtomicU64>,
-}
-
-impl Progress {
-    /// Counters for so many workers.
-    pub(super) fn new(workers: u32) -> Self {
-        Self {
-            grants: (0..workers).map(|_| AtomicU64::new(0)).collect(),
-        }
-    }
-
-    /// Publishes one worker's counts.
-    pub(super) fn publish(&self, worker: u32, tally: &Tally) {
-        self.grants[worker as usize].store(tally.counts.grants, Relaxed);
-    }
-
-    /// The number of workers.
-    pub(super) fn workers(&self) -> u32 {
-        self.grants.len() as u32
-    }
-
-    pub(super) fn grants(&self) -> u64 {
-        self.grants.iter().map(|grants| grants.load(Relaxed)).sum()
-    }
-}
 
 /// Events a second.
 pub(super) fn rate(events: u64, time: Duration) -> u64 {

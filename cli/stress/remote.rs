@@ -1,417 +1,331 @@
-//! `tenure stress --server`: the checks of this program, reaching through a lock server.
+//! `--server`: the subject is a lock server.
 //!
 //! Each worker is a client of its own, and takes locks by the recipe of most Redis clients: `SET key value NX PX ttl`, and a
 //! script that deletes the key if it still has the value. It asks for its fencing token with `MGET key key:token`. A Redis
 //! has none: there the resource has nothing to check, and updates are lost when a holder was paused.
 //!
-//! A client knows when its lease ends at the soonest: a TTL after the moment *before* it sent the command. So these claims
-//! hold however late a thread reads a reply:
-//!
-//! - *exclusion*: when a client reads that it has the key, the lease of the client before it is over, or that one has begun
-//!   to give it back;
-//! - *tokens rise*: a token is greater than each that was read before the command was sent;
-//! - *no lost lock*: until then, the client finds its own value under the key;
-//! - *no lost update*: the number under a key is that of the accepted writes.
-//!
 //! With several addresses, the servers are the nodes of a group or a cluster, and some of them may fail meanwhile. Then
-//! commands may fail, which is counted. The claims still hold.
+//! commands may fail, which is counted. No failure excuses the loss of an acknowledged lock.
 
 mod client;
 
-use std::io::{self, Write};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
-use serde::Serialize;
-use tenure::{Fenced, FencingToken};
+use rand::Rng;
+use tenure::{FencingToken, Mode, OwnerId, Timestamp};
 
 use self::client::Client;
 use super::args::Args;
+use super::checker::{self, Answer, CheckedKey, Claim, Clock, Lifetime, resource};
+use super::report::{OF_LEASES, Report, millis};
+use super::tally::{Count, Tally, Violation};
+use super::worker::hosts::{self, Host, Job};
+use super::worker::{Control, Holder, Pace, Way, Worker};
 
 /// The scripts of the recipe.
 const DELETE: &str = r#"if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end"#;
 const RENEW: &str = r#"if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("pexpire", KEYS[1], ARGV[2]) else return 0 end"#;
 
-const SHOWN: usize = 10;
+/// The time between two rounds of questions that measure outages.
+const POLL: Duration = Duration::from_millis(10);
 
-/// The figures of a run. `--json` prints them all, by these names.
-#[derive(Debug, Default, Serialize)]
-struct Report {
-    server: String,
-    passed: bool,
-    violations: Vec<String>,
-    threads: u32,
-    keys: u32,
-    seconds: f64,
-    ttl_ms: f64,
-    tokens: bool,
-    grants: u64,
-    refusals: u64,
-    renewals: u64,
-    releases: u64,
-    late_releases: u64,
-    pauses: u64,
-    rejected_writes: u64,
-    lost_updates: u64,
-    errors: u64,
-    lost_locks: u64,
-    longest_outage_ms: u64,
-}
-
-/// What all workers know of a key.
-#[derive(Default)]
-struct Shared {
-    /// Nanoseconds since the start: until then the last holder has the key, unless it gives it back.
-    until: AtomicU64,
-    /// The highest token that was read.
-    token: AtomicU64,
-    /// When a server has last said whether the key is free, in nanoseconds since the start.
-    answered: AtomicU64,
-    resource: Fenced<u64>,
-    /// The same without a look at tokens.
-    plain: AtomicU64,
-    written: AtomicU64,
-}
-
-struct Run<'a> {
-    args: &'a Args,
-    address: &'a str,
-    begun: Instant,
-    keys: Vec<Shared>,
-    violations: Mutex<Vec<String>>,
-    count: AtomicU64,
+/// The state that all clients share.
+#[derive(Debug)]
+struct Server {
+    control: &'static Control,
+    /// The begin of the names of all keys.
+    prefix: String,
+    keys: &'static [CheckedKey],
     has_tokens: bool,
-    /// Some of the servers may fail.
-    has_choice: bool,
-    /// The longest time without an answer about a key, in nanoseconds.
+    begun: Instant,
+    /// For each key, when a server has last said whether it is free, in milliseconds since the start.
+    answered: Vec<AtomicU64>,
+    /// The longest time between two such answers.
     outage: AtomicU64,
+    /// The error that has ended the run.
+    failure: Mutex<Option<io::Error>>,
 }
 
-/// Runs the test against that server; `Ok(true)` if nothing was violated.
+/// Runs the test against that server.
 ///
 /// # Errors
 ///
 /// The server does not answer, or answers what no lock server does.
-pub(super) fn run(args: &Args, address: &str, out: &mut impl Write) -> io::Result<bool> {
+pub(super) fn run(args: &Args, address: &str) -> io::Result<Report> {
     let mut client = Client::connect(address, 0)?;
-    let name = format!("tenure-stress-{}", std::process::id());
-    client.ask(&name, &["SET", &name, "x", "PX", "1000"])?;
-    let token = client.ask_one(&name, &["GET", &format!("{name}:token")])?;
-    let run = Run {
-        args,
-        address,
+    let prefix = format!("tenure-stress-{}", std::process::id());
+    client.ask(&prefix, &["SET", &prefix, "x", "PX", "1000"])?;
+    let has_tokens = client
+        .ask_one(&prefix, &["GET", &format!("{prefix}:token")])?
+        .is_some();
+    let resources = resource::in_memory(has_tokens && !args.unfenced, args.keys());
+    let server = &*Box::leak(Box::new(Server {
+        control: Control::new(args),
+        prefix,
+        keys: checker::keys("key", args.keys(), resources),
+        has_tokens,
+        answered: (0..args.keys()).map(|_| AtomicU64::new(0)).collect(),
         begun: Instant::now(),
-        keys: (0..args.keys()).map(|_| Shared::default()).collect(),
-        violations: Mutex::default(),
-        count: AtomicU64::new(0),
-        has_tokens: token.is_some(),
-        has_choice: client.has_choice(),
         outage: AtomicU64::new(0),
-    };
-    let results = thread::scope(|scope| {
-        let workers = (0..args.threads).map(|number| {
-            let (run, name) = (&run, &name);
-            scope.spawn(move || run.work(number, name))
-        });
-        let workers: Vec<_> = workers.collect();
-        if run.has_choice {
-            for number in 0..args.threads {
-                let (run, name) = (&run, &name);
-                scope.spawn(move || run.watch(number, name));
-            }
-        }
-        let join = |worker: thread::ScopedJoinHandle<'_, io::Result<Report>>| {
-            worker
-                .join()
-                .unwrap_or_else(|_| Err(io::Error::other("a worker has panicked")))
+        failure: Mutex::default(),
+    }));
+    let mut jobs: Vec<(Host, Job)> = vec![];
+    for index in 0..args.threads {
+        let (connect, threads) = (|| Client::connect(address, index as usize), args.threads);
+        let way = Recipe {
+            server,
+            client: connect()?,
+            serial: 0,
         };
-        workers
-            .into_iter()
-            .map(join)
-            .collect::<io::Result<Vec<Report>>>()
-    })?;
-    let report = run.report(&results);
-    if args.json {
-        serde_json::to_writer(&mut *out, &report)?;
-        writeln!(out)?;
-    } else {
-        report.print(out)?;
+        let worker = Worker::new(server.control, index, Host::Thread);
+        jobs.push((Host::Thread, Box::pin(worker.run(way))));
+        if client.has_choice() {
+            let client = connect()?;
+            jobs.push((
+                Host::Thread,
+                Box::pin(async move { server.watch(client, index, threads) }),
+            ));
+        }
     }
-    Ok(report.passed)
+    let mut tally = Tally::new();
+    thread::scope(|scope| {
+        let workers = scope.spawn(|| hosts::run_all(jobs, args.threads));
+        while server.begun.elapsed().as_secs() < args.seconds() && !workers.is_finished() {
+            thread::sleep(POLL);
+        }
+        server.control.stop();
+        tally.merge(workers.join());
+    });
+    match server.failure.lock().take() {
+        Some(error) => Err(error),
+        None => Ok(server.report(args, address, tally)),
+    }
 }
 
-impl Run<'_> {
-    fn now(&self) -> u64 {
-        self.begun.elapsed().as_nanos() as u64
+impl Server {
+    fn name(&self, key: u32) -> String {
+        format!("{}:{key}", self.prefix)
     }
 
-    fn violate(&self, what: impl FnOnce() -> String) {
-        if self.count.fetch_add(1, Ordering::Relaxed) < SHOWN as u64 {
-            self.violations.lock().push(what());
-        }
-    }
-
-    fn work(&self, number: u32, name: &str) -> io::Result<Report> {
-        let mut client = Client::connect(self.address, number as usize)?;
-        let seed = self.args.seed.unwrap_or_else(rand::random);
-        let mut rng = SmallRng::seed_from_u64(seed ^ u64::from(number) << 32);
-        let mut counts = Report::default();
-        let end = Duration::from_secs(self.args.seconds());
-        let mut turn = 0_u64;
-        while self.begun.elapsed() < end {
-            turn += 1;
-            let at = rng.random_range(0..self.keys.len());
-            let visit = Visit {
-                run: self,
-                shared: &self.keys[at],
-                key: format!("{name}:{at}"),
-                value: format!("{number}.{turn}"),
-            };
-            match visit.make(&mut client, &mut rng, &mut counts) {
-                Err(_) if self.has_choice => {
-                    counts.errors += 1;
-                    thread::sleep(Duration::from_millis(5));
-                }
-                made => made?,
-            }
-        }
-        Ok(counts)
-    }
-
-    /// Asks for some of the keys again and again, until the time is over: for how long does no server know of one?
-    fn watch(&self, number: u32, name: &str) {
-        let Ok(mut client) = Client::connect(self.address, number as usize) else {
-            return;
-        };
-        let end = Duration::from_secs(self.args.seconds());
-        while self.begun.elapsed() < end {
-            let own = self.keys.iter().enumerate().skip(number as usize);
-            for (at, key) in own.step_by(self.args.threads as usize) {
-                let name = format!("{name}:{at}");
+    /// Asks for a share of the keys again and again, to see for how long no server knows of one.
+    fn watch(&self, mut client: Client, index: u32, clients: u32) -> Tally {
+        while !self.control.is_stopping() {
+            for key in (index..self.keys.len() as u32).step_by(clients as usize) {
+                let name = self.name(key);
                 if client.ask(&name, &["EXISTS", &name]).is_ok() {
-                    self.answered(key);
+                    self.record_answer(key);
                 }
             }
-            thread::sleep(Duration::from_millis(10));
+            thread::sleep(POLL);
         }
+        Tally::new()
     }
 
-    fn report(&self, results: &[Report]) -> Report {
-        let sum = |of: fn(&Report) -> u64| results.iter().map(of).sum();
-        let mut lost = 0;
-        for key in &self.keys {
-            self.answered(key);
-            let written = key.written.load(Ordering::SeqCst);
-            let number = if self.is_fenced() {
-                key.resource.read(|number| *number)
-            } else {
-                key.plain.load(Ordering::SeqCst)
-            };
-            lost += written - number.min(written);
-        }
-        let (violated, grants) = (self.count.load(Ordering::Relaxed), sum(|it| it.grants));
-        Report {
-            server: self.address.to_owned(),
-            // The negative control has to lose some.
-            passed: violated == 0 && grants > 0 && (lost > 0) == self.args.unfenced,
-            violations: self.violations.lock().clone(),
-            threads: self.args.threads,
-            keys: self.args.keys(),
-            seconds: self.begun.elapsed().as_secs_f64(),
-            ttl_ms: self.args.ttl.as_secs_f64() * 1e3,
-            tokens: self.has_tokens,
-            grants,
-            refusals: sum(|it| it.refusals),
-            renewals: sum(|it| it.renewals),
-            releases: sum(|it| it.releases),
-            late_releases: sum(|it| it.late_releases),
-            pauses: sum(|it| it.pauses),
-            rejected_writes: sum(|it| it.rejected_writes),
-            lost_updates: lost,
-            errors: sum(|it| it.errors),
-            lost_locks: sum(|it| it.lost_locks),
-            longest_outage_ms: self.outage.load(Ordering::Relaxed) / 1_000_000,
-        }
+    fn record_answer(&self, key: u32) {
+        let now = self.begun.elapsed().as_millis() as u64;
+        let before = self.answered[key as usize].swap(now, Relaxed);
+        self.outage.fetch_max(now.saturating_sub(before), Relaxed);
     }
 
-    /// Notes that a server has answered about the key.
-    fn answered(&self, key: &Shared) {
-        let now = self.now();
-        let before = key.answered.swap(now, Ordering::Relaxed);
-        self.outage
-            .fetch_max(now.saturating_sub(before), Ordering::Relaxed);
-    }
-
-    /// An acknowledged lock is gone before its time. No failure of a node excuses that.
-    fn lose(&self, counts: &mut Report, what: impl FnOnce() -> String) {
-        counts.lost_locks += 1;
-        self.violate(what);
-    }
-
-    fn is_fenced(&self) -> bool {
-        self.has_tokens && !self.args.unfenced
+    fn report(&self, args: &Args, address: &str, mut tally: Tally) -> Report {
+        self.keys
+            .iter()
+            .for_each(|key| self.record_answer(key.number));
+        checker::count_lost_writes(self.keys, &mut tally);
+        let seconds = self.begun.elapsed().as_secs_f64();
+        let title = format!(
+            "{} clients of {address}, {} fencing tokens, for {seconds:.1} s on {} keys",
+            args.threads,
+            if self.has_tokens { "with" } else { "without" },
+            args.keys()
+        );
+        let mut report = Report::new(args, title, tally);
+        report.column("server", address);
+        report.column("seconds", seconds);
+        report.column("ttl_ms", millis(args.ttl));
+        report.column("tokens", self.has_tokens);
+        report.counts(OF_LEASES, true);
+        report.counts(&[Count::FailedCommands], true);
+        report.figure(
+            ("rejected_writes", "rejected writes"),
+            report.tally[Count::RejectedWrites],
+        );
+        report.figure(
+            ("lost_updates", "lost updates"),
+            report.tally[Count::LostWrites],
+        );
+        report.figure(
+            ("lost_locks", "lost locks"),
+            report.tally[Violation::EarlyExpiry],
+        );
+        report.figure(
+            ("longest_outage_ms", "longest outage, ms"),
+            self.outage.load(Relaxed),
+        );
+        report.end_table("what happened");
+        report
     }
 }
 
-/// One attempt to hold a key.
-struct Visit<'r> {
-    run: &'r Run<'r>,
-    shared: &'r Shared,
-    key: String,
+/// A client can't read the server's clock, and expects it to keep real time.
+impl Clock for Server {
+    fn now(&self) -> Option<Timestamp> {
+        None
+    }
+
+    fn lag(&self, _: Option<Timestamp>, _: Instant) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// The way of one client.
+struct Recipe {
+    server: &'static Server,
+    client: Client,
+    serial: u64,
+}
+
+/// A key's name, and the value that this lock has given it.
+struct Lock {
+    name: String,
     value: String,
 }
 
-impl Visit<'_> {
-    fn make(&self, client: &mut Client, rng: &mut SmallRng, counts: &mut Report) -> io::Result<()> {
-        let (run, shared) = (self.run, self.shared);
-        let ttl = run.args.ttl;
-        // Rounded up, or the lock would end before `ends`.
-        let millis = ttl.as_nanos().div_ceil(1_000_000).max(1).to_string();
-        let highest = shared.token.load(Ordering::SeqCst);
-        let asked = run.now();
-        let set = ["SET", &self.key, &self.value, "NX", "PX", &millis];
-        let granted = client.ask_one(&self.key, &set)?;
-        run.answered(shared);
-        if granted.is_none() {
-            counts.refusals += 1;
-            return Ok(());
-        }
-        counts.grants += 1;
-        let told = run.now();
-        let until = shared.until.load(Ordering::SeqCst);
-        if until > told {
-            run.violate(|| {
-                format!(
-                    "{}: granted while another client has it for {} us",
-                    self.key,
-                    (until - told) / 1000
-                )
-            });
-        }
-        let mut ends = asked + ttl.as_nanos() as u64;
-        shared.until.store(ends, Ordering::SeqCst);
-        let mut token = None;
-        if run.has_tokens {
-            let both = ["MGET", &self.key, &format!("{}:token", self.key)];
-            let both = client.ask(&self.key, &both)?;
-            let mine = both
-                .first()
-                .is_some_and(|value| value.as_deref() == Some(&self.value));
-            if !mine {
-                // It may be over by now, but not before its time.
-                if run.now() < ends {
-                    run.lose(counts, || {
-                        format!("{}: gone before its TTL has passed", self.key)
-                    });
-                }
-                return Ok(());
+impl Recipe {
+    /// Sends a command. `None` if it has failed, which ends the run unless there are other servers.
+    fn ask(
+        &mut self,
+        lock: &Lock,
+        words: &[&str],
+        tally: &mut Tally,
+    ) -> Option<Vec<Option<String>>> {
+        match self.client.ask(&lock.name, words) {
+            Ok(reply) => return Some(reply),
+            Err(_) if self.client.has_choice() => {
+                tally[Count::FailedCommands] += 1;
+                thread::sleep(Duration::from_millis(5));
             }
-            let number = both.get(1).and_then(|token| token.as_ref()?.parse().ok());
-            token = number.and_then(|number| FencingToken::new(number).ok());
-            match token {
-                Some(token) if token.get() > highest => {
-                    shared.token.fetch_max(token.get(), Ordering::SeqCst);
-                }
-                token => run.violate(|| format!("{}: {token:?} after {highest}", self.key)),
+            Err(error) => {
+                self.server.failure.lock().get_or_insert(error);
+                self.server.control.stop();
             }
         }
-        // With the token, so that no earlier holder writes between this and the write below.
-        let seen = match token {
-            Some(token) if run.is_fenced() => shared.resource.write(token, |number| *number).ok(),
-            _ => Some(shared.plain.load(Ordering::SeqCst)),
-        };
-
-        match rng.random_range(0..16) {
-            // As a garbage collection does.
-            0 => {
-                counts.pauses += 1;
-                thread::sleep(run.args.pause().mul_f64(rng.random()));
-            }
-            1 | 2 => {
-                let asked = run.now();
-                let renew = ["EVAL", RENEW, "1", &self.key, &self.value, &millis];
-                if client.ask_one(&self.key, &renew)?.as_deref() == Some("1") {
-                    counts.renewals += 1;
-                    ends = asked + ttl.as_nanos() as u64;
-                    shared.until.store(ends, Ordering::SeqCst);
-                }
-            }
-            _ => {}
-        }
-        match seen {
-            Some(seen) => self.write(token, seen, counts),
-            None => counts.rejected_writes += 1,
-        }
-
-        // From here on another client may have the key.
-        let late = run.now() >= ends;
-        let _ = shared
-            .until
-            .compare_exchange(ends, 0, Ordering::SeqCst, Ordering::SeqCst);
-        let delete = ["EVAL", DELETE, "1", &self.key, &self.value];
-        if client.ask_one(&self.key, &delete)?.as_deref() == Some("1") {
-            counts.releases += 1;
-        } else if late {
-            counts.late_releases += 1;
-        } else if run.now() < ends {
-            run.lose(counts, || {
-                format!("{}: not there at its release, before its end", self.key)
-            });
-        }
-        Ok(())
+        None
     }
 
-    /// Writes the number that was read, with one added.
-    fn write(&self, token: Option<FencingToken>, seen: u64, counts: &mut Report) {
-        let accepted = match token {
-            Some(token) if self.run.is_fenced() => self
-                .shared
-                .resource
-                .write(token, |number| *number = seen + 1)
-                .is_ok(),
-            _ => {
-                self.shared.plain.store(seen + 1, Ordering::SeqCst);
-                true
-            }
+    /// Runs a script that returns 1 if the key still has the lock's value.
+    fn script(
+        &mut self,
+        script: &str,
+        lock: &Lock,
+        argument: Option<&str>,
+        tally: &mut Tally,
+    ) -> Answer {
+        let mut words = vec!["EVAL", script, "1", &lock.name, &lock.value];
+        words.extend(argument);
+        let reply = self.ask(lock, &words, tally);
+        reply.map_or(Answer::Unknown, |reply| {
+            (value(&reply, 0) == Some("1")).into()
+        })
+    }
+
+    /// Reads the token of a new lock. Returns false if that has failed, or the lock is over.
+    fn read_token(&mut self, lock: &Lock, claim: &mut Claim, tally: &mut Tally) -> bool {
+        let words = ["MGET", &lock.name, &format!("{}:token", lock.name)];
+        let Some(reply) = self.ask(lock, &words, tally) else {
+            return false;
         };
-        if accepted {
-            self.shared.written.fetch_add(1, Ordering::SeqCst);
-        } else {
-            counts.rejected_writes += 1;
+        if value(&reply, 0) != Some(&lock.value) {
+            claim.lost("asked for its token", tally);
+            return false;
         }
+        let token = value(&reply, 1).and_then(|token| FencingToken::new(token.parse().ok()?).ok());
+        match token {
+            Some(token) => claim.set_token(token, tally),
+            None => tally.unexpected(claim.request.key, format!("no token in {reply:?}")),
+        }
+        token.is_some()
+    }
+
+    /// The TTL, rounded up, or the lock would end too early.
+    fn millis(&self) -> String {
+        self.server
+            .control
+            .ttl
+            .as_nanos()
+            .div_ceil(1_000_000)
+            .to_string()
     }
 }
 
-impl Report {
-    fn print(&self, out: &mut impl Write) -> io::Result<()> {
-        let tokens = if self.tokens { "with" } else { "without" };
-        writeln!(
-            out,
-            "{} clients of {}, {tokens} fencing tokens, for {:.1} s on {} keys",
-            self.threads, self.server, self.seconds, self.keys
+fn value(reply: &[Option<String>], index: usize) -> Option<&str> {
+    reply.get(index)?.as_deref()
+}
+
+impl Way for Recipe {
+    type Guard = Lock;
+
+    fn pace(&self) -> Pace {
+        Pace {
+            pause: 1.0 / 16.0,
+            ..Pace::default()
+        }
+    }
+
+    async fn acquire(&mut self, worker: &mut Worker) -> Option<Holder<Lock>> {
+        let (server, tally) = (self.server, &mut worker.tally);
+        let key = &server.keys[worker.rng.random_range(0..server.keys.len())];
+        self.serial += 1;
+        let lock = Lock {
+            name: server.name(key.number),
+            value: format!("{}.{}", worker.index, self.serial),
+        };
+        let lifetime = Lifetime::from_now(server, server.control.ttl);
+        let request = key.request(OwnerId(worker.index.into()), Mode::Exclusive, lifetime);
+        let reply = self.ask(
+            &lock,
+            &["SET", &lock.name, &lock.value, "NX", "PX", &self.millis()],
+            tally,
         )?;
-        for (name, count) in [
-            ("grants", self.grants),
-            ("refusals", self.refusals),
-            ("renewals", self.renewals),
-            ("releases", self.releases),
-            ("late releases", self.late_releases),
-            ("pauses", self.pauses),
-            ("rejected writes", self.rejected_writes),
-            ("lost updates", self.lost_updates),
-            ("errors", self.errors),
-            ("lost locks", self.lost_locks),
-            ("longest outage", self.longest_outage_ms),
-        ] {
-            writeln!(out, "{name:>16} {count}")?;
+        server.record_answer(key.number);
+        if value(&reply, 0).is_none() {
+            tally[Count::Refusals] += 1;
+            return None;
         }
-        for violation in &self.violations {
-            writeln!(out, "violated: {violation}")?;
+        tally[Count::Grants] += 1;
+        let mut claim = request.granted_without_token(tally);
+        if server.has_tokens && !self.read_token(&lock, &mut claim, tally) {
+            claim.abandon(tally);
+            return None;
         }
-        writeln!(out, "{}", if self.passed { "passed" } else { "FAILED" })
+        Some(Holder {
+            guard: lock,
+            claims: vec![claim],
+        })
+    }
+
+    /// The recipe has no such question. Its renewals and releases tell of a lost lock.
+    fn confirm(&mut self, _: &mut Holder<Lock>, _: &mut Worker) -> bool {
+        true
+    }
+
+    fn renew(&mut self, holder: &mut Holder<Lock>, worker: &mut Worker) {
+        let (renewal, tally) = (
+            Lifetime::from_now(self.server, worker.control.ttl),
+            &mut worker.tally,
+        );
+        let answer = self.script(RENEW, &holder.guard, Some(&self.millis()), tally);
+        tally[Count::Renewals] += u64::from(holder.claims[0].renewed(renewal, &answer, tally));
+    }
+
+    async fn release(&mut self, mut holder: Holder<Lock>, worker: &mut Worker) {
+        holder.suspend(&mut worker.tally);
+        let answer = self.script(DELETE, &holder.guard, None, &mut worker.tally);
+        holder.claims[0].release(&mut worker.tally, |_| answer);
     }
 }

@@ -3,91 +3,120 @@
 //! ```text
 //! cluster.rs      the nodes, and the directory by which workers and forwarded calls find them
 //! placer.rs       the one thread that changes shards, in the role of a consensus
-//! client.rs       one worker: its calls, and the checks of their answers
-//! coordinator.rs  the calls of a worker of `--mode transactions`
-//! report.rs       the figures at the end
+//! leases.rs       the way of leases, sessions and transactions on one node at a time
+//! coordinator.rs  the calls of `../ranges.rs` across nodes, for `--mode transactions`
 //! ```
 //!
-//! With `--mode transactions`, the workers are those of `../ranges.rs`, and shards are ranges of keys.
+//! With `--mode transactions`, shards are ranges of keys.
 //!
-//! Each node has a term of authority, and the shards of a crashed node are opened again only after its term. A crash ends
-//! the locks in those shards before their TTL. Every other check holds across it, and a move or a term excuses nothing.
+//! Each node has an authority lease, and the shards of a crashed node are opened again only after its end. A crash ends
+//! the locks in those shards before their TTL. Every other check holds across it, and a move excuses nothing.
 
-mod client;
 mod cluster;
 mod coordinator;
+mod leases;
 mod placer;
-mod report;
 
-use std::io::{self, Write};
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::SeqCst;
-use std::thread::{self, ScopedJoinHandle};
+use std::io;
+use std::thread;
 use std::time::{Duration, Instant};
 
-use self::client::{Client, KeyChecks};
-use self::cluster::Cluster;
+use self::cluster::{Cluster, NODES};
 use self::coordinator::Coordinator;
+use self::leases::Leases;
 use self::placer::Placer;
-use self::report::Report;
 use super::args::Args;
+use super::checker::{self, resource};
 use super::progress::progress_bar;
 use super::ranges::Table;
-use super::tally::Tally;
+use super::report::{OF_LEASES, OF_TRANSACTIONS, Report, millis};
+use super::tally::{Count, Tally};
+use super::worker::hosts::{self, Host, Job};
+use super::worker::{Control, Worker};
 
-/// Runs the test and prints its report; `Ok(true)` if nothing was violated.
+const OF_SHARDS: &[Count] = &[
+    Count::Moves,
+    Count::MovedLeases,
+    Count::ConfirmedAfterMove,
+    Count::CalledOffMoves,
+    Count::RefusedExports,
+    Count::Splits,
+    Count::Merges,
+    Count::RaisedEpochs,
+    Count::NodeCrashes,
+];
+
+/// Runs the test.
 ///
 /// # Errors
 ///
-/// The errors of writing to `out`, and of building a node.
-pub(super) fn run(args: &Args, shards: u32, out: &mut impl Write) -> io::Result<bool> {
-    let seed = args.seed.unwrap_or_else(rand::random);
-    let cluster = Cluster::new(args, shards, seed).map_err(io::Error::other)?;
-    let keys: Vec<_> = (0..args.keys()).map(|_| KeyChecks::default()).collect();
-    let mut placer = Placer::new(&cluster, args.keys(), seed);
-    let (mut tally, mut carried) = (Tally::new(), 0);
-    let stop = AtomicBool::new(false);
-    let bar = progress_bar(args);
-    let begun = Instant::now();
-    let outcome = thread::scope(|scope| {
-        let spawn = |index| {
-            let client = Client::new(args, &cluster, &keys, index, seed);
-            scope.spawn(|| client.work(&stop))
-        };
-        let transactions = || {
-            let coordinator = |owner| Coordinator::new(&cluster, owner, args.ttl);
+/// The errors of building a node.
+pub(super) fn run(args: &Args, shards: u32) -> io::Result<Report> {
+    let control = Control::new(args);
+    let cluster = Cluster::new(args, shards, control.seed).map_err(io::Error::other)?;
+    let (jobs, checked) = if args.mode.is_some() {
+        let table = Table::new(args, cluster);
+        let coordinator = |owner| Coordinator::new(cluster, owner, args.ttl);
+        (
+            table.jobs(control, 0, coordinator),
+            vec![table.keys, table.positions],
+        )
+    } else {
+        let keys = checker::keys("key", args.keys(), resource::in_memory(true, args.keys()));
+        let job = |index| -> (Host, Job) {
+            let worker = Worker::new(control, index, Host::Thread);
             (
-                Table::new(args).run(seed, coordinator, &|| stop.load(SeqCst)),
-                0,
+                Host::Thread,
+                Box::pin(worker.run(Leases::new(cluster, keys))),
             )
         };
-        let workers: Vec<_> = match args.mode {
-            Some(_) => vec![scope.spawn(transactions)],
-            None => (0..args.threads).map(spawn).collect(),
-        };
+        ((0..args.threads).map(job).collect(), vec![keys])
+    };
+    let keys = checked[0];
+    let mut placer = Placer::new(cluster, checked, control.seed);
+    let (bar, begun) = (progress_bar(args), Instant::now());
+    let (outcome, ending) = thread::scope(|scope| {
+        let workers = scope.spawn(|| hosts::run_all(jobs, args.threads));
         let outcome = {
             // Also after a panic, or the scope would wait for ever.
-            let _stop = scopeguard::guard((), |()| stop.store(true, SeqCst));
+            let _stop = scopeguard::guard((), |()| control.stop());
             placer.run(Duration::from_secs(args.seconds()), &bar)
         };
-        let have_ended = || workers.iter().all(ScopedJoinHandle::is_finished);
-        let outcome = outcome.and_then(|()| placer.serve_until(have_ended));
-        for worker in workers {
-            let (own, moved) = worker.join().unwrap_or_else(|_| (Tally::panicked(), 0));
-            tally.merge(own);
-            carried += moved;
-        }
-        outcome
+        let outcome = outcome.and_then(|()| placer.serve_until(|| workers.is_finished()));
+        (outcome, workers.join())
     });
     bar.finish_and_clear();
     let seconds = begun.elapsed().as_secs_f64();
-    let changes = placer.finish(outcome, args.ttl, &mut tally);
-    let report = Report::new(args, seed, seconds, changes, carried, tally);
-    if args.json {
-        serde_json::to_writer(&mut *out, &report)?;
-        writeln!(out)?;
-    } else {
-        report.print(out)?;
+    let mut tally = placer.finish(outcome, args.ttl);
+    tally.merge(ending);
+    checker::count_lost_writes(keys, &mut tally);
+    Ok(report(args, control.seed, seconds, tally))
+}
+
+fn report(args: &Args, seed: u64, seconds: f64, tally: Tally) -> Report {
+    let title = format!(
+        "{} shards on {NODES} nodes, {} threads, {} keys, {seconds:.1} s, seed {seed}",
+        args.shards.unwrap_or_default(),
+        args.threads,
+        args.keys()
+    );
+    let violations = tally.violations() + tally[Count::LostWrites];
+    let mut report = Report::new(args, title, tally);
+    report.details_key = "details";
+    report.column("mode", args.mode);
+    report.column("shards", args.shards);
+    report.column("nodes", NODES);
+    report.column("seconds", seconds);
+    report.column("seed", seed);
+    report.column("ttl_ms", millis(args.ttl));
+    report.column("pause_ms", millis(args.pause()));
+    report.counts(OF_SHARDS, true);
+    report.counts(OF_LEASES, true);
+    report.counts(&[Count::Commits, Count::Aborts], true);
+    if args.mode.is_some() {
+        report.counts(OF_TRANSACTIONS, true);
     }
-    Ok(report.passed)
+    report.figure(("violations", "violations"), violations);
+    report.end_table("what happened");
+    report
 }

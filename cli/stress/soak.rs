@@ -4,7 +4,7 @@
 //! waves.rs      plain leases by the thousand, on keys that are new or were idle
 //! samples.rs    the samples of each second
 //! trend.rs      whether a series rises
-//! report.rs     the verdicts, as tables or as JSON
+//! report.rs     the verdicts on memory and latencies
 //! plot.rs       the samples, drawn
 //! ```
 //!
@@ -18,42 +18,34 @@ mod samples;
 mod trend;
 mod waves;
 
-use std::io::{self, Write};
+use std::io;
 
-use self::report::Report;
 use self::samples::Samples;
-use self::waves::Waves;
-use super::args::{Args, Scenario};
-use super::modes::{self, Soak};
+use super::args::Args;
+use super::manager::{self, Soak};
+use super::report::Report;
 
-/// Runs a soak and prints its report; `Ok(true)` if nothing was violated and memory has not grown.
+/// Runs a soak.
 ///
 /// # Errors
 ///
-/// The errors of writing to `out` or to the plot, and of building the manager or a runtime.
-pub(super) fn run(args: &Args, out: &mut impl Write) -> io::Result<bool> {
+/// The errors of writing the plot, and of building the manager.
+pub(super) fn run(args: &Args) -> io::Result<Report> {
     if let Some(path) = &args.plot {
         // Better now than in twenty minutes.
         std::fs::File::create(path).map_err(|error| in_plot(path, &error))?;
     }
     let mut samples = Samples::new(args.seconds());
     let soak = Soak {
-        latencies: samples.latencies(),
-        sample: &mut |manager| samples.take_if_due(manager),
-        load: |state, latencies, seed| Waves::new(state, latencies, seed).run(),
+        sample: &mut |subject| samples.take_if_due(subject),
+        load: waves::run,
     };
-    let run = modes::run(args, Scenario::Mixed, Some(soak))?;
-    let report = Report::new(run, samples);
+    let mut report = manager::run(args, Some(soak))?;
+    report::extend(&mut report, &samples);
     if let Some(path) = &args.plot {
-        std::fs::write(path, plot::draw(&report)?).map_err(|error| in_plot(path, &error))?;
+        std::fs::write(path, plot::draw(&samples.taken)?).map_err(|error| in_plot(path, &error))?;
     }
-    if args.json {
-        serde_json::to_writer(&mut *out, &report)?;
-        writeln!(out)?;
-    } else {
-        report.print(out)?;
-    }
-    Ok(report.passed())
+    Ok(report)
 }
 
 fn in_plot(path: &std::path::Path, error: &io::Error) -> io::Error {

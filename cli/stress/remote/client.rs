@@ -19,7 +19,7 @@ pub(super) struct Client {
     next: usize,
     connections: HashMap<String, Connection>,
     /// The server that has a name.
-    places: HashMap<String, String>,
+    owners: HashMap<String, String>,
 }
 
 impl Client {
@@ -29,7 +29,7 @@ impl Client {
             addresses: addresses.split(',').map(str::to_owned).collect(),
             next,
             connections: HashMap::new(),
-            places: HashMap::new(),
+            owners: HashMap::new(),
         };
         if !client.has_choice() {
             client.connection(addresses)?;
@@ -55,28 +55,30 @@ impl Client {
     pub(super) fn ask(&mut self, name: &str, words: &[&str]) -> io::Result<Reply> {
         let mut once = None;
         for _ in 0..MOVES {
-            let known = once.take().or_else(|| self.places.get(name).cloned());
+            let known = once.take().or_else(|| self.owners.get(name).cloned());
             let address = known.unwrap_or_else(|| {
                 let at = self.next % self.addresses.len();
                 self.addresses[at].clone()
             });
-            let answer = self.connection(&address).and_then(|it| it.exchange(words));
+            let answer = self
+                .connection(&address)
+                .and_then(|connection| connection.exchange(words));
             let error = match answer {
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(error)) => error,
                 Err(error) => {
                     self.connections.remove(&address);
-                    self.places.remove(name);
+                    self.owners.remove(name);
                     self.next += 1;
                     return Err(error);
                 }
             };
             let parts: Vec<&str> = error.split(' ').collect();
             match parts[..] {
-                ["MOVED", _, place] => _ = self.places.insert(name.to_owned(), place.to_owned()),
-                ["ASK", _, place] => once = Some(place.to_owned()),
+                ["MOVED", _, owner] => _ = self.owners.insert(name.to_owned(), owner.to_owned()),
+                ["ASK", _, owner] => once = Some(owner.to_owned()),
                 _ => {
-                    self.places.remove(name);
+                    self.owners.remove(name);
                     self.next += 1;
                     return Err(io::Error::other(format!("server error: {error}")));
                 }

@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use tenure::node::{Forwarded, Routing, Span};
-use tenure::{BuildError, LockManager, Node, Prevention};
+use tenure::{BuildError, LockManager, Node, Prevention, Timestamp};
 
 use crate::stress::args::{Args, TICK};
+use crate::stress::checker::Clock;
 use crate::stress::ranges::STUCK;
 
 pub(super) const NODES: usize = 3;
@@ -25,8 +26,6 @@ pub(super) struct Cluster {
     nodes: Vec<ArcSwap<Node>>,
     /// For each slot, the number of its node.
     directory: Vec<AtomicUsize>,
-    /// For each slot, how often it has lost its leases with its node.
-    crashes: Vec<AtomicUsize>,
     /// With transactions, shards are ranges of keys, and a slot stands for so many keys.
     width: Option<u32>,
     prevention: Prevention,
@@ -34,11 +33,10 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Nodes that have no shards yet.
-    pub(super) fn new(args: &Args, shards: u32, seed: u64) -> Result<Arc<Self>, BuildError> {
+    pub(super) fn new(args: &Args, shards: u32, seed: u64) -> Result<&'static Self, BuildError> {
         let slots = shards * SLOTS_PER_SHARD;
         let mut cluster = Self {
             nodes: vec![],
-            crashes: (0..slots).map(|_| AtomicUsize::new(0)).collect(),
             directory: (0..slots).map(|_| AtomicUsize::new(0)).collect(),
             width: args.mode.map(|_| args.keys().div_ceil(slots).max(2)),
             prevention: [Prevention::WaitDie, Prevention::WoundWait][(seed % 2) as usize],
@@ -46,23 +44,17 @@ impl Cluster {
         for _ in 0..NODES {
             cluster.nodes.push(ArcSwap::from_pointee(cluster.start()?));
         }
-        let cluster = Arc::new(cluster);
+        let cluster = &*Box::leak(Box::new(cluster));
         (0..NODES).for_each(|number| cluster.connect(&cluster.node(number)));
         Ok(cluster)
     }
 
     /// Makes a node forward its calls to the node in the directory, on the caller's thread.
-    fn connect(self: &Arc<Self>, node: &Arc<Node>) {
-        let (cluster, sender) = (Arc::downgrade(self), Arc::downgrade(node));
+    fn connect(&'static self, node: &Arc<Node>) {
+        let sender = Arc::downgrade(node);
         let deliver = move |call: Forwarded| {
-            let cluster = cluster.upgrade()?;
-            let slot = cluster
-                .directory
-                .get(cluster.first_slot(call.span())? as usize)?;
-            let answer = cluster
-                .node(slot.load(SeqCst))
-                .receive(call.bytes())
-                .ok()??;
+            let slot = self.directory.get(self.first_slot(call.span())? as usize)?;
+            let answer = self.node(slot.load(SeqCst)).receive(call.bytes()).ok()??;
             sender.upgrade()?.receive(&answer).ok()
         };
         // The node repeats a call that is lost.
@@ -119,35 +111,28 @@ impl Cluster {
         }
     }
 
-    /// The time by the clock that lags most. A TTL that is asked for from now on counts from this time or later.
-    pub(super) fn now(&self) -> Instant {
-        let now = Instant::now();
+    /// Replaces a node by one that knows nothing. Workers may still be calling the old one.
+    pub(super) fn restart(&'static self, number: usize) -> Result<(), BuildError> {
+        let node = Arc::new(self.start()?);
+        self.connect(&node);
+        self.nodes[number].store(node);
+        Ok(())
+    }
+}
+
+/// Each node has a clock of its own, so the checker goes by real time.
+impl Clock for Cluster {
+    fn now(&self) -> Option<Timestamp> {
+        None
+    }
+
+    /// That of the clock that lags most. Besides, each node rounds a deadline to its own ticks.
+    fn lag(&self, _: Option<Timestamp>, _: Instant) -> Duration {
         let lag = |node: &ArcSwap<Node>| {
             let node = node.load();
             let lagging = node.now();
             node.precise_now().saturating_duration_since(lagging)
         };
-        let lag = self.nodes.iter().map(lag).max();
-        lag.and_then(|lag| now.checked_sub(lag)).unwrap_or(now)
-    }
-
-    /// A number that rises before one of these keys loses its leases in a crash.
-    pub(super) fn crashes_of(&self, keys: Range<u32>) -> usize {
-        keys.map(|key| self.crashes[self.slot_of(key) as usize].load(SeqCst))
-            .sum()
-    }
-
-    pub(super) fn note_crash(&self, slots: Range<u32>) {
-        for slot in slots {
-            self.crashes[slot as usize].fetch_add(1, SeqCst);
-        }
-    }
-
-    /// Replaces a node by one that knows nothing. Workers may still be calling the old one.
-    pub(super) fn restart(self: &Arc<Self>, number: usize) -> Result<(), BuildError> {
-        let node = Arc::new(self.start()?);
-        self.connect(&node);
-        self.nodes[number].store(node);
-        Ok(())
+        self.nodes.iter().map(lag).max().unwrap_or_default() + 2 * TICK
     }
 }

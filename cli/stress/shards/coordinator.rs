@@ -4,12 +4,11 @@
 //! locks, and these forward them. Half of the commits go to the nodes that have the keys now.
 //!
 //! A lock has to last for its TTL from the last call that has confirmed it, unless its slot was opened empty after a crash.
-//! A move, a freeze or a lapse of a term only delays a call.
+//! A move, a freeze or a lapse of an authority lease only delays a call.
 //!
 //! A node forgets a transaction that has been idle for a TTL, and a later call or import begins it anew. A keep-alive then
 //! no longer covers the earlier locks. So after such a pause only `prepare`, which names the locks, confirms them.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -22,14 +21,12 @@ use tenure::{
 };
 
 use super::cluster::{Cluster, NODES};
-use crate::stress::args::TICK;
-use crate::stress::ranges::{
-    BACKOFF, Grant, Handle, Locks, MAX_HOLD, Outcome, Request, STUCK, Shape,
-};
-use crate::stress::tally::{Tally, Violation};
+use crate::stress::checker::{Lifetime, Request};
+use crate::stress::ranges::{BACKOFF, Grant, Handle, Lock, Locks, MAX_HOLD, Outcome, STUCK, Shape};
+use crate::stress::tally::{Count, Tally, Violation};
 
-pub(super) struct Coordinator<'c> {
-    cluster: &'c Cluster,
+pub(super) struct Coordinator {
+    cluster: &'static Cluster,
     id: HolderId,
     ttl: Duration,
     age: u64,
@@ -44,13 +41,10 @@ pub(super) struct Coordinator<'c> {
 struct Step {
     node: Arc<Node>,
     key: Key,
-    numbers: Range<u32>,
+    /// One for each row, with the lifetime from the last call that has granted or renewed the lock.
+    rows: Vec<Request>,
     token: Option<FencingToken>,
     is_rolled_back: bool,
-    /// When the last call began that has granted or renewed its lock.
-    renewed: Instant,
-    /// Those of its slots before the request.
-    crashes: usize,
     /// Its lock was confirmed while another node had it.
     is_counted: bool,
 }
@@ -60,9 +54,9 @@ impl Step {
         Some((self.key, self.token?))
     }
 
-    /// Whether its TTL may be over. Each node rounds a deadline to its own ticks.
-    fn is_due(&self, ttl: Duration) -> bool {
-        self.renewed.elapsed() + 2 * TICK >= ttl
+    /// Whether its TTL may be over.
+    fn is_due(&self) -> bool {
+        self.rows[0].lifetime.left().is_zero()
     }
 
     fn is_held(&self) -> bool {
@@ -70,8 +64,8 @@ impl Step {
     }
 }
 
-impl<'c> Coordinator<'c> {
-    pub(super) fn new(cluster: &'c Cluster, owner: u64, ttl: Duration) -> Self {
+impl Coordinator {
+    pub(super) fn new(cluster: &'static Cluster, owner: u64, ttl: Duration) -> Self {
         let (id, is_ending) = (HolderId::new(owner, 0), Arc::default());
         Self {
             cluster,
@@ -142,7 +136,7 @@ fn distinct(nodes: impl Iterator<Item = Arc<Node>>) -> Vec<Arc<Node>> {
     nodes
 }
 
-impl Locks for Coordinator<'_> {
+impl Locks for Coordinator {
     /// A cycle may span nodes.
     const NEEDS_AGE: bool = true;
 
@@ -161,14 +155,8 @@ impl Locks for Coordinator<'_> {
         }))
     }
 
-    fn ask(&mut self, request: &Request, _: &mut Tally) -> Outcome<Option<Grant>> {
-        let (renewed, crashes) = (
-            self.cluster.now(),
-            self.cluster.crashes_of(request.numbers.clone()),
-        );
-        let node = self
-            .cluster
-            .node(self.cluster.home_of(request.numbers.start));
+    fn ask(&mut self, lock: &Lock, rows: &[Request], _: &mut Tally) -> Outcome<Option<Grant>> {
+        let node = self.cluster.node(self.cluster.home_of(rows[0].key.number));
         let part = node
             .transaction_by_id(self.id, self.ttl)
             .with_age(self.age)
@@ -178,36 +166,32 @@ impl Locks for Coordinator<'_> {
         } else {
             part
         };
-        let (space, range, mode) = (node.space("rows"), request.range(), request.mode);
-        let (key, lock) = if request.shape == Shape::Key {
-            (node.key(range.start), part.lock(range.start, mode))
+        let (space, range) = (node.space("rows"), lock.range.clone());
+        let (key, wait) = if lock.shape == Shape::Key {
+            (node.key(range.start), part.lock(range.start, lock.mode))
         } else {
             (
                 space.key(range.clone()),
-                part.lock_range(&space, range, mode),
+                part.lock_range(&space, range, lock.mode),
             )
         };
-        let answer = lock.wait_timeout(request.slice.unwrap_or_default());
-        let is_repeat = |step: &Step| {
-            step.is_held() && step.key == key && step.token == answer.as_ref().ok().copied()
-        };
+        let answer = wait.wait_timeout(lock.timeout.unwrap_or_default());
+        let token = answer.as_ref().ok().copied();
+        let is_repeat = |step: &Step| step.is_held() && step.key == key && step.token == token;
         let is_new = !self.steps.iter().any(is_repeat);
-        let (numbers, token) = (request.numbers.clone(), answer.as_ref().ok().copied());
         self.steps.push(Step {
             node: Arc::clone(&node),
             key,
-            numbers,
+            rows: rows.to_vec(),
             token,
             is_rolled_back: false,
-            renewed,
-            crashes,
             is_counted: false,
         });
         Ok(Some((key, answer?)).filter(|_| is_new))
     }
 
     fn keep_alive(&mut self, tally: &mut Tally) -> Outcome<bool> {
-        let begun = self.cluster.now();
+        let renewal = Lifetime::from_now(self.cluster, self.ttl);
         for node in self.nodes(Step::is_held) {
             self.call(&node, |part| part.keep_alive())?;
         }
@@ -216,15 +200,19 @@ impl Locks for Coordinator<'_> {
         } else if self
             .steps
             .iter()
-            .any(|step| step.is_held() && step.is_due(self.ttl))
+            .any(|step| step.is_held() && step.is_due())
         {
             return Ok(false);
         }
         for step in self.steps.iter_mut().filter(|step| step.is_held()) {
-            step.renewed = begun;
-            let home = self.cluster.node(self.cluster.home_of(step.numbers.start));
+            for row in &mut step.rows {
+                row.lifetime = renewal;
+            }
+            let home = self
+                .cluster
+                .node(self.cluster.home_of(step.rows[0].key.number));
             if !Arc::ptr_eq(&home, &step.node) && !std::mem::replace(&mut step.is_counted, true) {
-                tally.counts.followed_locks += 1;
+                tally[Count::ConfirmedAfterMove] += 1;
             }
         }
         Ok(true)
@@ -261,8 +249,10 @@ impl Locks for Coordinator<'_> {
                 .steps
                 .iter()
                 .filter(|step| step.is_held())
-                .flat_map(|step| step.numbers.clone());
-            for node in distinct(rows.map(|row| self.cluster.node(self.cluster.home_of(row)))) {
+                .flat_map(|step| &step.rows);
+            for node in
+                distinct(rows.map(|row| self.cluster.node(self.cluster.home_of(row.key.number))))
+            {
                 has_committed &= self.call(&node, |part| part.commit::<Key>([])).is_ok();
             }
         }
@@ -274,9 +264,10 @@ impl Locks for Coordinator<'_> {
                 Ok(()) | Err(AcquireError::Aborted { .. }) => {}
                 Err(AcquireError::Lapsed { .. })
                     if self.may_be_forgotten() || self.may_have_lost_a_lock() => {}
-                Err(error) => tally.violate(Violation::EarlyExpiry, || {
-                    format!("the commit of {}: {error}", self.id)
-                }),
+                Err(error) => tally.violate(
+                    Violation::EarlyExpiry,
+                    format!("the commit of {}: {error}", self.id),
+                ),
             }
         }
         if has_committed {
@@ -284,9 +275,10 @@ impl Locks for Coordinator<'_> {
                 (0..NODES).any(|node| self.cluster.node(node).validate(key, token).is_ok())
             };
             if let Some((key, token)) = self.steps.iter().filter_map(Step::lock).find(is_live) {
-                tally.violate(Violation::Ghost, || {
-                    format!("{key:?}: {token} is live after its commit")
-                });
+                tally.violate(
+                    Violation::Ghost,
+                    format!("{key:?}: {token} is live after its commit"),
+                );
             }
             self.next_id();
         }
@@ -307,18 +299,16 @@ impl Locks for Coordinator<'_> {
 
     fn may_have_lost_a_lock(&self) -> bool {
         // Also those that have failed: they may have been granted unseen.
-        let mut steps = self.steps.iter().filter(|step| !step.is_rolled_back);
-        steps.any(|step| {
-            step.is_due(self.ttl) || self.cluster.crashes_of(step.numbers.clone()) != step.crashes
-        })
+        let steps = self.steps.iter().filter(|step| !step.is_rolled_back);
+        steps.flat_map(|step| &step.rows).any(Request::may_be_over)
     }
 
     fn may_be_forgotten(&self) -> bool {
-        self.steps.iter().any(|step| step.is_due(self.ttl))
+        self.steps.iter().any(Step::is_due)
     }
 }
 
-/// What another worker knows of a transaction: its id, and one of its nodes.
+/// Another worker's handle for a transaction: its id, and one of its nodes.
 struct Remote {
     node: Arc<Node>,
     id: HolderId,

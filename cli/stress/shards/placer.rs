@@ -1,32 +1,32 @@
-//! The one thread that changes shards and extends terms, in the role of a consensus.
+//! The one thread that changes shards and extends the authority leases of nodes, in the role of a consensus.
 //!
 //! Its rules are those of any embedder:
 //!
 //! - Every change of a shard takes a higher epoch.
 //! - An export is imported on one node at most, and not after its move was called off.
-//! - The term of the importing node is extended between the export and the import.
-//! - A crashed node gets no more terms. Its shards are opened elsewhere once its own clock has passed its term. Until
+//! - The authority lease of the importing node is extended between the export and the import.
+//! - A crashed node gets no more extensions. Its shards are opened elsewhere once its own clock has passed the last one. Until
 //!   then workers go on calling it, as they would call a node that is only cut off from the consensus. After
 //!   that it closes its shards, which sends its waiters elsewhere.
-//! - A merge needs a term, since its epoch may jump.
+//! - A merge needs an authority lease, since its epoch may jump.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use serde::Serialize;
 use tenure::Timestamp;
 use tenure::node::{Export, ShardError, Span};
 
 use super::cluster::{Cluster, NODES, SLOTS_PER_SHARD};
-use crate::stress::tally::{Tally, Violation};
+use crate::stress::checker::CheckedKey;
+use crate::stress::tally::{Count, Tally, Violation};
 
+/// The length of an authority lease, which the interface of a node calls its term.
 const TERM: Duration = Duration::from_millis(300);
 const HEARTBEAT: Duration = Duration::from_millis(30);
 /// From the restart of one node to the crash of the next.
@@ -39,29 +39,6 @@ const DRAIN: Duration = Duration::from_secs(30);
 /// An answer of a node that the rules above don't explain.
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-/// The counts of the placer. Each field is a key of the JSON report.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(super) struct Changes {
-    pub(super) moves: u64,
-    /// The leases in the exports of those moves.
-    pub(super) moved_leases: u64,
-    pub(super) called_off_moves: u64,
-    /// Damaged, repeated and stale exports, all of which have to be refused.
-    pub(super) refused_exports: u64,
-    pub(super) splits: u64,
-    pub(super) merges: u64,
-    pub(super) raised_epochs: u64,
-    pub(super) crashes: u64,
-}
-
-impl Changes {
-    fn has_each_kind(&self) -> bool {
-        [self.moves, self.splits, self.merges, self.crashes]
-            .iter()
-            .all(|&count| count > 0)
-    }
-}
-
 #[derive(Clone, Debug)]
 struct Placed {
     slots: Range<u32>,
@@ -70,29 +47,34 @@ struct Placed {
 }
 
 #[derive(Debug)]
-pub(super) struct Placer<'c> {
-    cluster: &'c Arc<Cluster>,
-    keys: u32,
+pub(super) struct Placer {
+    cluster: &'static Cluster,
+    /// The tables of the checker, which all have the same key numbers.
+    checked: Vec<&'static [CheckedKey]>,
     rng: SmallRng,
     /// By their first slot.
     shards: BTreeMap<u32, Placed>,
-    /// The end of each node's term, on its own clock.
+    /// The end of each node's authority lease, on its own clock.
     terms: [Timestamp; NODES],
     /// The node that has crashed, until it is restarted.
     crashed: Option<usize>,
-    changes: Changes,
+    tally: Tally,
 }
 
-impl<'c> Placer<'c> {
-    pub(super) fn new(cluster: &'c Arc<Cluster>, keys: u32, seed: u64) -> Self {
+impl Placer {
+    pub(super) fn new(
+        cluster: &'static Cluster,
+        checked: Vec<&'static [CheckedKey]>,
+        seed: u64,
+    ) -> Self {
         Self {
             cluster,
-            keys,
+            checked,
             rng: SmallRng::seed_from_u64(seed),
             shards: BTreeMap::new(),
             terms: [Timestamp::ZERO; NODES],
             crashed: None,
-            changes: Changes::default(),
+            tally: Tally::new(),
         }
     }
 
@@ -105,14 +87,20 @@ impl<'c> Placer<'c> {
         // A change takes two epochs at most. In a long run they are further apart, so that the epochs last.
         let rest = REST.max(length * 4 / self.cluster.node(0).max_epoch() as u32);
         let begun = Instant::now();
+        let kinds = [
+            Count::Moves,
+            Count::Splits,
+            Count::Merges,
+            Count::NodeCrashes,
+        ];
         let (mut heartbeat, mut crash) = (begun, begun + UPTIME);
-        while begun.elapsed() < length || !self.changes.has_each_kind() {
+        while begun.elapsed() < length || kinds.iter().any(|&kind| self.tally[kind] == 0) {
             let now = Instant::now();
             if now >= heartbeat {
                 heartbeat = now + HEARTBEAT;
                 self.extend_terms();
                 bar.set_position(begun.elapsed().as_millis() as u64);
-                bar.set_message(format!("{} moves", self.changes.moves));
+                bar.set_message(format!("{} moves", self.tally[Count::Moves]));
             }
             match self.crashed {
                 None if now >= crash => self.crashed = Some(self.rng.random_range(0..NODES)),
@@ -140,9 +128,9 @@ impl<'c> Placer<'c> {
     }
 
     /// Checks that nothing is left on the nodes after the last TTL. The workers have ended.
-    pub(super) fn finish(self, outcome: Outcome, ttl: Duration, tally: &mut Tally) -> Changes {
+    pub(super) fn finish(mut self, outcome: Outcome, ttl: Duration) -> Tally {
         if let Err(error) = outcome {
-            tally.violate(Violation::UnexpectedError, || error.to_string());
+            self.tally.unexpected("a change of shards", error);
         }
         let begun = Instant::now();
         for number in 0..NODES {
@@ -152,12 +140,12 @@ impl<'c> Placer<'c> {
             }
             let (leases, waiters) = (node.len(), node.waiting());
             if leases + waiters > 0 {
-                tally.violate(Violation::Ghost, || {
-                    format!("node {number} is left with {leases} leases and {waiters} waiters")
-                });
+                let detail =
+                    format!("node {number} is left with {leases} leases and {waiters} waiters");
+                self.tally.violate(Violation::Ghost, detail);
             }
         }
-        self.changes
+        self.tally
     }
 
     fn span(&self, shard: &Placed) -> Span {
@@ -176,7 +164,7 @@ impl<'c> Placer<'c> {
         }
     }
 
-    /// Calls a node that needs its authority for the call. This thread may be stopped for longer than a term.
+    /// Calls a node that needs its authority for the call. This thread may be stopped for longer than an authority lease.
     fn with_authority(
         &mut self,
         node: usize,
@@ -216,8 +204,10 @@ impl<'c> Placer<'c> {
         let old = self.cluster.node(crashed);
         let lost = self.shards.values().filter(|shard| shard.node == crashed);
         let lost: Vec<_> = lost.cloned().collect();
-        for shard in &lost {
-            self.cluster.note_crash(shard.slots.clone());
+        for key in self.checked.iter().copied().flatten() {
+            if self.cluster.home_of(key.number) == crashed {
+                key.interrupt(|| ());
+            }
         }
         self.cluster.restart(crashed)?;
         self.crashed = None;
@@ -233,7 +223,7 @@ impl<'c> Placer<'c> {
                 .map(|shard| self.span(shard))
                 .collect::<Vec<_>>(),
         )?;
-        self.changes.crashes += 1;
+        self.tally[Count::NodeCrashes] += 1;
         Ok(())
     }
 
@@ -245,7 +235,8 @@ impl<'c> Placer<'c> {
     fn change(&mut self) -> Outcome {
         // With many shards and few keys, most shards have no lease.
         let slot = if self.rng.random_ratio(3, 4) {
-            self.cluster.slot_of(self.rng.random_range(0..self.keys))
+            let keys = self.checked[0].len() as u32;
+            self.cluster.slot_of(self.rng.random_range(0..keys))
         } else {
             self.rng.random_range(0..self.cluster.slots())
         };
@@ -284,8 +275,8 @@ impl<'c> Placer<'c> {
         (shard.node, shard.epoch) = (to, epoch);
         self.record(shard.clone());
         source.close(self.span(&shard))?;
-        self.changes.moves += 1;
-        self.changes.moved_leases += export.len() as u64;
+        self.tally[Count::Moves] += 1;
+        self.tally[Count::MovedLeases] += export.len() as u64;
         if self.rng.random_ratio(1, 8) {
             self.expect_refusal("repeated", &target.import(&export, epoch))?;
             let at = self.rng.random_range(0..bytes.len());
@@ -309,7 +300,7 @@ impl<'c> Placer<'c> {
             self.expect_refusal("stale", &node.import(&export, export.epoch()))?;
         }
         self.record(shard);
-        self.changes.called_off_moves += 1;
+        self.tally[Count::CalledOffMoves] += 1;
         Ok(())
     }
 
@@ -317,7 +308,7 @@ impl<'c> Placer<'c> {
         if answer.is_ok() {
             return Err(format!("a {kind} export was accepted").into());
         }
-        self.changes.refused_exports += 1;
+        self.tally[Count::RefusedExports] += 1;
         Ok(())
     }
 
@@ -326,7 +317,7 @@ impl<'c> Placer<'c> {
         let node = self.cluster.node(shard.node);
         node.raise_epoch(self.span(&shard), shard.epoch)?;
         self.record(shard);
-        self.changes.raised_epochs += 1;
+        self.tally[Count::RaisedEpochs] += 1;
         Ok(())
     }
 
@@ -342,7 +333,7 @@ impl<'c> Placer<'c> {
         node.split(self.span(&left), self.span(&right), left.epoch)?;
         self.record(left);
         self.record(right);
-        self.changes.splits += 1;
+        self.tally[Count::Splits] += 1;
         Ok(())
     }
 
@@ -362,7 +353,7 @@ impl<'c> Placer<'c> {
             epoch,
             node: left.node,
         });
-        self.changes.merges += 1;
+        self.tally[Count::Merges] += 1;
         Ok(())
     }
 }

@@ -13,10 +13,10 @@ use plotters::element::Rectangle;
 use plotters::series::LineSeries;
 use plotters::style::{Color, IntoFont, RGBColor, ShapeStyle, TextStyle};
 
-use super::report::{Report, exact};
+use super::report::exact;
 use super::samples::Sample;
 use super::trend;
-use crate::stress::latencies::{KINDS, Quantiles};
+use crate::stress::manager::latencies::{KINDS, Quantiles};
 
 const PAPER: RGBColor = RGBColor(0xFF, 0xFF, 0xFF);
 const INK: RGBColor = RGBColor(0x1F, 0x23, 0x28);
@@ -49,11 +49,11 @@ type Line = (&'static str, RGBColor, Vec<(f64, f64)>);
 /// # Errors
 ///
 /// None that is known: it is drawn in memory.
-pub(super) fn draw(report: &Report) -> io::Result<String> {
+pub(super) fn draw(samples: &[Sample]) -> io::Result<String> {
     let mut svg = String::new();
     {
         let page = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
-        paint(&page, &report.samples).map_err(io::Error::other)?;
+        paint(&page, samples).map_err(io::Error::other)?;
     }
     let style = format!(" font-family=\"system-ui, sans-serif\"><style>{DARK}</style>");
     let svg = svg
@@ -120,10 +120,10 @@ fn paint(page: &Area<'_>, samples: &[Sample]) -> Drawn<()> {
             })
         };
         let lines = [
-            quantile("max", GREY, highest, |told| told.max_ns),
-            quantile("99.9 %", VIOLET, trend::median, |told| told.p999_ns),
-            quantile("99 %", BLUE, trend::median, |told| told.p99_ns),
-            quantile("median", ORANGE, trend::median, |told| told.p50_ns),
+            quantile("max", GREY, highest, |seen| seen.max_ns),
+            quantile("99.9 %", VIOLET, trend::median, |seen| seen.p999_ns),
+            quantile("99 %", BLUE, trend::median, |seen| seen.p99_ns),
+            quantile("median", ORANGE, trend::median, |seen| seen.p50_ns),
         ];
         let bounds = bounds(&lines).unwrap_or(1.0..10.0);
         // Whole powers of ten, at least one.
@@ -208,7 +208,7 @@ where
     Ok(())
 }
 
-/// A number in a few configs.
+/// A number in a few characters.
 fn number(value: f64) -> String {
     match value {
         1e6.. => format!("{} M", value / 1e6),

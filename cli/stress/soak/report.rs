@@ -8,27 +8,19 @@
 //! A *latency* drifts if the trend of its median or of its 99th percentile exceeds a part of its first value. That is
 //! only a warning, since other programs on the machine can cause it too.
 
-use std::io::{self, Write};
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::samples::{Sample, Samples, by_name};
+use super::samples::{Sample, Samples};
 use super::trend::Trend;
-use crate::stress::latencies::{Each, KINDS, Quantiles};
-use crate::stress::report::{self, BAD, table};
+use crate::stress::manager::latencies::{Each, KINDS, Quantiles};
+use crate::stress::report::{Report, table};
+use crate::stress::tally::Violation;
 
 /// A run of fewer seconds is not judged: threads and the allocator are still settling.
 const JUDGED_FROM: usize = 115;
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
-/// The tolerance of resident memory: so many bytes, and this part of its first value. (An allocator with an arena for
-/// each few threads takes long to find its size.)
-const RESIDENT: (f64, f64) = (2.0 * MEBIBYTE, 0.05);
-/// The same for allocated memory, and for the manager's own figure.
-const HEAP: (f64, f64) = (0.25 * MEBIBYTE, 0.02);
-/// The tolerance of a median: this part of its first value.
-const P50_PART: f64 = 0.25;
-/// The same for a 99th percentile.
-const P99_PART: f64 = 0.5;
 
 /// The tolerances, as the report shows them.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -44,10 +36,11 @@ struct Tolerance {
 }
 
 const TOLERANCE: Tolerance = Tolerance {
-    resident: RESIDENT,
-    heap: HEAP,
-    p50_part: P50_PART,
-    p99_part: P99_PART,
+    // An allocator with an arena for each few threads takes long to find its size.
+    resident: (2.0 * MEBIBYTE, 0.05),
+    heap: (0.25 * MEBIBYTE, 0.02),
+    p50_part: 0.25,
+    p99_part: 0.5,
 };
 
 /// The verdict on memory.
@@ -79,27 +72,6 @@ struct LatencyVerdict {
     drifts: bool,
 }
 
-/// The figures of a soak. `--json` prints them all, by these names.
-#[derive(Debug, Serialize)]
-pub(super) struct Report {
-    /// All figures of a run without `--soak`.
-    #[serde(flatten)]
-    run: report::Report,
-    /// Always true: tells a soak from other runs.
-    soak: bool,
-    /// The tolerances of the verdicts.
-    tolerance: Tolerance,
-    /// The verdict on memory.
-    memory: MemoryVerdict,
-    /// The verdict on latencies, by kind of operation.
-    #[serde(serialize_with = "by_name")]
-    latency: Each<LatencyVerdict>,
-    /// The latencies that drift, in words. They do not fail the run.
-    warnings: Vec<String>,
-    /// The samples, one for each second.
-    pub(super) samples: Vec<Sample>,
-}
-
 impl MemoryVerdict {
     fn of(samples: &[Sample]) -> Self {
         let resident: Option<Vec<f64>> = samples
@@ -117,7 +89,9 @@ impl MemoryVerdict {
         let exceeds = |trend: Option<Trend>, (bytes, part): (f64, f64)| {
             trend.is_some_and(|trend| trend.exceeds(bytes + part * trend.from))
         };
-        let grown = exceeds(resident, RESIDENT) || exceeds(heap, HEAP) || exceeds(manager, HEAP);
+        let grown = exceeds(resident, TOLERANCE.resident)
+            || exceeds(heap, TOLERANCE.heap)
+            || exceeds(manager, TOLERANCE.heap);
         Self {
             judged,
             flat: judged && !grown,
@@ -137,7 +111,7 @@ impl LatencyVerdict {
                 .collect();
             Trend::of(&series)
         };
-        let (p50_trend, p99_trend) = (trend(|told| told.p50_ns), trend(|told| told.p99_ns));
+        let (p50_trend, p99_trend) = (trend(|seen| seen.p50_ns), trend(|seen| seen.p99_ns));
         let drifts = |trend: Option<Trend>, part: f64| {
             trend.is_some_and(|trend| trend.exceeds(part * trend.from))
         };
@@ -146,104 +120,68 @@ impl LatencyVerdict {
             whole: Quantiles::of(&samples.totals[kind]).unwrap_or_default(),
             p50_trend,
             p99_trend,
-            drifts: judged && (drifts(p50_trend, P50_PART) || drifts(p99_trend, P99_PART)),
+            drifts: judged
+                && (drifts(p50_trend, TOLERANCE.p50_part) || drifts(p99_trend, TOLERANCE.p99_part)),
         }
     }
 }
 
-impl Report {
-    pub(super) fn new(mut run: report::Report, samples: Samples) -> Self {
-        let memory = MemoryVerdict::of(&samples.taken);
-        if memory.judged && !memory.flat {
-            run.violations
-                .push("MemoryGrowth: memory has grown beyond the tolerance".to_owned());
-            run.passed = false;
-        }
-        let latency = std::array::from_fn(|kind| LatencyVerdict::of(kind, &samples));
-        let drifting = KINDS.iter().zip(&latency);
-        let warnings = drifting
-            .filter(|(_, verdict)| verdict.drifts)
-            .map(|((_, name), _)| format!("{name} has become slower: see the trends"))
-            .collect();
-        Self {
-            run,
-            soak: true,
-            tolerance: TOLERANCE,
-            memory,
-            latency,
-            warnings,
-            samples: samples.taken,
-        }
-    }
+/// Adds the samples and the verdicts on them to the report of the run.
+pub(super) fn extend(report: &mut Report, samples: &Samples) {
+    let memory = MemoryVerdict::of(&samples.taken);
+    let latency: Each<_> = std::array::from_fn(|kind| LatencyVerdict::of(kind, samples));
+    let by_name = || KINDS.iter().map(|&(_, name)| name).zip(&latency);
+    let warnings: Vec<_> = by_name()
+        .filter(|(_, verdict)| verdict.drifts)
+        .map(|(name, _)| format!("{name} has become slower: see the trends"))
+        .collect();
+    report.column("soak", true);
+    report.column("tolerance", TOLERANCE);
+    report.column("memory", memory);
+    report.column("latency", by_name().collect::<BTreeMap<_, _>>());
+    report.column("warnings", &warnings);
+    report.column("samples", &samples.taken);
 
-    pub(super) fn passed(&self) -> bool {
-        self.run.passed
-    }
-
-    /// Prints the figures and the verdict as text.
-    pub(super) fn print(&self, out: &mut impl Write) -> io::Result<()> {
-        self.run.print_figures(out)?;
-        writeln!(out, "{}", self.latencies())?;
-        writeln!(out, "{}", self.trends())?;
-        for warning in &self.warnings {
-            writeln!(out, "warning: {warning}")?;
+    let mut latencies = table(&["latency", "count", "p50 µs", "p99 µs", "p99.9 µs", "max µs"]);
+    let mut trends = table(&["from the second tenth to the last", "from", "to", "rise"]);
+    let mut add_trend = |name: &str, trend: Option<Trend>, scale: f64, unit: &str| {
+        if let Some(Trend { from, to, rise }) = trend {
+            let values = [from, to, rise].map(|value| format!("{:.3} {unit}", value / scale));
+            trends.add_row([name.to_owned()].into_iter().chain(values));
         }
-        let memory = &self.memory;
-        if !memory.judged {
-            writeln!(
-                out,
-                "Too short to judge whether memory grows: {} samples, {JUDGED_FROM} are needed.",
-                self.samples.len()
-            )?;
-        } else if memory.flat {
-            writeln!(out, "Memory is flat.")?;
-        } else {
-            writeln!(out, "{BAD}MEMORY HAS GROWN.{BAD:#}")?;
-        }
-        self.run.verdict(out)
-    }
-
-    fn latencies(&self) -> comfy_table::Table {
-        let mut table = table(&["latency", "count", "p50 µs", "p99 µs", "p99.9 µs", "max µs"]);
-        for ((_, name), verdict) in KINDS.iter().zip(&self.latency) {
-            let told = &verdict.whole;
-            let mut row = vec![(*name).to_owned(), told.count.to_string()];
-            let times = [told.p50_ns, told.p99_ns, told.p999_ns, told.max_ns];
-            row.extend(times.map(|nanos| format!("{:.2}", exact(nanos) / 1e3)));
-            table.add_row(row);
-        }
-        report::align_right(&mut table, 2..6);
-        table
-    }
-
-    fn trends(&self) -> comfy_table::Table {
-        let mut table = table(&["from the second tenth to the last", "from", "to", "rise"]);
-        let mut row = |name: String, trend: Option<Trend>, scale: f64, unit: &str| {
-            let Some(trend) = trend else { return };
-            let mut cells = vec![name];
-            let values = [trend.from, trend.to, trend.rise];
-            cells.extend(values.map(|value| format!("{:.3} {unit}", value / scale)));
-            table.add_row(cells);
-        };
-        row(
-            "resident memory".to_owned(),
-            self.memory.resident,
-            MEBIBYTE,
-            "MiB",
+    };
+    add_trend("resident memory", memory.resident, MEBIBYTE, "MiB");
+    add_trend("allocated", memory.heap, MEBIBYTE, "MiB");
+    add_trend("the manager's own", memory.manager, MEBIBYTE, "MiB");
+    for (name, verdict) in by_name() {
+        let whole = &verdict.whole;
+        let times = [whole.p50_ns, whole.p99_ns, whole.p999_ns, whole.max_ns];
+        let times = times.map(|nanos| format!("{:.2}", exact(nanos) / 1e3));
+        latencies.add_row(
+            [name.to_owned(), whole.count.to_string()]
+                .into_iter()
+                .chain(times),
         );
-        row("allocated".to_owned(), self.memory.heap, MEBIBYTE, "MiB");
-        row(
-            "the manager's own".to_owned(),
-            self.memory.manager,
-            MEBIBYTE,
-            "MiB",
+        add_trend(&format!("{name}, p50"), verdict.p50_trend, 1e3, "µs");
+        add_trend(&format!("{name}, p99"), verdict.p99_trend, 1e3, "µs");
+    }
+    report.text(latencies);
+    report.text(trends);
+    for warning in warnings {
+        report.text(format!("warning: {warning}"));
+    }
+    if !memory.judged {
+        let taken = samples.taken.len();
+        report.text(format!(
+            "Too short to judge whether memory grows: {taken} samples, {JUDGED_FROM} are needed."
+        ));
+    } else if memory.flat {
+        report.text("Memory is flat.");
+    } else {
+        report.tally.violate(
+            Violation::MemoryGrowth,
+            "memory has grown beyond the tolerance",
         );
-        for ((_, name), verdict) in KINDS.iter().zip(&self.latency) {
-            row(format!("{name}, p50"), verdict.p50_trend, 1e3, "µs");
-            row(format!("{name}, p99"), verdict.p99_trend, 1e3, "µs");
-        }
-        report::align_right(&mut table, 2..4);
-        table
     }
 }
 

@@ -1,13 +1,12 @@
 //! The samples of each second: memory, throughput, latencies.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use serde::{Serialize, Serializer};
-use tenure::LockManager;
 
-use crate::stress::latencies::{Each, KINDS, Latencies, Quantiles, histogram};
+use crate::stress::manager::latencies::{Each, KINDS, Quantiles, histogram};
+use crate::stress::manager::subject::Subject;
 use crate::stress::memory::Memory;
 use crate::stress::progress::rate;
 
@@ -42,7 +41,6 @@ pub(super) struct Sample {
 /// All samples so far.
 #[derive(Debug)]
 pub(super) struct Samples {
-    latencies: Arc<Latencies>,
     pub(super) taken: Vec<Sample>,
     /// The latencies of the whole run.
     pub(super) totals: Each<Histogram<u64>>,
@@ -54,7 +52,7 @@ pub(super) struct Samples {
 }
 
 impl Samples {
-    /// Room for so many samples. All of it is resident from the start, so it does not look like memory that grows.
+    /// Capacity for so many samples. All of it is resident from the start, so it does not look like memory that grows.
     pub(super) fn new(seconds: u64) -> Self {
         let none = Sample {
             second: -1.0,
@@ -72,7 +70,6 @@ impl Samples {
         taken.clear();
         let now = Instant::now();
         Self {
-            latencies: Arc::new(Latencies::new()),
             taken,
             totals: std::array::from_fn(|_| histogram()),
             empty: histogram(),
@@ -83,24 +80,20 @@ impl Samples {
         }
     }
 
-    pub(super) fn latencies(&self) -> Arc<Latencies> {
-        Arc::clone(&self.latencies)
-    }
-
     /// Takes a sample if a second has passed since the last one.
-    pub(super) fn take_if_due(&mut self, manager: &LockManager) {
+    pub(super) fn take_if_due(&mut self, subject: &Subject) {
         let now = Instant::now();
         let since = now - self.last;
         if since < EVERY || self.taken.len() == self.taken.capacity() {
             return;
         }
         self.last = now;
-        let stats = manager.stats();
+        let stats = subject.manager.stats();
         let (granted, expired) = (stats.granted - self.granted, stats.expired - self.expired);
         (self.granted, self.expired) = (stats.granted, stats.expired);
         let latency = std::array::from_fn(|kind| {
             self.empty.reset();
-            self.latencies.take(kind, &mut self.empty);
+            subject.latencies.take(kind, &mut self.empty);
             let recent = &self.empty;
             self.totals[kind]
                 .add(recent)
@@ -114,7 +107,7 @@ impl Samples {
             manager_bytes: stats.memory_bytes as u64,
             leases: stats.leases as u64,
             buckets: stats.buckets as u64,
-            waiting: manager.waiting() as u64,
+            waiting: subject.manager.waiting() as u64,
             grants_per_s: rate(granted, since),
             expiries_per_s: rate(expired, since),
             latency,
@@ -123,9 +116,6 @@ impl Samples {
 }
 
 /// As an object with a field for each kind.
-pub(super) fn by_name<T: Serialize, S: Serializer>(
-    each: &Each<T>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
+fn by_name<T: Serialize, S: Serializer>(each: &Each<T>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(KINDS.iter().map(|kind| kind.1).zip(each))
 }

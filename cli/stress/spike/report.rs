@@ -1,12 +1,11 @@
 //! The memory at each stage of a spike, and the verdict on it.
 
-use std::io::{self, Write};
-
 use comfy_table::Table;
 use serde::Serialize;
 
 use crate::stress::args::{Args, SPIKE_REST};
-use crate::stress::report::{BAD, GOOD, align_right, ratio, table};
+use crate::stress::report::{Report, ratio, table};
+use crate::stress::tally::{Tally, Violation};
 
 /// Free cells that a thread keeps at most, for which the table is sized as well.
 const KEPT: u32 = 64;
@@ -42,32 +41,8 @@ pub(super) struct Stage {
     pub(super) names: u64,
 }
 
-/// The figures of a spike. `--json` prints them all, by these names.
-#[derive(Debug, Serialize)]
-pub(super) struct Report {
-    /// Always true: tells a spike from other runs.
-    spike: bool,
-    /// The value of `--threads`.
-    threads: u32,
-    /// The number of leases at the top of a spike.
-    keys: u32,
-    /// Whether the manager kept names and ages of leases.
-    introspection: bool,
-    /// The memory at each stage, in order.
-    stages: Vec<Stage>,
-    /// Bytes of the cells, which stay for the next spike.
-    cell_bytes_kept: u64,
-    /// Bytes of other resident memory at the end beyond the start: neither cells nor buckets. Null on systems that do
-    /// not tell it.
-    other_bytes: Option<u64>,
-    /// The violations, in words.
-    violations: Vec<String>,
-    /// The verdict: nothing was violated. Exit code 0 says the same.
-    pub(super) passed: bool,
-}
-
 /// Compares the stages with their expected values.
-fn judge(args: &Args, stages: &[Stage], violations: &mut Vec<String>) {
+fn judge(args: &Args, stages: &[Stage], tally: &mut Tally) {
     let [
         start,
         first,
@@ -78,23 +53,28 @@ fn judge(args: &Args, stages: &[Stage], violations: &mut Vec<String>) {
         trimmed,
     ] = stages
     else {
-        violations.push("a stage is missing".to_owned());
-        return;
-    };
-    let mut check = |holds: bool, stage: &Stage, what: String| {
-        if !holds {
-            violations.push(format!("{}: {what}", stage.name));
-        }
+        return tally.unexpected("a spike", "a stage is missing");
     };
     let low = [after_first, trimmed_first, after_second, trimmed];
     let high = [first, second];
     let out = high.map(|stage| (stage, args.keys()));
     let out = out.into_iter().chain(low.map(|stage| (stage, SPIKE_REST)));
     for (stage, leases) in out {
-        let out = stage.leases;
-        let right = out == u64::from(leases);
-        check(right, stage, format!("{out} leases are out, not {leases}"));
+        let detail = format!(
+            "{}: {} leases are out, not {leases}",
+            stage.name, stage.leases
+        );
+        tally.violate_times(
+            stage.leases.abs_diff(leases.into()),
+            Violation::Unaccounted,
+            detail,
+        );
     }
+    let mut check = |holds: bool, stage: &Stage, what: String| {
+        if !holds {
+            tally.violate(Violation::MemoryGrowth, format!("{}: {what}", stage.name));
+        }
+    };
     // The driver, and the thread that reads memory, have cells as well.
     let kept = KEPT * (args.threads + 2);
     let most = u64::from((SPIKE_REST + kept) * BUCKETS_PER_CELL);
@@ -127,94 +107,70 @@ fn judge(args: &Args, stages: &[Stage], violations: &mut Vec<String>) {
     }
 }
 
-impl Report {
-    pub(super) fn new(args: &Args, stages: Vec<Stage>, mut violations: Vec<String>) -> Self {
-        judge(args, &stages, &mut violations);
-        let (start, last) = (&stages[0], &stages[stages.len() - 1]);
-        let gained = last.resident_bytes.zip(start.resident_bytes);
-        let gained = gained.map(|(last, start)| last.saturating_sub(start));
-        let kept = 64 * last.cells;
-        Self {
-            spike: true,
-            threads: args.threads,
-            keys: args.keys(),
-            introspection: args.introspection,
-            cell_bytes_kept: kept,
-            other_bytes: gained.map(|gained| gained.saturating_sub(kept + 8 * last.buckets)),
-            passed: violations.is_empty(),
-            stages,
-            violations,
-        }
-    }
-
-    /// Prints the figures and the verdict as text.
-    pub(super) fn print(&self, out: &mut impl Write) -> io::Result<()> {
-        let names = if self.introspection {
+pub(super) fn of(args: &Args, stages: &[Stage], mut tally: Tally) -> Report {
+    judge(args, stages, &mut tally);
+    let title = format!(
+        "spike: {} threads, {} keys, {SPIKE_REST} of them held throughout{}",
+        args.threads,
+        args.keys(),
+        if args.introspection {
             ", introspection"
         } else {
             ""
-        };
-        writeln!(
-            out,
-            "spike: {} threads, {} keys, {SPIKE_REST} of them held throughout{names}",
-            self.threads, self.keys
-        )?;
-        writeln!(out, "{}", self.table())?;
-        writeln!(
-            out,
-            "Buckets are freed, cells are kept: {} MiB of them, for the next spike. They keep their addresses, \
-             since any thread may look at any of them at any time.",
-            mebibytes(self.cell_bytes_kept)
-        )?;
-        if let Some(other) = self.other_bytes {
-            writeln!(
-                out,
-                "Other memory is resident beyond the start: {} MiB, which the allocator has not given back.",
-                mebibytes(other)
-            )?;
         }
-        for violation in &self.violations {
-            writeln!(out, "{violation}")?;
-        }
-        let (style, text) = if self.passed {
-            (GOOD, "Nothing was violated.")
-        } else {
-            (BAD, "VIOLATED: see above.")
-        };
-        writeln!(out, "{style}{text}{style:#}")
+    );
+    let mut report = Report::new(args, title, tally);
+    let (start, last) = (&stages[0], &stages[stages.len() - 1]);
+    let kept = 64 * last.cells;
+    let resident = last.resident_bytes.zip(start.resident_bytes);
+    let other = resident.map(|(now, before)| now.saturating_sub(before + kept + 8 * last.buckets));
+    report.column("spike", true);
+    report.column("introspection", args.introspection);
+    report.column("stages", stages);
+    report.column("cell_bytes_kept", kept);
+    report.column("other_bytes", other);
+    report.text(table_of(stages));
+    report.text(format!(
+        "Buckets are freed, cells are kept: {} MiB of them, for the next spike. They keep their addresses, \
+         since any thread may read any of them at any time.",
+        mebibytes(kept)
+    ));
+    if let Some(other) = other.map(mebibytes) {
+        report.text(format!(
+            "Other memory is resident beyond the start: {other} MiB, which the allocator has not given back."
+        ));
     }
+    report
+}
 
-    fn table(&self) -> Table {
-        let mut table = table(&[
-            "stage",
-            "s",
-            "leases",
-            "resident MiB",
-            "heap MiB",
-            "manager MiB",
-            "buckets",
-            "cells",
-            "wheel MiB",
-            "names",
+fn table_of(stages: &[Stage]) -> Table {
+    let mut table = table(&[
+        "stage",
+        "s",
+        "leases",
+        "resident MiB",
+        "heap MiB",
+        "manager MiB",
+        "buckets",
+        "cells",
+        "wheel MiB",
+        "names",
+    ]);
+    for stage in stages {
+        table.add_row([
+            stage.name.to_owned(),
+            format!("{:.1}", stage.seconds),
+            stage.leases.to_string(),
+            stage.resident_bytes.map_or("?".to_owned(), mebibytes),
+            mebibytes(stage.heap_bytes),
+            mebibytes(stage.manager_bytes),
+            stage.buckets.to_string(),
+            stage.cells.to_string(),
+            mebibytes(stage.wheel_bytes),
+            stage.names.to_string(),
         ]);
-        for stage in &self.stages {
-            let resident = stage.resident_bytes.map_or("?".to_owned(), mebibytes);
-            table.add_row([
-                stage.name.to_owned(),
-                format!("{:.1}", stage.seconds),
-                stage.leases.to_string(),
-                resident,
-                mebibytes(stage.heap_bytes),
-                mebibytes(stage.manager_bytes),
-                stage.buckets.to_string(),
-                stage.cells.to_string(),
-                mebibytes(stage.wheel_bytes),
-                stage.names.to_string(),
-            ]);
-        }
-        align_right(&mut table, 1..10);
-        table
     }
+    table
 }
 
 fn mebibytes(bytes: u64) -> String {

@@ -23,14 +23,14 @@ fn stage(leases: u32, buckets: u64) -> Stage {
 }
 
 /// The number of violations of a run that is right, but for a `change` to one stage.
-fn violations(at: usize, change: impl FnOnce(&mut Stage)) -> usize {
+fn violations(at: usize, change: impl FnOnce(&mut Stage)) -> u64 {
     let args = Cli::parse_from(["", "--spike", "--keys", "20000"]).args;
     let (up, down) = (stage(20_000, 65_536), stage(SPIKE_REST, 16_384));
     let mut stages = [&down, &up, &down, &down, &up, &down, &down].map(Clone::clone);
     change(&mut stages[at]);
-    let mut violations = vec![];
-    judge(&args, &stages, &mut violations);
-    violations.len()
+    let mut tally = Tally::new();
+    judge(&args, &stages, &mut tally);
+    tally.violations()
 }
 
 #[test]

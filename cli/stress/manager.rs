@@ -1,0 +1,323 @@
+//! A run on one manager: fill (with a large `--keys`), churn, drain, and the accounts at the end.
+//!
+//! ```text
+//! subject.rs      the manager, its clock, and the state that its workers share
+//! lease.rs        the way of one lease at a time: tried or waited for, in any mode
+//! lease_set.rs    the way of several leases that end together: sessions, `acquire_all`
+//! transaction.rs  the way of locks in all modes, with savepoints
+//! ranges.rs       the calls of `../ranges.rs` on one manager
+//!
+//! waiting.rs      the waits of a worker, which it often gives up (I7)
+//! wait.rs         one wait, with a waker that counts
+//! queue.rs        tickets, which tell the order of arrival
+//! waiters.rs      the list of waiters
+//! watchdog.rs     cancels many waits at once, and finds lost wake-ups
+//!
+//! lateness.rs     whether the manager acted on expiries in time (I8)
+//! schedule.rs     the time for which the manager's driver waited for a CPU
+//! latencies.rs    histograms of latencies by operation, for a soak
+//! figures.rs      the measurements of a run, and its report
+//! ```
+
+mod figures;
+pub(super) mod latencies;
+mod lateness;
+mod lease;
+mod lease_set;
+mod queue;
+mod ranges;
+mod schedule;
+pub(super) mod subject;
+mod transaction;
+mod wait;
+mod waiters;
+mod waiting;
+mod watchdog;
+
+use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use indicatif::ProgressBar;
+
+use self::figures::Figures;
+use self::latencies::Kind;
+use self::lease::{Leases, MAX_DELAY};
+use self::lease_set::LeaseSets;
+use self::ranges::Guard;
+use self::subject::Subject;
+use self::transaction::Transactions;
+use self::waiting::Part;
+use self::watchdog::Watchdog;
+use super::args::{self, Args, MIXED_PARTS, Scenario, TICK};
+use super::checker::{self, resource};
+use super::long_leases::LongLeases;
+use super::memory::Memory;
+use super::progress::{progress_bar, rate};
+use super::ranges::Table;
+use super::report::Report;
+use super::tally::{Tally, Violation};
+use super::worker::Worker;
+use super::worker::hosts::{self, Host, Job};
+
+/// The time between two updates of the progress bar.
+const UPDATE: Duration = Duration::from_millis(100);
+/// The time that a resize may take while no thread uses the manager.
+const RESIZE: Duration = Duration::from_secs(60);
+/// The time after which leases count as leaked that are still there past their TTL.
+const SETTLE: Duration = Duration::from_secs(10);
+/// The churn lasts at least so long, even if filling took all of `--seconds`.
+const MIN_CHURN: Duration = Duration::from_secs(2);
+
+/// The additions of a soak to a run.
+pub(super) struct Soak<'s> {
+    /// Called once a tick.
+    pub(super) sample: &'s mut dyn FnMut(&Subject),
+    /// Runs on a thread of its own until the run is over.
+    pub(super) load: fn(&'static Subject) -> Tally,
+}
+
+/// Runs the test.
+///
+/// # Errors
+///
+/// The errors of building the manager or the resource.
+pub(super) fn run(args: &Args, soak: Option<Soak<'_>>) -> io::Result<Report> {
+    let (fenced, keys) = (!args.unfenced, args.checked_keys());
+    let directory;
+    let resources = match args.resource {
+        args::Kind::Memory => resource::in_memory(fenced, keys),
+        args::Kind::Sqlite => {
+            directory = tempfile::TempDir::with_prefix("tenure-stress-")?;
+            resource::in_sqlite(fenced, keys, directory.path())?
+        }
+    };
+    let mut run = Run {
+        args,
+        subject: Subject::new(args, resources)?,
+        bar: progress_bar(args),
+        figures: Figures::default(),
+        tally: Tally::new(),
+    };
+    let mut time = Duration::from_secs(args.seconds());
+    if let Some(long_leases) = &run.subject.long_leases {
+        run.fill(long_leases);
+        time = time.saturating_sub(run.figures.fill).max(MIN_CHURN);
+    }
+    let (subject, done) = (run.subject, AtomicBool::new(false));
+    thread::scope(|scope| {
+        let watchdog = scope.spawn(|| Watchdog::new(subject).run(args.scenario().is_some(), &done));
+        run.churn(time, soak);
+        if let Some(long_leases) = &subject.long_leases {
+            run.in_parallel("releasing everything", |worker, tally| {
+                long_leases.drain(worker, keys, tally);
+            });
+        }
+        done.store(true, Relaxed);
+        run.tally.merge(watchdog.join());
+    });
+    run.settle();
+    run.bar.finish_and_clear();
+    Ok(run.figures.report(args, subject.control.seed, run.tally))
+}
+
+struct Run<'r> {
+    args: &'r Args,
+    subject: &'static Subject,
+    bar: ProgressBar,
+    figures: Figures,
+    tally: Tally,
+}
+
+impl Run<'_> {
+    /// Acquires every key, measures memory at rest, and releases the keys of the churn.
+    fn fill(&mut self, long_leases: &LongLeases) {
+        let manager = &self.subject.manager;
+        self.figures.memory_before = Memory::read();
+        self.figures.fill =
+            self.in_parallel("filling", |worker, tally| long_leases.fill(worker, tally));
+        self.figures.peak_leases = manager.len() as u64;
+        self.bar.set_message("measuring memory at rest");
+        let waited = Instant::now();
+        while manager.stats().resizing && waited.elapsed() < RESIZE {
+            thread::sleep(TICK);
+        }
+        // The thread that finished the resize may still be freeing the old table.
+        thread::sleep(UPDATE);
+        let stats = manager.stats();
+        self.figures.manager_bytes = Some(stats.memory_bytes as u64);
+        self.figures.memory_at_rest = Memory::read().filter(|_| !stats.resizing);
+        for key in self.subject.keys {
+            key.set_highest(long_leases.release(key.number, &mut self.tally));
+        }
+    }
+
+    /// Runs `work` once for each of `--threads`, and returns the time that this took.
+    fn in_parallel(&mut self, doing: &str, work: impl Fn(u32, &mut Tally) + Sync) -> Duration {
+        let begun = Instant::now();
+        let work = &|worker| {
+            let mut tally = Tally::new();
+            work(worker, &mut tally);
+            tally
+        };
+        thread::scope(|scope| {
+            let spawn = |worker| scope.spawn(move || work(worker));
+            let threads: Vec<_> = (0..self.args.threads).map(spawn).collect();
+            while !threads.iter().all(ScopedJoinHandle::is_finished) {
+                let leases = self.subject.manager.len();
+                self.bar
+                    .set_message(format!("{doing}: {leases} leases out"));
+                thread::sleep(10 * TICK);
+            }
+            for thread in threads {
+                self.tally.merge(thread.join());
+            }
+        });
+        begun.elapsed()
+    }
+
+    /// The main part: all workers at work, and this thread watching them.
+    fn churn(&mut self, time: Duration, mut soak: Option<Soak<'_>>) {
+        let (subject, threads) = (self.subject, self.args.threads);
+        let mut jobs = jobs(self.args, subject);
+        if let Some(Soak { load, .. }) = soak {
+            jobs.push((Host::Thread, Box::pin(async move { load(subject) })));
+        }
+        let begun = Instant::now();
+        let ending = thread::scope(|scope| {
+            let workers = scope.spawn(|| hosts::run_all(jobs, threads));
+            let mut last = (begun, 0);
+            while begun.elapsed() < time {
+                subject.sample_lateness();
+                if let Some(soak) = &mut soak {
+                    (soak.sample)(subject);
+                }
+                if last.0.elapsed() >= UPDATE {
+                    last = self.show_progress(begun.elapsed(), last);
+                }
+            }
+            subject.control.stop();
+            self.figures.churn = begun.elapsed();
+            self.bar.set_message("ending the last leases");
+            while !workers.is_finished() {
+                subject.sample_lateness();
+            }
+            workers.join()
+        });
+        self.tally.merge(ending);
+    }
+
+    /// Takes the time and the number of grants at the last update, and returns those of this one.
+    fn show_progress(&mut self, elapsed: Duration, last: (Instant, u64)) -> (Instant, u64) {
+        let (now, grants) = (Instant::now(), self.subject.control.grants.load(Relaxed));
+        let rate = rate(grants - last.1, now - last.0);
+        let manager = &self.subject.manager;
+        let (leases, expired) = (manager.len() as u64, manager.stats().expired);
+        self.figures.peak_leases = self.figures.peak_leases.max(leases);
+        self.bar.set_position(elapsed.as_millis() as u64);
+        self.bar.set_message(format!(
+            "{} s, {rate} grants/s, {leases} leases out, {expired} expired",
+            elapsed.as_secs()
+        ));
+        (now, grants)
+    }
+
+    /// Waits until every TTL has passed, and checks that nothing is left.
+    fn settle(&mut self) {
+        let Self {
+            subject,
+            tally,
+            figures,
+            ..
+        } = self;
+        let (manager, ttl) = (&subject.manager, subject.control.ttl);
+        figures.memory_at_end = Memory::read();
+        let waited = Instant::now();
+        while !manager.is_empty() && waited.elapsed() < ttl + SETTLE {
+            subject.sample_lateness();
+        }
+        subject.sample_lateness();
+        let leases = manager.len().max(manager.iter().count()) as u64;
+        tally.violate_times(leases, Violation::Leak, format!("{leases} leases are left"));
+        let waiters = manager.waiting() as u64;
+        tally.violate_times(
+            waiters,
+            Violation::Ghost,
+            format!("{waiters} waiters are left"),
+        );
+        let stats = manager.stats();
+        (figures.granted, figures.expiries) = (stats.granted, stats.expired);
+        (figures.revocations, figures.max_expiry_lag) = (stats.revoked, stats.max_expiry_lag);
+        (figures.timer_lag, figures.late) = subject.lateness.end(stats.max_expiry_lag);
+        subject.waiters.wakes.report(tally);
+        checker::count_lost_writes(subject.keys, tally);
+        thread::sleep(2 * MAX_DELAY);
+        for key in subject.keys {
+            if let Err(error) = manager.try_acquire(key.number, subject.owner(), ttl) {
+                tally.violate(
+                    Violation::Ghost,
+                    format!("{key} is not free in the end: {error}"),
+                );
+            }
+        }
+    }
+}
+
+/// Gives every worker its host, its way and its keys.
+fn jobs(args: &Args, subject: &'static Subject) -> Vec<(Host, Job)> {
+    let job = |index| -> (Host, Job) {
+        // Each host gets some of the workers with the same part.
+        let (number, host) = match (args.soak, args.asynchronous) {
+            (true, _) => {
+                let hosts = [Host::Thread, Host::Tokio, Host::Smol];
+                (index, hosts[(index / MIXED_PARTS % 3) as usize])
+            }
+            (_, true) => (index / 2, [Host::Tokio, Host::Smol][(index % 2) as usize]),
+            _ => (index / 2, Host::Thread),
+        };
+        let worker = Worker::new(subject.control, index, host);
+        let (kind, keys) = part_of(args, number);
+        let part = Part {
+            subject,
+            kind,
+            keys,
+        };
+        let job: Job = match kind {
+            Some(Kind::Sessions | Kind::Multi) => Box::pin(worker.run(LeaseSets(part))),
+            Some(kind) => Box::pin(worker.run(Leases::new(args, part, kind))),
+            None => Box::pin(worker.run(Transactions(part))),
+        };
+        (host, job)
+    };
+    let mut jobs: Vec<_> = (0..subject.workers).map(job).collect();
+    if args.mode == Some(Scenario::Transactions) {
+        let guard = |owner| Guard::new(&subject.manager, owner, args.ttl);
+        jobs.extend(Table::new(args, subject).jobs(subject.control, subject.workers, guard));
+    }
+    jobs
+}
+
+/// The kind of acquisition and the keys of the worker with that number. Transactions have no kind.
+fn part_of(args: &Args, number: u32) -> (Option<Kind>, std::ops::Range<u32>) {
+    let keys = args.checked_keys();
+    let kind = match args.scenario() {
+        None => Kind::TryAcquire,
+        Some(Scenario::Exclusive) => Kind::Exclusive,
+        Some(Scenario::Shared) => Kind::Shared,
+        Some(Scenario::Semaphore) => Kind::Semaphore,
+        Some(Scenario::Sessions) => Kind::Sessions,
+        Some(Scenario::Multi) => Kind::Multi,
+        Some(Scenario::Transactions) => return (None, 0..keys),
+        Some(Scenario::Mixed) => {
+            let part = number % MIXED_PARTS;
+            let (kind, _) = latencies::KINDS[Kind::Exclusive as usize + part as usize];
+            return (
+                Some(kind),
+                keys * part / MIXED_PARTS..keys * (part + 1) / MIXED_PARTS,
+            );
+        }
+    };
+    (Some(kind), 0..keys)
+}

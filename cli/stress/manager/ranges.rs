@@ -1,0 +1,167 @@
+//! A worker's transactions on one manager, by their guards.
+
+use std::time::{Duration, Instant};
+
+use tenure::{
+    AcquireError, FencingToken, Key, LockManager, Space, Timestamp, Transaction, TransactionError,
+    TransactionHandle,
+};
+
+use crate::stress::args::TICK;
+use crate::stress::checker::Request;
+use crate::stress::ranges::{Grant, Handle, Lock, Locks, MAX_HOLD, Outcome, Shape};
+use crate::stress::tally::{Count, Tally, Violation};
+
+pub(super) struct Guard<'m> {
+    manager: &'m LockManager,
+    space: Space,
+    owner: u64,
+    ttl: Duration,
+    transaction: Transaction<'m>,
+    /// None of its locks ends before.
+    promised: Option<Timestamp>,
+}
+
+impl<'m> Guard<'m> {
+    pub(super) fn new(manager: &'m LockManager, owner: u64, ttl: Duration) -> Self {
+        let (space, transaction) = (manager.space("rows"), manager.transaction(owner, ttl));
+        Self {
+            manager,
+            space,
+            owner,
+            ttl,
+            transaction,
+            promised: None,
+        }
+    }
+
+    fn take(&mut self) -> Transaction<'m> {
+        self.promised = None;
+        std::mem::replace(
+            &mut self.transaction,
+            self.manager.transaction(self.owner, self.ttl),
+        )
+    }
+}
+
+impl Locks for Guard<'_> {
+    const NEEDS_AGE: bool = false;
+
+    fn begin(&mut self, age: Option<u64>, is_renewed: bool) {
+        self.end();
+        let mut transaction = self.manager.transaction(self.owner, self.ttl);
+        if let Some(age) = age {
+            transaction = transaction.with_age(age);
+        }
+        self.transaction = if is_renewed {
+            transaction.auto_renew(MAX_HOLD)
+        } else {
+            transaction
+        };
+    }
+
+    fn handle(&mut self) -> Option<Box<dyn Handle>> {
+        Some(Box::new(self.transaction.handle()))
+    }
+
+    fn ask(&mut self, lock: &Lock, _: &[Request], tally: &mut Tally) -> Outcome<Option<Grant>> {
+        let Self {
+            manager,
+            space,
+            transaction,
+            ..
+        } = self;
+        let (range, mode) = (lock.range.clone(), lock.mode);
+        // Other workers have the low numbers.
+        let name = range.start | 1 << 32;
+        let key = if lock.shape == Shape::Key {
+            manager.key(name)
+        } else {
+            space.key(range.clone())
+        };
+        let (old, begun) = (transaction.token(key), Instant::now());
+        let answer = match (lock.shape, lock.timeout) {
+            (Shape::Key, None) => transaction.try_lock(name, mode),
+            (Shape::Key, Some(timeout)) => transaction.lock(name, mode).wait_timeout(timeout),
+            (Shape::Position, None) => transaction.try_lock_at(space, range.start, mode),
+            (Shape::Position, Some(timeout)) => transaction
+                .lock_at(space, range.start, mode)
+                .wait_timeout(timeout),
+            (Shape::Range, None) => transaction.try_lock_range(space, range, mode),
+            (Shape::Range, Some(timeout)) => transaction
+                .lock_range(space, range, mode)
+                .wait_timeout(timeout),
+        };
+        // A grant may have come as the call failed, or have expired before this thread ran again.
+        let ttls = begun.elapsed().as_nanos() / self.ttl.as_nanos();
+        tally[Count::Unseen] += u64::from(answer.is_err()) + ttls as u64;
+        if ttls > 0 && matches!(answer, Err(AcquireError::Lapsed { .. })) {
+            self.promised = Some(Timestamp::ZERO);
+        }
+        let token = answer?;
+        let deadline = manager
+            .validate(key, token)
+            .map_or(Timestamp::ZERO, |holder| holder.deadline);
+        self.promised = self.promised.into_iter().chain([deadline]).min();
+        Ok((old != Some(token)).then_some((key, token)))
+    }
+
+    fn keep_alive(&mut self, _: &mut Tally) -> Outcome<bool> {
+        self.promised = self.transaction.keep_alive()?;
+        Ok(true)
+    }
+
+    fn prepare(&mut self) -> Outcome {
+        Ok(self.transaction.prepare()?)
+    }
+
+    fn unlock(&mut self, key: Key) -> Outcome {
+        self.transaction.unlock(key)?;
+        Ok(())
+    }
+
+    fn commit(&mut self, tally: &mut Tally) -> bool {
+        let transaction = self.take();
+        let locks: Vec<(Key, FencingToken)> = transaction.tokens().collect();
+        let has_committed = transaction.commit().is_ok();
+        let ghost = locks
+            .iter()
+            .find(|(key, token)| self.manager.validate(key, *token).is_ok());
+        if has_committed && let Some((key, token)) = ghost {
+            tally.violate(
+                Violation::Ghost,
+                format!("{key:?}: {token} is live after its commit"),
+            );
+        }
+        has_committed
+    }
+
+    fn restart(&mut self) {
+        self.transaction.restart();
+        self.promised = None;
+    }
+
+    fn end(&mut self) {
+        drop(self.take());
+    }
+
+    fn may_have_lost_a_lock(&self) -> bool {
+        self.promised
+            .is_some_and(|end| self.manager.now().saturating_add(2 * TICK) >= end)
+            || matches!(
+                self.transaction.keep_alive(),
+                Err(TransactionError::Aborted { .. })
+            )
+    }
+}
+
+impl Handle for TransactionHandle {
+    fn keep_alive(&self) {
+        // Its worker finds any error again.
+        let _ = Self::keep_alive(self);
+    }
+
+    fn abort(&self) -> bool {
+        Self::abort(self)
+    }
+}
