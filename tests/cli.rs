@@ -22,9 +22,9 @@ fn the_demo_is_the_default_and_tells_both_endings() {
 }
 
 /// The story with a write that is lost, and the one with a write that is rejected.
-fn both_endings(told: &Output) -> (&str, &str) {
-    let story = text(&told.stdout);
-    assert!(told.status.success(), "{story}{}", text(&told.stderr));
+fn both_endings(printed: &Output) -> (&str, &str) {
+    let story = text(&printed.stdout);
+    assert!(printed.status.success(), "{story}{}", text(&printed.stderr));
     let (unfenced, fenced) = story
         .split_once("2. With fencing")
         .expect("both tellings are there");
@@ -53,9 +53,9 @@ fn both_endings(told: &Output) -> (&str, &str) {
 
 #[test]
 fn a_pipe_gets_no_colour() {
-    let told = tenure(&["demo"]);
-    assert!(told.status.success());
-    assert!(!told.stdout.contains(&0x1b), "{}", text(&told.stdout));
+    let printed = tenure(&["demo"]);
+    assert!(printed.status.success());
+    assert!(!printed.stdout.contains(&0x1b), "{}", text(&printed.stdout));
 }
 
 #[test]
@@ -149,8 +149,8 @@ mod all_commands {
             &["demo", "--resource", "sqlite"][..],
             &["demo", "--resource"],
         ] {
-            let told = tenure(arguments);
-            let (unfenced, fenced) = both_endings(&told);
+            let printed = tenure(arguments);
+            let (unfenced, fenced) = both_endings(&printed);
             assert!(unfenced.contains("UPDATE fenced_values SET value = ?2 WHERE key = ?1"));
             assert!(fenced.contains("fenced_values.fence <= excluded.fence"));
         }
@@ -160,8 +160,8 @@ mod all_commands {
     fn the_demo_tells_the_same_of_a_database_server_and_leaves_nothing_there() {
         let server = tenure_test_support::servers::Postgres::shared();
         let config = server.config();
-        let told = tenure(&["demo", "--resource", "postgres", "--postgres", &config]);
-        let (unfenced, fenced) = both_endings(&told);
+        let printed = tenure(&["demo", "--resource", "postgres", "--postgres", &config]);
+        let (unfenced, fenced) = both_endings(&printed);
         assert!(unfenced.contains("UPDATE fenced_values SET value = $2 WHERE key = $1"));
         assert!(fenced.contains("fenced_values.fence <= EXCLUDED.fence"));
 
@@ -468,15 +468,16 @@ mod all_commands {
         let samples = report["samples"].as_array().unwrap();
         assert!((2..=80).contains(&samples.len()), "{report}");
         for kind in kinds {
-            let told = &report["latency"][kind];
-            let figures = ["p50_ns", "p99_ns", "p999_ns", "max_ns"].map(|name| number(told, name));
-            assert!(number(told, "count") > 0.0, "{kind}: {told}");
-            assert!(figures[0] > 0.0 && figures.is_sorted(), "{kind}: {told}");
+            let printed = &report["latency"][kind];
+            let figures =
+                ["p50_ns", "p99_ns", "p999_ns", "max_ns"].map(|name| number(printed, name));
+            assert!(number(printed, "count") > 0.0, "{kind}: {printed}");
+            assert!(figures[0] > 0.0 && figures.is_sorted(), "{kind}: {printed}");
             let counted: f64 = samples
                 .iter()
                 .filter_map(|sample| sample["latency"][kind]["count"].as_f64())
                 .sum();
-            assert!((counted - number(told, "count")).abs() < 0.5, "{kind}");
+            assert!((counted - number(printed, "count")).abs() < 0.5, "{kind}");
         }
         for sample in samples {
             for field in ["heap_bytes", "manager_bytes", "buckets", "grants_per_s"] {
@@ -609,7 +610,7 @@ mod all_commands {
     #[test]
     fn durations_have_all_units_and_the_error_of_a_bad_one_lists_them() {
         // Hours are read, and then too long for a run that waits for its last lease.
-        for (option, value, told) in [
+        for (option, value, printed) in [
             ("--ttl", "1h", "at most 60s"),
             ("--pause", "1d", "at most 3600s"),
             ("--ttl", "1 week", "ns, us, ms, s, m, h or d"),
@@ -620,7 +621,7 @@ mod all_commands {
             assert_eq!(output.status.code(), Some(2), "{option} {value}: {stderr}");
             // The help breaks lines where it likes.
             let stderr = stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-            assert!(stderr.contains(told), "{option} {value}: {stderr}");
+            assert!(stderr.contains(printed), "{option} {value}: {stderr}");
         }
         let output = tenure(&["stress", "--seconds", "1", "--pause", "0.0001h"]);
         assert!(output.status.success(), "{}", text(&output.stderr));
@@ -687,12 +688,12 @@ mod remote {
                 "stress --server {servers} --threads 1 --seconds 2 --ttl 60s --pause 1ms --json"
             );
             let output = tenure(&line.split(' ').collect::<Vec<_>>());
-            let told = text(&output.stdout);
-            assert_eq!(output.status.code(), Some(1), "{told}");
-            let report: serde_json::Value = serde_json::from_str(told).expect("JSON");
-            assert!(report["lost_locks"].as_u64() > Some(0), "{told}");
+            let printed = text(&output.stdout);
+            assert_eq!(output.status.code(), Some(1), "{printed}");
+            let report: serde_json::Value = serde_json::from_str(printed).expect("JSON");
+            assert!(report["lost_locks"].as_u64() > Some(0), "{printed}");
             let violation = report["violations"][0].as_str().unwrap_or_default();
-            assert!(violation.contains("before its end"), "{told}");
+            assert!(violation.contains("before its end"), "{printed}");
         }
     }
 }

@@ -73,14 +73,14 @@ fn a_killed_manager_whose_table_grows_and_shrinks_repeats_no_token() {
 #[test]
 fn the_figures_are_printed_as_text_too() {
     let output = crash(&["--rounds", "2", "--block", "1000", "--crowd", "300"]);
-    let told = text(&output.stdout);
-    assert!(output.status.success(), "{told}");
+    let printed = text(&output.stdout);
+    assert!(output.status.success(), "{printed}");
     for words in [
         "blocks of 1000",
         "killed, and started again",
         "Nothing was violated.",
     ] {
-        assert!(told.contains(words), "{told}");
+        assert!(printed.contains(words), "{printed}");
     }
 }
 
@@ -103,9 +103,9 @@ fn a_child_that_cannot_grant_fails_the_run() {
 fn a_reservation_that_is_not_there_is_a_bad_argument_that_says_what_to_do() {
     let refused = |arguments: &[&str], words: &str| {
         let output = crash(arguments);
-        let told = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{told}");
-        assert!(told.contains(words), "{told}");
+        let printed = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{printed}");
+        assert!(printed.contains(words), "{printed}");
     };
     refused(&["--reservation", "postgres"], "say where PostgreSQL is");
     refused(&["--server", "x"], "a file has none");

@@ -282,8 +282,8 @@ impl From<Result<(), ReleaseError>> for Answer {
 pub(super) struct Question {
     begun: Option<Timestamp>,
     stamp: u64,
-    /// The token of a later grant to another holder.
-    later: Option<u64>,
+    /// The lease is exclusive, and another holder has a greater token.
+    is_superseded: bool,
     is_overwritten: bool,
 }
 
@@ -333,10 +333,11 @@ impl Claim {
         let mut log = self.request.key.log.lock();
         let (highest, transaction) = log.highest;
         let is_own = transaction.is_some() && transaction == self.request.transaction;
+        let is_exclusive = self.request.mode == Mode::Exclusive;
         Question {
             begun,
             stamp: log.next_stamp(),
-            later: (highest > self.token.get() && !is_own).then_some(highest),
+            is_superseded: is_exclusive && highest > self.token.get() && !is_own,
             is_overwritten: self.interval.is_some_and(|own| log.is_overwritten(&own)),
         }
     }
@@ -353,25 +354,11 @@ impl Claim {
             if let Some(interval) = &mut self.interval {
                 interval.end = question.stamp;
             }
-            let later = question
-                .later
-                .filter(|_| self.request.mode == Mode::Exclusive);
-            if let Some(later) = later {
-                tally.violate(
-                    Violation::Exclusion,
-                    format!("{self}: live after {later} was granted"),
-                );
-            } else if self.is_stale {
-                tally.violate(
-                    Violation::Exclusion,
-                    format!("{self}: live after a rejected write"),
-                );
+            if question.is_superseded || self.is_stale {
+                self.violate(Violation::Exclusion, "live after a later grant", tally);
             }
             if question.is_overwritten {
-                tally.violate(
-                    Violation::Phantom,
-                    format!("{self}: live after another's write"),
-                );
+                self.violate(Violation::Phantom, "live after another's write", tally);
             }
         }
         matches!(answer, Answer::Live(_) | Answer::Unknown)
@@ -429,17 +416,21 @@ impl Claim {
         self.judge(call, None, &Answer::Over, tally);
     }
 
+    /// Records a deadline that a node has named, as a real time that is not after it.
+    pub(super) fn set_safe_until(&mut self, time: Instant) {
+        let safe_until = &mut self.request.lifetime.safe_until;
+        *safe_until = time.max(*safe_until);
+    }
+
     /// A node has said that the lease ends at that time or before.
     pub(super) fn ends_by(&mut self, end: Instant, tally: &mut Tally) {
         let checked = self.request.lifetime.ends_by(end);
         self.report("asked", checked, tally);
     }
 
-    /// Checks an answer about a lease whose end the subject has confirmed.
-    pub(super) fn check_ended(&self, is_live: bool, violation: Violation, tally: &mut Tally) {
-        if is_live {
-            tally.violate(violation, format!("{self}: live after its end"));
-        }
+    /// Counts a violation that is about this lease.
+    pub(super) fn violate(&self, violation: Violation, detail: &str, tally: &mut Tally) {
+        tally.violate(violation, format!("{self}: {detail}"));
     }
 
     /// Withdraws the promise and ends the interval, before the holder changes the mode or ends the lease.
@@ -462,8 +453,7 @@ impl Claim {
     }
 
     /// Reads the resource if the lease is exclusive. The holders of other modes would use their tokens in any order.
-    /// Returns whether there is a number to write back.
-    pub(super) fn read(&mut self, tally: &mut Tally) -> bool {
+    pub(super) fn read(&mut self, tally: &mut Tally) {
         if let Some(resource) = &self.request.key.resource
             && self.request.mode == Mode::Exclusive
             && self.seen.is_none()
@@ -474,17 +464,18 @@ impl Claim {
                 Err(refusal) => self.rejected(&refusal, tally),
             }
         }
-        self.seen.is_some()
     }
 
-    /// Writes back the number that was read, with one added.
-    pub(super) fn write(&mut self, tally: &mut Tally) {
-        if let (Some(resource), Some(seen)) = (&self.request.key.resource, self.seen.take()) {
-            match resource.write(self.token, seen + 1) {
-                Ok(()) => tally[Count::AcceptedWrites] += 1,
-                Err(refusal) => self.rejected(&refusal, tally),
-            }
+    /// Writes back the number that was read, with one added. Returns whether there was one.
+    pub(super) fn write(&mut self, tally: &mut Tally) -> bool {
+        let (Some(resource), Some(seen)) = (&self.request.key.resource, self.seen.take()) else {
+            return false;
+        };
+        match resource.write(self.token, seen + 1) {
+            Ok(()) => tally[Count::AcceptedWrites] += 1,
+            Err(refusal) => self.rejected(&refusal, tally),
         }
+        true
     }
 
     /// Writes the row under a transaction's exclusive lock. A row rejects the write after a later grant in any mode, so a
@@ -527,9 +518,7 @@ impl Claim {
         match log.leave(interval) {
             Overlap::Alone => {}
             Overlap::Allowed => tally[Count::Accompanied] += 1,
-            Overlap::Forbidden(how) => {
-                tally.violate(Violation::Exclusion, format!("{self}: {how}"))
-            }
+            Overlap::Forbidden(how) => self.violate(Violation::Exclusion, &how, tally),
         }
     }
 
@@ -538,10 +527,10 @@ impl Claim {
         let checked = match answer {
             Answer::Live(deadline) => self.request.lifetime.was_live(begun, *deadline),
             Answer::Over => {
-                let mut lifetime = self.request.lifetime;
-                let checked = lifetime.is_over(|| self.request.interruptions() > 0);
-                self.request.lifetime = lifetime;
-                checked
+                let request = self.request;
+                self.request
+                    .lifetime
+                    .is_over(|| request.interruptions() > 0)
             }
             Answer::Unknown => Ok(()),
             Answer::Unexpected(error) => Err((Violation::UnexpectedError, error.clone())),

@@ -49,7 +49,7 @@ impl LongLeases {
     }
 
     /// Acquires every key of one custodian that is not held.
-    pub(super) fn fill(&self, custodian: u32, tally: &mut Tally) {
+    pub(super) fn fill(&self, custodian: u32, mut tally: Tally) -> Tally {
         for (number, key) in self.keys_of(custodian).enumerate() {
             let word = self.words[key as usize].load(SeqCst);
             if is_held(word) {
@@ -61,34 +61,34 @@ impl LongLeases {
                 self.acquire(key, custodian)
             };
             match answer {
-                Ok(token) => self.granted(key, token, true, word, tally),
+                Ok(token) => self.granted(key, token, true, word, &mut tally),
                 Err(error) => tally.unexpected(format!("filling key {key}"), error),
             }
         }
+        tally
     }
 
     /// Releases the keys of one custodian from `first` on.
-    pub(super) fn drain(&self, custodian: u32, first: u32, tally: &mut Tally) {
+    pub(super) fn drain(&self, custodian: u32, first: u32, mut tally: Tally) -> Tally {
         for key in self.keys_of(custodian).filter(|&key| key >= first) {
-            self.release(key, tally);
+            self.release(key, &mut tally);
         }
+        tally
     }
 
     /// Makes a random call for a random key from `first` on.
     pub(super) fn visit(&self, first: u32, worker: &mut Worker) {
-        let Worker {
-            index, rng, tally, ..
-        } = worker;
+        let (index, rng, tally) = (worker.index, &mut worker.rng, &mut worker.tally);
         let key = rng.random_range(first..self.words.len() as u32);
         let word = self.words[key as usize].load(SeqCst);
-        let is_custodian = key % self.workers == *index;
+        let is_custodian = key % self.workers == index;
         if is_custodian && is_held(word) && rng.random() {
             return self.renew(key, word, tally);
         }
         if is_custodian {
             self.release(key, tally);
         }
-        match tally.timed(|| self.acquire(key, *index)) {
+        match tally.timed(|| self.acquire(key, index)) {
             Ok(token) if is_custodian => self.granted(key, token, true, word, tally),
             Ok(token) => {
                 // The custodian clears the bit before it releases, and tokens never return: the
@@ -133,10 +133,8 @@ impl LongLeases {
     }
 
     fn acquire(&self, key: u32, worker: u32) -> Result<FencingToken, AcquireError> {
-        Ok(self
-            .manager
-            .try_acquire(key, u64::from(worker), TTL)?
-            .detach())
+        let lease = self.manager.try_acquire(key, u64::from(worker), TTL)?;
+        Ok(lease.detach())
     }
 
     /// Checks and records a grant. `before` is the key's word from before the call.

@@ -35,9 +35,10 @@ mod waiting;
 mod watchdog;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::thread::{self, ScopedJoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
@@ -106,18 +107,17 @@ pub(super) fn run(args: &Args, soak: Option<Soak<'_>>) -> io::Result<Report> {
         run.fill(long_leases);
         time = time.saturating_sub(run.figures.fill).max(MIN_CHURN);
     }
-    let (subject, done) = (run.subject, AtomicBool::new(false));
-    thread::scope(|scope| {
-        let watchdog = scope.spawn(|| Watchdog::new(subject).run(args.scenario().is_some(), &done));
-        run.churn(time, soak);
-        if let Some(long_leases) = &subject.long_leases {
-            run.in_parallel("releasing everything", |worker, tally| {
-                long_leases.drain(worker, keys, tally);
-            });
-        }
-        done.store(true, Relaxed);
-        run.tally.merge(watchdog.join());
-    });
+    let (subject, done) = (run.subject, Arc::new(AtomicBool::new(false)));
+    let (waits, is_done) = (args.scenario().is_some(), Arc::clone(&done));
+    let watchdog = thread::spawn(move || Watchdog::new(subject).run(waits, &is_done));
+    run.churn(time, soak);
+    if let Some(long_leases) = &subject.long_leases {
+        run.in_parallel("draining", move |index| {
+            long_leases.drain(index, keys, Tally::new())
+        });
+    }
+    done.store(true, Relaxed);
+    run.tally.merge(watchdog.join());
     run.settle();
     run.bar.finish_and_clear();
     Ok(run.figures.report(args, subject.control.seed, run.tally))
@@ -133,11 +133,12 @@ struct Run<'r> {
 
 impl Run<'_> {
     /// Acquires every key, measures memory at rest, and releases the keys of the churn.
-    fn fill(&mut self, long_leases: &LongLeases) {
+    fn fill(&mut self, long_leases: &'static LongLeases) {
         let manager = &self.subject.manager;
         self.figures.memory_before = Memory::read();
-        self.figures.fill =
-            self.in_parallel("filling", |worker, tally| long_leases.fill(worker, tally));
+        let begun = Instant::now();
+        self.in_parallel("filling", |index| long_leases.fill(index, Tally::new()));
+        self.figures.fill = begun.elapsed();
         self.figures.peak_leases = manager.len() as u64;
         self.bar.set_message("measuring memory at rest");
         let waited = Instant::now();
@@ -154,59 +155,42 @@ impl Run<'_> {
         }
     }
 
-    /// Runs `work` once for each of `--threads`, and returns the time that this took.
-    fn in_parallel(&mut self, doing: &str, work: impl Fn(u32, &mut Tally) + Sync) -> Duration {
-        let begun = Instant::now();
-        let work = &|worker| {
-            let mut tally = Tally::new();
-            work(worker, &mut tally);
-            tally
-        };
-        thread::scope(|scope| {
-            let spawn = |worker| scope.spawn(move || work(worker));
-            let threads: Vec<_> = (0..self.args.threads).map(spawn).collect();
-            while !threads.iter().all(ScopedJoinHandle::is_finished) {
-                let leases = self.subject.manager.len();
-                self.bar
-                    .set_message(format!("{doing}: {leases} leases out"));
-                thread::sleep(10 * TICK);
-            }
-            for thread in threads {
-                self.tally.merge(thread.join());
-            }
-        });
-        begun.elapsed()
+    /// Runs `work` once for each of `--threads`.
+    fn in_parallel(&mut self, doing: &str, work: impl Fn(u32) -> Tally + Copy + Send + 'static) {
+        let jobs = (0..self.args.threads).map(|index| hosts::job(async move { work(index) }));
+        let (threads, bar) = (hosts::start(jobs.collect(), 0), &self.bar);
+        while !threads.is_finished() {
+            let leases = self.subject.manager.len();
+            bar.set_message(format!("{doing}: {leases} leases out"));
+            thread::sleep(10 * TICK);
+        }
+        self.tally.merge(threads.join());
     }
 
     /// The main part: all workers at work, and this thread watching them.
     fn churn(&mut self, time: Duration, mut soak: Option<Soak<'_>>) {
-        let (subject, threads) = (self.subject, self.args.threads);
-        let mut jobs = jobs(self.args, subject);
+        let (subject, mut jobs) = (self.subject, jobs(self.args, self.subject));
         if let Some(Soak { load, .. }) = soak {
-            jobs.push((Host::Thread, Box::pin(async move { load(subject) })));
+            jobs.push(hosts::job(async move { load(subject) }));
         }
-        let begun = Instant::now();
-        let ending = thread::scope(|scope| {
-            let workers = scope.spawn(|| hosts::run_all(jobs, threads));
-            let mut last = (begun, 0);
-            while begun.elapsed() < time {
-                subject.sample_lateness();
-                if let Some(soak) = &mut soak {
-                    (soak.sample)(subject);
-                }
-                if last.0.elapsed() >= UPDATE {
-                    last = self.show_progress(begun.elapsed(), last);
-                }
+        let (begun, workers) = (Instant::now(), hosts::start(jobs, self.args.threads));
+        let mut last = (begun, 0);
+        while begun.elapsed() < time {
+            subject.sample_lateness();
+            if let Some(soak) = &mut soak {
+                (soak.sample)(subject);
             }
-            subject.control.stop();
-            self.figures.churn = begun.elapsed();
-            self.bar.set_message("ending the last leases");
-            while !workers.is_finished() {
-                subject.sample_lateness();
+            if last.0.elapsed() >= UPDATE {
+                last = self.show_progress(begun.elapsed(), last);
             }
-            workers.join()
-        });
-        self.tally.merge(ending);
+        }
+        subject.control.stop();
+        self.figures.churn = begun.elapsed();
+        self.bar.set_message("ending the last leases");
+        while !workers.is_finished() {
+            subject.sample_lateness();
+        }
+        self.tally.merge(workers.join());
     }
 
     /// Takes the time and the number of grants at the last update, and returns those of this one.
@@ -226,12 +210,7 @@ impl Run<'_> {
 
     /// Waits until every TTL has passed, and checks that nothing is left.
     fn settle(&mut self) {
-        let Self {
-            subject,
-            tally,
-            figures,
-            ..
-        } = self;
+        let (subject, tally, figures) = (self.subject, &mut self.tally, &mut self.figures);
         let (manager, ttl) = (&subject.manager, subject.control.ttl);
         figures.memory_at_end = Memory::read();
         let waited = Instant::now();
@@ -240,13 +219,9 @@ impl Run<'_> {
         }
         subject.sample_lateness();
         let leases = manager.len().max(manager.iter().count()) as u64;
-        tally.violate_times(leases, Violation::Leak, format!("{leases} leases are left"));
+        tally.violate_times(leases, Violation::Leak, "leases are left");
         let waiters = manager.waiting() as u64;
-        tally.violate_times(
-            waiters,
-            Violation::Ghost,
-            format!("{waiters} waiters are left"),
-        );
+        tally.violate_times(waiters, Violation::Ghost, "waiters are left");
         let stats = manager.stats();
         (figures.granted, figures.expiries) = (stats.granted, stats.expired);
         (figures.revocations, figures.max_expiry_lag) = (stats.revoked, stats.max_expiry_lag);
@@ -256,18 +231,15 @@ impl Run<'_> {
         thread::sleep(2 * MAX_DELAY);
         for key in subject.keys {
             if let Err(error) = manager.try_acquire(key.number, subject.owner(), ttl) {
-                tally.violate(
-                    Violation::Ghost,
-                    format!("{key} is not free in the end: {error}"),
-                );
+                tally.violate(Violation::Ghost, format!("{key} in the end: {error}"));
             }
         }
     }
 }
 
 /// Gives every worker its host, its way and its keys.
-fn jobs(args: &Args, subject: &'static Subject) -> Vec<(Host, Job)> {
-    let job = |index| -> (Host, Job) {
+fn jobs(args: &Args, subject: &'static Subject) -> Vec<Job> {
+    let job = |index| -> Job {
         // Each host gets some of the workers with the same part.
         let (number, host) = match (args.soak, args.asynchronous) {
             (true, _) => {
@@ -277,19 +249,14 @@ fn jobs(args: &Args, subject: &'static Subject) -> Vec<(Host, Job)> {
             (_, true) => (index / 2, [Host::Tokio, Host::Smol][(index % 2) as usize]),
             _ => (index / 2, Host::Thread),
         };
-        let worker = Worker::new(subject.control, index, host);
-        let (kind, keys) = part_of(args, number);
-        let part = Part {
-            subject,
-            kind,
-            keys,
-        };
-        let job: Job = match kind {
-            Some(Kind::Sessions | Kind::Multi) => Box::pin(worker.run(LeaseSets(part))),
-            Some(kind) => Box::pin(worker.run(Leases::new(args, part, kind))),
-            None => Box::pin(worker.run(Transactions(part))),
-        };
-        (host, job)
+        let mut worker = Worker::new(subject.control, index);
+        worker.host = host;
+        let part = Part::new(args, subject, number);
+        match part.kind {
+            Some(Kind::Sessions | Kind::Multi) => (host, Box::pin(worker.run(LeaseSets(part)))),
+            Some(kind) => (host, Box::pin(worker.run(Leases::new(args, part, kind)))),
+            None => (host, Box::pin(worker.run(Transactions(part)))),
+        }
     };
     let mut jobs: Vec<_> = (0..subject.workers).map(job).collect();
     if args.mode == Some(Scenario::Transactions) {
@@ -297,27 +264,4 @@ fn jobs(args: &Args, subject: &'static Subject) -> Vec<(Host, Job)> {
         jobs.extend(Table::new(args, subject).jobs(subject.control, subject.workers, guard));
     }
     jobs
-}
-
-/// The kind of acquisition and the keys of the worker with that number. Transactions have no kind.
-fn part_of(args: &Args, number: u32) -> (Option<Kind>, std::ops::Range<u32>) {
-    let keys = args.checked_keys();
-    let kind = match args.scenario() {
-        None => Kind::TryAcquire,
-        Some(Scenario::Exclusive) => Kind::Exclusive,
-        Some(Scenario::Shared) => Kind::Shared,
-        Some(Scenario::Semaphore) => Kind::Semaphore,
-        Some(Scenario::Sessions) => Kind::Sessions,
-        Some(Scenario::Multi) => Kind::Multi,
-        Some(Scenario::Transactions) => return (None, 0..keys),
-        Some(Scenario::Mixed) => {
-            let part = number % MIXED_PARTS;
-            let (kind, _) = latencies::KINDS[Kind::Exclusive as usize + part as usize];
-            return (
-                Some(kind),
-                keys * part / MIXED_PARTS..keys * (part + 1) / MIXED_PARTS,
-            );
-        }
-    };
-    (Some(kind), 0..keys)
 }

@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rand::Rng;
+use rand::seq::IndexedRandom;
 use tenure::{AcquireError, FencingToken, Key, Mode, OwnerId};
 
 use super::args::{Args, TICK};
 use super::checker::modes::ALL;
 use super::checker::{self, Answer, CheckedKey, Claim, Clock, Lifetime, Request};
 use super::tally::{Count, Tally, Violation};
-use super::worker::hosts::{Host, Job};
+use super::worker::hosts::{self, Job};
 use super::worker::{Control, Holder, Pace, Way, Worker};
 
 /// Time for a busy machine, beside the TTLs.
@@ -88,6 +89,7 @@ pub(super) struct Table {
     pub(super) keys: &'static [CheckedKey],
     pub(super) positions: &'static [CheckedKey],
     clock: &'static dyn Clock,
+    ttl: Duration,
     handles: Vec<HandleSlot>,
     begun: Instant,
 }
@@ -98,6 +100,7 @@ impl Table {
             keys: checker::keys("row", args.keys(), vec![]),
             positions: checker::keys("position", args.keys(), vec![]),
             clock,
+            ttl: args.ttl,
             handles: (0..2 * args.threads).map(|_| Mutex::default()).collect(),
             begun: Instant::now(),
         }))
@@ -109,8 +112,8 @@ impl Table {
         control: &'static Control,
         first: u32,
         locks: impl Fn(u64) -> L,
-    ) -> Vec<(Host, Job)> {
-        let job = |(index, handle)| -> (Host, Job) {
+    ) -> Vec<Job> {
+        let job = |(index, handle)| {
             // Other workers have the low numbers.
             let owner = !u64::from(index);
             let way = Ranges {
@@ -122,10 +125,7 @@ impl Table {
                 is_exposed: false,
                 is_restarted: false,
             };
-            (
-                Host::Thread,
-                Box::pin(Worker::new(control, index, Host::Thread).run(way)),
-            )
+            hosts::job(Worker::new(control, index).run(way))
         };
         (first..).zip(&self.handles).map(job).collect()
     }
@@ -190,22 +190,15 @@ impl<L: Locks> Ranges<L> {
 
     /// Takes a random lock, unless another transaction has it and this one only tries.
     fn lock(&mut self, holder: &mut Holder<Attempt>, worker: &mut Worker) -> Outcome {
-        let (rng, rows, ttl) = (
-            &mut worker.rng,
-            self.table.keys.len() as u64,
-            worker.control.ttl,
-        );
+        let (rng, rows) = (&mut worker.rng, self.table.keys.len() as u64);
         let shape = [Shape::Key, Shape::Position, Shape::Range][rng.random_range(0..3)];
-        let first = match holder.claims.len() {
-            claims @ 1.. if rng.random_ratio(1, 4) => {
-                let last = holder.guard.keys[claims - 1];
-                let begin = holder.guard.keys.iter().position(|&key| key == last);
-                holder.claims[begin.unwrap_or_default()].key().into()
-            }
+        // Often a row that it has locked already.
+        let first = match holder.claims.choose(rng) {
+            Some(claim) if rng.random_ratio(1, 4) => claim.key().into(),
             _ => rng.random_range(0..rows),
         };
         let widest = if shape == Shape::Range { WIDEST } else { 1 };
-        let stuck = STUCK + ttl * self.table.handles.len() as u32 * 4;
+        let stuck = STUCK + self.table.ttl * self.table.handles.len() as u32 * 4;
         let mut lock = Lock {
             shape,
             range: first..rows.min(first + rng.random_range(1..=widest)),
@@ -222,9 +215,9 @@ impl<L: Locks> Ranges<L> {
         };
         let (begun, tally) = (Instant::now(), &mut worker.tally);
         loop {
-            match self.ask(&lock, ttl, holder, tally) {
+            match self.ask(&lock, holder, tally) {
                 Err(AcquireError::AcrossShards) if lock.range.end > first + 1 => {
-                    lock.range.end -= 1
+                    lock.range.end -= 1;
                 }
                 Err(AcquireError::Held { .. } | AcquireError::TimedOut)
                     if lock.timeout.is_none() =>
@@ -233,7 +226,7 @@ impl<L: Locks> Ranges<L> {
                     return Ok(());
                 }
                 Err(AcquireError::TimedOut) if begun.elapsed() < stuck => {
-                    self.keep_alive(holder, tally)?
+                    self.keep_alive(holder, tally)?;
                 }
                 Err(AcquireError::NotServed { .. } | AcquireError::AuthorityLost)
                     if begun.elapsed() < stuck =>
@@ -247,24 +240,15 @@ impl<L: Locks> Ranges<L> {
     }
 
     /// Asks once, and records the grant.
-    fn ask(
-        &mut self,
-        lock: &Lock,
-        ttl: Duration,
-        holder: &mut Holder<Attempt>,
-        tally: &mut Tally,
-    ) -> Outcome {
+    fn ask(&mut self, lock: &Lock, holder: &mut Holder<Attempt>, tally: &mut Tally) -> Outcome {
         let rows = if lock.shape == Shape::Key {
             self.table.keys
         } else {
             self.table.positions
         };
         let rows = &rows[lock.range.start as usize..lock.range.end as usize];
-        let lifetime = Lifetime::from_now(self.table.clock, ttl);
-        let request = |row: &'static CheckedKey| {
-            row.request(self.owner, lock.mode, lifetime)
-                .in_transaction()
-        };
+        let lifetime = Lifetime::from_now(self.table.clock, self.table.ttl);
+        let request = |row: &'static CheckedKey| row.request(self.owner, lock.mode, lifetime);
         let requests: Vec<_> = rows.iter().map(request).collect();
         if self.is_exposed
             && let (handle @ None, _) = &mut *self.handle.lock()
@@ -277,7 +261,8 @@ impl<L: Locks> Ranges<L> {
             tally[Count::PositionLocks] += u64::from(lock.shape == Shape::Position);
             tally[Count::RangeLocks] += u64::from(lock.shape == Shape::Range);
             for request in requests {
-                holder.claims.push(request.granted(token, tally));
+                let claim = request.in_transaction().granted(token, tally);
+                holder.claims.push(claim);
                 holder.guard.keys.push(key);
             }
         }
@@ -331,16 +316,9 @@ impl<L: Locks> Ranges<L> {
         self.keep_alive(holder, tally)?;
         holder.suspend(tally);
         let has_committed = self.locks.commit(tally);
-        tally[if has_committed {
-            Count::Commits
-        } else {
-            Count::Aborts
-        }] += 1;
+        tally.count_end(has_committed);
         if has_committed && self.handle.lock().1 {
-            tally.violate(
-                Violation::Resurrection,
-                "a transaction was aborted, and has committed",
-            );
+            tally.violate(Violation::Resurrection, "committed after an abort");
         }
         Ok(())
     }
@@ -391,10 +369,7 @@ impl<L: Locks> Way for Ranges<L> {
             keys: vec![],
             outcome: Ok(()),
         };
-        let mut holder = Holder {
-            guard,
-            claims: vec![],
-        };
+        let mut holder = Holder::new(guard, vec![]);
         holder.guard.outcome = self.lock_some(&mut holder, worker).await;
         Some(holder)
     }

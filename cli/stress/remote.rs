@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rand::Rng;
-use tenure::{FencingToken, Mode, OwnerId, Timestamp};
+use tenure::{FencingToken, Mode, OwnerId};
 
-use self::client::Client;
+use self::client::{Client, Reply};
 use super::args::Args;
 use super::checker::{self, Answer, CheckedKey, Claim, Clock, Lifetime, resource};
 use super::report::{OF_LEASES, Report, millis};
 use super::tally::{Count, Tally, Violation};
-use super::worker::hosts::{self, Host, Job};
+use super::worker::hosts;
 use super::worker::{Control, Holder, Pace, Way, Worker};
 
 /// The scripts of the recipe.
@@ -41,6 +41,8 @@ struct Server {
     /// The begin of the names of all keys.
     prefix: String,
     keys: &'static [CheckedKey],
+    /// The TTL in milliseconds. It is rounded up, or a lock would end too early.
+    ttl: String,
     has_tokens: bool,
     begun: Instant,
     /// For each key, when a server has last said whether it is free, in milliseconds since the start.
@@ -60,47 +62,42 @@ pub(super) fn run(args: &Args, address: &str) -> io::Result<Report> {
     let mut client = Client::connect(address, 0)?;
     let prefix = format!("tenure-stress-{}", std::process::id());
     client.ask(&prefix, &["SET", &prefix, "x", "PX", "1000"])?;
-    let has_tokens = client
-        .ask_one(&prefix, &["GET", &format!("{prefix}:token")])?
-        .is_some();
+    let token = client.ask(&prefix, &["GET", &format!("{prefix}:token")])?;
+    let has_tokens = value(&token, 0).is_some();
     let resources = resource::in_memory(has_tokens && !args.unfenced, args.keys());
     let server = &*Box::leak(Box::new(Server {
         control: Control::new(args),
         prefix,
         keys: checker::keys("key", args.keys(), resources),
+        ttl: args.ttl.as_nanos().div_ceil(1_000_000).to_string(),
         has_tokens,
         answered: (0..args.keys()).map(|_| AtomicU64::new(0)).collect(),
         begun: Instant::now(),
         outage: AtomicU64::new(0),
         failure: Mutex::default(),
     }));
-    let mut jobs: Vec<(Host, Job)> = vec![];
-    for index in 0..args.threads {
-        let (connect, threads) = (|| Client::connect(address, index as usize), args.threads);
+    let (mut jobs, threads) = (vec![], args.threads);
+    for index in 0..threads {
+        let connect = || Client::connect(address, index as usize);
         let way = Recipe {
             server,
             client: connect()?,
             serial: 0,
         };
-        let worker = Worker::new(server.control, index, Host::Thread);
-        jobs.push((Host::Thread, Box::pin(worker.run(way))));
+        jobs.push(hosts::job(Worker::new(server.control, index).run(way)));
         if client.has_choice() {
             let client = connect()?;
-            jobs.push((
-                Host::Thread,
-                Box::pin(async move { server.watch(client, index, threads) }),
-            ));
+            let watch = async move { server.watch(client, index, threads) };
+            jobs.push(hosts::job(watch));
         }
     }
+    let workers = hosts::start(jobs, threads);
+    while server.begun.elapsed().as_secs() < args.seconds() && !workers.is_finished() {
+        thread::sleep(POLL);
+    }
+    server.control.stop();
     let mut tally = Tally::new();
-    thread::scope(|scope| {
-        let workers = scope.spawn(|| hosts::run_all(jobs, args.threads));
-        while server.begun.elapsed().as_secs() < args.seconds() && !workers.is_finished() {
-            thread::sleep(POLL);
-        }
-        server.control.stop();
-        tally.merge(workers.join());
-    });
+    tally.merge(workers.join());
     match server.failure.lock().take() {
         Some(error) => Err(error),
         None => Ok(server.report(args, address, tally)),
@@ -133,9 +130,7 @@ impl Server {
     }
 
     fn report(&self, args: &Args, address: &str, mut tally: Tally) -> Report {
-        self.keys
-            .iter()
-            .for_each(|key| self.record_answer(key.number));
+        (0..args.keys()).for_each(|key| self.record_answer(key));
         checker::count_lost_writes(self.keys, &mut tally);
         let seconds = self.begun.elapsed().as_secs_f64();
         let title = format!(
@@ -151,37 +146,18 @@ impl Server {
         report.column("tokens", self.has_tokens);
         report.counts(OF_LEASES, true);
         report.counts(&[Count::FailedCommands], true);
-        report.figure(
-            ("rejected_writes", "rejected writes"),
-            report.tally[Count::RejectedWrites],
-        );
-        report.figure(
-            ("lost_updates", "lost updates"),
-            report.tally[Count::LostWrites],
-        );
-        report.figure(
-            ("lost_locks", "lost locks"),
-            report.tally[Violation::EarlyExpiry],
-        );
-        report.figure(
-            ("longest_outage_ms", "longest outage, ms"),
-            self.outage.load(Relaxed),
-        );
+        let (tally, outage) = (&report.tally, self.outage.load(Relaxed));
+        let (rejected, lost) = (tally[Count::RejectedWrites], tally[Count::LostWrites]);
+        report.figure("lost_locks", "lost locks", tally[Violation::EarlyExpiry]);
+        report.figure("rejected_writes", "rejected writes", rejected);
+        report.figure("lost_updates", "lost updates", lost);
+        report.figure("longest_outage_ms", "longest outage, ms", outage);
         report.end_table("what happened");
         report
     }
 }
 
-/// A client can't read the server's clock, and expects it to keep real time.
-impl Clock for Server {
-    fn now(&self) -> Option<Timestamp> {
-        None
-    }
-
-    fn lag(&self, _: Option<Timestamp>, _: Instant) -> Duration {
-        Duration::ZERO
-    }
-}
+impl Clock for Server {}
 
 /// The way of one client.
 struct Recipe {
@@ -198,12 +174,7 @@ struct Lock {
 
 impl Recipe {
     /// Sends a command. `None` if it has failed, which ends the run unless there are other servers.
-    fn ask(
-        &mut self,
-        lock: &Lock,
-        words: &[&str],
-        tally: &mut Tally,
-    ) -> Option<Vec<Option<String>>> {
+    fn ask(&mut self, lock: &Lock, words: &[&str], tally: &mut Tally) -> Option<Reply> {
         match self.client.ask(&lock.name, words) {
             Ok(reply) => return Some(reply),
             Err(_) if self.client.has_choice() => {
@@ -251,16 +222,6 @@ impl Recipe {
         }
         token.is_some()
     }
-
-    /// The TTL, rounded up, or the lock would end too early.
-    fn millis(&self) -> String {
-        self.server
-            .control
-            .ttl
-            .as_nanos()
-            .div_ceil(1_000_000)
-            .to_string()
-    }
 }
 
 fn value(reply: &[Option<String>], index: usize) -> Option<&str> {
@@ -287,11 +248,8 @@ impl Way for Recipe {
         };
         let lifetime = Lifetime::from_now(server, server.control.ttl);
         let request = key.request(OwnerId(worker.index.into()), Mode::Exclusive, lifetime);
-        let reply = self.ask(
-            &lock,
-            &["SET", &lock.name, &lock.value, "NX", "PX", &self.millis()],
-            tally,
-        )?;
+        let set = ["SET", &lock.name, &lock.value, "NX", "PX", &server.ttl];
+        let reply = self.ask(&lock, &set, tally)?;
         server.record_answer(key.number);
         if value(&reply, 0).is_none() {
             tally[Count::Refusals] += 1;
@@ -303,10 +261,7 @@ impl Way for Recipe {
             claim.abandon(tally);
             return None;
         }
-        Some(Holder {
-            guard: lock,
-            claims: vec![claim],
-        })
+        Some(Holder::new(lock, vec![claim]))
     }
 
     /// The recipe has no such question. Its renewals and releases tell of a lost lock.
@@ -315,11 +270,9 @@ impl Way for Recipe {
     }
 
     fn renew(&mut self, holder: &mut Holder<Lock>, worker: &mut Worker) {
-        let (renewal, tally) = (
-            Lifetime::from_now(self.server, worker.control.ttl),
-            &mut worker.tally,
-        );
-        let answer = self.script(RENEW, &holder.guard, Some(&self.millis()), tally);
+        let renewal = Lifetime::from_now(self.server, worker.control.ttl);
+        let tally = &mut worker.tally;
+        let answer = self.script(RENEW, &holder.guard, Some(&self.server.ttl), tally);
         tally[Count::Renewals] += u64::from(holder.claims[0].renewed(renewal, &answer, tally));
     }
 

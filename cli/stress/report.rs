@@ -62,6 +62,14 @@ impl Report {
         report
     }
 
+    /// Adds the options of a run on a manager or on nodes.
+    pub(super) fn options(&mut self, args: &Args, seed: u64) {
+        self.column("mode", args.scenario());
+        self.column("seed", seed);
+        self.column("ttl_ms", millis(args.ttl));
+        self.column("pause_ms", millis(args.pause()));
+    }
+
     /// Adds a value to the JSON alone.
     pub(super) fn column(&mut self, key: &'static str, value: impl Serialize) {
         let value = serde_json::to_value(value).expect("all maps have strings as keys");
@@ -69,7 +77,7 @@ impl Report {
     }
 
     /// Adds a value to the JSON and to the next table. A null gets no row.
-    pub(super) fn figure(&mut self, (key, label): (&'static str, &str), value: impl Serialize) {
+    pub(super) fn figure(&mut self, key: &'static str, label: &str, value: impl Serialize) {
         self.column(key, value);
         let shown = match &self.columns[self.columns.len() - 1].1 {
             Value::Null => return,
@@ -82,10 +90,11 @@ impl Report {
     /// Adds counts of the tally to the JSON, and to the next table if they are shown.
     pub(super) fn counts(&mut self, counts: &[Count], is_shown: bool) {
         for &count in counts {
+            let (key, label) = count.names();
             if is_shown {
-                self.figure(count.names(), self.tally[count]);
+                self.figure(key, label, self.tally[count]);
             } else {
-                self.column(count.names().0, self.tally[count]);
+                self.column(key, self.tally[count]);
             }
         }
     }

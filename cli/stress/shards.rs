@@ -18,7 +18,7 @@ mod leases;
 mod placer;
 
 use std::io;
-use std::thread;
+
 use std::time::{Duration, Instant};
 
 use self::cluster::{Cluster, NODES};
@@ -29,9 +29,9 @@ use super::args::Args;
 use super::checker::{self, resource};
 use super::progress::progress_bar;
 use super::ranges::Table;
-use super::report::{OF_LEASES, OF_TRANSACTIONS, Report, millis};
+use super::report::{OF_LEASES, OF_TRANSACTIONS, Report};
 use super::tally::{Count, Tally};
-use super::worker::hosts::{self, Host, Job};
+use super::worker::hosts;
 use super::worker::{Control, Worker};
 
 const OF_SHARDS: &[Count] = &[
@@ -57,34 +57,21 @@ pub(super) fn run(args: &Args, shards: u32) -> io::Result<Report> {
     let (jobs, checked) = if args.mode.is_some() {
         let table = Table::new(args, cluster);
         let coordinator = |owner| Coordinator::new(cluster, owner, args.ttl);
-        (
-            table.jobs(control, 0, coordinator),
-            vec![table.keys, table.positions],
-        )
+        let jobs = table.jobs(control, 0, coordinator);
+        (jobs, vec![table.keys, table.positions])
     } else {
         let keys = checker::keys("key", args.keys(), resource::in_memory(true, args.keys()));
-        let job = |index| -> (Host, Job) {
-            let worker = Worker::new(control, index, Host::Thread);
-            (
-                Host::Thread,
-                Box::pin(worker.run(Leases::new(cluster, keys))),
-            )
-        };
+        let job = |index| hosts::job(Worker::new(control, index).run(Leases::new(cluster, keys)));
         ((0..args.threads).map(job).collect(), vec![keys])
     };
     let keys = checked[0];
     let mut placer = Placer::new(cluster, checked, control.seed);
     let (bar, begun) = (progress_bar(args), Instant::now());
-    let (outcome, ending) = thread::scope(|scope| {
-        let workers = scope.spawn(|| hosts::run_all(jobs, args.threads));
-        let outcome = {
-            // Also after a panic, or the scope would wait for ever.
-            let _stop = scopeguard::guard((), |()| control.stop());
-            placer.run(Duration::from_secs(args.seconds()), &bar)
-        };
-        let outcome = outcome.and_then(|()| placer.serve_until(|| workers.is_finished()));
-        (outcome, workers.join())
-    });
+    let workers = hosts::start(jobs, args.threads);
+    let outcome = placer.run(Duration::from_secs(args.seconds()), &bar);
+    control.stop();
+    let outcome = outcome.and_then(|()| placer.serve_until(|| workers.is_finished()));
+    let ending = workers.join();
     bar.finish_and_clear();
     let seconds = begun.elapsed().as_secs_f64();
     let mut tally = placer.finish(outcome, args.ttl);
@@ -103,20 +90,17 @@ fn report(args: &Args, seed: u64, seconds: f64, tally: Tally) -> Report {
     let violations = tally.violations() + tally[Count::LostWrites];
     let mut report = Report::new(args, title, tally);
     report.details_key = "details";
-    report.column("mode", args.mode);
+    report.options(args, seed);
     report.column("shards", args.shards);
     report.column("nodes", NODES);
     report.column("seconds", seconds);
-    report.column("seed", seed);
-    report.column("ttl_ms", millis(args.ttl));
-    report.column("pause_ms", millis(args.pause()));
     report.counts(OF_SHARDS, true);
     report.counts(OF_LEASES, true);
     report.counts(&[Count::Commits, Count::Aborts], true);
     if args.mode.is_some() {
         report.counts(OF_TRANSACTIONS, true);
     }
-    report.figure(("violations", "violations"), violations);
+    report.figure("violations", "violations", violations);
     report.end_table("what happened");
     report
 }

@@ -79,8 +79,8 @@ pub(super) fn run(args: &Args) -> io::Result<Report> {
         for (phase, _) in PHASES {
             turn.wait();
             match phase {
-                Phase::Up => leases.fill(index, &mut tally),
-                Phase::Down => leases.drain(index, SPIKE_REST, &mut tally),
+                Phase::Up => tally = leases.fill(index, tally),
+                Phase::Down => tally = leases.drain(index, SPIKE_REST, tally),
                 Phase::Trim => manager.trim(),
             }
             turn.wait();

@@ -129,6 +129,12 @@ impl Tally {
         answer
     }
 
+    /// Counts the end of a transaction.
+    pub(super) fn count_end(&mut self, has_committed: bool) {
+        self[Count::Commits] += u64::from(has_committed);
+        self[Count::Aborts] += u64::from(!has_committed);
+    }
+
     /// Counts a violation, and describes it if it is among the first.
     pub(super) fn violate(&mut self, violation: Violation, detail: impl Display) {
         self.violate_times(1, violation, detail);

@@ -80,6 +80,10 @@ pub(super) struct Holder<G> {
 }
 
 impl<G> Holder<G> {
+    pub(super) fn new(guard: G, claims: Vec<Claim>) -> Self {
+        Self { guard, claims }
+    }
+
     /// To be called before the guard ends the leases, or changes their modes.
     pub(super) fn suspend(&mut self, tally: &mut Tally) {
         for claim in &mut self.claims {
@@ -146,11 +150,12 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(control: &'static Control, index: u32, host: Host) -> Self {
+    /// A worker on a thread of its own.
+    pub(super) fn new(control: &'static Control, index: u32) -> Self {
         Self {
             control,
             index,
-            host,
+            host: Host::Thread,
             rng: SmallRng::seed_from_u64(control.seed.wrapping_add(index.into())),
             tally: Tally::new(),
         }
@@ -190,6 +195,8 @@ impl Worker {
 /// The next step of a parked holder.
 #[derive(Clone, Copy, Debug)]
 enum Next {
+    /// Finish, or as often renew and work again.
+    Work,
     /// Renew so many more times, half a TTL apart, and then pause.
     Renew(u32),
     /// Write a value that is computed from the earlier read, and release.
@@ -198,20 +205,15 @@ enum Next {
     CheckExpired,
 }
 
-/// A holder between its read and its write.
-struct Section<G> {
-    holder: Holder<G>,
-    /// It has read under a live exclusive lease.
-    is_critical: bool,
-}
+/// The time at which a parked holder is due, and a serial number that tells equal times apart.
+type Due = (Instant, u64);
 
 /// A worker with its holders.
 struct Holders<W: Way> {
     worker: Worker,
     way: W,
     pace: Pace,
-    /// By the time at which they are due. The serial number tells equal times apart.
-    parked: BTreeMap<(Instant, u64), (Section<W::Guard>, Next)>,
+    parked: BTreeMap<Due, (Holder<W::Guard>, Next)>,
     serial: u64,
 }
 
@@ -249,53 +251,50 @@ impl<W: Way> Holders<W> {
     /// Reads under new leases, and chooses the fate of their holder.
     async fn hold(&mut self, mut holder: Holder<W::Guard>) {
         let (worker, pace) = (&mut self.worker, &self.pace);
-        let is_live = self.way.confirm(&mut holder, worker);
-        let mut is_critical = false;
         for claim in &mut holder.claims {
-            is_critical |= claim.read(&mut worker.tally) && is_live;
+            claim.read(&mut worker.tally);
         }
-        let expires = W::expires(&holder.guard);
-        let mut section = Section {
-            holder,
-            is_critical,
-        };
         let fate: f64 = worker.rng.random();
-        if self.parked.len() >= pace.capacity.max(1) || fate >= pace.crash + pace.pause + pace.work
-        {
-            self.finish(section).await;
-        } else if expires && fate < pace.crash {
+        let is_full = self.parked.len() >= pace.capacity.max(1);
+        if is_full || fate >= pace.crash + pace.pause + pace.work {
+            return self.finish(holder).await;
+        }
+        // The leases may be over at the next question, which would prove nothing.
+        self.way.confirm(&mut holder, worker);
+        if !W::expires(&holder.guard) || fate >= pace.crash + pace.pause {
+            self.park(holder, Next::Work);
+        } else if fate < pace.crash {
             worker.tally[Count::Crashes] += 1;
-            self.way.abandon(&mut section.holder, worker).await;
-            let claims = section.holder.claims.iter();
-            let left = claims.map(|claim| claim.request.lifetime.left()).max();
-            let quarter = worker.control.ttl / 4;
-            let time = left.unwrap_or_default() + quarter + worker.up_to(quarter);
-            self.park(time, section, Next::CheckExpired);
-        } else if expires && fate < pace.crash + pace.pause {
+            self.way.abandon(&mut holder, worker).await;
+            self.park(holder, Next::CheckExpired);
+        } else {
             worker.tally[Count::Pauses] += 1;
-            let renewals = worker.rng.random_range(0..8_u32).saturating_sub(3);
-            self.pause(renewals, section);
-        } else {
-            let time = worker.up_to(pace.work_time);
-            self.park(time, section, Next::Finish);
+            let next = match worker.rng.random_range(0..8) {
+                renewals @ 1..=4 => Next::Renew(renewals),
+                _ => Next::Finish,
+            };
+            self.park(holder, next);
         }
     }
 
-    /// Parks a holder for so many renewals and then for a pause, which is often longer than its TTL.
-    fn pause(&mut self, renewals: u32, section: Section<W::Guard>) {
-        let control = self.worker.control;
-        if renewals > 0 && !control.is_stopping() {
-            self.park(control.ttl / 2, section, Next::Renew(renewals));
-        } else {
-            let time = self.worker.up_to(control.pause);
-            self.park(time, section, Next::Finish);
-        }
-    }
-
-    fn park(&mut self, time: Duration, section: Section<W::Guard>, next: Next) {
+    fn park(&mut self, holder: Holder<W::Guard>, next: Next) {
+        let (ttl, worker) = (self.worker.control.ttl, &mut self.worker);
+        let time = match next {
+            Next::Work => worker.up_to(self.pace.work_time),
+            Next::Renew(_) => ttl / 2,
+            // Often longer than the TTL.
+            Next::Finish => worker.up_to(worker.control.pause),
+            Next::CheckExpired => {
+                let left = holder
+                    .claims
+                    .iter()
+                    .map(|claim| claim.request.lifetime.left());
+                left.max().unwrap_or_default() + ttl / 4 + worker.up_to(ttl / 4)
+            }
+        };
         self.serial += 1;
         let due = (Instant::now() + time, self.serial);
-        self.parked.insert(due, (section, next));
+        self.parked.insert(due, (holder, next));
     }
 
     /// Resumes the holders that are due by then; with `None`, waits for all. The end of the run cuts pauses short.
@@ -303,45 +302,48 @@ impl<W: Way> Holders<W> {
         while let Some(entry) = self.parked.first_entry()
             && by.is_none_or(|by| entry.key().0 <= by)
         {
-            let ((due, _), (mut section, next)) = entry.remove_entry();
+            let ((due, _), (mut holder, next)) = entry.remove_entry();
             let worker = &mut self.worker;
             worker.pause_until(due).await;
-            match next {
-                Next::Renew(renewals) => {
-                    self.way.renew(&mut section.holder, worker);
-                    self.pause(renewals - 1, section);
-                }
-                Next::Finish => self.finish(section).await,
+            let next = match next {
                 Next::CheckExpired => {
                     let left = due.saturating_duration_since(Instant::now());
                     worker.host.sleep(left).await;
                     // Only a question: a crashed holder can't release, and the subject must not rely on it.
-                    self.way.confirm(&mut section.holder, worker);
-                    section.holder.suspend(&mut worker.tally);
+                    self.way.confirm(&mut holder, worker);
+                    holder.suspend(&mut worker.tally);
+                    continue;
                 }
-            }
+                Next::Work if worker.rng.random() => Next::Work,
+                Next::Renew(1) => Next::Finish,
+                Next::Renew(renewals) => Next::Renew(renewals - 1),
+                Next::Work | Next::Finish => {
+                    self.finish(holder).await;
+                    continue;
+                }
+            };
+            self.way.confirm(&mut holder, worker);
+            self.way.renew(&mut holder, worker);
+            self.park(holder, next);
         }
     }
 
-    /// Writes and releases.
-    async fn finish(&mut self, section: Section<W::Guard>) {
-        let (worker, mut holder) = (&mut self.worker, section.holder);
+    /// Writes and releases. The time since the read under an exclusive lease is its critical section.
+    async fn finish(&mut self, mut holder: Holder<W::Guard>) {
+        let worker = &mut self.worker;
         if worker.rng.random_ratio(1, 4) {
             self.way.renew(&mut holder, worker);
         }
         for _ in 0..worker.rng.random_range(0..MAX_SPINS) {
             std::hint::spin_loop();
         }
+        let mut has_read = false;
         for claim in &mut holder.claims {
-            claim.write(&mut worker.tally);
+            has_read |= claim.write(&mut worker.tally);
         }
         let is_live = self.way.confirm(&mut holder, worker);
-        let count = if is_live {
-            Count::Sections
-        } else {
-            Count::LapsedSections
-        };
-        worker.tally[count] += u64::from(section.is_critical);
+        worker.tally[Count::Sections] += u64::from(has_read && is_live);
+        worker.tally[Count::LapsedSections] += u64::from(has_read && !is_live);
         self.way.release(holder, worker).await;
     }
 }

@@ -13,13 +13,17 @@ const IGNORED_LAG: Duration = Duration::from_micros(500);
 /// The error is a violation with its description.
 pub(in crate::stress) type Checked = Result<(), (Violation, String)>;
 
-/// The time of a subject.
+/// The time of a subject. By default it keeps real time, on a clock that can't be read.
 pub(in crate::stress) trait Clock: Debug + Sync {
-    /// The time on the clock of its deadlines. `None` if it has several clocks, or one that can't be read.
-    fn now(&self) -> Option<Timestamp>;
+    /// The time on the clock of its deadlines. `None` if it has no single one that can be read.
+    fn now(&self) -> Option<Timestamp> {
+        None
+    }
 
     /// The most that a TTL from now may be short in real time. The arguments were just read, in this order.
-    fn lag(&self, now: Option<Timestamp>, real: Instant) -> Duration;
+    fn lag(&self, _now: Option<Timestamp>, _real: Instant) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The earliest end of a lease, in real time and on the subject's clock.
@@ -34,7 +38,7 @@ pub(in crate::stress) struct Lifetime {
     /// `end` is also the latest end.
     is_fixed: bool,
     /// Not even the crash of its node ends it before.
-    safe_until: Instant,
+    pub(super) safe_until: Instant,
 }
 
 impl Lifetime {
@@ -42,11 +46,7 @@ impl Lifetime {
     pub(in crate::stress) fn from_now(clock: &'static dyn Clock, ttl: Duration) -> Self {
         let (now, real) = (clock.now(), Instant::now());
         let lag = clock.lag(now, real);
-        let excused = if lag > IGNORED_LAG {
-            lag
-        } else {
-            Duration::ZERO
-        };
+        let excused = lag * u32::from(lag > IGNORED_LAG);
         Self {
             clock,
             begun: now,
@@ -88,11 +88,6 @@ impl Lifetime {
     /// The deadline may have moved without an answer that names it.
     pub(in crate::stress) fn unfix(&mut self) {
         self.is_fixed = false;
-    }
-
-    /// Records a deadline that a node has named, as a real time that is not after it.
-    pub(in crate::stress) fn set_safe_until(&mut self, time: Instant) {
-        self.safe_until = self.safe_until.max(time);
     }
 
     /// A call that began at `begun` has found the lease live, and may have named its deadline.

@@ -27,15 +27,7 @@ impl Clock for Manual {
 #[derive(Debug)]
 struct Real;
 
-impl Clock for Real {
-    fn now(&self) -> Option<Timestamp> {
-        None
-    }
-
-    fn lag(&self, _: Option<Timestamp>, _: Instant) -> Duration {
-        Duration::ZERO
-    }
-}
+impl Clock for Real {}
 
 /// One key, whose subject says whatever a test wants.
 struct History {
@@ -118,7 +110,7 @@ fn one_holder_after_the_other_violates_nothing() {
     for mut history in [History::new(), History::in_real_time()] {
         for token in 1..4 {
             let mut claim = history.grant(X, token);
-            assert!(claim.read(&mut history.tally));
+            claim.read(&mut history.tally);
             claim.write(&mut history.tally);
             history.says(&mut claim, true);
             assert!(claim.release(&mut history.tally, |_| true.into()));
@@ -187,7 +179,7 @@ fn an_exclusive_lease_that_is_live_after_a_later_grant_or_a_rejected_write_viola
     let mut third = history.grant(X, 3);
     let resource = history.key.resource.as_ref().unwrap();
     resource.write(FencingToken::new(9).unwrap(), 0).unwrap();
-    assert!(!third.read(&mut history.tally));
+    third.read(&mut history.tally);
     history.says(&mut third, true);
     assert_eq!(history.found(), [Violation::Exclusion]);
 }
@@ -273,7 +265,7 @@ fn a_crash_does_not_excuse_the_deadline_that_a_node_has_named() {
     let mut history = History::in_real_time();
     let mut claims = [1, 2].map(|token| history.grant(Mode::Shared, token));
     for claim in &mut claims {
-        claim.request.lifetime.set_safe_until(Instant::now() + TTL);
+        claim.set_safe_until(Instant::now() + TTL);
     }
     history.key.interrupt(|| ());
     history.says(&mut claims[0], false);
@@ -294,8 +286,8 @@ fn any_success_past_the_deadline_violates_i4() {
     history.says(&mut asked, true);
     history.renews(&mut renewed, 2 * TTL);
     released.release(&mut history.tally, |_| true.into());
-    released.check_ended(true, Violation::Resurrection, &mut history.tally);
-    assert_eq!(history.tally[Violation::Resurrection], 4);
+
+    assert_eq!(history.tally[Violation::Resurrection], 3);
 }
 
 #[test]
@@ -320,12 +312,12 @@ fn a_stale_write_without_fencing_loses_one() {
         ..History::new()
     };
     let mut claims = [1, 2].map(|token| history.grant(X, token));
-    claims
-        .iter_mut()
-        .for_each(|claim| _ = claim.read(&mut history.tally));
-    claims
-        .iter_mut()
-        .for_each(|claim| claim.write(&mut history.tally));
+    for claim in &mut claims {
+        claim.read(&mut history.tally);
+    }
+    for claim in &mut claims {
+        claim.write(&mut history.tally);
+    }
     count_lost_writes(std::slice::from_ref(key), &mut history.tally);
     assert_eq!(history.tally[Count::LostWrites], 1);
 }

@@ -33,19 +33,14 @@ pub(super) struct Figures {
 impl Figures {
     /// Compares the manager's counts with the workers', and judges its expiries.
     fn judge(&self, tally: &mut Tally) {
-        let Self {
-            granted,
-            expiries,
-            revocations,
-            ..
-        } = *self;
+        let (granted, expiries, revocations) = (self.granted, self.expiries, self.revocations);
         let counts = [Count::Grants, Count::Releases, Count::Unseen, Count::Closed];
         let [grants, releases, unseen, closed] = counts.map(|count| tally[count]);
         let outside =
             |count: u64, least: u64, slack: u64| count.abs_diff(count.clamp(least, least + slack));
-        let released = granted.saturating_sub(expiries + revocations);
+        let by_holders = granted.saturating_sub(expiries + revocations);
         let wrong =
-            outside(granted, grants, unseen).max(outside(released, releases, closed + unseen));
+            outside(granted, grants, unseen).max(outside(by_holders, releases, closed + unseen));
         let detail = format!(
             "{granted} granted, {expiries} expired and {revocations} revoked by the manager's count; workers saw \
              {grants} grants and {releases} releases, and at most {unseen} grants and {closed} ends have escaped them"
@@ -62,33 +57,26 @@ impl Figures {
     pub(super) fn report(&self, args: &Args, seed: u64, mut tally: Tally) -> Report {
         self.judge(&mut tally);
         let mut report = Report::new(args, title(args, seed), tally);
-        report.column("mode", args.scenario());
+        report.options(args, seed);
         report.column("async", args.asynchronous || args.soak);
         report.column("seconds", args.seconds());
-        report.column("seed", seed);
-        report.column("ttl_ms", millis(args.ttl));
-        report.column("pause_ms", millis(args.pause()));
         report.column("resource", args.resource);
         report.column("unfenced", args.unfenced);
         report.column("fill_s", self.fill.as_secs_f64());
         report.column("churn_s", self.churn.as_secs_f64());
 
-        let (waits, transactions) = (
-            args.scenario().is_some(),
-            args.mode == Some(Scenario::Transactions),
-        );
+        let waits = args.scenario().is_some();
+        let transactions = args.mode == Some(Scenario::Transactions);
         report.counts(OF_LEASES, true);
         report.counts(&[Count::Crashes], true);
-        report.figure(("expiries", "expired"), self.expiries);
-        report.figure(("revocations", "revoked"), self.revocations);
+        report.figure("expiries", "expired", self.expiries);
+        report.figure("revocations", "revoked", self.revocations);
         report.counts(&[Count::Sections, Count::LapsedSections], false);
-        report.counts(
-            &[Count::Cancelled, Count::Waited, Count::Accompanied],
-            waits,
-        );
+        report.counts(&[Count::Accompanied], waits);
+        report.counts(&[Count::Cancelled, Count::Waited], waits);
         let wakes = ratio(report.tally[Count::Wakes], report.tally[Count::Waited]);
         if waits {
-            report.figure(("wakes_per_grant", "wake-ups per wait"), wakes);
+            report.figure("wakes_per_grant", "wake-ups per wait", wakes);
         } else {
             report.column("wakes_per_grant", wakes);
         }
@@ -100,18 +88,16 @@ impl Figures {
 
         report.counts(&[Count::LostWrites], true);
         for &violation in Violation::ALL {
-            let count = report.tally[violation];
+            let ((key, label), count) = (violation.names(), report.tally[violation]);
             match violation {
-                Violation::LateExpiry => report.figure(violation.names(), count > 0),
+                Violation::LateExpiry => report.figure(key, label, count > 0),
                 // A soak has a verdict on it.
                 Violation::MemoryGrowth => {}
-                _ => report.figure(violation.names(), count),
+                _ => report.figure(key, label, count),
             }
         }
-        report.figure(
-            ("max_expiry_lag_ms", "expiry lag, max, ms"),
-            millis(self.max_expiry_lag),
-        );
+        let lag = millis(self.max_expiry_lag);
+        report.figure("max_expiry_lag_ms", "expiry lag, max, ms", lag);
         report.column("timer_lag_ms", millis(self.timer_lag));
         report.column("clock_lag_ms", millis(report.tally.clock_lag));
         report.end_table("violation");
@@ -120,56 +106,37 @@ impl Figures {
 
     fn add_speed_and_memory(&self, report: &mut Report) {
         let rate = rate(report.tally[Count::Grants], self.fill + self.churn);
-        report.figure(("grants_per_s", "grants per second"), rate);
-        for (names, quantile) in [
-            (("p50_ns", "try_acquire, median, ns"), 0.5),
-            (("p99_ns", "  99 %"), 0.99),
-            (("p999_ns", "  99.9 %"), 0.999),
-        ] {
-            report.figure(names, report.tally.latency.value_at_quantile(quantile));
-        }
-        report.figure(("peak_leases", "most leases out at once"), self.peak_leases);
+        report.figure("grants_per_s", "grants per second", rate);
+        let latency = &report.tally.latency;
+        let [p50, p99, p999] =
+            [0.5, 0.99, 0.999].map(|quantile| latency.value_at_quantile(quantile));
+        report.figure("p50_ns", "try_acquire, median, ns", p50);
+        report.figure("p99_ns", "  99 %", p99);
+        report.figure("p999_ns", "  99.9 %", p999);
+        report.figure("peak_leases", "most leases out at once", self.peak_leases);
         report.column("manager_bytes", self.manager_bytes);
-        let per_lease = |bytes: u64| {
-            let gained = bytes.saturating_sub(self.memory_before?.resident);
+        let per_lease = |bytes: Option<u64>| {
+            let gained = bytes?.saturating_sub(self.memory_before?.resident);
             Some(ratio(gained, self.peak_leases))
         };
-        let at_rest = self
-            .memory_at_rest
-            .and_then(|memory| per_lease(memory.resident));
-        report.figure(
-            ("rss_bytes_per_lease_at_rest", "  resident bytes for each"),
-            at_rest,
-        );
-        let peak = self.memory_at_end.and_then(|memory| per_lease(memory.peak));
-        report.figure(
-            ("rss_bytes_per_lease_peak", "  at the highest, resizing"),
-            peak,
-        );
+        let at_rest = per_lease(self.memory_at_rest.map(|memory| memory.resident));
+        report.figure("rss_bytes_per_lease_at_rest", "  bytes for each", at_rest);
+        let peak = per_lease(self.memory_at_end.map(|memory| memory.peak));
+        report.figure("rss_bytes_per_lease_peak", "  while resizing", peak);
     }
 }
 
 fn title(args: &Args, seed: u64) -> String {
-    let mode = args.scenario().map_or(String::new(), |mode| {
-        let host = if args.asynchronous || args.soak {
-            ", async"
-        } else {
-            ""
-        };
-        format!("{mode:?}{host}: ").to_lowercase()
-    });
+    let (threads, keys, seconds) = (args.threads, args.keys(), args.seconds());
+    let (ttl, pause) = (millis(args.ttl), millis(args.pause()));
+    let is_async = args.asynchronous || args.soak;
+    let host = if is_async { ", async" } else { "" };
+    let mode = args.scenario().map(|mode| format!("{mode:?}{host}: "));
+    let is_sqlite = args.resource == Kind::Sqlite;
     format!(
-        "{mode}{} threads, {} keys, {} s, TTL {} ms, pauses up to {} ms, seed {seed}{}{}",
-        args.threads,
-        args.keys(),
-        args.seconds(),
-        millis(args.ttl),
-        millis(args.pause()),
-        if args.resource == Kind::Sqlite {
-            ", SQLite"
-        } else {
-            ""
-        },
+        "{}{threads} threads, {keys} keys, {seconds} s, TTL {ttl} ms, pauses up to {pause} ms, seed {seed}{}{}",
+        mode.unwrap_or_default().to_lowercase(),
+        if is_sqlite { ", SQLite" } else { "" },
         if args.unfenced { ", UNFENCED" } else { "" },
     )
 }

@@ -7,10 +7,10 @@ use std::thread;
 use std::time::Duration;
 
 use rand::Rng;
-use tenure::{Acquire, AcquireError, Lease, Loss, Mode, OwnerId};
+use tenure::{AcquireError, Lease, Loss, Mode, OwnerId};
 
 use super::latencies::Kind;
-use super::waiting::{Ask, MAX_WORK, Part, Turn};
+use super::waiting::{MAX_WORK, Part, Turn};
 use crate::stress::args::{self, Args};
 use crate::stress::checker::{self, Answer, Claim, Lifetime, Request};
 use crate::stress::tally::{Count, Tally, Violation};
@@ -53,28 +53,25 @@ impl Leases {
         if let Some(long_leases) = &subject.long_leases
             && worker.rng.random()
         {
-            long_leases.visit(self.part.keys.end, worker);
+            long_leases.visit(subject.keys.len() as u32, worker);
             return None;
         }
         let key = &subject.keys[worker.rng.random_range(0..subject.keys.len())];
         let owner = OwnerId(worker.index.into());
         let request = key.request(owner, Mode::Exclusive, subject.lifetime());
-        let answer = worker
-            .tally
-            .timed(|| subject.manager.try_acquire(key.number, owner, ttl));
-        self.holder(request, answer, ttl, &mut worker.tally)
+        let tally = &mut worker.tally;
+        let answer = tally.timed(|| subject.manager.try_acquire(key.number, owner, ttl));
+        self.holder(request, answer, ttl, tally)
     }
 
     /// Asks for a key under an owner of its own, and mostly waits for its turn.
     async fn wait(&self, worker: &mut Worker) -> Option<Holder<Guard>> {
         let (subject, ttl) = (self.part.subject, worker.control.ttl);
         let (key, owner) = (self.part.pick(worker), subject.owner());
+        let of = 2 + key.number % 4;
         let mode = match (self.kind, worker.rng.random_range(0..8)) {
             (Kind::Shared, 0..6) | (Kind::Mingled, 0..3) => Mode::Shared,
-            (Kind::Semaphore, _) => Mode::Permit {
-                of: 2 + key.number % 4,
-            },
-            (Kind::Mingled, 3..5) => Mode::Permit { of: 3 },
+            (Kind::Semaphore, _) | (Kind::Mingled, 3..5) => Mode::Permit { of },
             _ => Mode::Exclusive,
         };
         let delay = worker.up_to(MAX_DELAY);
@@ -85,7 +82,7 @@ impl Leases {
             ttl
         };
         let request = key.request(owner, mode, Lifetime::from_now(subject, sure_ttl));
-        let acquire = self.acquisition(&request, ttl);
+        let acquire = subject.manager.acquire(key.number, owner, ttl).mode(mode);
         let acquire = match option {
             Some(0) => acquire.auto_renew(MAX_HOLD * ttl),
             Some(1) => acquire.lock_delay(delay),
@@ -95,25 +92,16 @@ impl Leases {
         let answer = if worker.rng.random_ratio(1, 8) {
             worker.tally.timed(|| acquire.try_now())
         } else {
-            let ask = Ask {
-                owner: Some(owner),
-                ..Ask::one(&request, Turn::InOrder)
-            };
-            match self.part.wait(ask, acquire, worker).await {
+            match self
+                .part
+                .wait(&[request], Turn::Sole, acquire, worker)
+                .await
+            {
                 Err(AcquireError::TimedOut) => return None,
                 answer => answer,
             }
         };
         self.holder(request, answer, sure_ttl, &mut worker.tally)
-    }
-
-    fn acquisition(&self, request: &Request, ttl: Duration) -> Acquire<'static> {
-        let acquire = self
-            .part
-            .subject
-            .manager
-            .acquire(request.key.number, request.owner, ttl);
-        acquire.mode(request.mode)
     }
 
     /// Checks and counts the answer to a request.
@@ -126,12 +114,8 @@ impl Leases {
     ) -> Option<Holder<Guard>> {
         match answer {
             Ok(lease) => {
-                let claims = vec![self.granted(request, &lease, tally)];
-                let guard = Guard {
-                    lease: Some(lease),
-                    sure_ttl,
-                };
-                return Some(Holder { guard, claims });
+                let (claim, lease) = (self.granted(request, &lease, tally), Some(lease));
+                return Some(Holder::new(Guard { lease, sure_ttl }, vec![claim]));
             }
             Err(AcquireError::Held { token, .. }) if self.kind == Kind::TryAcquire => {
                 tally[Count::Refusals] += 1;
@@ -177,8 +161,7 @@ impl Leases {
                 }
                 (3, _) => {
                     let timeout = worker.up_to(2 * MAX_WORK);
-                    self.watch(lease, claim, Some(timeout), &mut worker.tally)
-                        .await;
+                    self.watch(lease, claim, Some(timeout), worker).await;
                 }
                 (4, _) => self.renew(holder, worker),
                 _ => worker.sleep_up_to(MAX_WORK).await,
@@ -188,16 +171,15 @@ impl Leases {
 
     /// Enters the lease once more, and leaves it.
     async fn enter_again(&self, lease: &Lease<'static>, claim: &Claim, worker: &mut Worker) {
-        let Request {
-            key, owner, mode, ..
-        } = claim.request;
-        let request = key.request(owner, mode, self.part.subject.lifetime());
-        let tally = &mut worker.tally;
-        match self
-            .acquisition(&request, worker.control.ttl)
-            .reentrant()
-            .try_now()
-        {
+        let (subject, Request { key, owner, .. }) = (self.part.subject, claim.request);
+        let (request, tally) = (
+            key.request(owner, lease.mode(), subject.lifetime()),
+            &mut worker.tally,
+        );
+        let acquire = subject
+            .manager
+            .acquire(key.number, owner, worker.control.ttl);
+        match acquire.mode(request.mode).reentrant().try_now() {
             // The outer guard still holds the lease after the drop of this one.
             Ok(inner) if inner.token() == claim.token => worker.sleep_up_to(MAX_WORK).await,
             // The first lease is over, so this is a new grant.
@@ -224,16 +206,10 @@ impl Leases {
     ) {
         claim.suspend(&mut worker.tally);
         let Request { key, owner, .. } = claim.request;
-        let request = key.request(
-            owner,
-            Mode::Exclusive,
-            Lifetime::from_now(self.part.subject, sure_ttl),
-        );
+        let (part, lifetime) = (&self.part, Lifetime::from_now(self.part.subject, sure_ttl));
+        let request = key.request(owner, Mode::Exclusive, lifetime);
         let upgrade = lease.upgrade(worker.control.ttl);
-        let answer = self
-            .part
-            .wait(Ask::one(&request, Turn::Ahead), upgrade, worker)
-            .await;
+        let answer = part.wait(&[request], Turn::Ahead, upgrade, worker).await;
         let tally = &mut worker.tally;
         match answer {
             Ok(()) | Err(AcquireError::TimedOut) => {}
@@ -260,15 +236,14 @@ impl Leases {
         lease: &Lease<'static>,
         claim: &mut Claim,
         timeout: Option<Duration>,
-        tally: &mut Tally,
+        worker: &mut Worker,
     ) {
-        if let Some(loss) = self
-            .part
-            .lost(lease.lost(), claim.request.key, timeout)
-            .await
-        {
+        let (key, tally) = (claim.request.key, &mut worker.tally);
+        if let Some(loss) = self.part.lost(lease.lost(), key, timeout).await {
             claim.lost("signalled", tally);
-            claim.check_ended(lease.is_live(), Violation::Resurrection, tally);
+            if lease.is_live() {
+                claim.violate(Violation::Resurrection, "live after its loss", tally);
+            }
             if !matches!(loss, Loss::Expired | Loss::MaxHold | Loss::Revoked) {
                 tally.unexpected(&claim, format!("lost as {loss:?}"));
             }
@@ -322,16 +297,12 @@ impl Way for Leases {
 
     async fn release(&mut self, mut holder: Holder<Guard>, worker: &mut Worker) {
         let (lease, claim) = (holder.guard.lease, &mut holder.claims[0]);
+        let manager = &self.part.subject.manager;
         let is_watched = self.kind == Kind::Mingled && worker.rng.random();
         let signal = lease.as_ref().filter(|_| is_watched).map(Lease::lost);
         let is_released = claim.release(&mut worker.tally, |claim| match lease {
             Some(lease) => lease.release().into(),
-            None => self
-                .part
-                .subject
-                .manager
-                .release(claim.key(), claim.token)
-                .into(),
+            None => manager.release(claim.key(), claim.token).into(),
         });
         if let Some(signal) = signal.filter(|signal| signal.now().is_none()) {
             if is_released {
@@ -346,7 +317,7 @@ impl Way for Leases {
     async fn abandon(&mut self, holder: &mut Holder<Guard>, worker: &mut Worker) {
         if let Some(lease) = holder.guard.lease.take() {
             if self.kind == Kind::Mingled {
-                self.watch(&lease, &mut holder.claims[0], None, &mut worker.tally)
+                self.watch(&lease, &mut holder.claims[0], None, worker)
                     .await;
             }
             std::mem::forget(lease);
@@ -361,17 +332,14 @@ impl Way for Leases {
 /// The pace of workers that never wait.
 fn pace_without_waits(args: &Args) -> Pace {
     let slice = Duration::from_micros(500);
+    let in_memory = args.resource == args::Kind::Memory;
     // All workers together take at most 60 % of the cores.
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let share = (0.6 * f64::from(cores as u32) / f64::from(args.threads)).min(0.9);
     Pace {
         slice,
         // One call to a database takes as long as many in memory.
-        batch: if args.resource == args::Kind::Memory {
-            16
-        } else {
-            1
-        },
+        batch: if in_memory { 16 } else { 1 },
         rest: slice.mul_f64((1.0 - share) / share),
         // About half of the keys stay free.
         capacity: ((args.checked_keys() / (2 * args.threads)) as usize).clamp(1, MAX_PARKED),

@@ -6,24 +6,20 @@
 //! The guard of a crashed holder is dropped after its deadline. If it were forgotten, its memory would never be freed.
 
 use rand::Rng;
-use tenure::{AcquireError, FencingToken, Mode, MultiLease, OwnerId, Session};
+use tenure::{AcquireError, FencingToken, Mode, MultiLease, Session, Timestamp};
 
 use super::latencies::Kind;
-use super::subject::Subject;
-use super::waiting::{Ask, Part, Turn};
-use crate::stress::checker::{self, Answer, Claim, Lifetime, Request};
+use super::waiting::{Part, Turn};
+use crate::stress::checker::{self, Answer, CheckedKey, Claim, Lifetime, Request};
 use crate::stress::tally::{Count, Tally, Violation};
 use crate::stress::worker::{Holder, Pace, Way, Worker};
-
-/// The most keys of a set.
-const MOST: usize = 4;
 
 /// The way of `--mode sessions` and `--mode multi`.
 #[derive(Debug)]
 pub(super) struct LeaseSets(pub(super) Part);
 
 #[derive(Debug)]
-enum Set {
+pub(super) enum Set {
     Session(Session<'static>),
     Multi(MultiLease<'static>),
 }
@@ -37,12 +33,8 @@ impl Set {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Guard {
-    set: Set,
-    owner: OwnerId,
-    lifetime: Lifetime,
-}
+/// The guard, and the lifetime of the set.
+type Guard = (Set, Lifetime);
 
 impl LeaseSets {
     fn uses_sessions(&self) -> bool {
@@ -50,97 +42,61 @@ impl LeaseSets {
     }
 
     /// Opens a session, and waits for some keys in it.
-    async fn session(&mut self, worker: &mut Worker) -> Option<Holder<Guard>> {
+    async fn session(&mut self, worker: &mut Worker) -> Result<Holder<Guard>, AcquireError> {
         let subject = self.0.subject;
         let (owner, mut lifetime) = (subject.owner(), subject.lifetime());
-        let session = subject.manager.session(owner, worker.control.ttl);
-        let session = session
-            .inspect_err(|error| worker.tally.unexpected("a session", error))
-            .ok()?;
-        checker::report(
-            "a session",
-            lifetime.set_deadline(session.deadline(), true),
-            &mut worker.tally,
-        );
-        let guard = Guard {
-            set: Set::Session(session),
-            owner,
-            lifetime,
-        };
-        let mut holder = Holder {
-            guard,
-            claims: vec![],
-        };
-        let mut keys = self.0.pick_several(MOST, worker);
+        let session = subject.manager.session(owner, worker.control.ttl)?;
+        let checked = lifetime.set_deadline(session.deadline(), true);
+        checker::report("a session", checked, &mut worker.tally);
+        let mut holder = Holder::new((Set::Session(session), lifetime), vec![]);
+        let mut keys = self.0.pick_several(worker);
         // The others deadlock, and their TTLs resolve that.
         if worker.rng.random() {
             keys.sort_unstable_by_key(|key| key.number);
         }
-        for key in keys {
-            let Set::Session(session) = &holder.guard.set else {
-                break;
-            };
-            let request = key.request(owner, Mode::Exclusive, holder.guard.lifetime);
-            let ask = Ask::one(&request, Turn::InOrder);
-            match self.0.wait(ask, session.acquire(key.number), worker).await {
+        while let (Some(key), (Set::Session(session), lifetime)) = (keys.pop(), &holder.guard) {
+            let request = key.request(owner, Mode::Exclusive, *lifetime);
+            let acquire = session.acquire(key.number);
+            let answer = self
+                .0
+                .wait(&[request], Turn::InOrder, acquire, worker)
+                .await;
+            let (claims, tally) = (&mut holder.claims, &mut worker.tally);
+            match answer {
                 // The session is to end the lease, not its guard.
-                Ok(lease) => {
-                    holder
-                        .claims
-                        .push(granted(request, lease.detach(), &mut worker.tally))
-                }
+                Ok(lease) => claims.push(granted(request, lease.detach(), tally)),
                 Err(AcquireError::TimedOut | AcquireError::Deadlock { .. }) => {}
                 Err(AcquireError::SessionOver) if !session.is_live() => break,
-                Err(error) => worker.tally.unexpected(key, error),
+                Err(error) => tally.unexpected(key, error),
             }
             if worker.rng.random() {
                 self.renew(&mut holder, worker);
             }
         }
-        Some(holder)
+        Ok(holder)
     }
 
     /// Waits for some keys at once.
-    async fn multi(&self, worker: &mut Worker) -> Option<Holder<Guard>> {
+    async fn multi(&self, worker: &mut Worker) -> Result<Holder<Guard>, AcquireError> {
         let (subject, manager) = (self.0.subject, &self.0.subject.manager);
         let (owner, mut lifetime) = (subject.owner(), subject.lifetime());
-        let keys = self.0.pick_several(MOST, worker);
-        let request =
-            |key: &&'static checker::CheckedKey| key.request(owner, Mode::Exclusive, lifetime);
+        let keys = self.0.pick_several(worker);
+        let request = |key: &&'static CheckedKey| key.request(owner, Mode::Exclusive, lifetime);
         let requests: Vec<_> = keys.iter().map(request).collect();
         let numbers: Vec<_> = keys.iter().map(|key| key.number).collect();
-        let ask = Ask {
-            requests: &requests,
-            turn: Turn::Set,
-            owner: Some(owner),
-        };
         let all = manager.acquire_all(numbers, owner, worker.control.ttl);
-        let (answer, tally) = (self.0.wait(ask, all, worker).await, &mut worker.tally);
-        let multi = match answer {
-            Ok(multi) => multi,
-            Err(AcquireError::TimedOut) => {
-                // Not always, since the question makes the manager maintain the key.
-                for key in keys.iter().filter(|_| worker.rng.random_ratio(1, 4)) {
-                    if manager
-                        .holder(key.number)
-                        .is_some_and(|holder| holder.owner == owner)
-                    {
-                        tally.violate(
-                            Violation::Ghost,
-                            format!("{key}: held by a set that was given up"),
-                        );
-                    }
-                }
-                return None;
-            }
-            Err(error) => {
-                tally.unexpected("a set", error);
-                return None;
-            }
-        };
+        let answer = self.0.wait(&requests, Turn::Set, all, worker).await;
+        let tally = &mut worker.tally;
+        // Not always, since the question makes the manager maintain the key.
+        if answer.is_err() && worker.rng.random_ratio(1, 4) {
+            let holders = keys.iter().filter_map(|key| manager.holder(key.number));
+            let ghosts = holders.filter(|holder| holder.owner == owner).count() as u64;
+            tally.violate_times(ghosts, Violation::Ghost, "a set that was given up has keys");
+        }
+        let multi = answer?;
         // A set that is over already may have no deadline any more.
         let deadline = multi.deadline();
-        if deadline != tenure::Timestamp::ZERO {
+        if deadline != Timestamp::ZERO {
             checker::report("a set", lifetime.set_deadline(deadline, true), tally);
         }
         let mut claims = vec![];
@@ -151,12 +107,7 @@ impl LeaseSets {
                 None => tally.unexpected(request.key, "missing from its set"),
             }
         }
-        let guard = Guard {
-            set: Set::Multi(multi),
-            owner,
-            lifetime,
-        };
-        Some(Holder { guard, claims })
+        Ok(Holder::new((Set::Multi(multi), lifetime), claims))
     }
 
     /// Makes a call that succeeds only if the set is live, and checks its time.
@@ -186,10 +137,6 @@ fn granted(request: Request, token: FencingToken, tally: &mut Tally) -> Claim {
     request.granted(token, tally)
 }
 
-fn validate(subject: &Subject, claim: &Claim) -> Answer {
-    claim.validated(subject.manager.validate(claim.key(), claim.token))
-}
-
 impl Way for LeaseSets {
     type Guard = Guard;
 
@@ -198,40 +145,38 @@ impl Way for LeaseSets {
     }
 
     async fn acquire(&mut self, worker: &mut Worker) -> Option<Holder<Guard>> {
-        if self.uses_sessions() {
+        let answer = if self.uses_sessions() {
             self.session(worker).await
         } else {
             self.multi(worker).await
+        };
+        match &answer {
+            Ok(_) | Err(AcquireError::TimedOut) => {}
+            Err(error) => worker.tally.unexpected("a set", error),
         }
+        answer.ok()
     }
 
-    fn confirm(
-        &mut self,
-        Holder { guard, claims }: &mut Holder<Guard>,
-        worker: &mut Worker,
-    ) -> bool {
-        let tally = &mut worker.tally;
+    fn confirm(&mut self, holder: &mut Holder<Guard>, worker: &mut Worker) -> bool {
+        let ((set, lifetime), tally) = (&mut holder.guard, &mut worker.tally);
         let mut all_are_live = true;
-        for claim in claims.iter_mut() {
-            if !claim.confirm(tally, |claim| validate(self.0.subject, claim)) {
+        for claim in &mut holder.claims {
+            if !self.0.subject.confirm(claim, tally) {
                 all_are_live = false;
                 let is_revoked = self.uses_sessions() && claim.request.interruptions() > 0;
-                if !is_revoked && guard.set.is_live() {
-                    tally.violate(
-                        Violation::EarlyExpiry,
-                        format!("{claim}: over before its set"),
-                    );
+                if !is_revoked && set.is_live() {
+                    claim.violate(Violation::EarlyExpiry, "over before its set", tally);
                 }
             }
         }
-        self.ask(&mut guard.lifetime, claims, tally, || guard.set.is_live()) && all_are_live
+        self.ask(lifetime, &holder.claims, tally, || set.is_live()) && all_are_live
     }
 
-    fn renew(&mut self, Holder { guard, claims }: &mut Holder<Guard>, worker: &mut Worker) {
-        let (renewal, tally) = (self.0.subject.lifetime(), &mut worker.tally);
-        let mut deadline = None;
-        let is_renewed = self.ask(&mut guard.lifetime, claims, tally, || {
-            deadline = match &guard.set {
+    fn renew(&mut self, holder: &mut Holder<Guard>, worker: &mut Worker) {
+        let ((set, lifetime), tally) = (&mut holder.guard, &mut worker.tally);
+        let (renewal, mut deadline) = (self.0.subject.lifetime(), None);
+        let is_renewed = self.ask(lifetime, &holder.claims, tally, || {
+            deadline = match set {
                 Set::Session(session) => session.keep_alive().ok(),
                 Set::Multi(multi) => multi.renew(worker.control.ttl).ok(),
             };
@@ -239,9 +184,9 @@ impl Way for LeaseSets {
         });
         if is_renewed {
             tally[Count::Renewals] += 1;
-            checker::report("a set", guard.lifetime.renew(renewal, deadline), tally);
+            checker::report("a set", lifetime.renew(renewal, deadline), tally);
         }
-        for claim in claims {
+        for claim in &mut holder.claims {
             if is_renewed {
                 claim.renewed(renewal, &Answer::Live(deadline), tally);
             } else if !self.uses_sessions() {
@@ -254,19 +199,16 @@ impl Way for LeaseSets {
     async fn release(&mut self, mut holder: Holder<Guard>, worker: &mut Worker) {
         let (subject, tally) = (self.0.subject, &mut worker.tally);
         holder.suspend(tally);
-        let Guard {
-            set,
-            owner,
-            mut lifetime,
-        } = holder.guard;
+        let (set, mut lifetime) = holder.guard;
+        let owner = match &set {
+            Set::Session(session) => session.owner(),
+            Set::Multi(multi) => multi.owner(),
+        };
         self.ask(&mut lifetime, &holder.claims, tally, || match set {
             Set::Session(session) => session.close().is_ok(),
             Set::Multi(multi) => multi.release().is_ok(),
         });
-        for claim in &holder.claims {
-            let is_live = matches!(validate(subject, claim), Answer::Live(_));
-            claim.check_ended(is_live, Violation::Resurrection, tally);
-        }
+        subject.check_ended(&holder.claims, Violation::Resurrection, tally);
         subject.waiters.gone.lock().push(owner);
     }
 

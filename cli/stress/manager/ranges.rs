@@ -37,10 +37,8 @@ impl<'m> Guard<'m> {
 
     fn take(&mut self) -> Transaction<'m> {
         self.promised = None;
-        std::mem::replace(
-            &mut self.transaction,
-            self.manager.transaction(self.owner, self.ttl),
-        )
+        let next = self.manager.transaction(self.owner, self.ttl);
+        std::mem::replace(&mut self.transaction, next)
     }
 }
 
@@ -48,8 +46,7 @@ impl Locks for Guard<'_> {
     const NEEDS_AGE: bool = false;
 
     fn begin(&mut self, age: Option<u64>, is_renewed: bool) {
-        self.end();
-        let mut transaction = self.manager.transaction(self.owner, self.ttl);
+        let mut transaction = self.take();
         if let Some(age) = age {
             transaction = transaction.with_age(age);
         }
@@ -65,12 +62,7 @@ impl Locks for Guard<'_> {
     }
 
     fn ask(&mut self, lock: &Lock, _: &[Request], tally: &mut Tally) -> Outcome<Option<Grant>> {
-        let Self {
-            manager,
-            space,
-            transaction,
-            ..
-        } = self;
+        let (manager, space, transaction) = (self.manager, &self.space, &mut self.transaction);
         let (range, mode) = (lock.range.clone(), lock.mode);
         // Other workers have the low numbers.
         let name = range.start | 1 << 32;
@@ -130,7 +122,7 @@ impl Locks for Guard<'_> {
         if has_committed && let Some((key, token)) = ghost {
             tally.violate(
                 Violation::Ghost,
-                format!("{key:?}: {token} is live after its commit"),
+                format!("{key:?}: {token} after its commit"),
             );
         }
         has_committed

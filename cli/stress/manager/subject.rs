@@ -15,9 +15,9 @@ use super::schedule::DriverWaits;
 use super::waiters::Waiters;
 use crate::stress::args::{Args, Scenario, TICK};
 use crate::stress::checker::resource::Resource;
-use crate::stress::checker::{self, CheckedKey, Clock, Lifetime};
+use crate::stress::checker::{self, CheckedKey, Claim, Clock, Lifetime};
 use crate::stress::long_leases::LongLeases;
-use crate::stress::tally::Tally;
+use crate::stress::tally::{Tally, Violation};
 use crate::stress::worker::Control;
 
 /// Time for a busy machine, beside the TTLs.
@@ -107,6 +107,22 @@ impl Subject {
     /// their leases as often as a worker ever does.
     pub(super) fn stuck(&self) -> Duration {
         STUCK + self.control.ttl * self.workers * LONGEST
+    }
+
+    /// Asks by its token whether a lease is live, and checks the answer.
+    pub(super) fn confirm(&self, claim: &mut Claim, tally: &mut Tally) -> bool {
+        claim.confirm(tally, |claim| {
+            claim.validated(self.manager.validate(claim.key(), claim.token))
+        })
+    }
+
+    /// Checks that none of these leases is live, after their set or their transaction has ended them.
+    pub(super) fn check_ended(&self, claims: &[Claim], violation: Violation, tally: &mut Tally) {
+        for claim in claims {
+            if self.manager.validate(claim.key(), claim.token).is_ok() {
+                claim.violate(violation, "live after its end", tally);
+            }
+        }
     }
 
     /// Ends the leases of a key, as an operator does.

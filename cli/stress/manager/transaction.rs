@@ -11,9 +11,9 @@ use std::time::Duration;
 use rand::Rng;
 use tenure::{AcquireError, Mode, Savepoint, Transaction, TransactionError};
 
-use super::waiting::{Ask, MAX_WORK, Part, Turn};
+use super::waiting::{MAX_WORK, Part, Turn};
 use crate::stress::checker::modes::{ALL, both};
-use crate::stress::checker::{self, Answer, CheckedKey, Claim, Lifetime, Request};
+use crate::stress::checker::{self, Answer, Claim, Lifetime, Request};
 use crate::stress::tally::{Count, Tally, Violation};
 use crate::stress::worker::{Holder, Pace, Way, Worker};
 
@@ -47,26 +47,16 @@ fn claim_of(claims: &mut [Claim], key: u32) -> Option<&mut Claim> {
 }
 
 impl Transactions {
-    async fn lock_with_parent(
-        &mut self,
-        locks: &mut Locks,
-        key: &'static CheckedKey,
-        worker: &mut Worker,
-    ) {
-        let (keys, mode) = (
-            self.0.subject.keys,
-            ALL[worker.rng.random_range(0..ALL.len())],
-        );
-        let parents = (keys.len() as u32 / FAMILY).max(1);
-        if key.number >= parents {
+    async fn lock_with_parent(&mut self, locks: &mut Locks, key: u32, worker: &mut Worker) {
+        let mode = ALL[worker.rng.random_range(0..ALL.len())];
+        let parents = (self.0.subject.keys.len() as u32 / FAMILY).max(1);
+        if key >= parents {
             let intention = match mode {
                 Mode::Shared | Mode::IntentionShared => Mode::IntentionShared,
                 _ => Mode::IntentionExclusive,
             };
-            let parent = key.number % parents;
-            self.lock(locks, &keys[parent as usize], intention, worker)
-                .await;
-            if locks.guard.is_broken || claim_of(&mut locks.claims, parent).is_none() {
+            self.lock(locks, key % parents, intention, worker).await;
+            if locks.guard.is_broken || claim_of(&mut locks.claims, key % parents).is_none() {
                 return;
             }
         }
@@ -74,45 +64,37 @@ impl Transactions {
     }
 
     /// Locks a key, which the transaction may have locked before. If it is refused, the transaction may go on.
-    async fn lock(
-        &mut self,
-        locks: &mut Locks,
-        key: &'static CheckedKey,
-        mode: Mode,
-        worker: &mut Worker,
-    ) {
+    async fn lock(&mut self, locks: &mut Locks, number: u32, mode: Mode, worker: &mut Worker) {
+        let (subject, key) = (self.0.subject, &self.0.subject.keys[number as usize]);
         let Holder { guard, claims } = locks;
         // A transaction that has locked the key already comes before the others, and one that has given up a wait for
         // it gets its old turn back.
-        let mut turn = if guard.given_up == Some(key.number) {
-            Turn::Ahead
-        } else {
-            Turn::InOrder
-        };
-        if let Some(old) = claim_of(claims, key.number) {
-            self.validate(old, &mut worker.tally);
+        let mut turn = Turn::InOrder;
+        if let Some(old) = claim_of(claims, number) {
+            subject.confirm(old, &mut worker.tally);
             old.suspend(&mut worker.tally);
+            turn = Turn::Ahead;
+        } else if guard.given_up == Some(number) {
             turn = Turn::Ahead;
         }
         let was_stale = claims.iter().any(|claim| claim.is_stale);
-        let lifetime = Lifetime::from_now(self.0.subject, guard.ttl);
-        let request = key
-            .request(guard.transaction.owner(), mode, lifetime)
-            .in_transaction();
+        let (transaction, lifetime) = (
+            &mut guard.transaction,
+            Lifetime::from_now(subject, guard.ttl),
+        );
+        let request = key.request(transaction.owner(), mode, lifetime);
         let answer = if worker.rng.random_ratio(1, 4) {
             // `TimedOut` if the lock that kept this one from a stronger mode has gone meanwhile.
-            worker
-                .tally
-                .timed(|| guard.transaction.try_lock(key.number, mode))
+            worker.tally.timed(|| transaction.try_lock(number, mode))
         } else {
-            let lock = guard.transaction.lock(key.number, mode);
-            let answer = self.0.wait(Ask::one(&request, turn), lock, worker).await;
+            let lock = transaction.lock(number, mode);
+            let answer = self.0.wait(&[request], turn, lock, worker).await;
             if answer == Err(AcquireError::TimedOut) {
-                guard.given_up = Some(key.number);
+                guard.given_up = Some(number);
             }
             answer
         };
-        record_lock(locks, request, &mut worker.tally);
+        record_lock(locks, request.in_transaction(), &mut worker.tally);
         let tally = &mut worker.tally;
         match answer {
             Ok(token) => {
@@ -120,17 +102,13 @@ impl Transactions {
                     let detail = format!("{key}: granted to a transaction that has lost a lock");
                     tally.violate(Violation::Resurrection, detail);
                 }
-                match claim_of(&mut locks.claims, key.number) {
-                    Some(claim)
-                        if claim.token == token
-                            && both(claim.request.mode, mode) == claim.request.mode =>
-                    {
+                let covers = |held| both(held, mode) == held;
+                match claim_of(&mut locks.claims, number) {
+                    Some(claim) if claim.token == token && covers(claim.request.mode) => {
                         claim.read(tally);
                     }
-                    _ => tally.unexpected(
-                        key,
-                        format!("granted {mode:?} with {token}, and does not have it"),
-                    ),
+                    _ => tally
+                        .unexpected(key, format!("granted {mode:?} with {token}, and not held")),
                 }
                 return;
             }
@@ -168,7 +146,9 @@ impl Transactions {
         let released = locks.claims.split_off(modes.len());
         // They may have been over before.
         tally[Count::Closed] += released.len() as u64;
-        self.check_ended(&released, tally);
+        self.0
+            .subject
+            .check_ended(&released, Violation::Ghost, tally);
         for (claim, mode) in locks.claims.iter_mut().zip(modes) {
             claim.resume(mode);
         }
@@ -213,30 +193,14 @@ impl Transactions {
             tally.unexpected(format!("a transaction was not {call}"), error);
         }
     }
-
-    fn validate(&self, claim: &mut Claim, tally: &mut Tally) -> bool {
-        let manager = &self.0.subject.manager;
-        claim.confirm(tally, |claim| {
-            claim.validated(manager.validate(claim.key(), claim.token))
-        })
-    }
-
-    fn check_ended(&self, claims: &[Claim], tally: &mut Tally) {
-        for claim in claims {
-            let answer = self.0.subject.manager.validate(claim.key(), claim.token);
-            claim.check_ended(answer.is_ok(), Violation::Ghost, tally);
-        }
-    }
 }
 
 /// Records the transaction's lock on a key after a request: an old one, or a new one. A wait that was given up may have
 /// been granted at that moment.
 fn record_lock(locks: &mut Locks, mut request: Request, tally: &mut Tally) {
     let key = request.key.number;
-    match (
-        locks.guard.transaction.token(key),
-        claim_of(&mut locks.claims, key),
-    ) {
+    let token = locks.guard.transaction.token(key);
+    match (token, claim_of(&mut locks.claims, key)) {
         (Some(token), Some(old)) if token == old.token => old.resume(old.request.mode),
         (Some(token), Some(old)) => {
             // A stronger lock is a new grant, which ends the old one.
@@ -275,11 +239,7 @@ impl Way for Transactions {
 
     async fn acquire(&mut self, worker: &mut Worker) -> Option<Locks> {
         let subject = self.0.subject;
-        let ttl = if worker.rng.random() {
-            LONG
-        } else {
-            worker.control.ttl
-        };
+        let ttl = [LONG, worker.control.ttl][worker.rng.random_range(0..2)];
         let guard = Guard {
             transaction: subject.manager.transaction(subject.owner(), ttl),
             ttl,
@@ -287,15 +247,14 @@ impl Way for Transactions {
             given_up: None,
             saved: vec![],
         };
-        let mut locks = Holder {
-            guard,
-            claims: vec![],
-        };
+        let mut locks = Holder::new(guard, vec![]);
         // Small transactions are more frequent.
         let [one, other] = [(); 2].map(|()| worker.rng.random_range(FEWEST..=MOST));
-        let mut keys: Vec<_> = (0..one.min(other)).map(|_| self.0.pick(worker)).collect();
+        let mut keys: Vec<_> = (0..one.min(other))
+            .map(|_| self.0.pick(worker).number)
+            .collect();
         if worker.rng.random() {
-            keys.sort_unstable_by_key(|key| key.number);
+            keys.sort_unstable();
         }
         for key in keys {
             if locks.claims.len() + 2 <= MOST {
@@ -310,8 +269,8 @@ impl Way for Transactions {
                 }
                 2 => self.roll_back(&mut locks, worker),
                 3 => self.renew(&mut locks, worker),
-                4 => claims.iter_mut().for_each(|claim| claim.write(tally)),
-                5 => claims.iter_mut().for_each(|claim| _ = claim.read(tally)),
+                4 => claims.iter_mut().for_each(|claim| _ = claim.write(tally)),
+                5 => claims.iter_mut().for_each(|claim| claim.read(tally)),
                 6 => worker.sleep_up_to(MAX_WORK).await,
                 _ => {}
             }
@@ -327,16 +286,14 @@ impl Way for Transactions {
     fn confirm(&mut self, locks: &mut Locks, worker: &mut Worker) -> bool {
         let mut all_are_live = true;
         for claim in &mut locks.claims {
-            all_are_live &= self.validate(claim, &mut worker.tally);
+            all_are_live &= self.0.subject.confirm(claim, &mut worker.tally);
         }
         all_are_live
     }
 
     fn renew(&mut self, Holder { guard, claims }: &mut Locks, worker: &mut Worker) {
-        let (renewal, tally) = (
-            Lifetime::from_now(self.0.subject, guard.ttl),
-            &mut worker.tally,
-        );
+        let renewal = Lifetime::from_now(self.0.subject, guard.ttl);
+        let tally = &mut worker.tally;
         match guard.transaction.keep_alive() {
             Ok(first) => {
                 checker::report("a transaction", { renewal }.renew(renewal, first), tally);
@@ -363,16 +320,16 @@ impl Way for Transactions {
         } else {
             self.commit(guard.transaction, &mut claims, tally)
         };
-        let (end, of_locks) = if has_committed {
-            (Count::Commits, Count::Releases)
+        tally.count_end(has_committed);
+        let ends = if has_committed {
+            Count::Releases
         } else {
-            (Count::Aborts, Count::Closed)
+            Count::Closed
         };
-        tally[end] += 1;
-        tally[of_locks] += claims.len() as u64;
+        tally[ends] += claims.len() as u64;
         // Not always, since the question makes the manager maintain the key.
         if worker.rng.random_ratio(1, 4) {
-            self.check_ended(&claims, tally);
+            self.0.subject.check_ended(&claims, Violation::Ghost, tally);
         }
         self.0.subject.waiters.gone.lock().push(owner);
     }
@@ -383,13 +340,8 @@ impl Way for Transactions {
 
     async fn abandon(&mut self, locks: &mut Locks, worker: &mut Worker) {
         worker.tally[Count::Aborts] += 1;
-        let transaction = &mut locks.guard.transaction;
-        let empty = self
-            .0
-            .subject
-            .manager
-            .transaction(transaction.owner(), LONG);
-        std::mem::forget(std::mem::replace(transaction, empty));
+        let empty = self.0.subject.manager.transaction(0, LONG);
+        std::mem::forget(std::mem::replace(&mut locks.guard.transaction, empty));
     }
 
     fn disturb(&mut self, worker: &mut Worker) {

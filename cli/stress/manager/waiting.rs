@@ -1,19 +1,19 @@
 //! A worker's part of a run: its keys, and its waits for them, which it often gives up (I7).
 
 use std::future::poll_fn;
-use std::ops::Range;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use rand::Rng;
-use rand::seq::index;
+use rand::seq::IndexedRandom;
 use tenure::{AcquireError, Loss, Lost, OwnerId};
 
-use super::latencies::Kind;
+use super::latencies::{KINDS, Kind};
 use super::subject::Subject;
 use super::wait::{Wait, Waitable};
 use super::waiters::Waiter;
+use crate::stress::args::{Args, MIXED_PARTS, Scenario};
 use crate::stress::checker::{CheckedKey, Request};
 use crate::stress::tally::{Count, Violation};
 use crate::stress::worker::hosts::Host;
@@ -26,77 +26,56 @@ const REST: Duration = Duration::from_micros(100);
 /// A lease is revoked after one acquisition in so many, or one slice of them.
 const REVOKE_EVERY: u32 = 40;
 /// Half of the acquisitions go to so small a part of the keys, so that there are queues however many there are.
-const HOT_PART: u32 = 8;
+const HOT_PART: usize = 8;
 /// The most turns of a loop before a worker gives up a wait that it is to give up at once.
 const MAX_SPINS: u32 = 20_000;
 
-/// The order in which an acquisition is granted.
+/// The kind of an acquisition that may have to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// One key, in the order of arrival.
+    /// One key in the order of arrival, for an owner of its own.
+    Sole,
+    /// The same for an owner that may have other leases.
     InOrder,
     /// One key, ahead of other waiters.
     Ahead,
-    /// Several keys at once.
+    /// Several keys at once, for an owner of its own.
     Set,
-}
-
-/// An acquisition that may have to wait.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Ask<'a> {
-    /// One for each key.
-    pub(super) requests: &'a [Request],
-    pub(super) turn: Turn,
-    /// The owner, if only this acquisition has it.
-    pub(super) owner: Option<OwnerId>,
-}
-
-impl<'a> Ask<'a> {
-    /// One key, for an owner that may have other leases.
-    pub(super) fn one(request: &'a Request, turn: Turn) -> Self {
-        let requests = std::slice::from_ref(request);
-        Self {
-            requests,
-            turn,
-            owner: None,
-        }
-    }
-
-    fn key(&self) -> Option<&'static CheckedKey> {
-        (self.turn != Turn::Set).then(|| self.requests[0].key)
-    }
-
-    fn revocations(&self) -> u64 {
-        self.requests.iter().map(Request::interruptions).sum()
-    }
-
-    /// The most leases that it may have been granted until now. A set begins anew whenever one of its leases is revoked.
-    fn most_grants(&self) -> u64 {
-        match self.turn {
-            Turn::Set => self.requests.len() as u64 * (1 + self.revocations()),
-            _ => 1,
-        }
-    }
-
-    /// The most wakes in so many begun TTLs. A lease may be over before its waiter has polled: once in a TTL, or when it is
-    /// revoked. And the manager asks a waiter for a set three times in a TTL whether it is still there.
-    fn most_wakes(&self, ttls: u64) -> u64 {
-        match self.turn {
-            Turn::Set => self.most_grants() + 4 * ttls,
-            _ => 1 + ttls + self.revocations(),
-        }
-    }
 }
 
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) subject: &'static Subject,
-    /// The kind under which a soak reports its waits.
+    /// The kind of its acquisitions, under which a soak reports them. Transactions have none.
     pub(super) kind: Option<Kind>,
-    pub(super) keys: Range<u32>,
+    keys: &'static [CheckedKey],
 }
 
 impl Part {
+    /// The part of the worker with that number.
+    pub(super) fn new(args: &Args, subject: &'static Subject, number: u32) -> Self {
+        let mut keys = subject.keys;
+        let kind = match args.scenario() {
+            None => Some(Kind::TryAcquire),
+            Some(Scenario::Exclusive) => Some(Kind::Exclusive),
+            Some(Scenario::Shared) => Some(Kind::Shared),
+            Some(Scenario::Semaphore) => Some(Kind::Semaphore),
+            Some(Scenario::Sessions) => Some(Kind::Sessions),
+            Some(Scenario::Multi) => Some(Kind::Multi),
+            Some(Scenario::Transactions) => None,
+            Some(Scenario::Mixed) => {
+                let (part, parts) = ((number % MIXED_PARTS) as usize, MIXED_PARTS as usize);
+                keys = &keys[keys.len() * part / parts..keys.len() * (part + 1) / parts];
+                Some(KINDS[Kind::Exclusive as usize + part].0)
+            }
+        };
+        Self {
+            subject,
+            kind,
+            keys,
+        }
+    }
+
     /// The pace of a worker that waits.
     pub(super) fn pace(&self) -> Pace {
         Pace {
@@ -111,22 +90,14 @@ impl Part {
 
     /// One of its keys.
     pub(super) fn pick(&self, worker: &mut Worker) -> &'static CheckedKey {
-        let Range { start, end } = self.keys;
-        let hot = start + ((end - start) / HOT_PART).max(1);
-        let end = if worker.rng.random() { hot } else { end };
-        &self.subject.keys[worker.rng.random_range(start..end) as usize]
+        let part = if worker.rng.random() { HOT_PART } else { 1 };
+        &self.keys[worker.rng.random_range(0..(self.keys.len() / part).max(1))]
     }
 
-    /// Some of its keys, each once, in any order.
-    pub(super) fn pick_several(
-        &self,
-        most: usize,
-        worker: &mut Worker,
-    ) -> Vec<&'static CheckedKey> {
-        let keys = &self.subject.keys[self.keys.start as usize..self.keys.end as usize];
-        let number = worker.rng.random_range(1..=most.min(keys.len()));
-        let picked = index::sample(&mut worker.rng, keys.len(), number);
-        picked.into_iter().map(|index| &keys[index]).collect()
+    /// Up to four of its keys, each once, in any order.
+    pub(super) fn pick_several(&self, worker: &mut Worker) -> Vec<&'static CheckedKey> {
+        let number = worker.rng.random_range(1..=4);
+        self.keys.choose_multiple(&mut worker.rng, number).collect()
     }
 
     /// Now and then revokes the leases of one of its keys.
@@ -136,17 +107,20 @@ impl Part {
         }
     }
 
-    /// Waits for the acquisition. The error is `TimedOut` if the worker has given up.
+    /// Waits for an acquisition, which has a request for each key. The error is `TimedOut` if the worker has given up.
     pub(super) async fn wait<F: Waitable>(
         &self,
-        ask: Ask<'_>,
+        requests: &[Request],
+        turn: Turn,
         future: F,
         worker: &mut Worker,
     ) -> F::Output {
-        let (subject, begun) = (self.subject, Instant::now());
+        let (subject, key, begun) = (self.subject, requests[0].key, Instant::now());
+        let owner = matches!(turn, Turn::Sole | Turn::Set).then_some(requests[0].owner);
         let mut wait = Wait::new(future, &subject.waiters.wakes);
-        let queue = (ask.turn == Turn::InOrder && worker.rng.random())
-            .then(|| &subject.queues[ask.requests[0].key.number as usize]);
+        let counter = Arc::clone(wait.counter());
+        let has_ticket = matches!(turn, Turn::Sole | Turn::InOrder) && worker.rng.random();
+        let queue = has_ticket.then(|| &subject.queues[key.number as usize]);
         let arrival = poll_fn(|context| {
             Poll::Ready(match queue {
                 Some(queue) => {
@@ -157,83 +131,82 @@ impl Part {
             })
         });
         let (polled, ticket) = arrival.await;
-        let answer = match polled {
-            Poll::Ready(answer) => answer,
-            Poll::Pending => self.wait_in_queue(ask, begun, wait, worker).await,
+        let (answer, is_counted) = match polled {
+            Poll::Ready(answer) => (answer, false),
+            Poll::Pending => {
+                let key = (turn != Turn::Set).then_some(key);
+                self.wait_in_queue(key, owner, wait, worker).await
+            }
         };
-        let tally = &mut worker.tally;
+        // A lease may be over before its waiter has polled: once in a TTL, or when it is revoked. The waiter then comes
+        // again, at the end of the queue.
+        let revocations: u64 = requests.iter().map(Request::interruptions).sum();
+        let ttls = (begun.elapsed().as_nanos() / subject.control.ttl.as_nanos()) as u64;
+        let (keys, tally) = (requests.len() as u64, &mut worker.tally);
+        tally[Count::Unseen] += keys * (revocations + ttls + u64::from(answer.is_err()));
         if let Some((queue, ticket)) = ticket {
-            // A lease that is revoked or expires before its waiter has polled is waited for again, from the end of the
-            // queue.
-            let came_again = begun.elapsed() >= subject.control.ttl || ask.revocations() > 0;
             match answer.as_ref().ok().and_then(F::token) {
-                Some(token) if !came_again => {
+                Some(token) if revocations + ttls == 0 => {
                     if !queue.granted(ticket, token.get()) {
-                        let detail =
-                            format!("{}: {token} was granted out of order", ask.requests[0].key);
-                        tally.violate(Violation::FifoInversion, detail);
+                        tally.violate(Violation::FifoInversion, format!("{key}: granted {token}"));
                     }
                 }
                 _ => queue.gone(ticket),
             }
         }
-        let seen = if answer.is_ok() {
-            ask.requests.len() as u64
-        } else {
-            0
-        };
-        tally[Count::Unseen] += ask.most_grants() - seen;
+        if answer.is_ok() && is_counted {
+            // The manager also asks a waiter for a set three times in a TTL whether it is still there.
+            let in_a_ttl = if turn == Turn::Set { 4 } else { 1 };
+            let most = keys * (1 + revocations) + in_a_ttl * (1 + ttls);
+            counter.granted(u32::try_from(most).unwrap_or(u32::MAX));
+        }
         if let (Ok(_), Some(kind)) = (&answer, self.kind) {
             subject.latencies.record(kind, begun.elapsed());
         }
         if let Err(AcquireError::TimedOut) = answer {
             tally[Count::Cancelled] += 1;
-            subject.waiters.gone.lock().extend(ask.owner);
+            subject.waiters.gone.lock().extend(owner);
         }
         answer
     }
 
-    /// The rest of a wait whose first poll was pending.
+    /// The rest of a wait whose first poll was pending. Also returns whether its counter has had all wakes.
     async fn wait_in_queue<F: Waitable>(
         &self,
-        ask: Ask<'_>,
-        begun: Instant,
+        key: Option<&'static CheckedKey>,
+        owner: Option<OwnerId>,
         wait: Wait<F>,
         worker: &mut Worker,
-    ) -> F::Output {
+    ) -> (F::Output, bool) {
         let (subject, timeout) = (self.subject, timeout(worker));
         if timeout == Some(Duration::ZERO) {
             for _ in 0..worker.rng.random_range(0..MAX_SPINS) {
                 std::hint::spin_loop();
             }
-            return Err(AcquireError::TimedOut);
+            return (Err(AcquireError::TimedOut), false);
         }
         let blocks = worker.host == Host::Thread && worker.rng.random();
-        let counter = Arc::clone(wait.counter());
         let _registration = subject.waiters.register(Waiter {
-            key: ask.key(),
-            owner: ask.owner,
+            key,
+            owner,
             cancel_at: timeout.map(|timeout| Instant::now() + timeout),
             cancellable: !blocks && worker.rng.random(),
-            counter: Arc::clone(&counter),
+            counter: Arc::clone(wait.counter()),
         });
-        if blocks {
-            // From here on the manager wakes the library's own waker.
-            let answer = wait
-                .into_future()
-                .wait_at_most(timeout.unwrap_or(2 * subject.stuck()));
-            if timeout.is_none() && matches!(answer, Err(AcquireError::TimedOut)) {
-                let detail = format!("{}: blocked indefinitely", ask.requests[0].key);
-                worker.tally.violate(Violation::LostWakeup, detail);
-            }
-            return answer;
+        if !blocks {
+            return (
+                wait.end().await.unwrap_or(Err(AcquireError::TimedOut)),
+                true,
+            );
         }
-        let answer = wait.end().await.unwrap_or(Err(AcquireError::TimedOut));
-        if answer.is_ok() {
-            let ttls = 1 + begun.elapsed().as_nanos() / subject.control.ttl.as_nanos();
-            counter.granted(u32::try_from(ask.most_wakes(ttls as u64)).unwrap_or(u32::MAX));
+        // From here on the manager wakes the library's own waker.
+        let longest = timeout.unwrap_or(2 * subject.stuck());
+        let answer = wait.into_future().wait_at_most(longest);
+        if timeout.is_none() && matches!(answer, Err(AcquireError::TimedOut)) {
+            let detail = format!("blocked indefinitely: key {:?}", key.map(|key| key.number));
+            worker.tally.violate(Violation::LostWakeup, detail);
         }
-        answer
+        (answer, false)
     }
 
     /// Waits for the signal that a lease of the key has ended, for so long at most.

@@ -11,7 +11,7 @@ const TIMEOUTS: [Duration; 2] = [Duration::from_secs(60), Duration::from_millis(
 const MOVES: usize = 5;
 
 /// A reply: several values, or one. `None` is nil.
-type Reply = Vec<Option<String>>;
+pub(super) type Reply = Vec<Option<String>>;
 
 pub(super) struct Client {
     addresses: Vec<String>,
@@ -85,11 +85,6 @@ impl Client {
             }
         }
         Err(io::Error::other(format!("too many redirects for {name}")))
-    }
-
-    /// The same for a command with one answer.
-    pub(super) fn ask_one(&mut self, name: &str, words: &[&str]) -> io::Result<Option<String>> {
-        Ok(self.ask(name, words)?.into_iter().next().flatten())
     }
 }
 

@@ -105,6 +105,11 @@ impl Cluster {
         self.directory[self.slot_of(key) as usize].load(SeqCst)
     }
 
+    /// That node.
+    pub(super) fn home(&self, key: u32) -> Arc<Node> {
+        self.node(self.home_of(key))
+    }
+
     pub(super) fn publish(&self, slots: Range<u32>, node: usize) {
         for slot in slots {
             self.directory[slot as usize].store(node, SeqCst);
@@ -122,10 +127,6 @@ impl Cluster {
 
 /// Each node has a clock of its own, so the checker goes by real time.
 impl Clock for Cluster {
-    fn now(&self) -> Option<Timestamp> {
-        None
-    }
-
     /// That of the clock that lags most. Besides, each node rounds a deadline to its own ticks.
     fn lag(&self, _: Option<Timestamp>, _: Instant) -> Duration {
         let lag = |node: &ArcSwap<Node>| {

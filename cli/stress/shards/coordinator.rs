@@ -79,14 +79,14 @@ impl Coordinator {
         }
     }
 
+    fn held(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(|step| step.is_held())
+    }
+
     /// The nodes of these steps, each once.
     fn nodes(&self, is_meant: impl Fn(&Step) -> bool) -> Vec<Arc<Node>> {
-        distinct(
-            self.steps
-                .iter()
-                .filter(|step| is_meant(step))
-                .map(|step| Arc::clone(&step.node)),
-        )
+        let steps = self.steps.iter().filter(|step| is_meant(step));
+        distinct(steps.map(|step| Arc::clone(&step.node)))
     }
 
     /// The locks that this node has granted.
@@ -145,7 +145,7 @@ impl Locks for Coordinator {
     }
 
     fn handle(&mut self) -> Option<Box<dyn Handle>> {
-        let node = Arc::clone(&self.steps.iter().find(|step| step.is_held())?.node);
+        let node = Arc::clone(&self.held().next()?.node);
         let is_ending = Arc::clone(&self.is_ending);
         Some(Box::new(Remote {
             node,
@@ -156,7 +156,7 @@ impl Locks for Coordinator {
     }
 
     fn ask(&mut self, lock: &Lock, rows: &[Request], _: &mut Tally) -> Outcome<Option<Grant>> {
-        let node = self.cluster.node(self.cluster.home_of(rows[0].key.number));
+        let node = self.cluster.home(rows[0].key.number);
         let part = node
             .transaction_by_id(self.id, self.ttl)
             .with_age(self.age)
@@ -197,20 +197,14 @@ impl Locks for Coordinator {
         }
         if self.is_prepared {
             self.prepare()?;
-        } else if self
-            .steps
-            .iter()
-            .any(|step| step.is_held() && step.is_due())
-        {
+        } else if self.held().any(Step::is_due) {
             return Ok(false);
         }
         for step in self.steps.iter_mut().filter(|step| step.is_held()) {
             for row in &mut step.rows {
                 row.lifetime = renewal;
             }
-            let home = self
-                .cluster
-                .node(self.cluster.home_of(step.rows[0].key.number));
+            let home = self.cluster.home(step.rows[0].key.number);
             if !Arc::ptr_eq(&home, &step.node) && !std::mem::replace(&mut step.is_counted, true) {
                 tally[Count::ConfirmedAfterMove] += 1;
             }
@@ -245,14 +239,8 @@ impl Locks for Coordinator {
         self.is_ending.store(true, SeqCst);
         let mut has_committed = true;
         if self.id.number().is_multiple_of(2) {
-            let rows = self
-                .steps
-                .iter()
-                .filter(|step| step.is_held())
-                .flat_map(|step| &step.rows);
-            for node in
-                distinct(rows.map(|row| self.cluster.node(self.cluster.home_of(row.key.number))))
-            {
+            let rows = self.held().flat_map(|step| &step.rows);
+            for node in distinct(rows.map(|row| self.cluster.home(row.key.number))) {
                 has_committed &= self.call(&node, |part| part.commit::<Key>([])).is_ok();
             }
         }
@@ -264,10 +252,7 @@ impl Locks for Coordinator {
                 Ok(()) | Err(AcquireError::Aborted { .. }) => {}
                 Err(AcquireError::Lapsed { .. })
                     if self.may_be_forgotten() || self.may_have_lost_a_lock() => {}
-                Err(error) => tally.violate(
-                    Violation::EarlyExpiry,
-                    format!("the commit of {}: {error}", self.id),
-                ),
+                Err(error) => tally.violate(Violation::EarlyExpiry, format!("a commit: {error}")),
             }
         }
         if has_committed {
@@ -277,7 +262,7 @@ impl Locks for Coordinator {
             if let Some((key, token)) = self.steps.iter().filter_map(Step::lock).find(is_live) {
                 tally.violate(
                     Violation::Ghost,
-                    format!("{key:?}: {token} is live after its commit"),
+                    format!("{key:?}: {token} after its commit"),
                 );
             }
             self.next_id();

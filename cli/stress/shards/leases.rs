@@ -6,6 +6,7 @@
 //! A worker goes on calling with the tokens that it has released. No node may accept one (I4). Nor may such a call end
 //! another lease (I6), or the holder of that one would see an early end.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -33,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_micros(500);
 pub(super) struct Leases {
     cluster: &'static Cluster,
     keys: &'static [CheckedKey],
-    released: Vec<Claim>,
+    released: VecDeque<Claim>,
 }
 
 #[derive(Debug)]
@@ -56,7 +57,7 @@ impl Leases {
         Self {
             cluster,
             keys,
-            released: vec![],
+            released: VecDeque::new(),
         }
     }
 
@@ -86,31 +87,22 @@ impl Leases {
         let mut requests = vec![first];
         for _ in 0..6 {
             let next = self.request(worker);
-            let is_new = requests
-                .iter()
-                .all(|request| request.key.number != next.key.number);
-            if is_new && self.cluster.home_of(next.key.number) == node && requests.len() < 3 {
+            let key = next.key.number;
+            let is_new = requests.iter().all(|request| request.key.number != key);
+            if is_new && self.cluster.home_of(key) == node && requests.len() < 3 {
                 requests.push(next);
             }
         }
         requests
     }
 
-    fn remember(&mut self, claim: Claim, worker: &mut Worker) {
-        if self.released.len() == REMEMBERED {
-            self.released
-                .swap_remove(worker.rng.random_range(0..REMEMBERED));
-        }
-        self.released.push(claim);
-    }
-
     /// Releases by token. A shard is not served for a while during its move.
     fn release_by_token(&self, claim: &Claim, worker: &Worker) -> Result<(), ReleaseError> {
         loop {
-            let node = self.cluster.node(self.cluster.home_of(claim.key()));
+            let node = self.cluster.home(claim.key());
             match node.release(claim.key(), claim.token) {
                 Err(ReleaseError::NotServed { .. }) if !worker.control.is_stopping() => {
-                    thread::sleep(BACKOFF)
+                    thread::sleep(BACKOFF);
                 }
                 answer => return answer,
             }
@@ -118,19 +110,15 @@ impl Leases {
     }
 }
 
-/// Checks and counts the answer to a request, with the deadline that the node has named.
+/// Checks and counts the answer to a request.
 fn claim(
-    mut request: Request,
+    request: Request,
     answer: Result<FencingToken, AcquireError>,
-    safe_until: Option<Instant>,
     tally: &mut Tally,
 ) -> Option<Claim> {
     match answer {
         Ok(token) => {
             tally[Count::Grants] += 1;
-            if let Some(time) = safe_until {
-                request.lifetime.set_safe_until(time);
-            }
             return Some(request.granted(token, tally));
         }
         Err(
@@ -156,77 +144,6 @@ fn not_after(node: &Node, deadline: Timestamp) -> Instant {
     before + left.saturating_sub(TICK)
 }
 
-fn lease(node: &Node, request: Request, worker: &mut Worker) -> (Held, Vec<Claim>) {
-    let (key, ttl) = (request.key.number, worker.control.ttl);
-    let acquire = || node.acquire(key, request.owner, ttl).mode(request.mode);
-    let answer = match worker.rng.random_range(0..256) {
-        0 => acquire().wait_timeout(TIMEOUT),
-        _ if request.mode == Mode::Exclusive => node.try_acquire(key, request.owner, ttl),
-        _ => acquire().try_now(),
-    };
-    let safe_until = answer
-        .as_ref()
-        .ok()
-        .map(|lease| not_after(node, lease.deadline()));
-    let mut held = Held::ByToken;
-    let token = answer.map(|lease| {
-        let token = lease.token();
-        if worker.rng.random() {
-            held = Held::Lease(lease.into_owned());
-        } else {
-            lease.detach();
-        }
-        token
-    });
-    (
-        held,
-        Vec::from_iter(claim(request, token, safe_until, &mut worker.tally)),
-    )
-}
-
-fn session(node: &Node, requests: &[Request], worker: &mut Worker) -> (Held, Vec<Claim>) {
-    let session = match node.session(requests[0].owner, worker.control.ttl) {
-        Ok(session) => session,
-        Err(error) => {
-            claim(requests[0], Err(error), None, &mut worker.tally);
-            return (Held::ByToken, vec![]);
-        }
-    };
-    let safe_until = not_after(node, session.deadline());
-    let acquire = |request: &Request| {
-        let answer = session
-            .acquire(request.key.number)
-            .mode(request.mode)
-            .try_now();
-        claim(
-            *request,
-            answer.map(Lease::detach),
-            Some(safe_until),
-            &mut worker.tally,
-        )
-    };
-    let claims = requests.iter().filter_map(acquire).collect();
-    (Held::Session(session.into_owned()), claims)
-}
-
-fn transaction(node: &Node, requests: &[Request], worker: &mut Worker) -> (Held, Vec<Claim>) {
-    let mut transaction = node.transaction(requests[0].owner, worker.control.ttl);
-    let lock = |request: &Request| {
-        let answer = transaction.try_lock(request.key.number, request.mode);
-        claim(request.in_transaction(), answer, None, &mut worker.tally)
-    };
-    let mut claims: Vec<_> = requests.iter().filter_map(lock).collect();
-    if let Ok(Some(deadline)) = transaction.keep_alive() {
-        for claim in &mut claims {
-            claim
-                .request
-                .lifetime
-                .set_safe_until(not_after(node, deadline));
-        }
-    }
-    (Held::Transaction(transaction.into_owned()), claims)
-}
-
 impl Way for Leases {
     type Guard = Guard;
 
@@ -237,47 +154,77 @@ impl Way for Leases {
             crash: 1.0 / 4096.0,
             pause: 1.0 / 4096.0,
             work: 1.0,
-            work_time: Duration::from_micros(200),
+            work_time: Duration::from_micros(500),
             ..Pace::default()
         }
     }
 
     async fn acquire(&mut self, worker: &mut Worker) -> Option<Holder<Guard>> {
         let request = self.request(worker);
-        let (node, number) = self.node_for(request.key.number, worker);
-        let (held, claims) = match worker.rng.random_range(0..8) {
-            0 => transaction(&node, &self.requests(request, number, worker), worker),
-            1 => session(&node, &self.requests(request, number, worker), worker),
-            _ => lease(&node, request, worker),
+        let (key, owner, ttl) = (request.key.number, request.owner, worker.control.ttl);
+        let (node, number) = self.node_for(key, worker);
+        let (mut claims, kind) = (vec![], worker.rng.random_range(0..8));
+        let (held, deadline) = if kind == 0 {
+            let mut transaction = node.transaction(owner, ttl);
+            for request in self.requests(request, number, worker) {
+                let answer = transaction.try_lock(request.key.number, request.mode);
+                claims.extend(claim(request.in_transaction(), answer, &mut worker.tally));
+            }
+            let deadline = transaction.keep_alive().ok().flatten();
+            (Held::Transaction(transaction.into_owned()), deadline)
+        } else if kind == 1 {
+            // Before the session, whose TTL the leases share.
+            let requests = self.requests(request, number, worker);
+            let session = node.session(owner, ttl);
+            let session = session
+                .map_err(|error| claim(request, Err(error), &mut worker.tally))
+                .ok()?;
+            let deadline = session.deadline();
+            for request in requests {
+                let acquire = session.acquire(request.key.number).mode(request.mode);
+                let answer = acquire.try_now().map(Lease::detach);
+                claims.extend(claim(request, answer, &mut worker.tally));
+            }
+            (Held::Session(session.into_owned()), Some(deadline))
+        } else {
+            let acquire = || node.acquire(key, owner, ttl).mode(request.mode);
+            let answer = match worker.rng.random_range(0..256) {
+                0 => acquire().wait_timeout(TIMEOUT),
+                _ if request.mode == Mode::Exclusive => node.try_acquire(key, owner, ttl),
+                _ => acquire().try_now(),
+            };
+            let token = answer.as_ref().map(Lease::token).map_err(Clone::clone);
+            claims.extend(claim(request, token, &mut worker.tally));
+            let lease = answer.ok()?;
+            let deadline = Some(lease.deadline());
+            if worker.rng.random() {
+                (Held::Lease(lease.into_owned()), deadline)
+            } else {
+                lease.detach();
+                (Held::ByToken, deadline)
+            }
         };
-        let guard = Guard {
-            held,
-            granter: (node, number),
-        };
-        (!claims.is_empty()).then_some(Holder { guard, claims })
+        for claim in &mut claims {
+            claim.set_safe_until(not_after(&node, deadline.unwrap_or_default()));
+        }
+        let granter = (node, number);
+        (!claims.is_empty()).then(|| Holder::new(Guard { held, granter }, claims))
     }
 
     fn confirm(&mut self, holder: &mut Holder<Guard>, worker: &mut Worker) -> bool {
         let mut all_are_live = true;
         for claim in &mut holder.claims {
             let (node, number) = self.node_for(claim.key(), worker);
-            let mut deadline = None;
-            all_are_live &= claim.confirm(&mut worker.tally, |claim| {
-                match node.validate(claim.key(), claim.token) {
-                    Err(ValidateError::NotServed { .. } | ValidateError::AuthorityLost) => {
-                        Answer::Unknown
-                    }
-                    answer => {
-                        deadline = answer.as_ref().ok().map(|holder| holder.deadline);
-                        claim.validated(answer)
-                    }
-                }
-            });
-            if let Some(deadline) = deadline {
-                worker.tally[Count::ConfirmedAfterMove] +=
-                    u64::from(number != holder.guard.granter.1);
+            let (question, tally) = (claim.question(), &mut worker.tally);
+            let answer = match node.validate(claim.key(), claim.token) {
+                Err(ValidateError::NotServed { .. } | ValidateError::AuthorityLost) => continue,
+                answer => claim.validated(answer),
+            };
+            all_are_live &= claim.answered(question, &answer, tally);
+            if let Answer::Live(Some(deadline)) = answer {
+                tally[Count::ConfirmedAfterMove] += u64::from(number != holder.guard.granter.1);
                 let left = deadline.saturating_duration_since(node.precise_now());
-                claim.ends_by(Instant::now() + left, &mut worker.tally);
+                claim.ends_by(Instant::now() + left, tally);
             }
         }
         all_are_live
@@ -295,20 +242,14 @@ impl Way for Leases {
             }
             Held::Session(_) | Held::Transaction(_) => return,
         };
-        if let Ok(deadline) = answer {
-            worker.tally[Count::Renewals] += 1;
-            claim
-                .request
-                .lifetime
-                .set_safe_until(not_after(&node, deadline));
+        match answer {
+            Ok(deadline) => claim.set_safe_until(not_after(&node, deadline)),
+            // A guard gives up after the TTL, if no node serves its shard for so long.
+            Err(RenewError::NotServed { .. } | RenewError::AuthorityLost) => return,
+            Err(_) => {}
         }
-        // A guard gives up after the TTL, if no node serves its shard for so long.
-        if !matches!(
-            answer,
-            Err(RenewError::NotServed { .. } | RenewError::AuthorityLost)
-        ) {
-            claim.renewed(renewal, &answer.into(), &mut worker.tally);
-        }
+        let tally = &mut worker.tally;
+        tally[Count::Renewals] += u64::from(claim.renewed(renewal, &answer.into(), tally));
     }
 
     async fn release(&mut self, mut holder: Holder<Guard>, worker: &mut Worker) {
@@ -318,11 +259,7 @@ impl Way for Leases {
             Held::Session(_) => false,
             Held::Transaction(transaction) => {
                 let has_committed = transaction.commit().is_ok();
-                worker.tally[if has_committed {
-                    Count::Commits
-                } else {
-                    Count::Aborts
-                }] += 1;
+                worker.tally.count_end(has_committed);
                 has_committed
             }
             held => {
@@ -338,8 +275,10 @@ impl Way for Leases {
                 !is_late && !is_given_up && claims[0].release(&mut worker.tally, |_| answer.into())
             }
         };
-        for claim in claims.into_iter().filter(|_| has_ended) {
-            self.remember(claim, worker);
+        if has_ended {
+            self.released.extend(claims);
+            self.released
+                .drain(..self.released.len().saturating_sub(REMEMBERED));
         }
     }
 
@@ -355,10 +294,8 @@ impl Way for Leases {
 
     /// Now and then calls with a token that it has released.
     fn disturb(&mut self, worker: &mut Worker) {
-        let Some(claim) = self
-            .released
-            .get(worker.rng.random_range(0..4 * REMEMBERED))
-        else {
+        let index = worker.rng.random_range(0..4 * REMEMBERED);
+        let Some(claim) = self.released.get(index) else {
             return;
         };
         let (key, token) = (claim.key(), claim.token);
@@ -368,6 +305,12 @@ impl Way for Leases {
             1 => node.renew(key, token, worker.control.ttl).is_ok(),
             _ => node.release(key, token).is_ok(),
         };
-        claim.check_ended(is_live, Violation::Resurrection, &mut worker.tally);
+        if is_live {
+            claim.violate(
+                Violation::Resurrection,
+                "live after its release",
+                &mut worker.tally,
+            );
+        }
     }
 }

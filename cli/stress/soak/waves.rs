@@ -68,9 +68,8 @@ impl Wave {
             let (subject, tally) = (self.subject, &mut self.tally);
             match self.rng.random_range(0..4) {
                 0 => {
-                    _ = claim.release(tally, |_| {
-                        timed(subject, Kind::Release, || lease.release()).into()
-                    })
+                    let release = || lease.release();
+                    claim.release(tally, |_| timed(subject, Kind::Release, release).into());
                 }
                 1 => {
                     let token = lease.detach();

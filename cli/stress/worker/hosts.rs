@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use smol::future::{FutureExt, block_on};
@@ -31,16 +31,21 @@ impl Host {
     }
 }
 
-/// A worker, ready to be run.
-pub(in crate::stress) type Job = Pin<Box<dyn Future<Output = Tally> + Send>>;
+/// A worker with its host, ready to be run.
+pub(in crate::stress) type Job = (Host, Pin<Box<dyn Future<Output = Tally> + Send>>);
 
-/// Runs all jobs to their ends, each on its host, and adds up their tallies. Each runtime gets half of the `threads`, and
-/// one at the least.
-///
-/// # Panics
-///
-/// If the system can't start the threads.
-pub(in crate::stress) fn run_all(jobs: Vec<(Host, Job)>, threads: u32) -> Tally {
+/// A job for a thread of its own.
+pub(in crate::stress) fn job(work: impl Future<Output = Tally> + Send + 'static) -> Job {
+    (Host::Thread, Box::pin(work))
+}
+
+/// Starts all jobs. The thread ends with the last of them, and returns the sum of their tallies. Each runtime gets half
+/// of the `threads`, and one at the least.
+pub(in crate::stress) fn start(jobs: Vec<Job>, threads: u32) -> JoinHandle<Tally> {
+    thread::spawn(move || run_all(jobs, threads))
+}
+
+fn run_all(jobs: Vec<Job>, threads: u32) -> Tally {
     let has_tasks = jobs.iter().any(|(host, _)| *host != Host::Thread);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder
@@ -69,7 +74,9 @@ pub(in crate::stress) fn run_all(jobs: Vec<(Host, Job)>, threads: u32) -> Tally 
             }
         }
         drop(sender);
-        endings.iter().for_each(|ending| tally.merge(ending));
+        for ending in endings {
+            tally.merge(ending);
+        }
         drop(stop);
     });
     tally
