@@ -158,7 +158,7 @@ impl Run<'_> {
     /// Runs `work` once for each of `--threads`.
     fn in_parallel(&mut self, doing: &str, work: impl Fn(u32) -> Tally + Copy + Send + 'static) {
         let jobs = (0..self.args.threads).map(|index| hosts::job(async move { work(index) }));
-        let (threads, bar) = (hosts::start(jobs.collect(), 0), &self.bar);
+        let (threads, bar) = (hosts::start(jobs.collect(), 1), &self.bar);
         while !threads.is_finished() {
             let leases = self.subject.manager.len();
             bar.set_message(format!("{doing}: {leases} leases out"));
@@ -187,9 +187,6 @@ impl Run<'_> {
         subject.control.stop();
         self.figures.churn = begun.elapsed();
         self.bar.set_message("ending the last leases");
-        while !workers.is_finished() {
-            subject.sample_lateness();
-        }
         self.tally.merge(workers.join());
     }
 
