@@ -142,6 +142,8 @@ impl Part {
         // again, at the end of the queue.
         let revocations: u64 = requests.iter().map(Request::interruptions).sum();
         let ttls = (begun.elapsed().as_nanos() / subject.control.ttl.as_nanos()) as u64;
+        // A TTL may be shorter in real time, if the clock of the manager lags.
+        let ttls = ttls.max(requests[0].lifetime.left().is_zero().into());
         let (keys, tally) = (requests.len() as u64, &mut worker.tally);
         tally[Count::Unseen] += keys * (revocations + ttls + u64::from(answer.is_err()));
         if let Some((queue, ticket)) = ticket {

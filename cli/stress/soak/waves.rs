@@ -32,36 +32,45 @@ const FIRST_KEY: u64 = 1 << 32;
 /// Makes waves until the run is over.
 pub(super) fn run(subject: &'static Subject) -> Tally {
     let slots = checker::keys("slot of a wave", WAVE, vec![]);
-    let mut tally = Tally::new();
-    for number in (0..).take_while(|_| !subject.control.is_stopping()) {
-        let wave = Wave {
-            subject,
-            number,
-            rng: SmallRng::seed_from_u64(subject.control.seed.rotate_left(32) ^ number),
-            tally: Tally::new(),
-        };
-        tally.merge(thread::spawn(move || wave.run(slots)).join());
+    let mut waves = Waves {
+        subject,
+        number: 0,
+        rng: SmallRng::seed_from_u64(subject.control.seed.rotate_left(32)),
+        tally: Tally::new(),
+    };
+    // Allocated once. Otherwise the allocator's arena of each new thread would keep a copy, and memory would grow.
+    let mut held = Vec::with_capacity(slots.len());
+    while !subject.control.is_stopping() {
+        let ending = thread::scope(|scope| scope.spawn(|| waves.wave(slots, &mut held)).join());
+        if let Err(panic) = ending {
+            waves.tally.merge(Err(panic));
+            break;
+        }
+        waves.number += 1;
         thread::sleep(BETWEEN_WAVES);
     }
-    tally
+    waves.tally
 }
 
-struct Wave {
+/// A lease with its key.
+type Held = (u64, Lease<'static>, Claim);
+
+struct Waves {
     subject: &'static Subject,
+    /// The number of this wave.
     number: u64,
     rng: SmallRng,
     tally: Tally,
 }
 
-impl Wave {
-    fn run(mut self, slots: &'static [CheckedKey]) -> Tally {
-        let mut held = Vec::with_capacity(slots.len());
+impl Waves {
+    fn wave(&mut self, slots: &'static [CheckedKey], held: &mut Vec<Held>) {
         for batch in slots.chunks(AT_ONCE) {
             thread::sleep(REST);
             held.extend(batch.iter().filter_map(|slot| self.acquire(slot)));
         }
         let mut last = Timestamp::ZERO;
-        for (index, (key, lease, mut claim)) in held.into_iter().enumerate() {
+        for (index, (key, lease, mut claim)) in held.drain(..).enumerate() {
             if index % AT_ONCE == 0 {
                 thread::sleep(REST);
             }
@@ -93,11 +102,10 @@ impl Wave {
         while self.subject.manager.now() < last {
             thread::sleep(REST);
         }
-        self.tally
     }
 
     /// Acquires the key of a slot. The even and the odd slots take turns to get a new one.
-    fn acquire(&mut self, slot: &'static CheckedKey) -> Option<(u64, Lease<'static>, Claim)> {
+    fn acquire(&mut self, slot: &'static CheckedKey) -> Option<Held> {
         let age = self.number + u64::from(slot.number % 2);
         if age.is_multiple_of(2) {
             slot.set_highest(0);
