@@ -57,7 +57,8 @@ const SEED: HashSeed = HashSeed::new(1);
 type Done = Result<(), Box<dyn Error>>;
 type Operation = fn(u64) -> Done;
 
-/// Repetitions for `.ci/instructions`: fewer of an operation that takes longer. Expiry needs a multiple of [`MANY`].
+/// Repetitions for `.ci/instructions`: fewer of an operation that takes longer. Expiry needs a
+/// multiple of [`MANY`].
 const OFTEN: u64 = 100_000;
 const SOMETIMES: u64 = 10_000;
 const RARELY: u64 = 1_000;
@@ -95,7 +96,8 @@ const OPERATIONS: [(&str, Operation, u64); 29] = [
     ("growth", growth, OFTEN),
 ];
 
-/// The headline of the benchmark `node`, with the leases that are out. Each is an operation `ROUTING_NAME`.
+/// The headline of the benchmark `node`, with the leases that are out. Each is an operation
+/// `ROUTING_NAME`.
 const ROWS: [(&str, Row, u64, u64); 5] = [
     ("pair", Row::Pair, 10_000, SOMETIMES),
     ("transaction", Row::Transaction, 10_000, RARELY),
@@ -104,7 +106,8 @@ const ROWS: [(&str, Row, u64, u64); 5] = [
     ("large_pair", Row::Pair, LARGE, SOMETIMES),
 ];
 
-/// The everyday calls of the benchmark `node`. Each is two operations: `call_NAME` on a manager, `shard_NAME` on a node.
+/// The everyday calls of the benchmark `node`. Each is two operations: `call_NAME` on a manager,
+/// `shard_NAME` on a node.
 const CALLS: [(&str, Call, u64); 22] = [
     ("integer", Call::TryAcquire, SOMETIMES),
     ("text_12", Call::Text(12), SOMETIMES),
@@ -130,7 +133,8 @@ const CALLS: [(&str, Call, u64); 22] = [
     ("session_10", Call::Session, RARELY),
 ];
 
-/// The rows "one more among…" of the benchmark `node`, in their order. Each is an operation `crowd_NAME`.
+/// The rows "one more among…" of the benchmark `node`, in their order. Each is an operation
+/// `crowd_NAME`.
 const CROWDS: [&str; crowds::CASES.len()] = [
     "range",
     "position",
@@ -149,7 +153,8 @@ const CROWD: u64 = 10_000;
 struct Entry {
     name: String,
     repetitions: u64,
-    /// The repetitions of a shorter run. Subtracting its count leaves out everything that happens only once.
+    /// The repetitions of a shorter run. Subtracting its count leaves out everything that happens
+    /// only once.
     baseline: u64,
     run: Box<dyn Fn(u64) -> Done>,
 }
@@ -217,7 +222,8 @@ fn main() -> Done {
 
 /// Runs the part that counts, in this thread. `.ci/instructions` looks for this name.
 ///
-/// Closures must `move` their variables: then these are in registers, as they are in a caller's own loop.
+/// Closures must `move` their variables: then these are in registers, as they are in a caller's own
+/// loop.
 #[inline(never)]
 fn measured<R>(work: impl FnOnce() -> R) -> R {
     work()
@@ -238,7 +244,8 @@ fn driverless() -> Result<LockManager, Box<dyn Error>> {
     )
 }
 
-/// The clock's thread sleeps until there are enough readings. Until then no two readings are the same.
+/// The clock's thread sleeps until there are enough readings. Until then no two readings are the
+/// same.
 fn wake_clock(locks: &LockManager) {
     while locks.now() != locks.now() {
         thread::yield_now();
@@ -365,7 +372,8 @@ fn pair_of_16_managers(times: u64) -> Done {
     })
 }
 
-/// Acquires a lease that `asks` makes of a plain one, and releases it, while others hold so many like it.
+/// Acquires a lease that `asks` makes of a plain one, and releases it, while others hold so many
+/// like it.
 fn pairs_of(times: u64, others: u64, asks: impl Fn(Acquire<'_>) -> Acquire<'_> + Copy) -> Done {
     let locks = &manager()?;
     let lease = |owner: u64| asks(locks.acquire(1_u64, owner, TTL)).try_now();
@@ -603,7 +611,8 @@ fn expiry(times: u64) -> Done {
     })
 }
 
-/// The same with all that moves a lease down the wheel before: a turn whenever there is something to do.
+/// The same with all that moves a lease down the wheel before: a turn whenever there is something
+/// to do.
 fn expiry_by_driver(times: u64) -> Done {
     expiries(times, |locks, clock| {
         while let Some(due) = locks.next_wakeup() {

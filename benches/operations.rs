@@ -1,7 +1,7 @@
 //! The time of single operations, measured with Criterion.
 //!
-//! One thread calls, and every iteration leaves the manager as it was. Refusals, large tables, batches and hand-overs are in
-//! `versus` and `node`, beside other lock tables.
+//! One thread calls, and every iteration leaves the manager as it was. Refusals, large tables,
+//! batches and hand-overs are in `versus` and `node`, beside other lock tables.
 
 use std::future::Future;
 use std::hint::black_box;
@@ -176,7 +176,8 @@ fn observers(criterion: &mut Criterion) {
     });
 }
 
-/// The lock that closes a deadlock of so many transactions, and what the search for one costs an acquisition that waits.
+/// The lock that closes a deadlock of so many transactions, and what the search for one costs an
+/// acquisition that waits.
 fn deadlocks(criterion: &mut Criterion) {
     let mut context = Context::from_waker(Waker::noop());
     for owners in [2, 8, 32] {

@@ -30,7 +30,8 @@ pub(crate) enum Command {
     CrashChild(crash::Shard),
 }
 
-/// Reads the arguments. The first is the name of the program; without others, the command is the demo.
+/// Reads the arguments. The first is the name of the program; without others, the command is the
+/// demo.
 ///
 /// # Errors
 ///

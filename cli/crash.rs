@@ -1,4 +1,5 @@
-//! `tenure crash`: kill a granting process again and again, and check every token that it ever granted.
+//! `tenure crash`: kill a granting process again and again, and check every token that it ever
+//! granted.
 //!
 //! ```text
 //! args.rs       options and their limits
@@ -113,7 +114,8 @@ pub(crate) fn run_child(shard: &Shard) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The shard of this run. If the user named none, it is a file in a directory that is removed at the end.
+/// The shard of this run. If the user named none, it is a file in a directory that is removed at
+/// the end.
 #[derive(Debug)]
 struct Directory {
     shard: PathBuf,

@@ -2,8 +2,8 @@
 //!
 //! A and B each add money to one account. A reads the balance, pauses for longer than its lease
 //! lasts, and then writes what it computed before the pause. Meanwhile B has been granted the key
-//! and has written. Only the pause is scripted. Each line comes from the thread that did what it says,
-//! and the ending is judged by the balance of the account and by the results of the calls.
+//! and has written. Only the pause is scripted. Each line comes from the thread that did what it
+//! says, and the ending is judged by the balance of the account and by the results of the calls.
 //!
 //! ```text
 //! account.rs    the interface of an account; memory.rs, sqlite.rs and postgres.rs implement it
@@ -38,12 +38,15 @@ const A: OwnerId = OwnerId(1);
 const B: OwnerId = OwnerId(2);
 const A_ADDS: u64 = 10;
 const B_ADDS: u64 = 25;
-/// Long enough to follow the story as it is printed, and for a busy machine to schedule both threads within it.
+/// Long enough to follow the story as it is printed, and for a busy machine to schedule both
+/// threads within it.
 const TTL: Duration = Duration::from_millis(300);
-/// A garbage collection, a swapped page or a stopped virtual machine can pause a process for as long.
+/// A garbage collection, a swapped page or a stopped virtual machine can pause a process for as
+/// long.
 const PAUSE: Duration = Duration::from_millis(700);
 const RETRY: Duration = Duration::from_millis(10);
-/// No part of the story takes nearly that long. A thread that has waited for it gives up, with an error.
+/// No part of the story takes nearly that long. A thread that has waited for it gives up, with an
+/// error.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 const PLAIN: Style = Style::new();
@@ -106,7 +109,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> io::Result<bool> {
     run_on(open, out)
 }
 
-/// Tells the story twice, of an account in memory; `Ok(true)` if both endings are as they should be.
+/// Tells the story twice, of an account in memory; `Ok(true)` if both endings are as they should
+/// be.
 ///
 /// # Errors
 ///
@@ -128,7 +132,8 @@ fn run_on(
          Each takes a lease of {} ms on \"{KEY}\" first.",
         TTL.as_millis()
     )?;
-    // The first account is closed before the second is opened: both have the same name in a database.
+    // The first account is closed before the second is opened: both have the same name in a
+    // database.
     let lost = run_scenario(&manager, &*open(false)?, false, out)?;
     let saved = run_scenario(&manager, &*open(true)?, true, out)?;
     let good = lost && saved;
@@ -197,7 +202,8 @@ fn run_scenario(
     })
 }
 
-/// A: reads, pauses past the end of its lease, and writes the balance that it computed before the pause.
+/// A: reads, pauses past the end of its lease, and writes the balance that it computed before the
+/// pause.
 fn run_a(
     manager: &LockManager,
     mut account: Box<dyn Access>,

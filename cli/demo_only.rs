@@ -1,5 +1,6 @@
-//! The command line of a build with the feature `demo` alone. It has one command and no options, and reads its
-//! arguments itself: `clap` would take longer to build than all other dependencies together.
+//! The command line of a build with the feature `demo` alone. It has one command and no options,
+//! and reads its arguments itself: `clap` would take longer to build than all other dependencies
+//! together.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -37,8 +38,8 @@ enum Request {
     Version,
 }
 
-/// Does what the arguments ask for; `Ok(true)` if the demo ended as it should. Bad arguments end the process with exit
-/// code 2.
+/// Does what the arguments ask for; `Ok(true)` if the demo ended as it should. Bad arguments end
+/// the process with exit code 2.
 ///
 /// # Errors
 ///

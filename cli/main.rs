@@ -1,7 +1,7 @@
 //! The `tenure` command line: watch fencing work (`demo`), or try to break it (`stress`, `crash`).
 //!
-//! The feature `demo` builds the demo alone, which is quick. The feature `cli` adds the commands that try to break it, and
-//! `serve` the server and its clients `run` and `locks`.
+//! The feature `demo` builds the demo alone, which is quick. The feature `cli` adds the commands
+//! that try to break it, and `serve` the server and its clients `run` and `locks`.
 
 #[cfg(feature = "cli")]
 mod cli;
@@ -54,7 +54,8 @@ fn run() -> io::Result<bool> {
         Command::Serve(flags) => serve::run(&flags, &mut anstream::stdout()),
         #[cfg(feature = "serve")]
         Command::Shell(command) => shell::run(&command),
-        // The threads of the child write to the standard output themselves, so it is not locked here.
+        // The threads of the child write to the standard output themselves, so it is not locked
+        // here.
         Command::CrashChild(shard) => crash::run_child(&shard),
     }
 }

@@ -55,7 +55,8 @@ fn redact_argument(text: &str) -> String {
     format!("{first}{}", parts.next().map_or("", |_| HIDDEN))
 }
 
-/// Whether an unknown argument may be a password that begins with a hyphen, or the rest of one that has a space.
+/// Whether an unknown argument may be a password that begins with a hyphen, or the rest of one that
+/// has a space.
 fn follows_a_secret_flag(unknown: &str, arguments: &[OsString]) -> bool {
     arguments.windows(2).any(|pair| {
         let (flag, next) = (pair[0].to_string_lossy(), pair[1].to_string_lossy());
@@ -67,7 +68,8 @@ fn follows_a_secret_flag(unknown: &str, arguments: &[OsString]) -> bool {
     })
 }
 
-/// The text of a file with secrets, without a byte order mark. No error has its name, which may be the secret by mistake.
+/// The text of a file with secrets, without a byte order mark. No error has its name, which may be
+/// the secret by mistake.
 #[cfg(feature = "serve")]
 pub(crate) fn read(path: &std::path::Path) -> std::io::Result<String> {
     use std::io::{Error, Read};

@@ -12,7 +12,8 @@ use tracing_subscriber::prelude::*;
 pub(crate) use self::options::{Flags, parse_duration};
 use self::options::{Log, Options};
 
-/// The options whose values only the server checks. Its errors about them are invalid arguments too.
+/// The options whose values only the server checks. Its errors about them are invalid arguments
+/// too.
 const CHECKED_BY_SERVER: [&str; 6] = [
     "client-memory",
     "commit-timeout",
@@ -22,12 +23,13 @@ const CHECKED_BY_SERVER: [&str; 6] = [
     "password-optional",
 ];
 
-/// Serves until a signal asks for a graceful shutdown, or only checks or repairs; then `Ok(true)`. Invalid options end the
-/// process with exit code 2.
+/// Serves until a signal asks for a graceful shutdown, or only checks or repairs; then `Ok(true)`.
+/// Invalid options end the process with exit code 2.
 ///
 /// # Errors
 ///
-/// A file of options or secrets can't be read, an address can't be listened on, or the directory can't be read or written.
+/// A file of options or secrets can't be read, an address can't be listened on, or the directory
+/// can't be read or written.
 pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
     let options = match options::read(flags, std::env::vars_os()) {
         Ok(options) => options,
@@ -54,8 +56,8 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
         writeln!(out, "the configuration is valid")?;
         return Ok(true);
     }
-    // The scheduler for several threads runs the task first that was woken last. One thread would then answer two clients
-    // in the reverse order of their requests.
+    // The scheduler for several threads runs the task first that was woken last. One thread would
+    // then answer two clients in the reverse order of their requests.
     let mut builder = match usize::from(options.threads) {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
@@ -64,7 +66,8 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
         .worker_threads(options.threads.into())
         .enable_all()
         .build()?;
-    // Before the directory is opened: a signal that killed the process during the recovery would not be a graceful shutdown.
+    // Before the directory is opened: a signal that killed the process during the recovery would
+    // not be a graceful shutdown.
     let shutdown = {
         let _runtime = runtime.enter();
         signals::listen()?
@@ -85,11 +88,13 @@ fn exit_as_invalid(text: &str) -> ! {
 }
 
 fn start_log(form: Log) {
-    // The server reports the important events of Raft. `openraft` itself logs each heartbeat that fails.
+    // The server reports the important events of Raft. `openraft` itself logs each heartbeat that
+    // fails.
     let filter = Targets::new()
         .with_default(LevelFilter::INFO)
         .with_target("openraft", LevelFilter::OFF);
-    // The subscriber reports a failed write with `eprintln!`, which panics if standard error is closed.
+    // The subscriber reports a failed write with `eprintln!`, which panics if standard error is
+    // closed.
     let log = tracing_subscriber::fmt()
         .with_writer(io::stderr)
         .log_internal_errors(false);
@@ -99,7 +104,8 @@ fn start_log(form: Log) {
     }
 }
 
-/// The usual soft limit of 1,024 is for programs that use `select`. If this fails, the server takes fewer clients.
+/// The usual soft limit of 1,024 is for programs that use `select`. If this fails, the server takes
+/// fewer clients.
 fn raise_descriptor_limit() {
     #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
     {

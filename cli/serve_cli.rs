@@ -1,4 +1,5 @@
-//! The command line of a build with the feature `serve` and without `cli`: the demo, the server and its clients.
+//! The command line of a build with the feature `serve` and without `cli`: the demo, the server and
+//! its clients.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,5 @@
-//! The commands for shell scripts, which are clients of a lock server: `tenure run` and `tenure locks`.
+//! The commands for shell scripts, which are clients of a lock server: `tenure run` and
+//! `tenure locks`.
 
 mod client;
 mod escape;

@@ -17,8 +17,8 @@
 //! args.rs, memory.rs, progress.rs
 //! ```
 //!
-//! The process makes one run. So the state that workers share is leaked, and they refer to it by `&'static`, on threads
-//! and in tasks alike.
+//! The process makes one run. So the state that workers share is leaked, and they refer to it by
+//! `&'static`, on threads and in tasks alike.
 
 mod args;
 mod checker;

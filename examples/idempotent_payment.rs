@@ -1,5 +1,6 @@
-//! A payment that clients ask for again and again, and that is made once. The database keeps its outcome in the
-//! transaction that moves the money. A first attempt crashes half-way, and the next caller continues with a higher token.
+//! A payment that clients ask for again and again, and that is made once. The database keeps its
+//! outcome in the transaction that moves the money. A first attempt crashes half-way, and the next
+//! caller continues with a higher token.
 
 use std::error::Error;
 use std::panic;
@@ -27,7 +28,8 @@ fn main() -> Result<(), Failure> {
     open()?.execute_batch(SHOP)?;
 
     let payments = Once::<String>::new(&LockManager::new(), "payments", Duration::from_secs(10));
-    // The bank is another system, out of reach of the transaction. It refuses lower tokens than it has seen.
+    // The bank is another system, out of reach of the transaction. It refuses lower tokens than it
+    // has seen.
     let bank = Fenced::new(vec![]);
     let pay = |client: u32, crashes: bool| -> Result<String, Failure> {
         let receipt = payments.run_in_sqlite(&mut open()?, "order 42", |transaction, lease| {

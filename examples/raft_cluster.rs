@@ -74,8 +74,8 @@ impl Node {
 
     /// Applies a committed entry. The index becomes the fencing token of a grant.
     ///
-    /// After an error the node must not continue with the next entry: other nodes may have applied this
-    /// one.
+    /// After an error the node must not continue with the next entry: other nodes may have applied
+    /// this one.
     fn apply(&mut self, index: u64, entry: &Entry) -> Result<Outcome> {
         Ok(self.replica.apply(&entry.command, entry.time, index)?)
     }
@@ -105,7 +105,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a cluster with no node running. Each node's clock is an hour ahead of the last one's.
+    /// Creates a cluster with no node running. Each node's clock is an hour ahead of the last
+    /// one's.
     fn new() -> Self {
         let clocks = [0, 1, 2].map(|hours| {
             let clock = ManualClock::new();

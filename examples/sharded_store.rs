@@ -1,14 +1,16 @@
-//! A bank on three nodes. Tellers transfer money between accounts in SQLite, while the shards of the accounts split and
-//! move, and a node dies. At the end, the total has to be what it was.
+//! A bank on three nodes. Tellers transfer money between accounts in SQLite, while the shards of
+//! the accounts split and move, and a node dies. At the end, the total has to be what it was.
 //!
-//! A transfer locks its accounts in any order, also on two nodes. No node could see such a deadlock, so wait-die
-//! prevents it: a transfer waits only for younger ones, and otherwise begins again.
+//! A transfer locks its accounts in any order, also on two nodes. No node could see such a
+//! deadlock, so wait-die prevents it: a transfer waits only for younger ones, and otherwise begins
+//! again.
 //!
-//! A teller coordinates its transfer by an id. It ends the transfer on the nodes that have granted its locks, and does not
-//! care whether they are still there. The takeover from the dead node takes 10 s, the term of its authority lease.
+//! A teller coordinates its transfer by an id. It ends the transfer on the nodes that have granted
+//! its locks, and does not care whether they are still there. The takeover from the dead node takes
+//! 10 s, the term of its authority lease.
 //!
-//! The nodes run in one process, so a call of another node stands for a request over the network. For several
-//! machines, replace the `Memory` store by `Etcd` or `Postgres`.
+//! The nodes run in one process, so a call of another node stands for a request over the network.
+//! For several machines, replace the `Memory` store by `Etcd` or `Postgres`.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -64,7 +66,8 @@ struct Locks<'b> {
 }
 
 impl Locks<'_> {
-    /// Locks and prepares both accounts. Each retry keeps the age, so the transfer is the oldest one in the end.
+    /// Locks and prepares both accounts. Each retry keeps the age, so the transfer is the oldest
+    /// one in the end.
     async fn lock_both(&mut self, from: u32, to: u32) -> Result<[Lock; 2], Failure> {
         loop {
             let attempt = async {
@@ -104,7 +107,8 @@ impl Locks<'_> {
 
     async fn commit(self) {
         for (node, locks) in self.parts.into_values() {
-            // An error says that a lock was lost with its node. The database has checked the tokens.
+            // An error says that a lock was lost with its node. The database has checked the
+            // tokens.
             let _ = node.transaction_by_id(self.id, TTL).commit(locks).await;
         }
     }
@@ -145,7 +149,8 @@ impl Bank {
         }
     }
 
-    /// Reads both balances, waits for `work`, and writes both. False if the database has refused a stale token.
+    /// Reads both balances, waits for `work`, and writes both. False if the database has refused a
+    /// stale token.
     async fn transfer(
         &self,
         teller: u64,
@@ -236,7 +241,8 @@ async fn operate(bank: Arc<Bank>, store_of_c: Memory) -> Result<(), Failure> {
     let moved = bank.transfer(100, (2_000, 2_001), migration).await?;
     bank.report("moved with their locks", &a).await;
 
-    // Node c dies in the middle of a transfer, whose teller is paused until another one has the accounts.
+    // Node c dies in the middle of a transfer, whose teller is paused until another one has the
+    // accounts.
     let pause = async {
         store_of_c.cut_off();
         bank.members.lock().remove("c");

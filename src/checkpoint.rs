@@ -18,21 +18,23 @@ pub(crate) use self::ranges::{Bounds, SavedRange};
 use crate::snapshot::{Holder, SpaceRange};
 use crate::types::{FencingToken, HashSeed, Key, OwnerId, Timestamp};
 
-/// A saved state of a manager: its live leases with their tokens and remaining times, the keys in a lock-delay or minimum hold, and a floor for all future tokens.
+/// A saved state of a manager: its live leases with their tokens and remaining times, the keys in a
+/// lock-delay or minimum hold, and a floor for all future tokens.
 ///
 /// Made by [`LockManager::checkpoint`](crate::LockManager::checkpoint), or by a
 /// [`Replica`](crate::replica::Replica), which adds its log index.
 /// [`Builder::restore`](crate::Builder::restore) builds a manager that continues from it.
 ///
 /// With the feature `serde`, a checkpoint can be written and read in any format; `to_bytes` and
-/// `from_bytes` use a compact one with a checksum. Every checkpoint is validated when it is read. So
-/// an existing checkpoint can be restored, if the options of the new manager allow it.
+/// `from_bytes` use a compact one with a checksum. Every checkpoint is validated when it is read.
+/// So an existing checkpoint can be restored, if the options of the new manager allow it.
 ///
 /// A checkpoint contains the manager's [`HashSeed`], since long keys are hashed with it. Keep it as
 /// secret as the seed.
 ///
 /// Checkpoints are stored in format 1, in format 2 if a lease has several entries, in format 3 if
-/// one has an intention mode, or in format 4 if a [`Space`](crate::Space) has a lock. All later versions read them.
+/// one has an intention mode, or in format 4 if a [`Space`](crate::Space) has a lock. All later
+/// versions read them.
 ///
 /// ```
 /// use std::time::Duration;
@@ -129,8 +131,8 @@ impl Checkpoint {
         })
     }
 
-    /// Returns those of the [`leases`](Self::leases) that are locks in a [`Space`](crate::Space), each with its
-    /// bounds.
+    /// Returns those of the [`leases`](Self::leases) that are locks in a [`Space`](crate::Space),
+    /// each with its bounds.
     ///
     /// ```
     /// use std::time::Duration;

@@ -1,27 +1,30 @@
 //! The engine: everything behind a [`LockManager`](crate::LockManager).
 //!
-//! [`Engine`] has the fast paths, and wires its parts together. Each part keeps its state in private fields. An
-//! operation that needs several parts is a method of the part's *handler*. So the field `engine.queues` is the state, and
-//! `engine.queues()` gives the handler. `docs/architecture.md` lists the parts.
+//! [`Engine`] has the fast paths, and wires its parts together. Each part keeps its state in
+//! private fields. An operation that needs several parts is a method of the part's *handler*. So
+//! the field `engine.queues` is the state, and `engine.queues()` gives the handler.
+//! `docs/architecture.md` lists the parts.
 //!
 //! There are two kinds of handlers:
 //!
-//! - Some run *within* an operation, perhaps under a lock: `events()`, `shards()`, `terms()`, and a locked key, queue or
-//!   space. They borrow only the parts that they use, at most the [`Base`].
-//! - The others *start* operations. They borrow the whole engine, because step 4 below may serve any part.
+//! - Some run *within* an operation, perhaps under a lock: `events()`, `shards()`, `terms()`, and a
+//!   locked key, queue or space. They borrow only the parts that they use, at most the [`Base`].
+//! - The others *start* operations. They borrow the whole engine, because step 4 below may serve
+//!   any part.
 //!
 //! # How an operation runs
 //!
 //! 1. It reads the clock (`ticks.rs`).
 //! 2. It takes the calling thread's state out of a thread-local variable (`thread_state.rs`). The
 //!    state holds free cells, the thread's counters, and lists of the operation's deferred work.
-//! 3. It does its work in the table, without a lock. If the key has a queue, it locks that queue and does its
-//!    work there.
+//! 3. It does its work in the table, without a lock. If the key has a queue, it locks that queue
+//!    and does its work there.
 //! 4. It does the *deferred work* (`after_op.rs`): it registers new deadlines with the wheel,
 //!    serves the queues of leases that have ended, puts the thread's state back, and wakes waiters.
 //!
-//! A function with a name that ends in `_fast` covers the simple case, which leaves nothing for step 4. If
-//! the case is not simple, the caller goes on with the slower function that the `_fast` one names.
+//! A function with a name that ends in `_fast` covers the simple case, which leaves nothing for
+//! step 4. If the case is not simple, the caller goes on with the slower function that the `_fast`
+//! one names.
 
 mod after_op;
 pub(crate) mod authority;
@@ -294,8 +297,8 @@ impl<L: Layout> Engine<L> {
         thread_state::take_if(|state| state.is_of(self.observers.fast_id()))
     }
 
-    /// Runs `f` on this thread's state, if that is in the slot and the engine has fast paths. `f` must leave
-    /// nothing to do after the operation.
+    /// Runs `f` on this thread's state, if that is in the slot and the engine has fast paths. `f`
+    /// must leave nothing to do after the operation.
     #[inline(always)]
     fn with_fast<R>(&self, f: impl FnOnce(&mut ThreadState) -> Option<R>) -> Option<R> {
         let mut state = self.take_fast()?;
@@ -381,7 +384,8 @@ impl<L: Layout> Engine<L> {
         self.trim();
     }
 
-    /// Trims all maps if the table has become smaller since the last call. The caller holds no lock.
+    /// Trims all maps if the table has become smaller since the last call. The caller holds no
+    /// lock.
     ///
     /// Maps do not shrink by themselves. Everything in them needs cells of the table, so a smaller
     /// table shows that they can shrink, and they are trimmed no more often than the table shrinks.

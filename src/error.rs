@@ -22,8 +22,8 @@ use crate::{FencingToken, Key, OwnerId};
 pub enum AcquireError {
     /// A live lease holds the key.
     ///
-    /// If `owner` is the caller itself, an earlier request was granted and its response was lost. The
-    /// caller then already holds the lease of that `token`.
+    /// If `owner` is the caller itself, an earlier request was granted and its response was lost.
+    /// The caller then already holds the lease of that `token`.
     Held {
         /// The owner of that lease.
         owner: OwnerId,
@@ -96,10 +96,10 @@ pub enum AcquireError {
     /// The holder of the key waits, directly or through others, for a key that this owner holds.
     /// The acquisition has left the queue. [Transactions](crate::Transaction) always detect
     /// deadlocks among themselves, other acquisitions only with
-    /// [`deadlock_detection`](crate::Builder::deadlock_detection). Three deadlocks are always detected: a
-    /// [`reentrant`](crate::Acquire::reentrant) acquisition or an
-    /// [`acquire_all`](crate::LockManager::acquire_all) that would wait for a lease of its own owner,
-    /// and two holders of a key whose upgrades exclude each other.
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection). Three deadlocks are always
+    /// detected: a [`reentrant`](crate::Acquire::reentrant) acquisition or an
+    /// [`acquire_all`](crate::LockManager::acquire_all) that would wait for a lease of its own
+    /// owner, and two holders of a key whose upgrades exclude each other.
     Deadlock {
         /// The owners that wait for each other.
         cycle: Box<Cycle>,
@@ -124,11 +124,12 @@ pub enum AcquireError {
     TimedOut,
     /// Every handle of the manager was dropped, so no lease will be granted any more.
     Closed,
-    /// The [`Space`](crate::Space) was made by another manager, or the mode is a permit, which spaces do
-    /// not have. Or the key of a position or a range was passed where an ordinary key is locked.
+    /// The [`Space`](crate::Space) was made by another manager, or the mode is a permit, which
+    /// spaces do not have. Or the key of a position or a range was passed where an ordinary key is
+    /// locked.
     NotInSpace,
-    /// The key's shard is not served by this [`Node`](crate::Node). A waiter gets this when the shard
-    /// is closed, and keeps its place while it is frozen.
+    /// The key's shard is not served by this [`Node`](crate::Node). A waiter gets this when the
+    /// shard is closed, and keeps its place while it is frozen.
     NotServed {
         /// The state of the shard on this node.
         state: ShardState,
@@ -146,30 +147,33 @@ pub enum AcquireError {
         /// The epoch of the shard.
         epoch: u64,
     },
-    /// An earlier lock of the transaction has left this [`Node`](crate::Node), and its next node has not confirmed it: this
-    /// one does not [forward](crate::Node::forward_with), or no answer came in time.
+    /// An earlier lock of the transaction has left this [`Node`](crate::Node), and its next node
+    /// has not confirmed it: this one does not [forward](crate::Node::forward_with), or no answer
+    /// came in time.
     Moved {
         /// The token of that lock.
         token: FencingToken,
     },
     /// The transaction was aborted, and has lost all its locks.
     Aborted {
-        /// The owner of the older transaction that has wounded it ([`WoundWait`](crate::Prevention::WoundWait)).
-        /// `None` if its [handle](crate::TransactionHandle::abort) has aborted it.
+        /// The owner of the older transaction that has wounded it
+        /// ([`WoundWait`](crate::Prevention::WoundWait)). `None` if its
+        /// [handle](crate::TransactionHandle::abort) has aborted it.
         by: Option<OwnerId>,
     },
-    /// The transaction would have to wait for an older one, which [`WaitDie`](crate::Prevention::WaitDie) forbids.
-    /// Its other locks stay until it is restarted.
+    /// The transaction would have to wait for an older one, which
+    /// [`WaitDie`](crate::Prevention::WaitDie) forbids. Its other locks stay until it is restarted.
     TooYoung {
         /// The owner of that transaction.
         older: OwnerId,
     },
     /// The transaction is [prepared](crate::Transaction::prepare), so it takes no further lock.
     Prepared,
-    /// The range lies in more than one shard of this [`Node`](crate::Node). Each shard has tokens of its own.
+    /// The range lies in more than one shard of this [`Node`](crate::Node). Each shard has tokens
+    /// of its own.
     AcrossShards,
-    /// The node routes by [ranges](crate::node::Routing::Ranges), and the key has no bytes: it is a tuple, a negative number,
-    /// or the [`Key`] of a long name.
+    /// The node routes by [ranges](crate::node::Routing::Ranges), and the key has no bytes: it is a
+    /// tuple, a negative number, or the [`Key`] of a long name.
     Unroutable,
 }
 
@@ -228,13 +232,14 @@ pub enum SessionError {
     /// The session is over, and so are its leases: it was closed, or its deadline passed. It stays
     /// over.
     Over,
-    /// The manager has no authority over its shard at the moment, and renews no session. The session is live again if
-    /// the term is renewed in time.
+    /// The manager has no authority over its shard at the moment, and renews no session. The
+    /// session is live again if the term is renewed in time.
     AuthorityLost,
     /// Every handle of the manager was dropped.
     Closed,
-    /// A lease of the session has left this [`Node`](crate::Node), and its next node has not answered: this one does not
-    /// [forward](crate::Node::forward_with), or no answer came in time. The call has worked for all other leases.
+    /// A lease of the session has left this [`Node`](crate::Node), and its next node has not
+    /// answered: this one does not [forward](crate::Node::forward_with), or no answer came in time.
+    /// The call has worked for all other leases.
     NotServed {
         /// The state of that shard on this node.
         state: ShardState,
@@ -247,21 +252,22 @@ pub enum SessionError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TransactionError {
-    /// A lock was over: its deadline passed, or it was revoked or transferred. Another owner may have
-    /// changed the key since.
+    /// A lock was over: its deadline passed, or it was revoked or transferred. Another owner may
+    /// have changed the key since.
     Lost {
         /// The key of the lock.
         key: Key,
         /// The fencing token of the lock.
         token: FencingToken,
     },
-    /// The manager has no authority over its shard at the moment, so it can neither renew a lock nor say that it is in
-    /// force. The locks are live again if the term is renewed in time.
+    /// The manager has no authority over its shard at the moment, so it can neither renew a lock
+    /// nor say that it is in force. The locks are live again if the term is renewed in time.
     AuthorityLost,
     /// A lock could not be renewed: out of memory. The locks last until their deadlines.
     OutOfMemory,
-    /// A lock is not on this [`Node`](crate::Node), and the node that has it has not answered: this one does not
-    /// [forward](crate::Node::forward_with), or no answer came in time. Only that node knows whether the lock is in force.
+    /// A lock is not on this [`Node`](crate::Node), and the node that has it has not answered: this
+    /// one does not [forward](crate::Node::forward_with), or no answer came in time. Only that node
+    /// knows whether the lock is in force.
     Moved {
         /// The key of the lock.
         key: Key,
@@ -275,13 +281,14 @@ pub enum TransactionError {
     },
     /// The transaction of this handle or id was committed or dropped.
     Ended,
-    /// This node has no transaction with that id. It has asked for no lock here, was idle for too long, or was lost in a
-    /// crash.
+    /// This node has no transaction with that id. It has asked for no lock here, was idle for too
+    /// long, or was lost in a crash.
     Unknown,
     /// Every handle of the manager was dropped, so the locks no longer protect their keys.
     Closed,
-    /// A lock is on its way from a node that [forwards](crate::Node::forward_with), and was not confirmed in time. The move may
-    /// be called off, or the next node does not serve the lock yet, so try again here. A commit or a release goes on.
+    /// A lock is on its way from a node that [forwards](crate::Node::forward_with), and was not
+    /// confirmed in time. The move may be called off, or the next node does not serve the lock yet,
+    /// so try again here. A commit or a release goes on.
     #[non_exhaustive]
     Moving {
         /// The key of the lock.
@@ -289,8 +296,8 @@ pub enum TransactionError {
         /// The fencing token of the lock.
         token: FencingToken,
     },
-    /// The [journal](crate::node::Journal) of a lock has committed nothing for too long, so the transaction is prepared, but not
-    /// durable. Its locks are unchanged.
+    /// The [journal](crate::node::Journal) of a lock has committed nothing for too long, so the
+    /// transaction is prepared, but not durable. Its locks are unchanged.
     Stalled,
 }
 
@@ -349,14 +356,15 @@ pub enum RenewError {
         /// How far tokens may be raised at once.
         most: u64,
     },
-    /// The lease stands for a range of a [`Space`](crate::Space). A range ends with its transaction,
-    /// so it can't be [transferred](crate::LockManager::transfer).
+    /// The lease stands for a range of a [`Space`](crate::Space). A range ends with its
+    /// transaction, so it can't be [transferred](crate::LockManager::transfer).
     #[non_exhaustive]
     OfRange {
         /// The token that was passed.
         token: FencingToken,
     },
-    /// The key's shard is not served by this [`Node`](crate::Node). Renew the lease by its token where it is.
+    /// The key's shard is not served by this [`Node`](crate::Node). Renew the lease by its token
+    /// where it is.
     NotServed {
         /// The state of the shard on this node.
         state: ShardState,
@@ -381,7 +389,8 @@ pub enum ReleaseError {
     },
     /// Every handle of the manager was dropped, so the lease no longer protects the key.
     Closed,
-    /// The key's shard is not served by this [`Node`](crate::Node). Release the lease by its token where it is.
+    /// The key's shard is not served by this [`Node`](crate::Node). Release the lease by its token
+    /// where it is.
     ///
     /// A release by token has changed nothing. That of a guard is still on its way, if the node
     /// [forwards](crate::Node::forward_with).
@@ -391,8 +400,9 @@ pub enum ReleaseError {
         /// Its last epoch here, or 0.
         epoch: u64,
     },
-    /// The lease is released, but the term of the manager had lapsed. Another manager may have granted the key meanwhile.
-    /// One that has taken the shard over from a [journal](crate::node::Journal) still has the lease: release it there too.
+    /// The lease is released, but the term of the manager had lapsed. Another manager may have
+    /// granted the key meanwhile. One that has taken the shard over from a
+    /// [journal](crate::node::Journal) still has the lease: release it there too.
     AuthorityLost,
 }
 
@@ -417,8 +427,8 @@ pub enum ValidateError {
         /// Its last epoch here, or 0.
         epoch: u64,
     },
-    /// The term of the manager has lapsed, so another manager may have granted the key. The lease is live again if the term is
-    /// renewed in time.
+    /// The term of the manager has lapsed, so another manager may have granted the key. The lease
+    /// is live again if the term is renewed in time.
     AuthorityLost,
 }
 

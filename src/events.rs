@@ -26,7 +26,8 @@ pub enum EventKind {
     GivenUp,
     /// The key is no longer held or waited for, and the manager keeps nothing of it.
     Reclaimed,
-    /// The lease has left this [`Node`](crate::Node) with its shard. Only its next node knows whether it goes on.
+    /// The lease has left this [`Node`](crate::Node) with its shard. Only its next node knows
+    /// whether it goes on.
     Moved,
 }
 
@@ -65,13 +66,13 @@ pub struct Event {
     pub token: FencingToken,
     /// The mode of the lease.
     pub mode: Mode,
-    /// The lease's deadline at that time. For a key of an `acquire_all` that still waits for others, the end
-    /// of the manager's time.
+    /// The lease's deadline at that time. For a key of an `acquire_all` that still waits for
+    /// others, the end of the manager's time.
     pub deadline: Timestamp,
 }
 
-/// Events were dropped, because the subscriber was too slow. It should look at the manager's present state,
-/// for instance with [`snapshot`](crate::LockManager::snapshot).
+/// Events were dropped, because the subscriber was too slow. It should look at the manager's
+/// present state, for instance with [`snapshot`](crate::LockManager::snapshot).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Missed {
     /// The number of events that were dropped.
@@ -137,8 +138,8 @@ impl Stream {
         })
     }
 
-    /// Adds events, and drops the oldest ones if the buffer is full. The caller wakes the returned waker, when
-    /// it holds no lock.
+    /// Adds events, and drops the oldest ones if the buffer is full. The caller wakes the returned
+    /// waker, when it holds no lock.
     #[inline]
     pub(crate) fn push(&self, events: impl Iterator<Item = Event>) -> Option<Waker> {
         let mut ring = self.ring.lock();
@@ -152,8 +153,8 @@ impl Stream {
         ring.waker.take()
     }
 
-    /// Called when the subscriber is dropped. From now on the stream has no waker, so the manager may
-    /// drop it under a lock.
+    /// Called when the subscriber is dropped. From now on the stream has no waker, so the manager
+    /// may drop it under a lock.
     pub(crate) fn leave(&self) {
         self.left.store(true, Ordering::Relaxed);
         let mut ring = self.ring.lock();
@@ -180,7 +181,8 @@ impl Stream {
         let (Poll::Pending, Some(waker)) = (&next, waker) else {
             return next;
         };
-        // Cloning and dropping a waker runs code of the user's, which must not happen under the lock.
+        // Cloning and dropping a waker runs code of the user's, which must not happen under the
+        // lock.
         let waker = waker.clone();
         let before = self.ring.lock().waker.replace(waker);
         drop(before);

@@ -73,7 +73,8 @@ pub mod internals {
     pub use crate::wheel::internals::Timers;
 }
 
-/// A page of the documentation as a module. The links come first, since the first definition of a name counts.
+/// A page of the documentation as a module. The links come first, since the first definition of a
+/// name counts.
 #[cfg(doc)]
 macro_rules! page {
     ($name:ident, $file:literal) => {

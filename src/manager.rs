@@ -93,7 +93,8 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 /// word, whatever the number of keys. A renewal costs one too. These are lock-free, with a guard or
 /// by token.
 ///
-/// The following are not lock-free; the [manual](crate::manual::guarantees#locks-and-progress) lists all:
+/// The following are not lock-free; the [manual](crate::manual::guarantees#locks-and-progress)
+/// lists all:
 ///
 /// - A thread's first operation on a manager, and the exit of the thread. They register the
 ///   thread's counters under a mutex.
@@ -290,7 +291,8 @@ impl LockManager {
     /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
     /// `at_least`.
     ///
-    /// The option [`Acquire::at_least`](crate::Acquire::at_least) does the same, and also works with waiting and the other options.
+    /// The option [`Acquire::at_least`](crate::Acquire::at_least) does the same, and also works
+    /// with waiting and the other options.
     ///
     /// Use it where fencing reaches beyond this process. A replicated state machine passes its log
     /// index, a restarted node the start of its reserved block, and a quorum of managers the
@@ -321,7 +323,8 @@ impl LockManager {
         )
     }
 
-    /// A caller that knows the manager to be a node's passes the `gate` of the key, for a shorter path.
+    /// A caller that knows the manager to be a node's passes the `gate` of the key, for a shorter
+    /// path.
     #[inline(always)]
     pub(crate) fn acquire_now(
         &self,
@@ -482,14 +485,16 @@ impl LockManager {
                 && shards.is_node()
                 && let Ok(deadline) = engine.time.deadline_of(now, ttl)
             {
-                // The term may be renewed. Until then the renewals keep the lease, as those of a guard do.
+                // The term may be renewed. Until then the renewals keep the lease, as those of a
+                // guard do.
                 let _ = self.renew_slow(&name, deadline, now);
             }
             self.failure(named, ttl, bad)
         })?;
         let deadline = match space {
             Some(space) => space.renew(deadline)?,
-            // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it alive until a thaw.
+            // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it
+            // alive until a thaw.
             None => shards
                 .while_open(name.key, named, || {
                     match engine.renew_by_key_fast(&name, &wanted) {
@@ -587,7 +592,8 @@ impl LockManager {
     /// # Errors
     ///
     /// [`ValidateError::Expired`] if the lease is over, and [`ValidateError::NeverGranted`] if
-    /// `token` was never granted for `key`. [`ValidateError::AuthorityLost`] while the manager's term has lapsed.
+    /// `token` was never granted for `key`. [`ValidateError::AuthorityLost`] while the manager's
+    /// term has lapsed.
     pub fn validate(&self, key: impl ToKey, token: FencingToken) -> Result<Holder, ValidateError> {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
@@ -636,7 +642,8 @@ impl LockManager {
         Ok(self.holder_of(&seen, now))
     }
 
-    /// Runs an operation on the leases of a key. On a node, it fails if the key's shard is not open.
+    /// Runs an operation on the leases of a key. On a node, it fails if the key's shard is not
+    /// open.
     fn in_shard<T, E: From<NotServed>>(
         &self,
         key: Key,

@@ -1,4 +1,5 @@
-//! A node with shards: one lock manager for thousands of them, which move, split and merge with their locks.
+//! A node with shards: one lock manager for thousands of them, which move, split and merge with
+//! their locks.
 //!
 //! The manual has [a page on shards](crate::manual::shards).
 
@@ -37,27 +38,29 @@ use crate::snapshot::Holder;
 use crate::table::Wide;
 use crate::types::{Key, OwnerId, ToKey};
 
-/// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open on it.
+/// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open
+/// on it.
 ///
-/// A node dereferences to a [`LockManager`], whose calls it routes by key. So a transaction, a session or an
-/// `acquire_all` spans its shards, and one detector finds their deadlocks. [`shard`](Self::shard) gives the same calls
-/// for one shard. A call for a shard that is not open fails with `NotServed`.
+/// A node dereferences to a [`LockManager`], whose calls it routes by key. So a transaction, a
+/// session or an `acquire_all` spans its shards, and one detector finds their deadlocks.
+/// [`shard`](Self::shard) gives the same calls for one shard. A call for a shard that is not open
+/// fails with `NotServed`.
 ///
 /// Cheap to clone; all clones are the same node.
 ///
 /// # Cost
 ///
-/// All shards share one table, one timing wheel and one driver thread. A grant reads one more word than on a plain
-/// manager. An idle shard takes a few hundred bytes. To [freeze](Self::freeze) or [close](Self::close) a shard reads the
-/// whole table, without blocking other shards.
+/// All shards share one table, one timing wheel and one driver thread. A grant reads one more word
+/// than on a plain manager. An idle shard takes a few hundred bytes. To [freeze](Self::freeze) or
+/// [close](Self::close) a shard reads the whole table, without blocking other shards.
 ///
 /// # Differences from a plain manager
 ///
-/// - The upper bits of a token are the epoch of its shard. Tokens are raised by [epochs](Self::raise_epoch) only: a
-///   call with `at_least` fails if the next token is lower.
+/// - The upper bits of a token are the epoch of its shard. Tokens are raised by
+///   [epochs](Self::raise_epoch) only: a call with `at_least` fails if the next token is lower.
 /// - A token that is not live is `Expired`, never `NeverGranted`: another node may have granted it.
-/// - A [space](crate::Space#on-a-node) is in the shard of its name, or under [`Routing::Ranges`] in those of its
-///   positions.
+/// - A [space](crate::Space#on-a-node) is in the shard of its name, or under [`Routing::Ranges`] in
+///   those of its positions.
 ///
 /// # Examples
 ///
@@ -97,7 +100,8 @@ pub struct ShardInfo {
     pub state: ShardState,
     /// Its last epoch here.
     pub epoch: u64,
-    /// The number of tokens that its epoch still has for each key, at least; see [`Node::raise_epoch`].
+    /// The number of tokens that its epoch still has for each key, at least; see
+    /// [`Node::raise_epoch`].
     pub tokens_left: u64,
 }
 
@@ -118,7 +122,8 @@ impl From<ShardCounts> for ShardStats {
 }
 
 impl Node {
-    /// Creates a node of the cluster with that name, with the default options. No shard is open yet.
+    /// Creates a node of the cluster with that name, with the default options. No shard is open
+    /// yet.
     ///
     /// # Errors
     ///
@@ -150,8 +155,8 @@ impl Node {
         self.routing
     }
 
-    /// Returns a hash of the cluster's name, the routing, the epoch bits and the hash seed. Nodes can share shards only
-    /// if it is equal.
+    /// Returns a hash of the cluster's name, the routing, the epoch bits and the hash seed. Nodes
+    /// can share shards only if it is equal.
     #[must_use]
     pub fn fingerprint(&self) -> u128 {
         self.fingerprint
@@ -165,8 +170,8 @@ impl Node {
 
     /// Returns a handle for the keys of that span. Under [`Routing::Caller`], pass the slot.
     ///
-    /// Costs nothing, and looks nothing up: each call on the handle finds out whether its key is served. So a handle
-    /// stays good while shards open, split and merge.
+    /// Costs nothing, and looks nothing up: each call on the handle finds out whether its key is
+    /// served. So a handle stays good while shards open, split and merge.
     #[inline(always)]
     pub fn shard(&self, span: impl Into<Span>) -> Shard<'_> {
         Shard::new(self, span.into())
@@ -188,7 +193,8 @@ impl Node {
         })?
     }
 
-    /// Returns the smallest span that has `key`: its slot, or its bytes alone. `None` if the key can't be routed.
+    /// Returns the smallest span that has `key`: its slot, or its bytes alone. `None` if the key
+    /// can't be routed.
     #[must_use]
     pub fn span_of(&self, key: impl ToKey) -> Option<Span> {
         if self.routing != Routing::Ranges {
@@ -223,7 +229,8 @@ impl Node {
         here.map(|record| self.info(record)).collect()
     }
 
-    /// Returns the same with the statistics of each shard. Reads the table once, and takes a lock for each key in it.
+    /// Returns the same with the statistics of each shard. Reads the table once, and takes a lock
+    /// for each key in it.
     #[must_use]
     pub fn shard_stats(&self) -> Vec<(ShardInfo, ShardStats)> {
         let shards = self.shards();
@@ -236,8 +243,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Those of that method, [`NotServed`](AcquireError::NotServed), [`ShardFull`](AcquireError::ShardFull) and
-    /// [`EpochExhausted`](AcquireError::EpochExhausted).
+    /// Those of that method, [`NotServed`](AcquireError::NotServed),
+    /// [`ShardFull`](AcquireError::ShardFull) and [`EpochExhausted`](AcquireError::EpochExhausted).
     #[inline(always)]
     pub fn try_acquire(
         &self,

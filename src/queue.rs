@@ -5,7 +5,8 @@
 //! - the acquisitions that wait for the key ([`Waiter`]);
 //! - the leases that the table can't hold: those in a session, with options, or with several
 //!   entries, and those beyond the table's limit for one key ([`Holder`]);
-//! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them in [`Lanes`];
+//! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them
+//!   in [`Lanes`];
 //! - the signals of guards that watch for the end of a lease ([`Signal`]);
 //! - the end of the key's *lock-delay*: the tick until which the key is granted to no caller after
 //!   a lease. A minimum hold counts as one.
@@ -36,8 +37,8 @@
 //!    - a shard of the map of sessions;
 //!    - a lane.
 //!
-//! A thread holds at most one lock of each kind. On a node, the lock of a call by id comes before all of these
-//! ([`TransactionCore::calls`]).
+//! A thread holds at most one lock of each kind. On a node, the lock of a call by id comes before
+//! all of these ([`TransactionCore::calls`]).
 
 mod by_position;
 mod entries;
@@ -192,8 +193,8 @@ pub(crate) enum Shortage {
     Capacity,
     /// The manager's authority. The queue is served when that is back.
     Authority,
-    /// The next block of tokens: `wanted` would have had to be granted, and `last` is the last token that may
-    /// be.
+    /// The next block of tokens: `wanted` would have had to be granted, and `last` is the last
+    /// token that may be.
     Tokens { wanted: u64, last: u64 },
     /// Memory of the table.
     Memory,
@@ -215,7 +216,8 @@ pub(crate) struct KeyQueue {
     waiters: WaitList,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
     upgraders: WaitList,
-    /// The lease of one of many upgraders has ended, so all of them are tried when the queue is served.
+    /// The lease of one of many upgraders has ended, so all of them are tried when the queue is
+    /// served.
     has_lapsed_upgrader: bool,
     /// The end of the lock-delay. Until then the key takes a slot within the limit on leases.
     pub(crate) delayed_until: Option<u64>,
@@ -599,8 +601,8 @@ impl Stripe {
 pub(crate) struct Queues {
     stripes: Box<[CachePadded<Mutex<Stripe>>]>,
     pub(crate) lanes: Arc<Lanes>,
-    /// The number of the next waiter. One count for all keys, so numbers give the order of arrival across
-    /// keys.
+    /// The number of the next waiter. One count for all keys, so numbers give the order of arrival
+    /// across keys.
     next_number: AtomicU64,
     waiting: AtomicUsize,
     max_per_key: usize,
@@ -644,8 +646,8 @@ impl Queues {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Counts a waiter, and gives it its number: a new one, or the one that its transaction had. `of_key` others wait for
-    /// the same key.
+    /// Counts a waiter, and gives it its number: a new one, or the one that its transaction had.
+    /// `of_key` others wait for the same key.
     #[inline]
     pub(crate) fn admit(&self, waiter: &Waiter, of_key: usize) -> Result<(), AcquireError> {
         let full = |limit| Err(AcquireError::QueueFull { limit });
@@ -727,7 +729,8 @@ impl Queues {
         self.uncount();
     }
 
-    /// Refuses all waiters, and all acquisitions that come later. The caller wakes the returned wakers.
+    /// Refuses all waiters, and all acquisitions that come later. The caller wakes the returned
+    /// wakers.
     pub(crate) fn close(&self) -> Vec<Waker> {
         let mut wakers = vec![];
         for stripe in &self.stripes {

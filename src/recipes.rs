@@ -1,5 +1,5 @@
-//! Recipes for common uses of leases: leader election, shard ownership, a lock on a majority of nodes, and operations
-//! that run once.
+//! Recipes for common uses of leases: leader election, shard ownership, a lock on a majority of
+//! nodes, and operations that run once.
 //!
 //! All are built on the leases of a [`LockManager`], so each is also an example for a recipe of
 //! your own. Their values own a handle of the manager: they can be stored, sent to other threads

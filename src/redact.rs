@@ -1,11 +1,13 @@
-//! Hides the passwords in URLs, for the program `tenure` and its fuzz target. Not covered by semver.
+//! Hides the passwords in URLs, for the program `tenure` and its fuzz target. Not covered by
+//! semver.
 
 /// Printed in place of a secret.
 pub const HIDDEN: &str = "***";
 
 /// A value without the parts in which a URL or a connection string has a password.
 ///
-/// The value may be malformed, so it is not parsed: everything before the last `@` and after the first `=` is hidden.
+/// The value may be malformed, so it is not parsed: everything before the last `@` and after the
+/// first `=` is hidden.
 #[must_use]
 pub fn redact(text: &str) -> String {
     let is_scheme = |at: &usize| text[..*at].chars().all(|c| c.is_alphanumeric() || c == '+');

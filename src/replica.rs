@@ -18,9 +18,10 @@
 //! the command at that time, and reads no clock. A replica's time is monotonic: it applies a
 //! command with an earlier time at the latest time so far.
 //!
-//! A new leader continues from the last committed time. Once it has applied all entries of earlier Raft terms, it notes [`Replica::now`] and its monotonic clock. For the rest of its term, it proposes
-//! that time plus the time that has elapsed on its clock. So a failover makes leases longer, by the
-//! time from the last committed command to the takeover, and never shorter (I3).
+//! A new leader continues from the last committed time. Once it has applied all entries of earlier
+//! Raft terms, it notes [`Replica::now`] and its monotonic clock. For the rest of its term, it
+//! proposes that time plus the time that has elapsed on its clock. So a failover makes leases
+//! longer, by the time from the last committed command to the takeover, and never shorter (I3).
 //!
 //! ```
 //! use std::time::{Duration, Instant};
@@ -42,8 +43,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Never propose the reading of a clock, or a time that was computed in an earlier Raft term. Either may
-//! be ahead of the log. Leases would then end early by the difference, and a jump can't be undone.
+//! Never propose the reading of a clock, or a time that was computed in an earlier Raft term.
+//! Either may be ahead of the log. Leases would then end early by the difference, and a jump can't
+//! be undone.
 //!
 //! The log's time falls behind real time with each failover, so a holder can't compare a deadline
 //! with its own clock. It counts the TTL from the moment it sent the request, less a margin for
@@ -76,8 +78,8 @@
 //!
 //! ## Lost responses and retries
 //!
-//! The [`Outcome`] of a command is the response to its client. If the response is lost, the client has
-//! to find out what happened:
+//! The [`Outcome`] of a command is the response to its client. If the response is lost, the client
+//! has to find out what happened:
 //!
 //! - *An exclusive lease was acquired.* The client retries under the same owner. It is
 //!   [`Refused`](Outcome::Refused) as [`Held`](Refusal::Held) by itself, with the token that it
@@ -93,8 +95,8 @@
 //! ## Reads
 //!
 //! [`holder`](Replica::holder) returns the state after the last command that this replica has
-//! applied. For a linearizable read, have the log confirm the read (a read index), or let the resource
-//! check the token.
+//! applied. For a linearizable read, have the log confirm the read (a read index), or let the
+//! resource check the token.
 //!
 //! # Cost
 //!
@@ -127,7 +129,8 @@ use crate::types::{HashSeed, Key, Timestamp, ToKey};
 
 /// A lock manager as a deterministic state machine; see the [module](self).
 ///
-/// To replicate locks through a log, prefer a [`Journal`](crate::node::Journal), unless each replica has to compute each answer.
+/// To replicate locks through a log, prefer a [`Journal`](crate::node::Journal), unless each
+/// replica has to compute each answer.
 ///
 /// ```
 /// use std::time::Duration;

@@ -1,35 +1,41 @@
-//! Sources of a manager's tokens, for tokens that outlive the process, and for shards that change hands.
+//! Sources of a manager's tokens, for tokens that outlive the process, and for shards that change
+//! hands.
 //!
-//! A manager counts its tokens in memory. So a new process would begin at 1 again, and two nodes would both hand out
-//! "the next one". A [`Reservation`] prevents both: it hands the manager a *block* of tokens, above every block that was
-//! ever handed out for that shard. Grants inside the block cost nothing extra. The next owner's block is above it, so a
-//! resource that has seen one of the next owner's tokens rejects the previous owner's.
+//! A manager counts its tokens in memory. So a new process would begin at 1 again, and two nodes
+//! would both hand out "the next one". A [`Reservation`] prevents both: it hands the manager a
+//! *block* of tokens, above every block that was ever handed out for that shard. Grants inside the
+//! block cost nothing extra. The next owner's block is above it, so a resource that has seen one of
+//! the next owner's tokens rejects the previous owner's.
 //!
 //! Some backends also give an *authority lease* on the shard. It lasts for a *term* and has to be
-//! kept alive, like an etcd lease.
-//! A lease on a key lasts for its TTL while the authority is kept alive, and ends if the authority is lost. The manager
-//! stops granting a safety margin before the authority could have lapsed. From then on it answers `AuthorityLost`, and
-//! campaigns anew.
+//! kept alive, like an etcd lease. A lease on a key lasts for its TTL while the authority is kept
+//! alive, and ends if the authority is lost. The manager stops granting a safety margin before the
+//! authority could have lapsed. From then on it answers `AuthorityLost`, and campaigns anew.
 //!
 //! A thread of the manager calls the backend. No operation on a lease ever waits for it.
 //!
 //! # A machine that sleeps
 //!
-//! A term continues while the machine of its holder is suspended, but `Instant` pauses then on Linux and macOS. So a
-//! manager with a term counts that time too, with any real-time [`Clock`](crate::Clock): it reads
-//! `CLOCK_BOOTTIME` on Linux and Android, and `CLOCK_MONOTONIC` on macOS, which continues there. When the machine wakes
-//! after the term, nothing is granted or renewed, and no lease is live. The manager's timestamps are ahead of those of
-//! other clocks from then on: compare deadlines with [`LockManager::now`](crate::LockManager::now).
+//! A term continues while the machine of its holder is suspended, but `Instant` pauses then on
+//! Linux and macOS. So a manager with a term counts that time too, with any real-time
+//! [`Clock`](crate::Clock): it reads `CLOCK_BOOTTIME` on Linux and Android, and `CLOCK_MONOTONIC`
+//! on macOS, which continues there. When the machine wakes after the term, nothing is granted or
+//! renewed, and no lease is live. The manager's timestamps are ahead of those of other clocks from
+//! then on: compare deadlines with [`LockManager::now`](crate::LockManager::now).
 //!
-//! - On a [`SystemClock`](crate::SystemClock) the first operation after the suspension notices it. On a
-//!   [`CoarseClock`](crate::CoarseClock), the default, a thread that was granting leases when the machine was suspended
-//!   may continue until the clock's next tick, usually a millisecond later. Leases granted in between end with that tick.
-//! - Holders that wait for the end of a lease are notified up to a second after the machine has woken.
-//! - **The clock of a virtual machine need not count the time for which its host has paused it**, or moved it to another
-//!   host. Then two managers may grant at once until the next keep-alive, and only the tokens protect the resource.
+//! - On a [`SystemClock`](crate::SystemClock) the first operation after the suspension notices it.
+//!   On a [`CoarseClock`](crate::CoarseClock), the default, a thread that was granting leases when
+//!   the machine was suspended may continue until the clock's next tick, usually a millisecond
+//!   later. Leases granted in between end with that tick.
+//! - Holders that wait for the end of a lease are notified up to a second after the machine has
+//!   woken.
+//! - **The clock of a virtual machine need not count the time for which its host has paused it**,
+//!   or moved it to another host. Then two managers may grant at once until the next keep-alive,
+//!   and only the tokens protect the resource.
 //!
-//! The features `etcd` and `postgres` include this. A backend of your own needs the feature `boot-time`. Without it, and on
-//! systems that have no such clock, a manager that was suspended learns of its loss with its next keep-alive.
+//! The features `etcd` and `postgres` include this. A backend of your own needs the feature
+//! `boot-time`. Without it, and on systems that have no such clock, a manager that was suspended
+//! learns of its loss with its next keep-alive.
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -67,10 +73,13 @@ use crate::types::FencingToken;
 ///
 /// # Promises of a backend
 ///
-/// - No two blocks overlap, and each block is above all blocks before it, whichever managers they are handed to. This
-///   holds through crashes, kills and lost answers: a block is durable before it is handed out.
-/// - While the authority of a manager lasts, as `keep_alive` has said, no other manager is handed blocks.
-/// - A backend never begins anew: content that it doesn't understand is an error, not a reason to start at 1.
+/// - No two blocks overlap, and each block is above all blocks before it, whichever managers they
+///   are handed to. This holds through crashes, kills and lost answers: a block is durable before
+///   it is handed out.
+/// - While the authority of a manager lasts, as `keep_alive` has said, no other manager is handed
+///   blocks.
+/// - A backend never begins anew: content that it doesn't understand is an error, not a reason to
+///   start at 1.
 pub trait Reservation: Send + 'static {
     /// Whether [`keep_alive`](Self::keep_alive) may ever return a term. True unless overridden.
     ///
@@ -89,12 +98,13 @@ pub trait Reservation: Send + 'static {
 
     /// Asks for the authority over the shard, and waits up to `timeout` for it.
     ///
-    /// [`keep_alive`](Self::keep_alive) says for how long it lasts. In a backend without authority, every campaign
-    /// succeeds.
+    /// [`keep_alive`](Self::keep_alive) says for how long it lasts. In a backend without authority,
+    /// every campaign succeeds.
     ///
     /// # Errors
     ///
-    /// [`Held`](ReservationError::Held) if another manager has it, and every other error of a backend.
+    /// [`Held`](ReservationError::Held) if another manager has it, and every other error of a
+    /// backend.
     fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
         let _ = timeout;
         Ok(())
@@ -106,7 +116,8 @@ pub trait Reservation: Send + 'static {
     ///
     /// # Errors
     ///
-    /// [`Lost`](ReservationError::Lost) if it is gone. After any other error the authority lasts as it did.
+    /// [`Lost`](ReservationError::Lost) if it is gone. After any other error the authority lasts as
+    /// it did.
     fn keep_alive(&mut self) -> Result<Option<Duration>, ReservationError> {
         Ok(None)
     }
@@ -115,11 +126,12 @@ pub trait Reservation: Send + 'static {
     ///
     /// # Errors
     ///
-    /// [`Lost`](ReservationError::Lost) if the authority is gone. After any error, tokens may be lost, but
-    /// none is handed out twice.
+    /// [`Lost`](ReservationError::Lost) if the authority is gone. After any error, tokens may be
+    /// lost, but none is handed out twice.
     fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError>;
 
-    /// Gives the authority up, so that a successor need not wait for its end. The manager grants nothing any more.
+    /// Gives the authority up, so that a successor need not wait for its end. The manager grants
+    /// nothing any more.
     fn resign(&mut self) {}
 }
 
@@ -140,8 +152,8 @@ pub struct Block {
 }
 
 impl Block {
-    /// The block of so many tokens that follow on `mark`, the highest token that was ever handed out; 0 if
-    /// none was. The last of them is the new mark.
+    /// The block of so many tokens that follow on `mark`, the highest token that was ever handed
+    /// out; 0 if none was. The last of them is the new mark.
     ///
     /// # Errors
     ///
@@ -168,7 +180,8 @@ impl Block {
     }
 }
 
-/// The status of a manager's reservation; see [`LockManager::standing`](crate::LockManager::standing).
+/// The status of a manager's reservation; see
+/// [`LockManager::standing`](crate::LockManager::standing).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Standing {
@@ -178,7 +191,8 @@ pub struct Standing {
     pub block: Option<Block>,
     /// The number of blocks that it was handed since the start.
     pub blocks: u64,
-    /// How often it began to grant: it won the authority, or was handed tokens after another manager was.
+    /// How often it began to grant: it won the authority, or was handed tokens after another
+    /// manager was.
     pub terms: u64,
     /// The error of the last call of the backend, if it failed.
     pub error: Option<ReservationError>,
@@ -194,7 +208,8 @@ pub enum Authority {
     For(Duration),
     /// It may not grant leases, and campaigns for the authority.
     Without,
-    /// It may not grant leases any more: [`LockManager::resign`](crate::LockManager::resign) was called.
+    /// It may not grant leases any more: [`LockManager::resign`](crate::LockManager::resign) was
+    /// called.
     Resigned,
 }
 
@@ -214,13 +229,14 @@ pub enum ReservationError {
         /// The last error.
         reason: String,
     },
-    /// The stored content is torn, or was not written by this crate. Nothing was changed: tokens must not begin
-    /// anew.
+    /// The stored content is torn, or was not written by this crate. Nothing was changed: tokens
+    /// must not begin anew.
     Corrupt {
         /// The content that was found, its location, and the remedy.
         reason: String,
     },
-    /// The reservation could not be stored: the disk is full, the directory can't be written to, and so on.
+    /// The reservation could not be stored: the disk is full, the directory can't be written to,
+    /// and so on.
     Storage {
         /// The answer of the operating system or the server, and the file or table.
         reason: String,

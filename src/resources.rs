@@ -1,9 +1,9 @@
 //! Resources that check fencing tokens: PostgreSQL, SQLite, Redis, files and object stores.
 //!
-//! A lease can't stop a holder that was paused past its end; only the resource can, by comparing fencing
-//! tokens. [`Fenced`](crate::Fenced) does it in memory. This module does it for resources that outlive a process. It has
-//! the exact statements, as constants to be pasted and adapted, and for each resource a `read` and a `write` that
-//! execute them.
+//! A lease can't stop a holder that was paused past its end; only the resource can, by comparing
+//! fencing tokens. [`Fenced`](crate::Fenced) does it in memory. This module does it for resources
+//! that outlive a process. It has the exact statements, as constants to be pasted and adapted, and
+//! for each resource a `read` and a `write` that execute them.
 //!
 //! | module | one step, because | feature of its functions |
 //! |---|---|---|
@@ -19,10 +19,11 @@
 //! read and compared it first, a pause could come in between. If it were stored elsewhere, a crash
 //! could.
 //!
-//! **Equal is accepted, lower is refused, higher is accepted and remembered.** One holder may write many times.
+//! **Equal is accepted, lower is refused, higher is accepted and remembered.** One holder may write
+//! many times.
 //!
-//! **A read on which a write depends presents the token too**, and raises the *fence*, the highest token that the resource has seen. Otherwise
-//! this loses a write, though each write checks:
+//! **A read on which a write depends presents the token too**, and raises the *fence*, the highest
+//! token that the resource has seen. Otherwise this loses a write, though each write checks:
 //!
 //! ```text
 //!   A, token 33              B, token 34              resource: balance 100, highest 33
@@ -36,18 +37,20 @@
 //!
 //! Reading for other purposes, such as showing the value, needs no token.
 //!
-//! **A value that was never written has a fence as well.** If a read finds nothing, it leaves an empty row, field or
-//! file with its token, for the same reason.
+//! **A value that was never written has a fence as well.** If a read finds nothing, it leaves an
+//! empty row, field or file with its token, for the same reason.
 //!
-//! **Deleting forgets the fence**, and then the oldest holder is accepted again. Empty the value instead. Delete such remains
-//! when no holder of that time can still be paused: after days, not seconds.
+//! **Deleting forgets the fence**, and then the oldest holder is accepted again. Empty the value
+//! instead. Delete such remains when no holder of that time can still be paused: after days, not
+//! seconds.
 //!
-//! **The fence is as durable as the resource.** A failover to a replica that lags behind forgets it, like the
-//! data. Redis forgets it at every restart unless you turn its log on: see [`redis`].
+//! **The fence is as durable as the resource.** A failover to a replica that lags behind forgets
+//! it, like the data. Redis forgets it at every restart unless you turn its log on: see [`redis`].
 //!
 //! # Resources that break the rules
 //!
-//! Some servers are set up so that none of this holds. The functions here notice, and name the remedy:
+//! Some servers are set up so that none of this holds. The functions here notice, and name the
+//! remedy:
 //!
 //! - [`WriteIgnored`](ResourceError::WriteIgnored): a trigger or a policy of the database drops
 //!   writes without an error.
@@ -87,29 +90,33 @@ pub mod sqlite;
 pub enum ResourceError<E> {
     /// The resource has seen a higher token: the lease is over, and nothing was read or written.
     Stale(StaleToken),
-    /// Any other error. A write that fails so may have been done. Doing it again with the same token is safe if it sets
-    /// the value, and does not add to it.
+    /// Any other error. A write that fails so may have been done. Doing it again with the same
+    /// token is safe if it sets the value, and does not add to it.
     Failed(E),
     /// The database accepted the statement and changed no row, although the token is not stale.
     ///
     /// Something in the database drops the write:
     ///
-    /// - a policy of row-level security that lets this role see the row and not change it: change the policy, or
-    ///   write as a role that it admits;
-    /// - a trigger that returns `NULL` (PostgreSQL) or runs `RAISE(IGNORE)` (SQLite), or a rule: let it raise an
-    ///   error instead, or remove it from this table.
+    /// - a policy of row-level security that lets this role see the row and not change it: change
+    ///   the policy, or write as a role that it admits;
+    /// - a trigger that returns `NULL` (PostgreSQL) or runs `RAISE(IGNORE)` (SQLite), or a rule:
+    ///   let it raise an error instead, or remove it from this table.
     ///
-    /// Trying again does not help. (A write that would change nothing is `Ok`, even if a trigger drops it.)
+    /// Trying again does not help. (A write that would change nothing is `Ok`, even if a trigger
+    /// drops it.)
     WriteIgnored,
-    /// The object store ignores the condition of a put, so a stale writer could overwrite a later one.
+    /// The object store ignores the condition of a put, so a stale writer could overwrite a later
+    /// one.
     ///
-    /// Nothing was written to the object. Use a store that honours `If-Match` and `If-None-Match`, or upgrade this
-    /// one to a version that does.
+    /// Nothing was written to the object. Use a store that honours `If-Match` and `If-None-Match`,
+    /// or upgrade this one to a version that does.
     ConditionIgnored,
-    /// The object store refused a put that may have been done all the same, and has seen a higher token since.
+    /// The object store refused a put that may have been done all the same, and has seen a higher
+    /// token since.
     ///
-    /// Clients repeat a put if its answer is lost. If the first one was done, the store refuses the second.
-    /// The lease is over. Acquire it again, and check the stored value before you do the work again.
+    /// Clients repeat a put if its answer is lost. If the first one was done, the store refuses the
+    /// second. The lease is over. Acquire it again, and check the stored value before you do the
+    /// work again.
     OutcomeUnknown(StaleToken),
     /// The Redis server may forget tokens. Only `redis::require_durable` answers so.
     NotDurable(NotDurable),
@@ -184,8 +191,8 @@ impl<E: Error + 'static> Error for ResourceError<E> {
 
 /// How often a statement is tried that changes no row, before the database is said to ignore it.
 ///
-/// A row that is deleted or inserted between two statements explains one attempt. Another client that does nothing else
-/// can explain ten in a row, now and then.
+/// A row that is deleted or inserted between two statements explains one attempt. Another client
+/// that does nothing else can explain ten in a row, now and then.
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 const ATTEMPTS: u32 = 30;
 

@@ -1,7 +1,7 @@
 //! Which shard a key belongs to, whether that shard is served here, and which tokens it grants.
 //!
-//! This layer knows nothing of leases. The table asks it for the token of each grant, and the engine changes it when a
-//! shard opens, closes, splits or merges (`engine/shards`).
+//! This layer knows nothing of leases. The table asks it for the token of each grant, and the
+//! engine changes it when a shard opens, closes, splits or merges (`engine/shards`).
 //!
 //! | file | job |
 //! |---|---|
@@ -15,9 +15,10 @@
 //!
 //! # Locks
 //!
-//! With slots, a gate is one atomic word. With ranges, a fast grant finds it in the thread's index, and all others under
-//! the read lock of the map. The map's lock comes before those of names and quotas. All three may be taken under the lock
-//! of a queue, and none is held across a change of the table.
+//! With slots, a gate is one atomic word. With ranges, a fast grant finds it in the thread's index,
+//! and all others under the read lock of the map. The map's lock comes before those of names and
+//! quotas. All three may be taken under the lock of a queue, and none is held across a change of
+//! the table.
 
 mod error;
 mod gate;
@@ -57,21 +58,24 @@ pub enum Routing {
         /// The number of slots, from 1 to 2^24.
         slots: u32,
     },
-    /// The caller names the slot, by [`Node::shard`](crate::Node::shard), and a shard is a range of slots. Equal names
-    /// in different slots are different keys.
+    /// The caller names the slot, by [`Node::shard`](crate::Node::shard), and a shard is a range of
+    /// slots. Equal names in different slots are different keys.
     ///
-    /// Integers and names of up to 11 bytes are stored exactly, and all others as a hash of 95 bits.
+    /// Integers and names of up to 11 bytes are stored exactly, and all others as a hash of 95
+    /// bits.
     Caller {
         /// The number of slots, from 1 to 2^24.
         slots: u32,
     },
-    /// A shard is a range of keys, in the order of their bytes. An unsigned integer counts as 8 bytes, big-endian.
-    /// Tuples and negative integers belong to no shard. Nor do raw identities, unless they look like other keys: pass
-    /// a UUID as a slice, `&id[..]`. [Recipes](crate::recipes) make keys of their own, and so need another routing.
+    /// A shard is a range of keys, in the order of their bytes. An unsigned integer counts as 8
+    /// bytes, big-endian. Tuples and negative integers belong to no shard. Nor do raw identities,
+    /// unless they look like other keys: pass a UUID as a slice, `&id[..]`.
+    /// [Recipes](crate::recipes) make keys of their own, and so need another routing.
     ///
-    /// A grant searches the bounds of the shards. The node keeps the bytes of names that are longer than 15 bytes while they are in
-    /// use, and those of about the last 8,192 leases that expired or were taken from their holders. So pass such a name itself:
-    /// its [`Key`] is `Unrouted` on a node that does not know it at the moment.
+    /// A grant searches the bounds of the shards. The node keeps the bytes of names that are longer
+    /// than 15 bytes while they are in use, and those of about the last 8,192 leases that expired
+    /// or were taken from their holders. So pass such a name itself: its [`Key`] is `Unrouted` on a
+    /// node that does not know it at the moment.
     Ranges,
 }
 
@@ -127,12 +131,12 @@ pub(crate) struct Routes {
     pub(crate) routing: Routing,
     /// The low bits of a token, which count within an epoch.
     pub(crate) counter_bits: u32,
-    /// A copy of each record's gate, for each of its slots. At most one of the two has any, so that the check of an
-    /// index also checks the routing.
+    /// A copy of each record's gate, for each of its slots. At most one of the two has any, so that
+    /// the check of an index also checks the routing.
     hashed_gates: Box<[AtomicU64]>,
     caller_gates: Box<[AtomicU64]>,
-    /// Replaces them if the table has an index by shard. They then stay closed, since a grant on the fast path would
-    /// not note its key.
+    /// Replaces them if the table has an index by shard. They then stay closed, since a grant on
+    /// the fast path would not note its key.
     slow_gates: Box<[AtomicU64]>,
     pub(crate) indexes_shards: bool,
     /// [`fast_gate`](Self::fast_gate) is authoritative.
@@ -177,7 +181,8 @@ impl Routes {
         })
     }
 
-    /// The same for a table with an index by shard (`table/shard_index.rs`). No shard has opened yet.
+    /// The same for a table with an index by shard (`table/shard_index.rs`). No shard has opened
+    /// yet.
     pub(crate) fn indexing_shards(self) -> Option<Self> {
         Some(Self {
             slow_gates: zeroed_words(self.routing.slots() as usize)?,
@@ -193,7 +198,8 @@ impl Routes {
         self.caller_gates.get(slot as usize).map(SlotGate)
     }
 
-    /// The gate for the fast path of a grant. If the key has no slot, it is a closed one, and a slower path decides.
+    /// The gate for the fast path of a grant. If the key has no slot, it is a closed one, and a
+    /// slower path decides.
     #[inline(always)]
     pub(crate) fn fast_gate(&self, key: Key) -> SlotGate<'_> {
         if let Some(gate) = self.caller_gate(key.slot()) {
@@ -276,7 +282,8 @@ impl Routes {
             _ => &self.caller_gates,
         };
         for slot in record.span.as_slots().into_iter().flatten() {
-            // Publishes the state and the epoch. `table/sweep.rs` says how a closed gate stops grants under way.
+            // Publishes the state and the epoch. `table/sweep.rs` says how a closed gate stops
+            // grants under way.
             gates[slot as usize].store(record.grant_gate().0, Ordering::SeqCst);
         }
     }
@@ -302,8 +309,8 @@ impl Routes {
         (has_stopped, next.unwrap_or(u64::MAX))
     }
 
-    /// Held by each call that changes a lease without a grant, from its load of the gate to its end. The caller has
-    /// postponed wakers.
+    /// Held by each call that changes a lease without a grant, from its load of the gate to its
+    /// end. The caller has postponed wakers.
     pub(crate) fn enter(&self) -> ShardedLockReadGuard<'_, ()> {
         self.calls.read().unwrap_or_else(PoisonError::into_inner)
     }

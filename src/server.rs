@@ -1,4 +1,5 @@
-//! A lock server that Redis clients can use, on your own Tokio runtime. `tenure serve` runs the same server.
+//! A lock server that Redis clients can use, on your own Tokio runtime. `tenure serve` runs the
+//! same server.
 //!
 //! ```
 //! use tenure::server::{Server, Storage};
@@ -17,11 +18,12 @@
 //! # }
 //! ```
 //!
-//! The server logs through `tracing`. It installs no subscriber and no signal handler, prints nothing, reads no
-//! environment variable, and never exits the process. A process can run several servers.
+//! The server logs through `tracing`. It installs no subscriber and no signal handler, prints
+//! nothing, reads no environment variable, and never exits the process. A process can run several
+//! servers.
 //!
-//! Commands run on the runtime's worker threads and never wait for the disk: the log has a thread of its own. In a group,
-//! so has Raft. [The manual](crate::manual::server) describes the commands.
+//! Commands run on the runtime's worker threads and never wait for the disk: the log has a thread
+//! of its own. In a group, so has Raft. [The manual](crate::manual::server) describes the commands.
 
 // Each module uses only those below it, and the crate's public API. `.ci/layers` checks that there
 // is no cycle.

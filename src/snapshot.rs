@@ -62,8 +62,8 @@ pub struct HolderSnapshot {
     pub token: FencingToken,
     /// The mode of the lease.
     pub mode: Mode,
-    /// The reentrancy count: entries that the owner has not released. Entries that have outlasted their own
-    /// deadline don't count.
+    /// The reentrancy count: entries that the owner has not released. Entries that have outlasted
+    /// their own deadline don't count.
     pub entries: u32,
     /// How long ago the lease was granted. For a lease that is or was a plain one, known only with
     /// [`introspection`](crate::Builder::introspection).
@@ -88,7 +88,8 @@ pub struct WaiterSnapshot {
     pub upgrades: bool,
 }
 
-/// A position or a range of a [`Space`](crate::Space): the byte strings from `start` on, and before `end`.
+/// A position or a range of a [`Space`](crate::Space): the byte strings from `start` on, and before
+/// `end`.
 ///
 /// Prints as `rows[5]`, `rows[10..=19]` or `names["a".."m"]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +99,8 @@ pub struct SpaceRange {
     pub space: Key,
     /// The first string.
     pub start: Vec<u8>,
-    /// The first string behind it, if there is one. That of a position is the position and a zero byte.
+    /// The first string behind it, if there is one. That of a position is the position and a zero
+    /// byte.
     pub end: Option<Vec<u8>>,
     /// The first and the last number, if it was locked by numbers and is not empty.
     pub numbers: Option<RangeInclusive<u64>>,
@@ -150,7 +152,8 @@ pub struct WaitEdge {
     pub key: Key,
     /// The mode that it asks for. A waiter for a permit can go on once *any* holder has left.
     pub mode: Mode,
-    /// Distinguishes this wait from all others on the manager; see [`fail_waiter`](crate::LockManager::fail_waiter).
+    /// Distinguishes this wait from all others on the manager; see
+    /// [`fail_waiter`](crate::LockManager::fail_waiter).
     pub number: u64,
     /// How long it has waited.
     pub age: Duration,

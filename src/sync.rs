@@ -1,9 +1,9 @@
-//! The atomics and locks of the concurrent core: `std` and libraries, or loom's or shuttle's models of
-//! them.
+//! The atomics and locks of the concurrent core: `std` and libraries, or loom's or shuttle's models
+//! of them.
 //!
-//! Only parts with interleavings that are modelled use this module: all code that touches the table and the
-//! wheel; and the [`facade`], for shuttle's models of whole managers, which loom does not have. No backend models
-//! time.
+//! Only parts with interleavings that are modelled use this module: all code that touches the table
+//! and the wheel; and the [`facade`], for shuttle's models of whole managers, which loom does not
+//! have. No backend models time.
 
 pub(crate) mod failpoint;
 pub(crate) mod hint;
@@ -64,9 +64,10 @@ mod backend {
     /// Orders a read-modify-write before it against a load after it, as
     /// `fence(SeqCst)` would.
     ///
-    /// On x86-64 a locked instruction is a full barrier, and only a compiler fence is needed: the real fence
-    /// would cost as much as the CAS before it. (`crossbeam-epoch` does the same in `Local::pin`.) In models
-    /// it is a real fence, which also checks that there is a read-modify-write before it.
+    /// On x86-64 a locked instruction is a full barrier, and only a compiler fence is needed: the
+    /// real fence would cost as much as the CAS before it. (`crossbeam-epoch` does the same in
+    /// `Local::pin`.) In models it is a real fence, which also checks that there is a
+    /// read-modify-write before it.
     #[inline]
     pub(crate) fn fence_after_rmw() {
         #[cfg(target_arch = "x86_64")]
@@ -119,8 +120,8 @@ mod modelled_backend {
         }
     }
 
-    /// The same interface as over `arc_swap`. The interleavings inside `arc_swap` are not modelled: each
-    /// operation is one atomic step.
+    /// The same interface as over `arc_swap`. The interleavings inside `arc_swap` are not modelled:
+    /// each operation is one atomic step.
     #[derive(Debug)]
     pub(crate) struct SharedArc<T>(Mutex<Option<Arc<T>>>);
 
@@ -156,12 +157,13 @@ mod modelled_backend {
     }
 }
 
-/// The model's atomics. They note whether there is a read-modify-write that [`fence_after_rmw`] can rely on.
+/// The model's atomics. They note whether there is a read-modify-write that [`fence_after_rmw`] can
+/// rely on.
 ///
-/// If there were only a plain store before that fence, x86-64 would let the load after it pass the store. No
-/// model would notice, since there it is a real fence. So each thread remembers whether its last write was a
-/// read-modify-write (on x86-64 one that fails is a barrier too) or a fence. Relaxed stores don't count: they
-/// publish nothing.
+/// If there were only a plain store before that fence, x86-64 would let the load after it pass the
+/// store. No model would notice, since there it is a real fence. So each thread remembers whether
+/// its last write was a read-modify-write (on x86-64 one that fails is a barrier too) or a fence.
+/// Relaxed stores don't count: they publish nothing.
 #[cfg(any(tenure_loom, tenure_shuttle))]
 mod noted {
     use std::cell::Cell;
@@ -314,12 +316,14 @@ pub(crate) mod exploring {
 
     use super::{AtomicU32, fence, fence_after_rmw};
 
-    /// Runs a model through all executions with at most `preemptions` preemptions, and prints their number.
+    /// Runs a model through all executions with at most `preemptions` preemptions, and prints their
+    /// number.
     ///
-    /// With `TENURE_LOOM=full` it goes on with one more preemption each time. It stops when that makes no
-    /// difference, and then makes sure that those were all executions; or when `TENURE_LOOM_SECONDS` (60 by
-    /// default) have passed. (M. Musuvathi and S. Qadeer, "Iterative Context Bounding for Systematic Testing
-    /// of Multithreaded Programs", 2007.) `LOOM_MAX_PREEMPTIONS` sets one bound for all models instead.
+    /// With `TENURE_LOOM=full` it goes on with one more preemption each time. It stops when that
+    /// makes no difference, and then makes sure that those were all executions; or when
+    /// `TENURE_LOOM_SECONDS` (60 by default) have passed. (M. Musuvathi and S. Qadeer, "Iterative
+    /// Context Bounding for Systematic Testing of Multithreaded Programs", 2007.)
+    /// `LOOM_MAX_PREEMPTIONS` sets one bound for all models instead.
     pub(crate) fn explore(
         preemptions: usize,
         part: &str,

@@ -10,21 +10,23 @@
 //!                      cell: state, key, token, owner, era + next, two words of the timing wheel
 //! ```
 //!
-//! The hash of a key selects its bucket. Each lease is a cell in the chain of its key's bucket. A grant puts
-//! a cell in front of the chain and raises the bucket's version, both by one compare-and-swap (CAS) on the
-//! bucket word. Its fencing token is the base of the array plus that version, so tokens rise although idle
-//! keys take no memory. Cells are never returned to the system: a thread may read any cell at any time.
+//! The hash of a key selects its bucket. Each lease is a cell in the chain of its key's bucket. A
+//! grant puts a cell in front of the chain and raises the bucket's version, both by one
+//! compare-and-swap (CAS) on the bucket word. Its fencing token is the base of the array plus that
+//! version, so tokens rise although idle keys take no memory. Cells are never returned to the
+//! system: a thread may read any cell at any time.
 //!
 //! # Ground rules
 //!
-//! - Any thread may change any bucket word, and the state of any linked cell, by a CAS on the exact value
-//!   that it has loaded.
-//! - The other words of a cell are written by one thread, while the cell is private: before the CAS that
-//!   publishes it, and after the one that unlinks it. (The two words of the wheel belong to `wheel`.)
-//! - A reader of those words checks afterwards that the state, or the bucket word, is still as it was.
-//!   Without that check, the values mean nothing.
-//! - The thread that unlinks a cell, or a whole chain, by its CAS on the bucket frees it. Free cells are
-//!   `DEAD`.
+//! - Any thread may change any bucket word, and the state of any linked cell, by a CAS on the exact
+//!   value that it has loaded.
+//! - The other words of a cell are written by one thread, while the cell is private: before the CAS
+//!   that publishes it, and after the one that unlinks it. (The two words of the wheel belong to
+//!   `wheel`.)
+//! - A reader of those words checks afterwards that the state, or the bucket word, is still as it
+//!   was. Without that check, the values mean nothing.
+//! - The thread that unlinks a cell, or a whole chain, by its CAS on the bucket frees it. Free
+//!   cells are `DEAD`.
 //! - No thread waits for another. A thread that finds a move or a rebuild half done finishes it.
 //! - A thread that wins a CAS has to finish the step: report an end, free a cell, register with the
 //!   wheel. A scope guard does that even after a panic (`sync/failpoint.rs`);
@@ -79,22 +81,25 @@
 //! - **P. Names** (`names.rs`): each cell of a named key has a label with the name, which is
 //!   written and read like the cell.
 //!
-//! `docs/architecture.md` defines all of them in full. The protocol is model-checked: `tests/model`.
+//! `docs/architecture.md` defines all of them in full. The protocol is model-checked:
+//! `tests/model`.
 //!
 //! # Orderings
 //!
-//! - The state is loaded (acquire) before key, token, owner and next; each of these is stored with release.
-//!   See `cell.rs`.
-//! - Each CAS on a bucket or a state is sequentially consistent. On x86-64, and with `CASAL` on Aarch64, that
-//!   costs nothing over acquire-release.
-//! - *A kill* changes the state, then loads the bucket. *A release* loads the bucket, then the state. Both
-//!   sides are sequentially consistent. If the kill's CAS comes first, the release sees `KILLED`. If the
-//!   loads of the release do, the kill does not load an older word of the bucket than the release did. So
-//!   both try to unlink the cell from the front, and one of them fails. (With an older word, the kill could
-//!   mistake the cell for a deeper one, and both would report the end.)
-//! - *A grant* publishes the cell by its CAS on the bucket, then loads the cell's wheel word. *The wheel*
-//!   stores that word, then loads the state. Both sides have a fence in between. If the grant's fence comes
-//!   first, the wheel sees the lease. If the wheel's does, the grant sees that it has to register the cell.
+//! - The state is loaded (acquire) before key, token, owner and next; each of these is stored with
+//!   release. See `cell.rs`.
+//! - Each CAS on a bucket or a state is sequentially consistent. On x86-64, and with `CASAL` on
+//!   Aarch64, that costs nothing over acquire-release.
+//! - *A kill* changes the state, then loads the bucket. *A release* loads the bucket, then the
+//!   state. Both sides are sequentially consistent. If the kill's CAS comes first, the release sees
+//!   `KILLED`. If the loads of the release do, the kill does not load an older word of the bucket
+//!   than the release did. So both try to unlink the cell from the front, and one of them fails.
+//!   (With an older word, the kill could mistake the cell for a deeper one, and both would report
+//!   the end.)
+//! - *A grant* publishes the cell by its CAS on the bucket, then loads the cell's wheel word. *The
+//!   wheel* stores that word, then loads the state. Both sides have a fence in between. If the
+//!   grant's fence comes first, the wheel sees the lease. If the wheel's does, the grant sees that
+//!   it has to register the cell.
 
 mod admission;
 mod array;
@@ -181,8 +186,9 @@ const WALK_CHECK: usize = 32;
 /// | held by the key's queue | seat if any, code of mode | 0 | `u64::MAX` - entry number |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
-    /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`. The [`Head`] names the cell, and has the hint
-    /// that a release expects in the bucket (rule G). Whole words keep results that carry a handle in registers.
+    /// `[low bits of the key's hash, or code : 32 | head, or 0 :
+    /// 32]`. The [`Head`] names the cell, and has the hint that a release expects in the bucket
+    /// (rule G). Whole words keep results that carry a handle in registers.
     pub(crate) location: u64,
     /// See the table above.
     pub(crate) state: u64,
@@ -198,8 +204,8 @@ impl Handle {
         }
     }
 
-    /// The same for a lease in that mode. The number of permits replaces bits of the hash that choose
-    /// no bucket, since no array has as many as 2^26.
+    /// The same for a lease in that mode. The number of permits replaces bits of the hash that
+    /// choose no bucket, since no array has as many as 2^26.
     #[inline(always)]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
         if let Mode::Permit { .. } = mode {
@@ -217,8 +223,8 @@ impl Handle {
         }
     }
 
-    /// The handle of an entry of a lease that the key's queue holds. No cell has a state as high as this
-    /// one's.
+    /// The handle of an entry of a lease that the key's queue holds. No cell has a state as high as
+    /// this one's.
     pub(crate) fn queued(code: u64, entry: u64) -> Self {
         Self {
             location: code << 32,
@@ -226,7 +232,8 @@ impl Handle {
         }
     }
 
-    /// The same for a lease that is no permit, in that seat of a lane (`queue/lanes.rs`). No seat is 0.
+    /// The same for a lease that is no permit, in that seat of a lane (`queue/lanes.rs`). No seat
+    /// is 0.
     #[inline(always)]
     pub(crate) fn with_seat(mut self, seat: u32) -> Self {
         self.location |= u64::from(seat) << SEAT_SHIFT;
@@ -240,12 +247,13 @@ impl Handle {
         Some((self.location >> SEAT_SHIFT) as u32).filter(|&seat| seat != 0 && !is_permit)
     }
 
-    /// The number of the entry that this handle's guard belongs to. A plain lease has only the first one.
+    /// The number of the entry that this handle's guard belongs to. A plain lease has only the
+    /// first one.
     pub(crate) fn entry(self) -> u64 {
         match self.cell() {
-            // A guard stores `location` and `state` one after the other. While one thread records that
-            // a plain lease has moved to its queue, another may read the new `location` with the old
-            // state, that of a cell. Such a lease has only its first entry.
+            // A guard stores `location` and `state` one after the other. While one thread records
+            // that a plain lease has moved to its queue, another may read the new `location` with
+            // the old state, that of a cell. Such a lease has only its first entry.
             0 => match u64::MAX - self.state {
                 entry if entry < MAX_ENTRIES => entry,
                 _ => FIRST_ENTRY,
@@ -431,7 +439,8 @@ impl<L: Layout> Table<L> {
         self.slab.used() as usize - 1
     }
 
-    /// Bytes of the arrays, of all cells that were ever used with their labels, and of the index by shard.
+    /// Bytes of the arrays, of all cells that were ever used with their labels, and of the index by
+    /// shard.
     pub(crate) fn memory(&self) -> usize {
         let newest = self.newest();
         let parent = newest.parent.load().map_or(0, |parent| parent.len());

@@ -10,61 +10,64 @@
 //! ```
 //!
 //! The wheel knows cells by their number and keeps two words in each ([`Cells`]): the registration
-//! ([`word`]), and the links of the two lists that a cell can be on. A cell that is registered for a tick
-//! gets a *visit*, a call of the callback, no later than the first advance that reaches that tick.
-//! The wheel itself decides nothing: the callback does the work that is due, and returns the tick
-//! of the next visit. Visits may come early, may be repeated, and may find the cell in another
+//! ([`word`]), and the links of the two lists that a cell can be on. A cell that is registered for
+//! a tick gets a *visit*, a call of the callback, no later than the first advance that reaches that
+//! tick. The wheel itself decides nothing: the callback does the work that is due, and returns the
+//! tick of the next visit. Visits may come early, may be repeated, and may find the cell in another
 //! life.
 //!
 //! # Where a cell is
 //!
-//! A cell is in the slot of its tick if that is less than 256 ahead, otherwise on the lowest level that
-//! reaches far enough. When the wheel enters a range of a level, the cells of the *next* range begin to move
-//! to the level below, where they have a slot already: some in each tick, and the rest when their range
-//! begins. So a range with millions of cells delays none that is due.
+//! A cell is in the slot of its tick if that is less than 256 ahead, otherwise on the lowest level
+//! that reaches far enough. When the wheel enters a range of a level, the cells of the *next* range
+//! begin to move to the level below, where they have a slot already: some in each tick, and the
+//! rest when their range begins. So a range with millions of cells delays none that is due.
 //!
 //! A slot is eight lists, and the number of a cell selects its list. A single list would take one
 //! cache miss after the other; the misses of eight overlap.
 //!
-//! A cell beyond the horizon, at least 2,080,768 ticks away (35 minutes at 1 ms a tick), is linked before
-//! it and visited on the way: every 1,032,193 ticks at least, and at most every 2,097,151.
+//! A cell beyond the horizon, at least 2,080,768 ticks away (35 minutes at 1 ms a tick), is linked
+//! before it and visited on the way: every 1,032,193 ticks at least, and at most every 2,097,151.
 //!
-//! A cell stays in its slot until that tick, even if its lease ends before or is renewed. So a lease costs
-//! the wheel one visit for each TTL, not one for each operation. If a cell is wanted *before* the tick of its
-//! slot, its word says so, and it goes on the shard's early stack. The next advance moves it from there into
-//! a list for its tick, which only advances touch (`early.rs`).
+//! A cell stays in its slot until that tick, even if its lease ends before or is renewed. So a
+//! lease costs the wheel one visit for each TTL, not one for each operation. If a cell is wanted
+//! *before* the tick of its slot, its word says so, and it goes on the shard's early stack. The
+//! next advance moves it from there into a list for its tick, which only advances touch
+//! (`early.rs`).
 //!
 //! # Ground rules
 //!
-//! - A *registrar* is a thread that registers a cell. It takes no lock and waits for no other thread.
-//! - Only one thread advances at a time. A second one leaves its tick in `wanted`, and the first goes on to
-//!   that tick.
-//! - The thread that links an unlinked cell, by a CAS on its word, pushes it on a slot. From then on the slot
-//!   link belongs to the list, until an advance has taken the list. The same holds for the flag `queued`, the
-//!   early link and the early stack.
-//! - Lists are pushed to by CAS and taken whole by a swap. No cell is popped alone, so there is no ABA
-//!   problem.
-//! - A list that an advance has taken belongs to that advance. If a panic of the callback stops it, the rest
-//!   of the list goes back. Cells that are still to be moved stay in `Backlog` from one advance to the next.
+//! - A *registrar* is a thread that registers a cell. It takes no lock and waits for no other
+//!   thread.
+//! - Only one thread advances at a time. A second one leaves its tick in `wanted`, and the first
+//!   goes on to that tick.
+//! - The thread that links an unlinked cell, by a CAS on its word, pushes it on a slot. From then
+//!   on the slot link belongs to the list, until an advance has taken the list. The same holds for
+//!   the flag `queued`, the early link and the early stack.
+//! - Lists are pushed to by CAS and taken whole by a swap. No cell is popped alone, so there is no
+//!   ABA problem.
+//! - A list that an advance has taken belongs to that advance. If a panic of the callback stops it,
+//!   the rest of the list goes back. Cells that are still to be moved stay in `Backlog` from one
+//!   advance to the next.
 //!
 //! # Races
 //!
 //! Each is a Dekker pattern: both sides write, fence, then read the other's word. So at least one
 //! side sees the other, and acts.
 //!
-//! - *A new deadline against a visit.* A grant or renewal publishes the deadline, fences, then loads the word.
-//!   An advance changes the word, fences, then visits the cell once more (`Turn::revisit`). The side that
-//!   sees the other registers the cell.
-//! - *A push against the position.* A registrar pushes the cell on the slot that it found ahead, fences, then
-//!   loads the position again (`Shard::link`). An advance stores the position, fences, then takes the slots
-//!   that it has passed. A registrar that finds its slot passed flags it `overdue`, and each advance takes the
-//!   flagged slots. Before the slot is flagged, the level may wrap around: then the slot has been taken for
-//!   another range, and its cells are on their way to the level below. So an advance that takes a flagged slot
-//!   also finishes that move.
+//! - *A new deadline against a visit.* A grant or renewal publishes the deadline, fences, then
+//!   loads the word. An advance changes the word, fences, then visits the cell once more
+//!   (`Turn::revisit`). The side that sees the other registers the cell.
+//! - *A push against the position.* A registrar pushes the cell on the slot that it found ahead,
+//!   fences, then loads the position again (`Shard::link`). An advance stores the position, fences,
+//!   then takes the slots that it has passed. A registrar that finds its slot passed flags it
+//!   `overdue`, and each advance takes the flagged slots. Before the slot is flagged, the level may
+//!   wrap around: then the slot has been taken for another range, and its cells are on their way to
+//!   the level below. So an advance that takes a flagged slot also finishes that move.
 //! - *A registration against the driver's sleep.* A registrar queues the cell, fences, then loads
-//!   `sleep_until`, and asks for a wake-up if that is later. The driver stores `sleep_until`, fences, then asks
-//!   once more what is due ([`Wheel::prepare_sleep`]). An advance by a thread other than the driver
-//!   ends with the same check as a registration.
+//!   `sleep_until`, and asks for a wake-up if that is later. The driver stores `sleep_until`,
+//!   fences, then asks once more what is due ([`Wheel::prepare_sleep`]). An advance by a thread
+//!   other than the driver ends with the same check as a registration.
 //!
 //! A registrar that is stopped between its CAS and its push delays that one cell, no other.
 //!
@@ -72,22 +75,23 @@
 //!
 //! - Memory: about 20 KiB for each shard, two words for each cell, and 4 to 8 bytes while a cell
 //!   is wanted early, with some 100 for each tick that has such cells.
-//! - Registering: two CASes on the cell, one on the slot, two fences (one of which comes with the CAS on
-//!   x86-64).
+//! - Registering: two CASes on the cell, one on the slot, two fences (one of which comes with the
+//!   CAS on x86-64).
 //! - A visit: one CAS on the cell, one such fence, and the callback, which is called twice.
-//! - An advance: eight loads of one line for each slot passed, at most 640 slots a shard however far it
-//!   jumps. Everything else is for each cell that is due, plus one move for a cell that was registered 256
-//!   ticks ahead or more, and two for 32,768.
-//! - Early cells: whenever their number has doubled, 64 of their entries are sampled. If a quarter of
-//!   them are stale, all are checked.
+//! - An advance: eight loads of one line for each slot passed, at most 640 slots a shard however
+//!   far it jumps. Everything else is for each cell that is due, plus one move for a cell that was
+//!   registered 256 ticks ahead or more, and two for 32,768.
+//! - Early cells: whenever their number has doubled, 64 of their entries are sampled. If a quarter
+//!   of them are stale, all are checked.
 //!
 //! If a million cells are due in one tick, the last visit comes some 150 ms later.
 //!
-//! A move is one CAS on the cell's links and one on a slot: some 150 ns for a cell that is in no cache and
-//! comes alone. A wheel moves 512 cells from each level in each tick, and is due at every tick while it has
-//! some to move. A million cells of one range, which would take 140 ms in one advance, are spread over 2,000
-//! advances. Cells are left to be moved at once only if more than 65,536 are registered for the same 128
-//! ticks, or more than 8,388,608 for 16,384, or if the wheel is turned by jumps.
+//! A move is one CAS on the cell's links and one on a slot: some 150 ns for a cell that is in no
+//! cache and comes alone. A wheel moves 512 cells from each level in each tick, and is due at every
+//! tick while it has some to move. A million cells of one range, which would take 140 ms in one
+//! advance, are spread over 2,000 advances. Cells are left to be moved at once only if more than
+//! 65,536 are registered for the same 128 ticks, or more than 8,388,608 for 16,384, or if the wheel
+//! is turned by jumps.
 
 mod advances;
 mod early;
@@ -138,8 +142,8 @@ pub(crate) trait Cells {
     fn is_large(&self) -> bool {
         false
     }
-    /// A hint: these cells are about to be visited, one after the other. The memory that the visits read can be
-    /// fetched ahead, all at the same time.
+    /// A hint: these cells are about to be visited, one after the other. The memory that the visits
+    /// read can be fetched ahead, all at the same time.
     fn fetch(&self, _cells: &[u32]) {}
 }
 
@@ -159,8 +163,8 @@ pub(crate) struct Wheel {
     /// The tick that the wheel started at. Inside, ticks count from there; none is from before.
     start: u64,
     shards: Box<[CachePadded<Shard>]>,
-    /// The tick that the driver sleeps until: 0 while it is awake, `u64::MAX` if only a wake-up ends its
-    /// sleep.
+    /// The tick that the driver sleeps until: 0 while it is awake, `u64::MAX` if only a wake-up
+    /// ends its sleep.
     sleep_until: CachePadded<AtomicU64>,
     /// The greatest tick that any thread wanted the wheel turned to.
     wanted: CachePadded<AtomicU64>,
@@ -201,7 +205,8 @@ impl Wheel {
         Self::is_within(word, self.bound(tick))
     }
 
-    /// The first half of [`is_linked_by`](Self::is_linked_by), for a caller that asks about one tick many times.
+    /// The first half of [`is_linked_by`](Self::is_linked_by), for a caller that asks about one
+    /// tick many times.
     #[inline(always)]
     pub(crate) fn bound(&self, tick: u64) -> u64 {
         Word::bound(tick.wrapping_sub(self.start))
@@ -229,8 +234,8 @@ impl Wheel {
         fence(Ordering::SeqCst);
         let shard = self.shard(cell);
         let word = cells.wheel(cell);
-        // Acquire, here and on failure: a linked word brings the position that it was linked under, so that
-        // the difference between its tick and ours fits the word.
+        // Acquire, here and on failure: a linked word brings the position that it was linked under,
+        // so that the difference between its tick and ours fits the word.
         let mut seen = Word(word.load(Ordering::Acquire));
         loop {
             let position = shard.position.load(Ordering::Acquire);
@@ -243,10 +248,11 @@ impl Wheel {
             } else {
                 Word::linked_at(clamp(tick, position, cell)).in_place_of(seen)
             };
-            // Publishes: the cell will be visited by `tick`. Of two registrars that find it unlinked, the winner
-            // pushes it on a slot; of two that find it not `queued`, on the early stack. If another registrar or an
-            // advance changes the word first, this fails, and the next round sees whether the new word covers the tick.
-            // Partners: the acquires of this word in `Turn`, which then see the deadline that was published before.
+            // Publishes: the cell will be visited by `tick`. Of two registrars that find it
+            // unlinked, the winner pushes it on a slot; of two that find it not `queued`, on the
+            // early stack. If another registrar or an advance changes the word first, this fails,
+            // and the next round sees whether the new word covers the tick. Partners: the acquires
+            // of this word in `Turn`, which then see the deadline that was published before.
             match word.compare_exchange_weak(seen.0, new.0, Ordering::AcqRel, Ordering::Acquire) {
                 Ok(_) if seen.is_linked() => {
                     return self.asleep_at(shard.register_early(
@@ -262,24 +268,25 @@ impl Wheel {
         }
     }
 
-    /// Whether the driver would sleep through the tick `visit`. Between the queueing for that tick and this,
-    /// there must be a sequentially consistent fence. Partner: the fence in `prepare_sleep`. If ours comes
-    /// first, the driver finds the cell. If the driver's does, we see how long it sleeps.
+    /// Whether the driver would sleep through the tick `visit`. Between the queueing for that tick
+    /// and this, there must be a sequentially consistent fence. Partner: the fence in
+    /// `prepare_sleep`. If ours comes first, the driver finds the cell. If the driver's does, we
+    /// see how long it sleeps.
     fn asleep_at(&self, visit: u64) -> bool {
         visit < self.sleep_until.load(Ordering::Relaxed)
     }
 
-    /// Turns the wheel to `now`, and calls `visit` for each cell that is due. `None` if another thread is
-    /// turning it: then that thread goes on to `now` before it returns. A `now` behind the wheel's position
-    /// counts as that position.
+    /// Turns the wheel to `now`, and calls `visit` for each cell that is due. `None` if another
+    /// thread is turning it: then that thread goes on to `now` before it returns. A `now` behind
+    /// the wheel's position counts as that position.
     ///
-    /// `visit` gets the cell and the tick that the wheel is being turned to. That is later than `now` if
-    /// another thread wanted a later one. `visit` does the work that is due by that tick, and returns the tick of the
-    /// cell's next visit, or `None` if there is nothing to wait for. A tick that is not after `now` means the
-    /// next advance.
+    /// `visit` gets the cell and the tick that the wheel is being turned to. That is later than
+    /// `now` if another thread wanted a later one. `visit` does the work that is due by that tick,
+    /// and returns the tick of the cell's next visit, or `None` if there is nothing to wait for. A
+    /// tick that is not after `now` means the next advance.
     ///
-    /// `visit` is called at least twice for each cell. It may register cells, and may even advance (which does
-    /// nothing).
+    /// `visit` is called at least twice for each cell. It may register cells, and may even advance
+    /// (which does nothing).
     pub(crate) fn advance_to(
         &self,
         cells: &impl Cells,
@@ -293,13 +300,14 @@ impl Wheel {
         };
         // A wheel at its end stands still instead of wrapping.
         let now = now.saturating_sub(start).min(LAST_NOW);
-        // Publishes the tick to whichever thread gets the lock. Of several the latest counts, so the wheel never turns
-        // back. Partner: the acquire below, in that thread.
+        // Publishes the tick to whichever thread gets the lock. Of several the latest counts, so
+        // the wheel never turns back. Partner: the acquire below, in that thread.
         self.wanted.fetch_max(now, Ordering::AcqRel);
         let mut advanced = None::<Advanced>;
         loop {
-            // Partner: the fence below. If ours comes first, the thread that holds the lock sees our tick
-            // when it has released it. If the other one does, the lock is free, and we get it.
+            // Partner: the fence below. If ours comes first, the thread that holds the lock sees
+            // our tick when it has released it. If the other one does, the lock is free, and we get
+            // it.
             fence(Ordering::SeqCst);
             let Some(mut backlog) = self.backlog.try_lock() else {
                 return advanced;
@@ -349,8 +357,8 @@ impl Wheel {
                 turn.run();
             }
         }
-        // Partner: the fence in `prepare_sleep`. As a registrar does, for all cells that this advance has
-        // queued again.
+        // Partner: the fence in `prepare_sleep`. As a registrar does, for all cells that this
+        // advance has queued again.
         fence(Ordering::SeqCst);
         Advanced {
             visits: tally.visits,
@@ -377,9 +385,10 @@ impl Wheel {
         due.filter(|&due| due < u64::MAX)
     }
 
-    /// To be called when the driver is about to sleep until the tick `until` (`None`: until it is woken).
-    /// False if it must not, because something is due before. If true, each thread that registers a cell for
-    /// an earlier tick has to wake the driver, which must call [`woke`](Self::woke) when it goes on.
+    /// To be called when the driver is about to sleep until the tick `until` (`None`: until it is
+    /// woken). False if it must not, because something is due before. If true, each thread that
+    /// registers a cell for an earlier tick has to wake the driver, which must call
+    /// [`woke`](Self::woke) when it goes on.
     pub(crate) fn prepare_sleep(&self, until: Option<u64>) -> bool {
         let until = until.map_or(u64::MAX, |until| until.saturating_sub(self.start));
         self.sleep_until.store(until, Ordering::Relaxed);

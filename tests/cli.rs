@@ -1,6 +1,7 @@
 //! The command line from outside: its output and its exit codes. Real time.
 //!
-//! The feature `demo` builds the demo alone, so its tests come first. The others need the feature `cli`.
+//! The feature `demo` builds the demo alone, so its tests come first. The others need the feature
+//! `cli`.
 #![cfg(feature = "demo")]
 
 use std::process::{Command, Output};
@@ -232,7 +233,8 @@ mod all_commands {
         assert_eq!(report["passed"], true);
     }
 
-    /// Runs a mode for a second, or longer on a slow machine, and makes the checks that all modes have in common.
+    /// Runs a mode for a second, or longer on a slow machine, and makes the checks that all modes
+    /// have in common.
     fn short_run(mode: &str, options: &[&str]) -> Value {
         const FIELDS: [&str; 6] = [
             "grants",

@@ -43,8 +43,8 @@ fn a_killed_and_restarted_manager_repeats_no_token() {
     let (block, threads) = (50_u32, 4);
     let mean = report["tokens_skipped_mean"].as_f64().unwrap();
     assert!(mean <= f64::from(2 * block), "{report}");
-    // At worst, another block has been asked for already, and each thread was delayed while it asked for one more. A life
-    // that is killed before its first grant adds its block to the gap.
+    // At worst, another block has been asked for already, and each thread was delayed while it
+    // asked for one more. A life that is killed before its first grant adds its block to the gap.
     let barren = report["kills_before_a_grant"].as_u64().unwrap();
     let most = report["tokens_skipped_max"].as_u64().unwrap();
     assert!(

@@ -1,7 +1,9 @@
-//! Seeded scripts that mix all features, on a manager, a replica and clusters of nodes; see `support/src/simulator.rs`.
+//! Seeded scripts that mix all features, on a manager, a replica and clusters of nodes; see
+//! `support/src/simulator.rs`.
 //!
-//! A failure prints its seed, and the shortest script that it has found with the same fault. `TENURE_TEST_SEED=17` runs
-//! that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of seeds. The tests of journals take a part of them.
+//! A failure prints its seed, and the shortest script that it has found with the same fault.
+//! `TENURE_TEST_SEED=17` runs that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of
+//! seeds. The tests of journals take a part of them.
 
 use std::cell::RefCell;
 use std::sync::{Once, mpsc};
@@ -148,7 +150,8 @@ fn script(seed: u64) -> Script {
     Script::from_bytes(&(0..BYTES).map(|_| rng.u8(..)).collect::<Vec<_>>())
 }
 
-/// Runs a script on a thread of its own. Returns a panic as its location and message, instead of printing it.
+/// Runs a script on a thread of its own. Returns a panic as its location and message, instead of
+/// printing it.
 fn check(script: &Script, subject: Subject) -> Result<Notes, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -294,7 +297,8 @@ fn journals_keep_what_they_have_acknowledged() {
     simulate(30, JOURNAL_EVENTS, |script| on_subjects(&script, true));
 }
 
-/// One run has a trial takeover after each step. In each other run, a leader fails after one of the steps.
+/// One run has a trial takeover after each step. In each other run, a leader fails after one of the
+/// steps.
 #[test]
 fn a_leader_may_fail_after_any_step() {
     const STEPS: usize = 24;

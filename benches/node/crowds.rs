@@ -1,4 +1,5 @@
-//! The cost of one more range, position, waiter or upgrade among 100,000, over its cost among 1,000.
+//! The cost of one more range, position, waiter or upgrade among 100,000, over its cost among
+//! 1,000.
 //!
 //! Each operation is undone at once, so the crowd keeps its size.
 

@@ -1,7 +1,7 @@
 //! The threads of a node, and the memory of an idle shard, as Linux reports them for this process.
 //!
-//! A shard's memory is the growth of the resident memory by a whole node, divided by its shards. The first node
-//! also pays for the thread of the clock, which all nodes share.
+//! A shard's memory is the growth of the resident memory by a whole node, divided by its shards.
+//! The first node also pays for the thread of the clock, which all nodes share.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! The median time from a release until the next task runs with the lock, beside Tokio's `Semaphore`.
+//! The median time from a release until the next task runs with the lock, beside Tokio's
+//! `Semaphore`.
 //!
 //! See [`tenure_harness::hand_over`].
 

@@ -136,7 +136,8 @@ fn pairs(plan: &Plan) {
 
 /// A call for a random number. Each gets a loop of its own, in which it is inlined.
 trait Operation {
-    /// The nanoseconds with a journal and without one, and the speed of the first as a part of that of the second.
+    /// The nanoseconds with a journal and without one, and the speed of the first as a part of that
+    /// of the second.
     fn compare(&self, plan: &Plan, threads: u64, leader: &Replica, bare: &Node) -> [f64; 3];
 }
 

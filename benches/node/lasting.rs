@@ -1,4 +1,5 @@
-//! The costs of locks that last their TTL and move with their shards: of a term, a freeze, a move, and the index by shard.
+//! The costs of locks that last their TTL and move with their shards: of a term, a freeze, a move,
+//! and the index by shard.
 
 mod apart;
 mod many_shards;

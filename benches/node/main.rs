@@ -1,5 +1,6 @@
-//! The headline figures: calls on a node as a database has it. Then everyday calls, hand-overs, cost by size and TPC-C; the
-//! time of a pair by the number of shards, the move of a shard, locks that last through terms and moves, and a cluster on etcd.
+//! The headline figures: calls on a node as a database has it. Then everyday calls, hand-overs,
+//! cost by size and TPC-C; the time of a pair by the number of shards, the move of a shard, locks
+//! that last through terms and moves, and a cluster on etcd.
 //!
 //! docs/benchmarks.md says how to run it.
 

@@ -1,7 +1,8 @@
 //! A shard moves back and forth between two nodes, each of which holds many other leases.
 //!
-//! Meanwhile a second thread makes pairs on the other shards of the node that is at work, and times each pair. After
-//! each move it goes on for as long again, on both nodes at rest. Its times include a reading of the real clock.
+//! Meanwhile a second thread makes pairs on the other shards of the node that is at work, and times
+//! each pair. After each move it goes on for as long again, on both nodes at rest. Its times
+//! include a reading of the real clock.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -89,8 +90,8 @@ fn filled(leases: u64) -> Node {
     node
 }
 
-/// Moves the shard after so many earlier moves, and then rests. Returns the times of the [`STEPS`], without the time
-/// that this thread waited for a processor.
+/// Moves the shard after so many earlier moves, and then rests. Returns the times of the [`STEPS`],
+/// without the time that this thread waited for a processor.
 fn move_shard(nodes: &[Node; 2], done: usize, phase: &Phase) -> Vec<Duration> {
     let (from, to, epoch) = (done % 2, 1 - done % 2, done as u64 + 2);
     let start = Instant::now();

@@ -101,7 +101,8 @@ fn lane(shards: u32, kind: Kind, pair: impl Fn(u64) -> bool + Sync + 'static) ->
         kind,
         move |seat| {
             let (pair, mut numbers) = (&pair, seat.numbers());
-            // The usual warm-up is too short to bring thousands of the peer's shards back into the cache.
+            // The usual warm-up is too short to bring thousands of the peer's shards back into the
+            // cache.
             let mut warm_up = 4 * shards;
             let mut next = move || pair(numbers.draw());
             while warm_up > 0 && next() {
@@ -112,8 +113,8 @@ fn lane(shards: u32, kind: Kind, pair: impl Fn(u64) -> bool + Sync + 'static) ->
     )
 }
 
-/// Prints a table for one thread and one for two. `contenders` makes `tenure` and the peer with so many shards.
-/// All sizes take turns, so they can be compared with each other as well.
+/// Prints a table for one thread and one for two. `contenders` makes `tenure` and the peer with so
+/// many shards. All sizes take turns, so they can be compared with each other as well.
 fn compare(
     plan: &Plan,
     name: &str,

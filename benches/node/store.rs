@@ -1,7 +1,8 @@
-//! A cluster on a real etcd: its requests at rest, the time until the shards of a killed member are served again, and
-//! durable locks.
+//! A cluster on a real etcd: its requests at rest, the time until the shards of a killed member are
+//! served again, and durable locks.
 //!
-//! etcd's client needs `protoc` to build. So without the feature `etcd`, this section has Cargo build and run it apart.
+//! etcd's client needs `protoc` to build. So without the feature `etcd`, this section has Cargo
+//! build and run it apart.
 
 #[cfg(all(feature = "etcd", target_os = "linux"))]
 mod durable;

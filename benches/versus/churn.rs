@@ -16,7 +16,8 @@ pub(crate) struct Churn<'table, T: LeaseTable> {
 }
 
 impl<'table, T: LeaseTable> Churn<'table, T> {
-    /// With capacity for so many leases, and none of them out. The memory for their guards is allocated.
+    /// With capacity for so many leases, and none of them out. The memory for their guards is
+    /// allocated.
     pub(crate) fn new(table: &'table T, leases: u64) -> Self {
         Self {
             table,

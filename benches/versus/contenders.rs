@@ -1,15 +1,16 @@
-//! The contenders: lease tables written by hand, on several maps and with the coarse clock of `tenure`, and products that
-//! can be used as a lease table.
+//! The contenders: lease tables written by hand, on several maps and with the coarse clock of
+//! `tenure`, and products that can be used as a lease table.
 //!
-//! Every hand-rolled contender answers the same questions on every call. An acquire asks whether the key is
-//! held and whether that lease is past its deadline; it records token, owner and deadline, and a
-//! refusal names the holder and the time that is left. A release checks the token. Two differences
-//! are left in, both in favour of the hand-rolled tables: their keys are plain `u64`s, where
-//! `tenure` keeps 128 bits; and their release does not look at the clock (so it can't say that the
-//! lease had expired), which spares them one of the two readings that `tenure` takes per pair.
+//! Every hand-rolled contender answers the same questions on every call. An acquire asks whether
+//! the key is held and whether that lease is past its deadline; it records token, owner and
+//! deadline, and a refusal names the holder and the time that is left. A release checks the token.
+//! Two differences are left in, both in favour of the hand-rolled tables: their keys are plain
+//! `u64`s, where `tenure` keeps 128 bits; and their release does not look at the clock (so it can't
+//! say that the lease had expired), which spares them one of the two readings that `tenure` takes
+//! per pair.
 //!
-//! Products can do less. Each file lists the differences and the side that they favour. A product is left
-//! out of rows that it can't do.
+//! Products can do less. Each file lists the differences and the side that they favour. A product
+//! is left out of rows that it can't do.
 
 mod kept;
 mod lockable;
@@ -51,8 +52,8 @@ pub(crate) trait Visit {
         new: impl Fn() -> T + 'static,
     );
 
-    /// The same for a contender that is another process, and may be missing. Most visitors skip it: its memory
-    /// can't be weighed here.
+    /// The same for a contender that is another process, and may be missing. Most visitors skip it:
+    /// its memory can't be weighed here.
     fn server<T: LeaseTable>(
         &mut self,
         _name: &'static str,

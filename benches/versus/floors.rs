@@ -1,5 +1,5 @@
-//! The lower bounds of the hardware: the same keys, hashed in the same way, and only the two compare-and-swaps
-//! of a pair.
+//! The lower bounds of the hardware: the same keys, hashed in the same way, and only the two
+//! compare-and-swaps of a pair.
 
 use std::hash::BuildHasher;
 use std::hint::black_box;
@@ -16,8 +16,8 @@ use crate::tasks::Universe;
 
 /// Hash, index, and two compare-and-swaps on a word of a small array.
 pub(crate) const HOT: &str = "CAS pair, hot";
-/// The same on any line of an array as large as a table of so many leases, each address known before the
-/// line before it has come.
+/// The same on any line of an array as large as a table of so many leases, each address known
+/// before the line before it has come.
 pub(crate) const RANDOM: &str = "CAS pair, any line";
 /// The same, each address only known from the line before it.
 pub(crate) const CHAINED: &str = "CAS pair, chained lines";

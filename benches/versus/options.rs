@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use clap::Parser;
 
-/// Compares `tenure` with its alternatives and with the lower bounds of the hardware, in one process and in turns.
+/// Compares `tenure` with its alternatives and with the lower bounds of the hardware, in one
+/// process and in turns.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "versus", version)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a switch of its own")]
 pub(crate) struct Options {
-    /// Only workloads, or rows of them, whose name contains one of these ("pair", "pair/shared/zipf",
-    /// "storm"); --list shows them.
+    /// Only workloads, or rows of them, whose name contains one of these ("pair",
+    /// "pair/shared/zipf", "storm"); --list shows them.
     #[arg(short, long = "workload", value_name = "NAME")]
     pub(crate) workloads: Vec<String>,
 
@@ -39,8 +40,8 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// Also write the tables into that Markdown file, between the lines "<!-- versus: begin -->" and
-    /// "<!-- versus: end -->". Cargo runs benchmarks in benches/.
+    /// Also write the tables into that Markdown file, between the lines "<!-- versus: begin -->"
+    /// and "<!-- versus: end -->". Cargo runs benchmarks in benches/.
     #[arg(long, value_name = "FILE")]
     pub(crate) markdown: Option<PathBuf>,
 

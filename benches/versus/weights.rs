@@ -1,8 +1,9 @@
 //! The request to `weigh` and its answer: one line of JSON each.
 //!
-//! A contender's memory is measured in a process of its own: in one where others have come and gone, a
-//! new table reuses their memory, and resident memory does not grow. That process also counts allocations,
-//! which would slow down `versus` itself: the counter is a word that all threads write.
+//! A contender's memory is measured in a process of its own: in one where others have come and
+//! gone, a new table reuses their memory, and resident memory does not grow. That process also
+//! counts allocations, which would slow down `versus` itself: the counter is a word that all
+//! threads write.
 
 use serde::{Deserialize, Serialize};
 

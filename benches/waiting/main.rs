@@ -1,4 +1,5 @@
-//! The time of a hand-over between waiting threads and tasks, and of a grant with each kind of reservation.
+//! The time of a hand-over between waiting threads and tasks, and of a grant with each kind of
+//! reservation.
 //!
 //! See [`tenure_harness::hand_over`]. Ratios are to the first contender of a table.
 

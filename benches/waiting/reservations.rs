@@ -1,4 +1,5 @@
-//! Acquire and release with each source of tokens. It takes as long as without, because a grant asks none of them.
+//! Acquire and release with each source of tokens. It takes as long as without, because a grant
+//! asks none of them.
 
 use std::env;
 use std::time::Duration;
@@ -26,7 +27,8 @@ fn pairs(name: &'static str, locks: &'static LockManager) -> Lane<'static> {
     })
 }
 
-/// Servers are those that `TENURE_TEST_ETCD` and `TENURE_TEST_POSTGRES` name, if the features are on.
+/// Servers are those that `TENURE_TEST_ETCD` and `TENURE_TEST_POSTGRES` name, if the features are
+/// on.
 pub(crate) fn lanes() -> Vec<Lane<'static>> {
     let path = env::temp_dir().join(format!("tenure-bench-{}", std::process::id()));
     let file = File::open(&path).expect("a place for the file");

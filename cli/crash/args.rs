@@ -9,13 +9,14 @@ pub(crate) const CHILD: &str = "crash-child";
 
 /// Kill a granting process again and again, and check every token that it ever granted.
 ///
-/// A child process opens the reservation, builds a manager on it, and grants on several keys and threads as fast as
-/// it can. It prints each key and token while it holds the lease. It is killed with SIGKILL at a random moment, mostly
-/// up to 30 ms after its first grant, sometimes before it, and started again. All of its output is read.
-/// Meanwhile its table grows and shrinks.
+/// A child process opens the reservation, builds a manager on it, and grants on several keys and
+/// threads as fast as it can. It prints each key and token while it holds the lease. It is killed
+/// with SIGKILL at a random moment, mostly up to 30 ms after its first grant, sometimes before it,
+/// and started again. All of its output is read. Meanwhile its table grows and shrinks.
 ///
-/// Checked: the tokens of each key strictly rise over all processes; each process begins above every token of those
-/// before it; each process grants; and none exits unexpectedly. The last process shuts down gracefully.
+/// Checked: the tokens of each key strictly rise over all processes; each process begins above
+/// every token of those before it; each process grants; and none exits unexpectedly. The last
+/// process shuts down gracefully.
 ///
 /// Exit code 0 if nothing was violated, 1 if anything was, 2 for bad arguments.
 #[derive(Debug, clap::Args)]
@@ -63,8 +64,8 @@ pub(crate) struct Shard {
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(super) keys: u64,
 
-    /// Leases on other keys that one thread takes now and then, and gives back, so that the table grows and
-    /// shrinks. Their tokens count as skipped
+    /// Leases on other keys that one thread takes now and then, and gives back, so that the table
+    /// grows and shrinks. Their tokens count as skipped
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u64).range(..=1_000_000))]
     pub(super) crowd: u64,
 

@@ -1,7 +1,8 @@
 //! The process that is killed: it grants leases, and prints every token.
 //!
-//! Each line is written, by one system call, while the lease is held. So the pipe has the grants of one key in the
-//! order of their tokens, and a token that is not in the pipe was not seen outside of the process.
+//! Each line is written, by one system call, while the lease is held. So the pipe has the grants of
+//! one key in the order of their tokens, and a token that is not in the pipe was not seen outside
+//! of the process.
 
 use std::fmt::Write as _;
 use std::io::{self, Read, Write};
@@ -12,14 +13,15 @@ use std::time::Duration;
 
 use tenure::{AcquireError, Lease, LockManager};
 
-/// No lease expires: it is released as soon as its token is printed, and those of a crowd soon after.
+/// No lease expires: it is released as soon as its token is printed, and those of a crowd soon
+/// after.
 const TTL: Duration = Duration::from_secs(10);
 
 /// One thread holds a crowd of leases during so many of its grants, and none during as many.
 const CROWDED: u32 = 16;
 
-/// Grants from so many threads, on so many keys, until the standard input ends. Meanwhile one of the threads takes a
-/// crowd of leases, on keys of its own, and gives it back, again and again.
+/// Grants from so many threads, on so many keys, until the standard input ends. Meanwhile one of
+/// the threads takes a crowd of leases, on keys of its own, and gives it back, again and again.
 ///
 /// # Errors
 ///

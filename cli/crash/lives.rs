@@ -1,5 +1,5 @@
-//! The processes of one shard: each is started and killed, and every token that any of them printed is checked. The
-//! time from the start of a process to its end is a *life*.
+//! The processes of one shard: each is started and killed, and every token that any of them printed
+//! is checked. The time from the start of a process to its end is a *life*.
 
 use std::collections::HashMap;
 use std::io::{self, BufRead, BufReader};
@@ -39,12 +39,14 @@ pub(crate) struct Ledger {
     pub(crate) torn_lines: u64,
     pub(crate) token_regressions: u64,
     pub(crate) unexpected_errors: u64,
-    /// The most leases of a crowd that were held at once, and the fewest and the most buckets of the table then.
+    /// The most leases of a crowd that were held at once, and the fewest and the most buckets of
+    /// the table then.
     pub(crate) crowd: u64,
     pub(crate) buckets: Option<(u64, u64)>,
     /// Lives that granted and did not print their block. Without it, their first token is unknown.
     pub(crate) unbegun_lives: u64,
-    /// Tokens that were reserved and never granted, from one life that printed its block to the next.
+    /// Tokens that were reserved and never granted, from one life that printed its block to the
+    /// next.
     pub(crate) skipped: Vec<u64>,
     /// From the start of a process to its first grant.
     pub(crate) first_grants: Vec<Duration>,
@@ -207,8 +209,8 @@ fn finish(
     timeout: Duration,
     granted: &mpsc::Receiver<()>,
 ) -> io::Result<Ended> {
-    // Its input stays open until the process is asked to end. If the parent dies, the input closes and the process
-    // ends.
+    // Its input stays open until the process is asked to end. If the parent dies, the input closes
+    // and the process ends.
     let input = child.stdin.take();
     let waited = match end {
         End::KillAfterStart(after) => {

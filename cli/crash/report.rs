@@ -47,8 +47,8 @@ pub(super) struct Report {
     /// The length of the run in seconds.
     seconds: f64,
 
-    /// Grants with a token that was not above every earlier token of the key, and blocks that began at or below a token
-    /// that was granted already.
+    /// Grants with a token that was not above every earlier token of the key, and blocks that began
+    /// at or below a token that was granted already.
     token_regressions: u64,
     /// Processes that ended by themselves, did not grant in time, or printed an unknown line.
     unexpected_errors: u64,
@@ -96,7 +96,8 @@ impl Report {
             crowd_taken: ledger.crowd,
             fewest_buckets: buckets.0,
             most_buckets: buckets.1,
-            // A run without a grant proves nothing, and one without a crowd nothing about a table that grows.
+            // A run without a grant proves nothing, and one without a crowd nothing about a table
+            // that grows.
             passed: ledger.is_clean()
                 && ledger.unbegun_lives == 0
                 && ledger.grants > 0

@@ -32,8 +32,8 @@ pub(super) trait Account {
 pub(super) trait Access: Send {
     /// Reads the balance.
     ///
-    /// With a fence it counts as a use of the token: otherwise an older holder could still write between this
-    /// read and the write that is computed from it.
+    /// With a fence it counts as a use of the token: otherwise an older holder could still write
+    /// between this read and the write that is computed from it.
     fn read(&mut self, token: FencingToken) -> Answer<u64>;
 
     /// Sets the balance to a value that was computed from an earlier read.

@@ -1,8 +1,9 @@
 //! The options of the server. A flag comes first, then a variable, then the file, then the default.
 //!
-//! Each option is one field of [`Options`]. `#[arg]` declares its flag, variable, default and help, and `#[serde]` its
-//! parser. The sources give texts, which the crate `config` merges and deserializes. So a value means the same
-//! wherever it is written. An option without a variable is a flag only.
+//! Each option is one field of [`Options`]. `#[arg]` declares its flag, variable, default and help,
+//! and `#[serde]` its parser. The sources give texts, which the crate `config` merges and
+//! deserializes. So a value means the same wherever it is written. An option without a variable is
+//! a flag only.
 //!
 //! ```text
 //! declaration.rs   the options, and the server that they describe

@@ -1,7 +1,7 @@
 //! Signals. By default each of these would kill the process, without a hand-over to other nodes.
 //!
-//! The handlers stay until the process ends. So a signal during the start-up takes effect after it, and a second signal
-//! does not interrupt the shutdown.
+//! The handlers stay until the process ends. So a signal during the start-up takes effect after it,
+//! and a second signal does not interrupt the shutdown.
 
 use std::io;
 
@@ -24,7 +24,8 @@ pub(super) fn listen() -> io::Result<impl Future<Output = ()>> {
             }
         });
     }
-    // A write beyond the limit of file sizes now fails with an error. It is not logged, since the log may be that file.
+    // A write beyond the limit of file sizes now fails with an error. It is not logged, since the
+    // log may be that file.
     drop(signal(libc::SIGXFSZ.into())?);
 
     let mut received = tokio::task::JoinSet::new();

@@ -1,4 +1,5 @@
-//! A client of one server, group or cluster. It sends one request at a time, and changes the node when one fails.
+//! A client of one server, group or cluster. It sends one request at a time, and changes the node
+//! when one fails.
 
 mod connection;
 mod failure;
@@ -16,7 +17,8 @@ pub(super) use self::failure::Failure;
 pub(super) use self::nodes::Node;
 pub(super) use self::options::{Endpoint, Options};
 
-/// The timeout of a request that does not wait. A group delays requests for up to 3 s during an election.
+/// The timeout of a request that does not wait. A group delays requests for up to 3 s during an
+/// election.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a request is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -72,7 +74,8 @@ impl Client {
         }
     }
 
-    /// Sends a request, and follows redirects. After a failure, the next request goes to the next node.
+    /// Sends a request, and follows redirects. After a failure, the next request goes to the next
+    /// node.
     ///
     /// # Cancel safety
     ///
@@ -88,8 +91,8 @@ impl Client {
 
     /// Like [`call`](Self::call), for a request that may wait in the server.
     ///
-    /// It has no timeout, since a repeated request would lose its position in the queue. Heartbeats on other connections
-    /// detect a node that hangs.
+    /// It has no timeout, since a repeated request would lose its position in the queue. Heartbeats
+    /// on other connections detect a node that hangs.
     pub(super) async fn call_waiting(&mut self, request: &[&[u8]]) -> Result<Frame, Failure> {
         let reply = self.follow_redirects(request, true).await;
         self.record(reply)
@@ -155,7 +158,8 @@ impl Client {
         Ok(connection)
     }
 
-    /// Resolves when the current node fails to reply. An error reply, such as `NOAUTH`, is a sign of life.
+    /// Resolves when the current node fails to reply. An error reply, such as `NOAUTH`, is a sign
+    /// of life.
     async fn send_heartbeats(&self) -> Failure {
         loop {
             tokio::time::sleep(TIMEOUT).await;
@@ -163,7 +167,8 @@ impl Client {
                 let mut connection = self.connector.open(&self.endpoints[self.current]).await?;
                 connection.call(&[b"PING"]).await
             };
-            // A node that refuses connections may be at its limit of clients. If it has died, the request fails by itself.
+            // A node that refuses connections may be at its limit of clients. If it has died, the
+            // request fails by itself.
             if tokio::time::timeout(TIMEOUT, heartbeat).await.is_err() {
                 return Failure::timeout();
             }

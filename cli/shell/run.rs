@@ -13,15 +13,16 @@
 //! portable.rs     the same for other systems, in one process
 //! ```
 //!
-//! On Unix there are three processes. The *front* is the one that the user has started: it forwards signals and the exit
-//! code. Its child, the *supervisor*, holds the lock and is the parent of the *command*.
+//! On Unix there are three processes. The *front* is the one that the user has started: it forwards
+//! signals and the exit code. Its child, the *supervisor*, holds the lock and is the parent of the
+//! *command*.
 //!
-//! - The command stays in the front's process group. So terminals, pipelines and job control treat it as without
-//!   `tenure run`.
-//! - The supervisor moves to a session of its own once the command runs. So it keeps renewing when the job is suspended,
-//!   and it releases the lock when the job is killed.
-//! - If the front or the supervisor dies, the other one stops the command. If both die, Linux kills the command's first
-//!   process.
+//! - The command stays in the front's process group. So terminals, pipelines and job control treat
+//!   it as without `tenure run`.
+//! - The supervisor moves to a session of its own once the command runs. So it keeps renewing when
+//!   the job is suspended, and it releases the lock when the job is killed.
+//! - If the front or the supervisor dies, the other one stops the command. If both die, Linux kills
+//!   the command's first process.
 
 mod args;
 mod event;

@@ -36,19 +36,21 @@ const MAX_LEASES: u32 = 1 << 24;
 ///
 /// With --mode, workers wait for their keys, in one of the ways in which a key can be held. Many
 /// waits are cancelled: at a random moment, or half of them at once. Checked besides: leases of one
-/// key coexist only if their modes allow it; keys are granted in FIFO order; no wake-up is
-/// lost or repeated; and a cancelled wait leaves no lease behind. With --mode transactions, workers lock
-/// several keys, positions and ranges, and often deadlock, which the manager must detect or prevent.
-/// They also unlock early, restart and abort each other. No row may change under a lock on its range.
+/// key coexist only if their modes allow it; keys are granted in FIFO order; no wake-up is lost or
+/// repeated; and a cancelled wait leaves no lease behind. With --mode transactions, workers lock
+/// several keys, positions and ranges, and often deadlock, which the manager must detect or
+/// prevent. They also unlock early, restart and abort each other. No row may change under a lock on
+/// its range.
 ///
-/// With --soak, all modes run at once for a long time, on threads and on both runtimes, beside waves of
-/// plain leases on keys that never come back. Memory and latencies are sampled each second. With
-/// --spike, the number of leases rises to --keys and falls to 1,000, twice, and memory is reported at
-/// each stage.
+/// With --soak, all modes run at once for a long time, on threads and on both runtimes, beside
+/// waves of plain leases on keys that never come back. Memory and latencies are sampled each
+/// second. With --spike, the number of leases rises to --keys and falls to 1,000, twice, and memory
+/// is reported at each stage.
 ///
-/// With --shards, workers use leases on three nodes in this process, while shards move between the nodes
-/// with their leases, split and merge, and nodes crash. With --mode transactions as well, transactions span
-/// the nodes and follow their locks, under wait-die (even seeds) or wound-wait (odd seeds).
+/// With --shards, workers use leases on three nodes in this process, while shards move between the
+/// nodes with their leases, split and merge, and nodes crash. With --mode transactions as well,
+/// transactions span the nodes and follow their locks, under wait-die (even seeds) or wound-wait
+/// (odd seeds).
 ///
 /// Throughput and latency figures need a release build (cargo run --release).
 ///
@@ -63,7 +65,8 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) threads: u32,
 
-    /// Test one way of holding keys, with workers that wait for them [default: none, workers only try]
+    /// Test one way of holding keys, with workers that wait for them
+    /// [default: none, workers only try]
     #[arg(long, value_enum, conflicts_with = "unfenced")]
     pub(super) mode: Option<Scenario>,
 
@@ -73,8 +76,8 @@ pub(crate) struct Args {
 
     /// Run all modes at once for a long time, to see whether memory grows or latencies rise
     ///
-    /// Growing memory counts as a violation if the run is long enough to judge it (two minutes). Rising latencies
-    /// are only a warning, since other programs on the machine cause them too.
+    /// Growing memory counts as a violation if the run is long enough to judge it (two minutes).
+    /// Rising latencies are only a warning, since other programs on the machine cause them too.
     #[arg(long, conflicts_with_all = ["mode", "unfenced"])]
     pub(super) soak: bool,
 
@@ -97,8 +100,8 @@ pub(crate) struct Args {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub(super) keys: Option<u32>,
 
-    /// How long to run; includes filling a large table, not draining it at the end [default: 10; 1200
-    /// with --soak]
+    /// How long to run; includes filling a large table, not draining it at the end
+    /// [default: 10; 1200 with --soak]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(super) seconds: Option<u64>,
 
@@ -132,14 +135,17 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(super) unfenced: bool,
 
-    /// Test a lock server at this address, a Redis or `tenure serve`, through clients that use it as others do. Several
-    /// addresses, with commas in between, are the nodes of a group or a cluster
+    /// Test a lock server at this address, a Redis or `tenure serve`, through clients that use it
+    /// as others do. Several addresses, with commas in between, are the nodes of a group or a
+    /// cluster
     ///
-    /// Without fencing tokens, which a Redis does not have, updates are lost when holders are paused.
+    /// Without fencing tokens, which a Redis does not have, updates are lost when holders are
+    /// paused.
     #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["mode", "soak", "spike", "resource"])]
     pub(super) server: Option<String>,
 
-    /// Spread the keys over so many shards on three nodes; shards move, split and merge, and nodes crash
+    /// Spread the keys over so many shards on three nodes; shards move, split and merge, and nodes
+    /// crash
     #[arg(
         long,
         value_parser = clap::value_parser!(u32).range(1..=1_000_000),

@@ -1,42 +1,46 @@
 //! The checker: it judges the answers of any subject about a lease.
 //!
-//! A thread can be stopped anywhere, for longer than its lease. So no check may rest on "I was granted the key,
-//! therefore I have it now". A worker reads the clocks and the key's [`Log`] before a call, which makes a [`Request`].
-//! A grant turns that into a [`Claim`]. Each argument below uses only readings from before and after a call, so a slow
-//! thread can hide a violation, and never make one up.
+//! A thread can be stopped anywhere, for longer than its lease. So no check may rest on "I was
+//! granted the key, therefore I have it now". A worker reads the clocks and the key's [`Log`]
+//! before a call, which makes a [`Request`]. A grant turns that into a [`Claim`]. Each argument
+//! below uses only readings from before and after a call, so a slow thread can hide a violation,
+//! and never make one up.
 //!
 //! # Exclusion (I1)
 //!
-//! Each key has a counter of *stamps*. The *interval* of a lease begins at a stamp taken after its grant has returned.
-//! It ends at a stamp taken before a question to which the subject has answered "live". If two intervals overlap, each
-//! grant had returned before the other's question. So both leases were in force at once, and their modes must allow it.
+//! Each key has a counter of *stamps*. The *interval* of a lease begins at a stamp taken after its
+//! grant has returned. It ends at a stamp taken before a question to which the subject has answered
+//! "live". If two intervals overlap, each grant had returned before the other's question. So both
+//! leases were in force at once, and their modes must allow it.
 //!
-//! An exclusive lease needs no answer about the other one. If a greater token was recorded, or the resource has rejected
-//! the lease's token, a later lease was granted. If the answer after that is "live", it was granted beside this one.
-//! Likewise a row that another transaction has written since the grant is a *phantom*.
+//! An exclusive lease needs no answer about the other one. If a greater token was recorded, or the
+//! resource has rejected the lease's token, a later lease was granted. If the answer after that is
+//! "live", it was granted beside this one. Likewise a row that another transaction has written
+//! since the grant is a *phantom*.
 //!
 //! # Tokens rise (I2)
 //!
-//! A token is recorded after its grant has returned. So a grant that is requested after that must have a greater one,
-//! and a refusal must not name a smaller one as the key's exclusive holder.
+//! A token is recorded after its grant has returned. So a grant that is requested after that must
+//! have a greater one, and a refusal must not name a smaller one as the key's exclusive holder.
 //!
 //! # Never early (I3, I5)
 //!
-//! A lease lasts for its TTL from a time before the call that granted or renewed it, and up to each deadline that the
-//! subject has named: see [`Lifetime`]. The subject may not name an earlier deadline. If that time has not come even
-//! after an answer "over", the lease has ended early.
+//! A lease lasts for its TTL from a time before the call that granted or renewed it, and up to each
+//! deadline that the subject has named: see [`Lifetime`]. The subject may not name an earlier
+//! deadline. If that time has not come even after an answer "over", the lease has ended early.
 //!
-//! The holder may never ask, so an exclusive lease also leaves its earliest end in the log as a *promise*. The holder
-//! withdraws that before it ends the lease. A later grant that returns while the promise stands has come early.
+//! The holder may never ask, so an exclusive lease also leaves its earliest end in the log as a
+//! *promise*. The holder withdraws that before it ends the lease. A later grant that returns while
+//! the promise stands has come early.
 //!
-//! The only excuse is an *interruption* of the key since the request: a revocation, or the crash of its node. Both are
-//! recorded before they take effect. A crash does not excuse the deadline that a node has named, which is within the
-//! node's authority lease.
+//! The only excuse is an *interruption* of the key since the request: a revocation, or the crash of
+//! its node. Both are recorded before they take effect. A crash does not excuse the deadline that a
+//! node has named, which is within the node's authority lease.
 //!
 //! # Never live again (I4)
 //!
-//! A call that begins when the manager's clock has reached the deadline, and still succeeds, has brought a lease back.
-//! So has an answer "live" about a lease whose end the subject has confirmed.
+//! A call that begins when the manager's clock has reached the deadline, and still succeeds, has
+//! brought a lease back. So has an answer "live" about a lease whose end the subject has confirmed.
 
 mod lifetime;
 mod log;
@@ -184,7 +188,8 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// The locks of one transaction don't exclude each other. They make no promise, since others may abort them.
+    /// The locks of one transaction don't exclude each other. They make no promise, since others
+    /// may abort them.
     pub(super) fn in_transaction(mut self) -> Self {
         self.transaction = Some(self.owner);
         self
@@ -221,7 +226,8 @@ impl Request {
         if let Some(promise) = log.promise {
             let now = Instant::now();
             let stands = |until, before| now < until && log.interruptions.since(before) == 0;
-            // A promise from after the request may be that of a later lease, unless this one can't be over yet.
+            // A promise from after the request may be that of a later lease, unless this one can't
+            // be over yet.
             let is_earlier =
                 promise.begin <= self.stamp || stands(self.lifetime.real_end, self.interruptions);
             if is_earlier && stands(promise.until, promise.interruptions) {
@@ -377,7 +383,8 @@ impl Claim {
         }
     }
 
-    /// Checks the answer to a renewal. `renewal` was read before the call. Returns whether it has succeeded.
+    /// Checks the answer to a renewal. `renewal` was read before the call. Returns whether it has
+    /// succeeded.
     pub(super) fn renewed(
         &mut self,
         renewal: Lifetime,
@@ -433,7 +440,8 @@ impl Claim {
         tally.violate(violation, format!("{self}: {detail}"));
     }
 
-    /// Withdraws the promise and ends the interval, before the holder changes the mode or ends the lease.
+    /// Withdraws the promise and ends the interval, before the holder changes the mode or ends the
+    /// lease.
     pub(super) fn suspend(&mut self, tally: &mut Tally) {
         self.leave(true, tally);
     }
@@ -452,7 +460,8 @@ impl Claim {
         self.promise(&mut log);
     }
 
-    /// Reads the resource if the lease is exclusive. The holders of other modes would use their tokens in any order.
+    /// Reads the resource if the lease is exclusive. The holders of other modes would use their
+    /// tokens in any order.
     pub(super) fn read(&mut self, tally: &mut Tally) {
         if let Some(resource) = &self.request.key.resource
             && self.request.mode == Mode::Exclusive
@@ -478,8 +487,8 @@ impl Claim {
         true
     }
 
-    /// Writes the row under a transaction's exclusive lock. A row rejects the write after a later grant in any mode, so a
-    /// late writer is no excuse for a phantom.
+    /// Writes the row under a transaction's exclusive lock. A row rejects the write after a later
+    /// grant in any mode, so a late writer is no excuse for a phantom.
     pub(super) fn write_row(&mut self) {
         if self.request.mode == Mode::Exclusive {
             self.is_stale |= !self.request.key.log.lock().write(self.request.transaction);

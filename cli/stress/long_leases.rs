@@ -1,7 +1,7 @@
 //! Leases that stay held: under the workers' own with a large `--keys`, and in a spike.
 //!
-//! There may be a hundred million, so a key has one word here instead of the checker's log. No lease may end by itself,
-//! and that word is enough for the checker's arguments then.
+//! There may be a hundred million, so a key has one word here instead of the checker's log. No
+//! lease may end by itself, and that word is enough for the checker's arguments then.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -16,7 +16,8 @@ use super::worker::Worker;
 
 /// Long enough that no lease expires, however slow the machine is.
 const TTL: Duration = Duration::from_secs(7 * 24 * 3600);
-/// One acquisition in so many is timed while the table fills. Two clock readings for each would slow it down.
+/// One acquisition in so many is timed while the table fills. Two clock readings for each would
+/// slow it down.
 const TIMED_EVERY: usize = 16;
 
 /// Every key with its latest token.
@@ -35,8 +36,8 @@ pub(super) struct LongLeases {
 impl LongLeases {
     pub(super) fn new(manager: &LockManager, keys: u32, workers: u32) -> Self {
         let words: Vec<_> = (0..keys).map(|_| AtomicU64::new(0)).collect();
-        // Zeroed memory is not resident until it is written, and would later count as the manager's. A write of the
-        // value that it has may be optimized away.
+        // Zeroed memory is not resident until it is written, and would later count as the
+        // manager's. A write of the value that it has may be optimized away.
         for word in &words {
             word.store(1, SeqCst);
             word.store(0, SeqCst);

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-/// Counts the allocated bytes, which `stress --soak` and `stress --spike` judge. The resident set also shows the habits
-/// of the allocator.
+/// Counts the allocated bytes, which `stress --soak` and `stress --spike` judge. The resident set
+/// also shows the habits of the allocator.
 #[global_allocator]
 static HEAP: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::System, usize::MAX);
 

@@ -12,7 +12,8 @@ pub(super) fn rate(events: u64, time: Duration) -> u64 {
     u64::try_from(u128::from(events) * 1_000_000_000 / nanos).unwrap_or(u64::MAX)
 }
 
-/// The progress bar, on standard error. It is hidden with `--json`, and if standard error is no terminal.
+/// The progress bar, on standard error. It is hidden with `--json`, and if standard error is no
+/// terminal.
 pub(super) fn progress_bar(args: &Args) -> ProgressBar {
     let target = if args.json {
         ProgressDrawTarget::hidden()

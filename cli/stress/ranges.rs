@@ -1,12 +1,14 @@
 //! Transactions over keys, positions and ranges, on one manager or across the nodes of a cluster.
 //!
-//! [`Locks`] makes the calls: `manager/ranges.rs` on one manager, `shards/coordinator.rs` on nodes. A lock has a claim on
-//! each of its rows, and a keep-alive confirms all of them. Beside the checker's:
+//! [`Locks`] makes the calls: `manager/ranges.rs` on one manager, `shards/coordinator.rs` on nodes.
+//! A lock has a claim on each of its rows, and a keep-alive confirms all of them. Beside the
+//! checker's:
 //!
 //! - *Causes*: no lock is lost before its time, unless it was aborted, or its node has crashed.
-//! - *Aborts*: a commit fails after an abort that has returned `true`, and no lock outlives a commit.
-//! - *Progress*: no wait lasts for [`STUCK`]. Half of the transactions are renewed without end, so no expiry breaks a
-//!   deadlock among them.
+//! - *Aborts*: a commit fails after an abort that has returned `true`, and no lock outlives a
+//!   commit.
+//! - *Progress*: no wait lasts for [`STUCK`]. Half of the transactions are renewed without end, so
+//!   no expiry breaks a deadlock among them.
 
 use std::ops::Range;
 use std::thread;
@@ -45,7 +47,8 @@ pub(super) trait Locks {
     /// A handle for other workers, if there can be one yet.
     fn handle(&mut self) -> Option<Box<dyn Handle>>;
 
-    /// Asks for a lock once, with a request for each row. `None` if the transaction has had it under the same token.
+    /// Asks for a lock once, with a request for each row. `None` if the transaction has had it
+    /// under the same token.
     fn ask(&mut self, lock: &Lock, rows: &[Request], tally: &mut Tally) -> Outcome<Option<Grant>>;
 
     /// Returns whether the answer proves that all locks are in force. After `prepare` it does.
@@ -106,7 +109,8 @@ impl Table {
         }))
     }
 
-    /// Two workers for each of `--threads`, from the index `first` on. Each gets the `locks` for its owner.
+    /// Two workers for each of `--threads`, from the index `first` on. Each gets the `locks` for
+    /// its owner.
     pub(super) fn jobs<L: Locks + Send + 'static>(
         &'static self,
         control: &'static Control,
@@ -162,7 +166,8 @@ struct Ranges<L> {
 
 /// One attempt of a transaction.
 struct Attempt {
-    /// The lock of each claim. After an upgrade the earlier claims stay, since the new lock covers them.
+    /// The lock of each claim. After an upgrade the earlier claims stay, since the new lock covers
+    /// them.
     keys: Vec<Key>,
     outcome: Outcome,
 }

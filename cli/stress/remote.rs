@@ -1,11 +1,13 @@
 //! `--server`: the subject is a lock server.
 //!
-//! Each worker is a client of its own, and takes locks by the recipe of most Redis clients: `SET key value NX PX ttl`, and a
-//! script that deletes the key if it still has the value. It asks for its fencing token with `MGET key key:token`. A Redis
-//! has none: there the resource has nothing to check, and updates are lost when a holder was paused.
+//! Each worker is a client of its own, and takes locks by the recipe of most Redis clients:
+//! `SET key value NX PX ttl`, and a script that deletes the key if it still has the value. It asks
+//! for its fencing token with `MGET key key:token`. A Redis has none: there the resource has
+//! nothing to check, and updates are lost when a holder was paused.
 //!
-//! With several addresses, the servers are the nodes of a group or a cluster, and some of them may fail meanwhile. Then
-//! commands may fail, which is counted. No failure excuses the loss of an acknowledged lock.
+//! With several addresses, the servers are the nodes of a group or a cluster, and some of them may
+//! fail meanwhile. Then commands may fail, which is counted. No failure excuses the loss of an
+//! acknowledged lock.
 
 mod client;
 
@@ -45,7 +47,8 @@ struct Server {
     ttl: String,
     has_tokens: bool,
     begun: Instant,
-    /// For each key, when a server has last said whether it is free, in milliseconds since the start.
+    /// For each key, when a server has last said whether it is free, in milliseconds since the
+    /// start.
     answered: Vec<AtomicU64>,
     /// The longest time between two such answers.
     outage: AtomicU64,

@@ -1,4 +1,5 @@
-//! `--shards`: workers use leases on several nodes, while shards move, split and merge, and nodes crash.
+//! `--shards`: workers use leases on several nodes, while shards move, split and merge, and nodes
+//! crash.
 //!
 //! ```text
 //! cluster.rs      the nodes, and the directory by which workers and forwarded calls find them
@@ -9,8 +10,9 @@
 //!
 //! With `--mode transactions`, shards are ranges of keys.
 //!
-//! Each node has an authority lease, and the shards of a crashed node are opened again only after its end. A crash ends
-//! the locks in those shards before their TTL. Every other check holds across it, and a move excuses nothing.
+//! Each node has an authority lease, and the shards of a crashed node are opened again only after
+//! its end. A crash ends the locks in those shards before their TTL. Every other check holds across
+//! it, and a move excuses nothing.
 
 mod cluster;
 mod coordinator;

@@ -1,4 +1,5 @@
-//! `--soak`: all modes for a long time, to find memory that grows and operations that become slower.
+//! `--soak`: all modes for a long time, to find memory that grows and operations that become
+//! slower.
 //!
 //! ```text
 //! waves.rs      plain leases by the thousand, on keys that are new or were idle
@@ -8,9 +9,9 @@
 //! plot.rs       the samples, drawn
 //! ```
 //!
-//! The workers are those of `--mode mixed`, on threads and on both runtimes. The waves add what these leave out: they
-//! make the table grow and shrink all the time, most of their keys never come back, and each wave is a thread of its
-//! own.
+//! The workers are those of `--mode mixed`, on threads and on both runtimes. The waves add what
+//! these leave out: they make the table grow and shrink all the time, most of their keys never come
+//! back, and each wave is a thread of its own.
 
 mod plot;
 mod report;

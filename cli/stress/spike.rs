@@ -1,17 +1,21 @@
-//! `--spike`: many leases at once and then few, twice; how much memory is given back, and how much stays.
+//! `--spike`: many leases at once and then few, twice; how much memory is given back, and how much
+//! stays.
 //!
 //! Expected are:
 //!
 //! - *Buckets* follow the number of leases, in both directions.
-//! - *Cells* stay: they keep their addresses, because any thread may read any cell that was ever in use
-//!   (`Stats::cells` explains it). So the second spike, of as many leases, must use no more than the first.
-//! - *A thread* keeps the array of buckets that it saw last, until it uses the manager again, trims, or ends.
-//!   So the threads here stay, and memory is read while they are idle, and again when they have trimmed.
+//! - *Cells* stay: they keep their addresses, because any thread may read any cell that was ever in
+//!   use (`Stats::cells` explains it). So the second spike, of as many leases, must use no more
+//!   than the first.
+//! - *A thread* keeps the array of buckets that it saw last, until it uses the manager again,
+//!   trims, or ends. So the threads here stay, and memory is read while they are idle, and again
+//!   when they have trimmed.
 //!
-//! Checked: every grant succeeds, with a token above the key's last one, and so does every release; the number of
-//! leases is right; the buckets are given back; and the allocated memory is the same after both spikes, and no more
-//! than at the start but for the cells. *Resident* memory is reported and not judged, since the allocator decides how
-//! much of the freed memory it gives back to the system.
+//! Checked: every grant succeeds, with a token above the key's last one, and so does every release;
+//! the number of leases is right; the buckets are given back; and the allocated memory is the same
+//! after both spikes, and no more than at the start but for the cells. *Resident* memory is
+//! reported and not judged, since the allocator decides how much of the freed memory it gives back
+//! to the system.
 
 mod report;
 

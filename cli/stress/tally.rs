@@ -94,7 +94,8 @@ counters! {
     }
 }
 
-/// The findings of one worker, or of all workers together. Index it with a [`Count`] or a [`Violation`].
+/// The findings of one worker, or of all workers together. Index it with a [`Count`] or a
+/// [`Violation`].
 #[derive(Debug)]
 pub(super) struct Tally {
     counts: [u64; Count::ALL.len()],
@@ -159,7 +160,8 @@ impl Tally {
         self.violations.iter().sum()
     }
 
-    /// Adds the findings of a worker that has ended. It panics only if the subject does, which violates I11.
+    /// Adds the findings of a worker that has ended. It panics only if the subject does, which
+    /// violates I11.
     pub(super) fn merge(&mut self, ending: std::thread::Result<Self>) {
         let Ok(other) = ending else {
             return self.unexpected("a worker", "it panicked, and its counts are missing");

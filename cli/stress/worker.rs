@@ -1,10 +1,11 @@
-//! The one worker. It acquires keys, reads the resource, holds and renews the leases, writes, and ends them.
+//! The one worker. It acquires keys, reads the resource, holds and renews the leases, writes, and
+//! ends them.
 //!
-//! A [`Way`] makes the calls: there is one for each kind of subject and each way to acquire its keys. It passes all
-//! answers to the checker.
+//! A [`Way`] makes the calls: there is one for each kind of subject and each way to acquire its
+//! keys. It passes all answers to the checker.
 //!
-//! A worker plays many holders. One that works, pauses or has crashed is *parked* with its leases until its time has
-//! come. So a single thread can have thousands of stale holders.
+//! A worker plays many holders. One that works, pauses or has crashed is *parked* with its leases
+//! until its time has come. So a single thread can have thousands of stale holders.
 
 pub(super) mod hosts;
 
@@ -66,7 +67,8 @@ impl Control {
 
     /// Whether no worker may give up or ask anew until all waiters have been served.
     ///
-    /// A new acquisition of a key makes the manager maintain that key, which would help a forgotten waiter.
+    /// A new acquisition of a key makes the manager maintain that key, which would help a forgotten
+    /// waiter.
     pub(super) fn is_quiet(&self) -> bool {
         self.lull.load(SeqCst) || self.is_stopping()
     }
@@ -129,7 +131,8 @@ pub(super) struct Pace {
     pub(super) batch: u32,
     /// The average rest. A manager could not expire leases on time if every core was taken.
     pub(super) rest: Duration,
-    /// The most holders that stay parked while it acquires more. With 0 it sleeps until its holder is done.
+    /// The most holders that stay parked while it acquires more. With 0 it sleeps until its holder
+    /// is done.
     pub(super) capacity: usize,
     /// The probabilities that a holder crashes, that it pauses, and that it works for a while.
     pub(super) crash: f64,
@@ -297,7 +300,8 @@ impl<W: Way> Holders<W> {
         self.parked.insert(due, (holder, next));
     }
 
-    /// Resumes the holders that are due by then; with `None`, waits for all. The end of the run cuts pauses short.
+    /// Resumes the holders that are due by then; with `None`, waits for all. The end of the run
+    /// cuts pauses short.
     async fn resume(&mut self, by: Option<Instant>) {
         while let Some(entry) = self.parked.first_entry()
             && by.is_none_or(|by| entry.key().0 <= by)
@@ -309,7 +313,8 @@ impl<W: Way> Holders<W> {
                 Next::CheckExpired => {
                     let left = due.saturating_duration_since(Instant::now());
                     worker.host.sleep(left).await;
-                    // Only a question: a crashed holder can't release, and the subject must not rely on it.
+                    // Only a question: a crashed holder can't release, and the subject must not
+                    // rely on it.
                     self.way.confirm(&mut holder, worker);
                     holder.suspend(&mut worker.tally);
                     continue;
@@ -328,7 +333,8 @@ impl<W: Way> Holders<W> {
         }
     }
 
-    /// Writes and releases. The time since the read under an exclusive lease is its critical section.
+    /// Writes and releases. The time since the read under an exclusive lease is its critical
+    /// section.
     async fn finish(&mut self, mut holder: Holder<W::Guard>) {
         let worker = &mut self.worker;
         if worker.rng.random_ratio(1, 4) {

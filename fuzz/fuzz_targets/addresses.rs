@@ -1,4 +1,5 @@
-//! Any text as an address, and as the password in a URL or a connection string. No name is resolved.
+//! Any text as an address, and as the password in a URL or a connection string. No name is
+//! resolved.
 //!
 //! `bash .ci/fuzz 60 addresses`
 

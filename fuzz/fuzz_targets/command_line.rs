@@ -1,7 +1,8 @@
 //! Any arguments of the program: they parse and are within their limits, or the user gets an error.
 //! No command is run.
 //!
-//! `RUSTC_BOOTSTRAP=1 cargo fuzz run command_line -- -max_total_time=60 -dict=fuzz/dictionaries/command_line`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run command_line -- -max_total_time=60
+//! -dict=fuzz/dictionaries/command_line`
 
 #![no_main]
 

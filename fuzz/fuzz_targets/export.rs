@@ -1,7 +1,9 @@
-//! Any bytes, as the export of a shard: an export that parses is written back unchanged, and is imported or refused with a reason. A
-//! refused export changes nothing. An imported one has its leases, can move again, and leaves other shards alone.
+//! Any bytes, as the export of a shard: an export that parses is written back unchanged, and is
+//! imported or refused with a reason. A refused export changes nothing. An imported one has its
+//! leases, can move again, and leaves other shards alone.
 //!
-//! The first byte of an input chooses the node. The rest is an export, which gets that node's fingerprint and a checksum.
+//! The first byte of an input chooses the node. The rest is an export, which gets that node's
+//! fingerprint and a checksum.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run export -- -max_total_time=60`
 

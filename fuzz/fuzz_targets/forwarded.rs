@@ -1,5 +1,6 @@
-//! The messages between nodes, with any changes and a correct checksum: an export with transactions and sessions, the calls
-//! that their guards forward, and the answers. Each is taken or refused with a reason, and a close leaves nothing behind.
+//! The messages between nodes, with any changes and a correct checksum: an export with transactions
+//! and sessions, the calls that their guards forward, and the answers. Each is taken or refused
+//! with a reason, and a close leaves nothing behind.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run forwarded -- -max_total_time=60`
 

@@ -1,8 +1,9 @@
-//! Any bytes, as the entries of a journal's log: each is applied, or refused with a reason. A snapshot has all that was applied.
-//! A takeover succeeds or leaves the node empty, and then its own deltas bring a follower to the same locks.
+//! Any bytes, as the entries of a journal's log: each is applied, or refused with a reason. A
+//! snapshot has all that was applied. A takeover succeeds or leaves the node empty, and then its
+//! own deltas bring a follower to the same locks.
 //!
-//! The first byte of an input chooses the node. Then come entries, each behind its length as a `u32`. They get that node's
-//! fingerprint and a checksum.
+//! The first byte of an input chooses the node. Then come entries, each behind its length as a
+//! `u32`. They get that node's fingerprint and a checksum.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run journal -- -max_total_time=60`
 

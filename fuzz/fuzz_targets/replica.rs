@@ -133,7 +133,8 @@ impl Pair {
     }
 
     fn pick(&self, at: u8) -> (Key, FencingToken) {
-        // Counts back from the latest grant. Among fewer than twelve grants, it may pick a token that was not granted.
+        // Counts back from the latest grant. Among fewer than twelve grants, it may pick a token
+        // that was not granted.
         let nth = usize::from(at) % (self.granted.len() + 1).min(12);
         let picked = self.granted.iter().rev().nth(nth).copied();
         picked.unwrap_or((Key::from_raw(u128::from(at % 4)), FencingToken::MIN))

@@ -1,4 +1,5 @@
-//! Any bytes as a Lua script, a Lua pattern or JSON: nothing panics or hangs, and the next script is not affected.
+//! Any bytes as a Lua script, a Lua pattern or JSON: nothing panics or hangs, and the next script
+//! is not affected.
 //!
 //! `bash .ci/fuzz 60 scripts`
 

@@ -1,4 +1,5 @@
-//! Any bytes in the data directory of `tenure serve`: nothing panics, and a synced change is read or reported as damage.
+//! Any bytes in the data directory of `tenure serve`: nothing panics, and a synced change is read
+//! or reported as damage.
 //!
 //! `bash .ci/fuzz 60 server_files`
 

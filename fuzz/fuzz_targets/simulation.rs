@@ -1,4 +1,5 @@
-//! Any script of the simulator in `tests/support`, beside its specification. The first byte chooses the subject.
+//! Any script of the simulator in `tests/support`, beside its specification. The first byte chooses
+//! the subject.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run simulation -- -max_total_time=60`
 

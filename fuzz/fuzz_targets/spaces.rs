@@ -39,7 +39,8 @@ pub(crate) fn resume_each(locks: &LockManager) -> (Vec<Key>, Vec<Transaction<'_>
     )
 }
 
-/// Releases all locks of spaces. A new lock on the same bounds then has a token above `highest` (I2).
+/// Releases all locks of spaces. A new lock on the same bounds then has a token above `highest`
+/// (I2).
 pub(crate) fn replace_each(locks: &LockManager, highest: Option<FencingToken>) {
     let all = of_spaces(locks);
     for (key, holder) in all

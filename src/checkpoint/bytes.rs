@@ -7,8 +7,8 @@
 //! | any | the content, by `postcard` |
 //! | 8 | SipHash-2-4 of all before, under a fixed key, little-endian |
 //!
-//! The checksum detects torn writes and corruption. It is not a signature: a program that can write the
-//! bytes can write the checksum. So the content is checked as well.
+//! The checksum detects torn writes and corruption. It is not a signature: a program that can write
+//! the bytes can write the checksum. So the content is checked as well.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -32,7 +32,8 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     hasher.finish().to_le_bytes()
 }
 
-/// Checks the content, and that the key of each range leads to its space. That depends on the seed, which an export lacks.
+/// Checks the content, and that the key of each range leads to its space. That depends on the seed,
+/// which an export lacks.
 fn check(content: &Content) -> Result<(), RestoreError> {
     content.check()?;
     for range in &content.ranges {
@@ -159,8 +160,8 @@ impl Serialize for Content {
     }
 }
 
-/// Content that is not checked yet. A format without field names can't say that its last fields are absent, so the number
-/// of the checkpoint's format decides that.
+/// Content that is not checked yet. A format without field names can't say that its last fields are
+/// absent, so the number of the checkpoint's format decides that.
 struct Stored(Content);
 
 impl<'de> Deserialize<'de> for Stored {

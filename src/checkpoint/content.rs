@@ -13,8 +13,8 @@
 //!    field.
 //! 5. The hash of names, if it is not `SipHash`, after a list of ranges that may be empty.
 //!
-//! A checkpoint is written in the oldest format that can represent it. So one without such leases has
-//! format 1, which every version reads.
+//! A checkpoint is written in the oldest format that can represent it. So one without such leases
+//! has format 1, which every version reads.
 
 use std::time::Duration;
 
@@ -98,8 +98,8 @@ pub(crate) struct SavedOptions {
     pub(crate) min_hold: u64,
     /// The lease ends after this time at the latest.
     pub(crate) max_hold: Option<u64>,
-    /// The automatic renewal of the lease. Exports have it. In a checkpoint of an earlier version it is
-    /// ignored, since the lease's guard is gone.
+    /// The automatic renewal of the lease. Exports have it. In a checkpoint of an earlier version
+    /// it is ignored, since the lease's guard is gone.
     pub(crate) renewal: Option<Renewal>,
 }
 
@@ -112,7 +112,8 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    /// As `due`: no caller has taken the entry yet. The renewal begins when its guard has renewed it.
+    /// As `due`: no caller has taken the entry yet. The renewal begins when its guard has renewed
+    /// it.
     pub(crate) const UNTAKEN: u64 = u64::MAX;
 }
 
@@ -345,7 +346,8 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
     }
     let modes: Vec<Mode> = leases.chunk_by(Saved::is_of).map(mode_of).collect();
     let mut kinds = [0_usize; KINDS];
-    // The limit that counts is that of the last request. It is not known, so the highest one is used.
+    // The limit that counts is that of the last request. It is not known, so the highest one is
+    // used.
     let (mut out, mut permits) = (0, 0);
     for mode in &modes {
         kinds[mode.kind() as usize] += 1;

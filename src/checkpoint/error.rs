@@ -65,7 +65,8 @@ pub enum RestoreError {
     /// The builder has another hash seed than the checkpoint. The long keys of the checkpoint were
     /// hashed with its own seed.
     HashSeed,
-    /// The checkpoint has more leases, and keys in a lock-delay or minimum hold, than the manager may hold.
+    /// The checkpoint has more leases, and keys in a lock-delay or minimum hold, than the manager
+    /// may hold.
     MaxKeys {
         /// The number of leases and such keys in the checkpoint.
         leases: usize,

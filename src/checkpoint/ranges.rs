@@ -46,7 +46,8 @@ pub(crate) struct SavedRange {
     pub(crate) was_transferred: bool,
     /// The bounds of the grant.
     pub(crate) bounds: Bounds,
-    /// The parts that are saved, in order, if the others are in other shards. None if it is saved as a whole.
+    /// The parts that are saved, in order, if the others are in other shards. None if it is saved
+    /// as a whole.
     pub(crate) parts: Vec<Bounds>,
 }
 

@@ -208,7 +208,8 @@ struct Ticker {
     counting_suspend: OnceLock<CoarseClock>,
 }
 
-/// A shared clock. Replaced after a fork. Not a lock, since another thread could hold it at the moment of the fork.
+/// A shared clock. Replaced after a fork. Not a lock, since another thread could hold it at the
+/// moment of the fork.
 type Slot = ArcSwapOption<(Process, CoarseClock)>;
 
 impl CoarseClock {
@@ -229,7 +230,8 @@ impl CoarseClock {
         Self::of_this_process(&SHARED, || Self::with_resolution(SHARED_RESOLUTION))
     }
 
-    /// Returns the shared clock of managers with a term. It does not start the thread of the other shared clock.
+    /// Returns the shared clock of managers with a term. It does not start the thread of the other
+    /// shared clock.
     pub(crate) fn shared_counting_suspend() -> Self {
         static SHARED: Slot = Slot::const_empty();
         let Some(boot) = BootClock::new() else {
@@ -299,7 +301,8 @@ impl CoarseClock {
         })
     }
 
-    /// Creates a clock without a ticker. Only [`ticked`](Self::ticked) and [`at_most`](Self::at_most) may be called.
+    /// Creates a clock without a ticker. Only [`ticked`](Self::ticked) and
+    /// [`at_most`](Self::at_most) may be called.
     pub(crate) fn stopped() -> Self {
         let timers = Timers {
             sleep: sleep_or_stop,
@@ -310,7 +313,8 @@ impl CoarseClock {
         clock
     }
 
-    /// Returns the reading in nanoseconds if the ticker is running, and else a number above all readings.
+    /// Returns the reading in nanoseconds if the ticker is running, and else a number above all
+    /// readings.
     #[inline(always)]
     pub(crate) fn at_most(&self) -> u64 {
         self.shared.word.at_most()

@@ -4,9 +4,11 @@
 //! state: moved cells, leases that ended, timers that have fired, and wakers of waiters that were
 //! granted a lease. At the end of the operation these functions do it, in this order:
 //!
-//! 1. [`do_deferred_work`] registers the moved cells with the wheel, and gives a resize its share of time.
-//! 2. [`follow_ends`], called by `do_deferred_work`, goes through the keys of the leases that have ended. It locks the queue of
-//!    each key, and serves it (`queued/hand_over.rs`). [`follow_timers`] does the same for timers that are due.
+//! 1. [`do_deferred_work`] registers the moved cells with the wheel, and gives a resize its share
+//!    of time.
+//! 2. [`follow_ends`], called by `do_deferred_work`, goes through the keys of the leases that have
+//!    ended. It locks the queue of each key, and serves it (`queued/hand_over.rs`).
+//!    [`follow_timers`] does the same for timers that are due.
 //! 3. [`notify`] puts the thread's state back, and then wakes the waiters. No lock is held: a waker
 //!    is user code, and may call the manager.
 
@@ -18,7 +20,8 @@ use crate::sync::failpoint::failpoint;
 use crate::sync::{Ordering, fence, wake};
 use crate::table::{Due, Layout, Moved};
 
-/// An operation on many keys wakes waiters as soon as it has this many wakers, rather than at its end.
+/// An operation on many keys wakes waiters as soon as it has this many wakers, rather than at its
+/// end.
 const WAKES_AT_ONCE: usize = 64;
 
 /// Does all deferred work in the thread's state, including the work that this causes in turn.
@@ -50,8 +53,8 @@ fn schedule_moved<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
     if thread.moved.is_empty() {
         return;
     }
-    // The cells were published some stores ago. Without the fence, the load of a wheel word below could
-    // come before that.
+    // The cells were published some stores ago. Without the fence, the load of a wheel word below
+    // could come before that.
     fence(Ordering::SeqCst);
     while let Some(&Moved { cell, deadline }) = thread.moved.last() {
         engine.schedule(cell, engine.table.cell(cell).wheel_word(), deadline);
@@ -62,7 +65,8 @@ fn schedule_moved<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
 /// Serves the queues of the leases that this operation has ended.
 fn follow_ends<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
     let mut lease_ends = std::mem::take(&mut thread.lease_ends).into_iter();
-    // If a panic cuts this loop off, the ends that are left stay noted, including the one under way.
+    // If a panic cuts this loop off, the ends that are left stay noted, including the one under
+    // way.
     let mut rest = guard((&mut *thread, &mut lease_ends), |(thread, lease_ends)| {
         thread.lease_ends.extend(lease_ends);
     });

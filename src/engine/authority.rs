@@ -2,29 +2,36 @@
 //!
 //! # How tokens keep rising across a restart
 //!
-//! A reservation hands out *blocks* of tokens. Its backend stores the last token of a block before any token
-//! of it is granted. So a process that starts later gets a block above all tokens that were ever granted. The
-//! functions of this path, in order:
+//! A reservation hands out *blocks* of tokens. Its backend stores the last token of a block before
+//! any token of it is granted. So a process that starts later gets a block above all tokens that
+//! were ever granted. The functions of this path, in order:
 //!
-//! 1. An engine with a reservation starts closed ([`AuthorityHandler::start_closed`]): it grants nothing.
-//! 2. The keeper (`keeper.rs`) wins the *authority*, the right to grant the keys, and reserves a block.
-//! 3. [`AuthorityHandler::open_to_grants`] raises the table's tokens to that block, and begins the term.
-//! 4. When half of the block is granted, an operation calls `want_block` (`after_op.rs`). The keeper reserves
-//!    the next block, and [`AuthorityHandler::add_block`] allows its tokens. If another client has been handed tokens
-//!    in between, [`AuthorityHandler::change_block`] goes on with the new block.
-//! 5. While the keeper renews the authority, [`AuthorityHandler::extend_limit`] moves the end of the term.
-//! 6. If the authority is lost or given up, [`AuthorityHandler::close_to_grants`] ends all grants, and all
-//!    leases expire with the term (`lapse.rs`). After the authority has been won again, step 3 follows.
+//! 1. An engine with a reservation starts closed ([`AuthorityHandler::start_closed`]): it grants
+//!    nothing.
+//! 2. The keeper (`keeper.rs`) wins the *authority*, the right to grant the keys, and reserves a
+//!    block.
+//! 3. [`AuthorityHandler::open_to_grants`] raises the table's tokens to that block, and begins the
+//!    term.
+//! 4. When half of the block is granted, an operation calls `want_block` (`after_op.rs`). The
+//!    keeper reserves the next block, and [`AuthorityHandler::add_block`] allows its tokens. If
+//!    another client has been handed tokens in between, [`AuthorityHandler::change_block`] goes on
+//!    with the new block.
+//! 5. While the keeper renews the authority, [`AuthorityHandler::extend_limit`] moves the end of
+//!    the term.
+//! 6. If the authority is lost or given up, [`AuthorityHandler::close_to_grants`] ends all grants,
+//!    and all leases expire with the term (`lapse.rs`). After the authority has been won again,
+//!    step 3 follows.
 //!
 //! # The bounds on grants
 //!
-//! There are two bounds. The *limit* is a point in time (`ticks/term.rs`): nothing is granted or confirmed
-//! after it. The *allowance* is the last token of the block (`table/token_limit.rs`). A fast path
-//! that reaches either bound leaves the decision to a slow one, so a grant pays for neither.
+//! There are two bounds. The *limit* is a point in time (`ticks/term.rs`): nothing is granted or
+//! confirmed after it. The *allowance* is the last token of the block (`table/token_limit.rs`). A
+//! fast path that reaches either bound leaves the decision to a slow one, so a grant pays for
+//! neither.
 //!
-//! A thread may pass the check of the limit, be delayed, and publish its grant after the limit. Its lease is
-//! not live then, because its term has lapsed. The table is shut soon after, and then this can't happen
-//! any more.
+//! A thread may pass the check of the limit, be delayed, and publish its grant after the limit. Its
+//! lease is not live then, because its term has lapsed. The table is shut soon after, and then this
+//! can't happen any more.
 
 mod handler;
 mod keeper;
@@ -66,10 +73,11 @@ pub(crate) struct Authority {
     wants_block: AtomicBool,
     state: Mutex<Status>,
     changed: Condvar,
-    /// The authority is back, or there is another block. The acquisitions that wait for it have not been served
-    /// yet.
+    /// The authority is back, or there is another block. The acquisitions that wait for it have not
+    /// been served yet.
     is_back: AtomicBool,
-    /// The manager has resigned. A copy of `state.resigns`, for threads that hold the lock of a queue.
+    /// The manager has resigned. A copy of `state.resigns`, for threads that hold the lock of a
+    /// queue.
     has_resigned: AtomicBool,
     /// Another manager had the authority when this one last asked for it.
     is_elsewhere: AtomicBool,
@@ -77,7 +85,8 @@ pub(crate) struct Authority {
     last_token: AtomicU64,
     /// The tick of the next alarm for the end of a term.
     alarm: AtomicU64,
-    /// Held while all leases are ended, and while a term begins. It comes before the locks of queues.
+    /// Held while all leases are ended, and while a term begins. It comes before the locks of
+    /// queues.
     ending: crate::sync::Mutex<()>,
 }
 
@@ -131,8 +140,8 @@ impl Status {
     }
 }
 
-/// Exclusive use of the keeper. The wakers of the operations that run meanwhile are called when the keeper is
-/// free again.
+/// Exclusive use of the keeper. The wakers of the operations that run meanwhile are called when the
+/// keeper is free again.
 struct Maintenance<'a> {
     keeper: MutexGuard<'a, Option<Keeper>>,
     maintained_by: &'a Mutex<Option<ThreadId>>,
@@ -153,8 +162,8 @@ impl Authority {
         self.exists.store(true, Ordering::Release);
     }
 
-    /// Waits until no other thread uses the keeper. `None` if this thread uses it already: it is in a call of
-    /// the backend, which has called the manager.
+    /// Waits until no other thread uses the keeper. `None` if this thread uses it already: it is in
+    /// a call of the backend, which has called the manager.
     fn maintain(&self) -> Option<Maintenance<'_>> {
         let me = thread::current().id();
         if *self.maintained_by.lock() == Some(me) {
@@ -182,8 +191,8 @@ impl Authority {
         }
     }
 
-    /// Whether this is the keeper's thread, in a waker that it has called. If the waker blocks, the keeper goes
-    /// on from there.
+    /// Whether this is the keeper's thread, in a waker that it has called. If the waker blocks, the
+    /// keeper goes on from there.
     pub(super) fn is_keeper_thread(&self) -> bool {
         let me = thread::current().id();
         let is_keeper = self.thread.get().is_some_and(|thread| thread.id() == me);
@@ -236,7 +245,8 @@ impl Authority {
         self.state.lock().error.clone()
     }
 
-    /// Notes that the tokens of one more block may be granted. They are allowed in the table already.
+    /// Notes that the tokens of one more block may be granted. They are allowed in the table
+    /// already.
     fn add(&self, block: Block, is_term: bool) {
         let mut state = self.state.lock();
         state.block = Some(block);

@@ -1,7 +1,8 @@
 //! The parts of an engine that may be used under the lock of a queue or a space.
 //!
-//! Nothing that [`Base`] reaches takes such a lock or starts an operation. So code that borrows only this can't break
-//! the order of locks (`queue.rs`), and can't run deferred work in the middle of a change.
+//! Nothing that [`Base`] reaches takes such a lock or starts an operation. So code that borrows
+//! only this can't break the order of locks (`queue.rs`), and can't run deferred work in the middle
+//! of a change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -170,8 +171,8 @@ impl<L: Layout> Base<L> {
             Refused::Gate(NoToken::Lapsed) => AcquireError::AuthorityLost,
             Refused::Gate(NoToken::Nameless) => AcquireError::Unroutable,
             Refused::ShardFull(limit) => AcquireError::ShardFull { limit },
-            // `Marked` does not occur here: an acquisition by way of the queue passes the mark, and all others
-            // have gone to the queue by now.
+            // `Marked` does not occur here: an acquisition by way of the queue passes the mark, and
+            // all others have gone to the queue by now.
             Refused::Marked | Refused::NoCell => AcquireError::CapacityExceeded { capacity },
         })
     }

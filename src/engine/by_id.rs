@@ -1,4 +1,5 @@
-//! The transactions and sessions that have an id in the cluster, and the shards that each has *touched*.
+//! The transactions and sessions that have an id in the cluster, and the shards that each has
+//! *touched*.
 //!
 //! An export has the record of each one that has touched its shard, also without a lock there. So
 //! the next node knows which ones have ended, and a late call revives nothing.

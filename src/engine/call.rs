@@ -50,7 +50,8 @@ pub(crate) enum Op {
     },
     /// The guard is given up, and its lock stays.
     Detach,
-    /// Like a check, but it is answered when the lease is durable. A shard without a journal promises no time.
+    /// Like a check, but it is answered when the lease is durable. A shard without a journal
+    /// promises no time.
     Durable,
     Prepare,
     Commit,
@@ -62,8 +63,8 @@ pub(crate) enum Op {
 /// The holder that the lock belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Member {
-    /// A guard with the number of its entry, or a session without an id, with `BY_TOKEN`. It follows the lease through a
-    /// transfer.
+    /// A guard with the number of its entry, or a session without an id, with `BY_TOKEN`. It
+    /// follows the lease through a transfer.
     Guard(u64),
     /// A holder without an id, which loses the lock by a transfer.
     Owner,
@@ -75,13 +76,15 @@ pub(crate) enum Member {
     },
 }
 
-/// A node, and the version of an owner's interventions there before a check of a transaction's lock. As long as a check of
-/// one lock gives the same stamp, no other lock with that stamp has ended early or left (`lease/interventions.rs`).
+/// A node, and the version of an owner's interventions there before a check of a transaction's
+/// lock. As long as a check of one lock gives the same stamp, no other lock with that stamp has
+/// ended early or left (`lease/interventions.rs`).
 pub(crate) type Stamp = (u64, u64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// For how many more nanoseconds the lock is safe, or why it was not in force. The shard that says so ends before `next`.
+    /// For how many more nanoseconds the lock is safe, or why it was not in force. The shard that
+    /// says so ends before `next`.
     Done {
         left: Result<u64, Failure>,
         next: Option<Vec<u8>>,
@@ -105,9 +108,11 @@ pub(crate) struct Outcome {
     /// The first tick at which one of the locks that are in force may end.
     pub(crate) until: u64,
     pub(crate) failed: Vec<(LockName, Failure)>,
-    /// A receiver has said [`Verdict::Later`]. So the calls get through, and the holder is to try again, not to go elsewhere.
+    /// A receiver has said [`Verdict::Later`]. So the calls get through, and the holder is to try
+    /// again, not to go elsewhere.
     pub(crate) was_put_off: bool,
-    /// The locks of checks, each with the tick until which it is safe. It has a stamp if all its pieces have the same.
+    /// The locks of checks, each with the tick until which it is safe. It has a stamp if all its
+    /// pieces have the same.
     pub(crate) checked: BTreeMap<LockName, (u64, Option<Stamp>)>,
 }
 

@@ -18,9 +18,9 @@
 //!
 //! # Races
 //!
-//! A waiter joins its queue, *then* is published, *then* searches. It is published under a mutex, in its transaction or
-//! under its owner, and the search reads others under theirs. So of several waiters that close a cycle together, the one
-//! that is published last finds it.
+//! A waiter joins its queue, *then* is published, *then* searches. It is published under a mutex,
+//! in its transaction or under its owner, and the search reads others under theirs. So of several
+//! waiters that close a cycle together, the one that is published last finds it.
 //!
 //! The search takes no lock for long, and so may see waits that never existed at the same time. Or
 //! two searches may find the same cycle. So a cycle is confirmed under one lock, and its victim
@@ -59,7 +59,8 @@ const SHORT_SEARCH: usize = if MODELLED { 1 } else { 16 };
 /// How a manager deals with deadlocks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Policy {
-    /// The longest chain of owners that an acquisition outside of a transaction follows; 0 for no detection.
+    /// The longest chain of owners that an acquisition outside of a transaction follows; 0 for no
+    /// detection.
     pub(crate) max_depth: usize,
     pub(crate) victim: Victim,
     pub(crate) prevention: Option<Prevention>,
@@ -124,7 +125,8 @@ pub(super) enum BlockerQuery {
     Knots,
     /// The leases that exclude it, and the waiters right before it.
     Edges,
-    /// The leases that exclude it or a waiter before it, and at least those earlier waiters that this rule forbids it to wait for.
+    /// The leases that exclude it or a waiter before it, and at least those earlier waiters that
+    /// this rule forbids it to wait for.
     Rivals(Prevention),
 }
 
@@ -219,7 +221,8 @@ impl Detector {
     }
 }
 
-/// The operations on waiters, of keys and of spaces alike. The caller holds no lock of a queue or of a space.
+/// The operations on waiters, of keys and of spaces alike. The caller holds no lock of a queue or
+/// of a space.
 #[derive(Clone, Copy)]
 pub(crate) struct WaitHandler<'e, L: Layout> {
     engine: &'e Engine<L>,
@@ -231,7 +234,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         Self { engine }
     }
 
-    /// Called when a waiter has joined its queue. Takes it out again if it may not wait, or would wait for ever.
+    /// Called when a waiter has joined its queue. Takes it out again if it may not wait, or would
+    /// wait for ever.
     #[inline]
     pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
         // No cycle leads to a waiter at the end of a queue, unless it has a lease.
@@ -354,7 +358,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
-    /// Breaks the cycle of these waiters, of which each waits for the next; see the head of this file.
+    /// Breaks the cycle of these waiters, of which each waits for the next; see the head of this
+    /// file.
     fn break_cycle(self, waiters: &[Arc<Waiter>]) {
         if self.prevent_in(waiters) || self.reorder(waiters) {
             return;
@@ -365,7 +370,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         self.fail_victim(&waiters[victim], &cycle);
     }
 
-    /// Lets a waiter of the cycle pass those before it in its space. False if that would break none of its waits.
+    /// Lets a waiter of the cycle pass those before it in its space. False if that would break none
+    /// of its waits.
     fn reorder(self, cycle: &[Arc<Waiter>]) -> bool {
         let spaces = self.engine.spaces();
         let is_behind = |(waiter, next): (&Arc<Waiter>, _)| {

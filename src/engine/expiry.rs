@@ -1,7 +1,7 @@
 //! Expiry: the timing wheel, and the threads that turn it.
 //!
-//! [`Timers`] registers cells with the wheel, and wakes the thread that turns it. That is the driver (`driver.rs`) or
-//! a blocked thread (`block_on.rs`). `advance.rs` has one turn.
+//! [`Timers`] registers cells with the wheel, and wakes the thread that turns it. That is the
+//! driver (`driver.rs`) or a blocked thread (`block_on.rs`). `advance.rs` has one turn.
 
 mod advance;
 mod alarms;

@@ -19,8 +19,8 @@ pub(crate) struct Exported {
     pub(crate) content: Content,
     /// The names of the keys that need one to be routed, sorted by key.
     pub(crate) names: Vec<(Key, Arc<[u8]>)>,
-    /// The leases that were transferred, sorted by key and token. If one comes back to the node of its transaction, that
-    /// must still count it as lost.
+    /// The leases that were transferred, sorted by key and token. If one comes back to the node of
+    /// its transaction, that must still count it as lost.
     pub(crate) transferred: Vec<(Key, u64)>,
     pub(crate) holders: Holders,
 }
@@ -66,6 +66,7 @@ pub(crate) struct SavedTransaction {
     /// Sorted; see [`Part::released`](crate::queue::Part). Each with its pieces that may still be
     /// held.
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
-    /// Sorted; see [`Part::earlier`](crate::queue::Part). The bytes of an export have them among the released ones.
+    /// Sorted; see [`Part::earlier`](crate::queue::Part). The bytes of an export have them among
+    /// the released ones.
     pub(crate) earlier: Vec<(LockName, Vec<u64>)>,
 }

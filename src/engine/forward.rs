@@ -19,9 +19,11 @@
 //! | sent | any other verdict | answered; later verdicts find no call |
 //! | due | it is of no use any more, or had no reply for [`PATIENCE`] | given up |
 //!
-//! The caller of a renewal waits for a third of its TTL at most. It has other locks to keep alive, and the copy of this one.
+//! The caller of a renewal waits for a third of its TTL at most. It has other locks to keep alive,
+//! and the copy of this one.
 //!
-//! One mutex guards the calls, and no other lock is taken inside it but that of their answers. The thread that takes a call out answers it.
+//! One mutex guards the calls, and no other lock is taken inside it but that of their answers. The
+//! thread that takes a call out answers it.
 
 mod receipts;
 mod receive;
@@ -55,7 +57,8 @@ const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 
 /// Takes a call to the node that serves its position.
 pub(crate) struct Courier {
-    /// How long a guard waits for a verdict: a thread in real time, a task on the clock of its node.
+    /// How long a guard waits for a verdict: a thread in real time, a task on the clock of its
+    /// node.
     pub(crate) patience: Duration,
     pub(crate) send: Box<dyn Fn(Call) + Send + Sync>,
 }
@@ -197,8 +200,9 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         self.engine.outbox.courier.lock().is_some()
     }
 
-    /// Whether a guard's release during a lapse is also sent as a call. Another node may have taken the lock over from a journal.
-    /// The call waits here until the shard closes, or finds nothing to do when the term is back.
+    /// Whether a guard's release during a lapse is also sent as a call. Another node may have taken
+    /// the lock over from a journal. The call waits here until the shard closes, or finds nothing
+    /// to do when the term is back.
     pub(crate) fn repeats_lapsed(self) -> bool {
         self.engine.table.has_journals() && self.is_on()
     }
@@ -320,7 +324,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         refusal
     }
 
-    /// Ends the wait for these verdicts after that time. Those that are missing then count against the lock.
+    /// Ends the wait for these verdicts after that time. Those that are missing then count against
+    /// the lock.
     pub(crate) fn give_up_after(self, patience: Duration, answers: &Arc<Answers>, lock: LockName) {
         let (time, answers) = (&self.engine.time, Arc::downgrade(answers));
         let due = time.after(time.tick_of(time.now()), patience);
@@ -331,7 +336,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         });
     }
 
-    /// The position of a lock, and its span if it is a range that may lie in several shards. `None` if that is forgotten.
+    /// The position of a lock, and its span if it is a range that may lie in several shards. `None`
+    /// if that is forgotten.
     pub(in crate::engine) fn route_of(
         self,
         lock: LockName,
@@ -347,7 +353,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         Some((node.routes.at(lock.0, None, <[u8]>::to_vec)?, None))
     }
 
-    /// Carries out or sends the calls with these numbers, once the thread holds no lock: a call may come back at once.
+    /// Carries out or sends the calls with these numbers, once the thread holds no lock: a call may
+    /// come back at once.
     fn send(self, numbers: Vec<u64>) {
         if numbers.is_empty() {
             return;
@@ -454,7 +461,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         self.set_alarm();
     }
 
-    /// Takes the verdict for the call with that number. One for another node, or for no call, is dropped.
+    /// Takes the verdict for the call with that number. One for another node, or for no call, is
+    /// dropped.
     pub(crate) fn answer(self, origin: u64, number: u64, verdict: Verdict) {
         let (outbox, time) = (&self.engine.outbox, &self.engine.time);
         let tick = time.tick_of(time.now());

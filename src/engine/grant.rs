@@ -5,18 +5,20 @@
 //! 1. [`grant_fast`](Engine::grant_fast): the thread has a *stamp* for this TTL and this reading of
 //!    the clock, which is the deadline in all forms that a grant needs. If it has none, `restamp`
 //!    reads the clock and makes one.
-//! 2. `grant_stamped`: the word of the bucket rules out the key, and one compare-and-swap grants the lease. Or the first lease in
-//!    the bucket is the key's, and the caller is refused.
-//! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few leases and no mark.
+//! 2. `grant_stamped`: the word of the bucket rules out the key, and one compare-and-swap grants
+//!    the lease. Or the first lease in the bucket is the key's, and the caller is refused.
+//! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few
+//!    leases and no mark.
 //! 4. `grant_slow` in `slow.rs`: everything else that the table can decide, such as expired leases,
 //!    a resize, or a thread that has no slot left under the limit on leases.
 //! 5. `enter_now` in `queued/enter.rs`: the key has a queue, which decides.
 //!
-//! Steps 1 and 2 are inlined into the caller. A value that only a later step needs would take one of their registers.
-//! So those steps find the time and the TTL in the stamp. Gates and limits are checked within steps 2 and 3
-//! (`table/admission.rs`).
+//! Steps 1 and 2 are inlined into the caller. A value that only a later step needs would take one
+//! of their registers. So those steps find the time and the TTL in the stamp. Gates and limits are
+//! checked within steps 2 and 3 (`table/admission.rs`).
 //!
-//! A grant that has to store the name of its key begins at step 3, with [`grant_named`](Engine::grant_named).
+//! A grant that has to store the name of its key begins at step 3, with
+//! [`grant_named`](Engine::grant_named).
 
 mod batches;
 mod denied;
@@ -38,12 +40,12 @@ use crate::table::{
 use crate::types::{FencingToken, Key, Mode};
 use crate::wheel::Wheel;
 
-/// The highest `at_least` that a caller may ask for. A jump of tokens moves the tokens of all keys, so the
-/// rest of the range is kept for later grants: 2^56 of the busiest key.
+/// The highest `at_least` that a caller may ask for. A jump of tokens moves the tokens of all keys,
+/// so the rest of the range is kept for later grants: 2^56 of the busiest key.
 pub(crate) const MAX_AT_LEAST: u64 = FencingToken::MAX.get() - (1 << 56);
 
-/// A lease with the address of its cell, which spares its release the look-up. For a lease that a queue holds, that is
-/// the null cell.
+/// A lease with the address of its cell, which spares its release the look-up. For a lease that a
+/// queue holds, that is the null cell.
 pub(crate) type Located<'e> = (Acquired, Cell<'e>);
 
 /// The part of a request that is not in the thread's stamp.
@@ -112,8 +114,8 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// Reads the clock, and makes a stamp: for the first grant of a tick, and for all grants with a clock that is not
-    /// coarse.
+    /// Reads the clock, and makes a stamp: for the first grant of a tick, and for all grants with a
+    /// clock that is not coarse.
     #[cold]
     #[inline(never)]
     fn restamp(&self, state: Box<ThreadState>, ttl: Duration) -> Option<Box<ThreadState>> {
@@ -139,8 +141,8 @@ impl<L: Layout> Engine<L> {
         None
     }
 
-    /// Converts a TTL to a deadline, for this grant and for the next ones with the same TTL at the same
-    /// reading of the clock. False if the TTL is not valid.
+    /// Converts a TTL to a deadline, for this grant and for the next ones with the same TTL at the
+    /// same reading of the clock. False if the TTL is not valid.
     #[inline]
     pub(super) fn stamp(&self, thread: &mut ThreadState, now: u64, ttl: Duration) -> bool {
         let deadline = self.time.deadline(now, ttl);
@@ -238,8 +240,9 @@ impl<L: Layout> Engine<L> {
             .grant_chain(thread, (&ask, given), stamp, is_live)
     }
 
-    /// Grants the lease or refuses it, in a bucket with a few leases. Falls back on `grant_slow`. (Called
-    /// more often than `#[cold]` says. The attribute makes the compiler favour the caller's other branch.)
+    /// Grants the lease or refuses it, in a bucket with a few leases. Falls back on `grant_slow`.
+    /// (Called more often than `#[cold]` says. The attribute makes the compiler favour the caller's
+    /// other branch.)
     #[cold]
     #[inline(never)]
     fn grant_chain(
@@ -301,7 +304,8 @@ impl<L: Layout> Engine<L> {
         Some(Acquired::new(&granted, ask.deadline))
     }
 
-    /// Takes the thread's state with a stamp for a valid request. `None` if there is no short path for it.
+    /// Takes the thread's state with a stamp for a valid request. `None` if there is no short path
+    /// for it.
     #[inline(always)]
     fn take_for(&self, plain: &PlainRequest, id: u64) -> Option<Box<ThreadState>> {
         if plain.at_least > MAX_AT_LEAST {
@@ -314,8 +318,9 @@ impl<L: Layout> Engine<L> {
         self.restamp(state, plain.ttl)
     }
 
-    /// Grants an exclusive lease with that name by a short walk, or says why not. `None` if the case is not that simple: then the
-    /// caller pins the name, and goes on with [`GrantHandler::grant`].
+    /// Grants an exclusive lease with that name by a short walk, or says why not. `None` if the
+    /// case is not that simple: then the caller pins the name, and goes on with
+    /// [`GrantHandler::grant`].
     #[inline(always)]
     pub(crate) fn grant_named(
         &self,
@@ -335,7 +340,8 @@ impl<L: Layout> Engine<L> {
         self.finish(state, now);
     }
 
-    /// Grants the lease if the word of its bucket rules out the key: the first attempt of an acquisition that would wait.
+    /// Grants the lease if the word of its bucket rules out the key: the first attempt of an
+    /// acquisition that would wait.
     #[inline(always)]
     pub(crate) fn grant_if_idle(&self, plain: PlainRequest, mode: Mode) -> Option<Located<'_>> {
         let mut state = self.take_for(&plain, self.observers.unlabelled_id())?;

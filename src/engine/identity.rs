@@ -1,8 +1,9 @@
 //! The ids of engines.
 //!
-//! An id has two halves. The low half is a *number*, by which a thread finds its state for the engine
-//! (`thread_state.rs`). No two live engines have the same number, and the lowest free one is reused first, so
-//! numbers stay small. The high half counts the engines that had this number before, which makes the id unique.
+//! An id has two halves. The low half is a *number*, by which a thread finds its state for the
+//! engine (`thread_state.rs`). No two live engines have the same number, and the lowest free one is
+//! reused first, so numbers stay small. The high half counts the engines that had this number
+//! before, which makes the id unique.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -87,8 +88,8 @@ impl Numbers {
         }
     }
 
-    /// Gives up after a while, because a forked child may have a copy of the lock without the thread that holds it.
-    /// The only harm is that a number is not reused.
+    /// Gives up after a while, because a forked child may have a copy of the lock without the
+    /// thread that holds it. The only harm is that a number is not reused.
     fn lock(&self) -> Option<MutexGuard<'_, Free>> {
         const ATTEMPTS: usize = 1_000;
         (0..ATTEMPTS).find_map(|_| self.free.try_lock().map_err(|_| thread::yield_now()).ok())

@@ -1,6 +1,7 @@
 //! Journals: the locks of shards as entries of the embedder's log.
 //!
-//! A journal ships the *state* of what has changed, and no order of effects. So a grant only notes its key.
+//! A journal ships the *state* of what has changed, and no order of effects. So a grant only notes
+//! its key.
 //!
 //! 1. *Note* (`notes.rs`, `table/changes.rs`): a change of a key, a space or a holder is marked as
 //!    dirty before its call returns.
@@ -30,18 +31,22 @@
 //!
 //! 1. A wait succeeds only if the image has the lock, after a *round* of cuts that began after the
 //!    wait.
-//! 2. All replicas apply the same deltas in the same order. A delta applies only to the version before it. The first one of an
-//!    epoch names the versions that it continues. So a leader whose image was behind changes no image, and ends no wait.
-//! 3. A lock leaves the image only if the leader, which had it, has found it over. A cut and the close of a shard exclude each
-//!    other, so no cut takes a closed shard for an empty one.
-//! 4. A delta has each key, and each space, as it was at one moment. So no image has two locks that exclude each other.
-//! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock ends earlier there.
+//! 2. All replicas apply the same deltas in the same order. A delta applies only to the version
+//!    before it. The first one of an epoch names the versions that it continues. So a leader whose
+//!    image was behind changes no image, and ends no wait.
+//! 3. A lock leaves the image only if the leader, which had it, has found it over. A cut and the
+//!    close of a shard exclude each other, so no cut takes a closed shard for an empty one.
+//! 4. A delta has each key, and each space, as it was at one moment. So no image has two locks that
+//!    exclude each other.
+//! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock
+//!    ends earlier there.
 //! 6. A deposed leader's wounds end no lock of a prepared transaction (`transactions/takeover.rs`).
 //!
 //! # Locks
 //!
-//! In their order: the node's lock for changes of shards; a journal's state; the call of a transaction; a queue or a space; the
-//! notes of all threads; the map of shards; a journal's inbox. No waker runs under any of them.
+//! In their order: the node's lock for changes of shards; a journal's state; the call of a
+//! transaction; a queue or a space; the notes of all threads; the map of shards; a journal's inbox.
+//! No waker runs under any of them.
 
 mod cut;
 mod delta;
@@ -89,7 +94,8 @@ pub(crate) struct Log {
 #[derive(Debug, Default)]
 struct State {
     images: SpanMap<Image>,
-    /// The spans that have left this log, with their last epochs here. Their late deltas are ignored.
+    /// The spans that have left this log, with their last epochs here. Their late deltas are
+    /// ignored.
     forgotten: SpanMap<u64>,
     /// The versions of the deltas that could not be applied.
     gaps: SpanMap<Version>,

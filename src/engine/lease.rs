@@ -1,7 +1,9 @@
-//! Renews, releases, revokes, changes and finds leases, by handle or by token, in the table or in a key's queue.
+//! Renews, releases, revokes, changes and finds leases, by handle or by token, in the table or in a
+//! key's queue.
 //!
-//! The fast paths (`fast.rs`) come first. Each operation here asks the table. If the table answers that the key has a
-//! queue ([`Ended::Queued`], or `marked`), `queued/leases.rs` does the same there.
+//! The fast paths (`fast.rs`) come first. Each operation here asks the table. If the table answers
+//! that the key has a queue ([`Ended::Queued`], or `marked`), `queued/leases.rs` does the same
+//! there.
 
 mod change;
 mod fast;
@@ -56,7 +58,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
-    /// Releases a lease that has expired, is held by a session or a queue, or whose bucket has changed.
+    /// Releases a lease that has expired, is held by a session or a queue, or whose bucket has
+    /// changed.
     #[inline(always)]
     fn release_slow(
         self,
@@ -198,8 +201,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
-    /// The live lease of the key; if there are several, the one that lasts longest. Ends leases that are
-    /// over.
+    /// The live lease of the key; if there are several, the one that lasts longest. Ends leases
+    /// that are over.
     pub(crate) fn live(self, key: Key, now: u64) -> Option<Seen> {
         let all = self.all_live(key, now);
         all.into_iter().max_by_key(|seen| seen.contents.deadline)
@@ -240,7 +243,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
-    /// A tick before which the lease, or its named entry, does not expire. `None` if it is over or was transferred.
+    /// A tick before which the lease, or its named entry, does not expire. `None` if it is over or
+    /// was transferred.
     pub(crate) fn owned_until(self, name: &Name) -> Option<u64> {
         let seen = self.validate(name, self.engine.time.now()).ok()?;
         if seen.handle.queued_code().is_none() {
@@ -256,8 +260,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
-    /// Releases a lease unless it was transferred. False if it was, or was over. `dropped` means that its guard was
-    /// dropped, maybe by a panic.
+    /// Releases a lease unless it was transferred. False if it was, or was over. `dropped` means
+    /// that its guard was dropped, maybe by a panic.
     #[inline(never)]
     pub(crate) fn release_if_owned(self, name: &Name, dropped: bool) -> bool {
         let mut was_in_table = false;

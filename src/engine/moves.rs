@@ -7,18 +7,19 @@
 //! | `journals.rs` | the same for shards with a journal: take over, hand over, depose |
 //! | `scan.rs` | finds the keys of some shards in the table |
 //!
-//! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the keys of the shard
-//! (`table/sweep.rs`). An export marks the shard, and reads those keys. After the mark no other change of a lease counts
-//! here (`lease/holder.rs`).
+//! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the
+//! keys of the shard (`table/sweep.rs`). An export marks the shard, and reads those keys. After the
+//! mark no other change of a lease counts here (`lease/holder.rs`).
 //!
-//! One thread at a time changes shards, under a lock that comes before all others. No operation on a lease takes it.
-//! Wakers run after it is free again (I10).
+//! One thread at a time changes shards, under a lock that comes before all others. No operation on
+//! a lease takes it. Wakers run after it is free again (I10).
 //!
 //! # Why no export can be used twice
 //!
-//! An export is made for one epoch above the shard's, and opens the shard at that epoch only. A shard that was exported
-//! thaws above that epoch only. So all exports for one epoch are of one freeze. And if an export is imported although
-//! the move was called off, the thawed shard has the higher tokens.
+//! An export is made for one epoch above the shard's, and opens the shard at that epoch only. A
+//! shard that was exported thaws above that epoch only. So all exports for one epoch are of one
+//! freeze. And if an export is imported although the move was called off, the thawed shard has the
+//! higher tokens.
 
 mod epochs;
 mod journals;
@@ -298,7 +299,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         spans: &[Span],
     ) -> Result<(), ShardError> {
         let spans = self.sorted(spans, &[ShardState::Open, ShardState::Frozen])?;
-        // Until its leases are gone, a shard stays frozen. So this can be repeated if the sweep fails.
+        // Until its leases are gone, a shard stays frozen. So this can be repeated if the sweep
+        // fails.
         let mut unswept = vec![];
         for span in &spans {
             if !all.entry(span.clone()).or_default().has_all_keys {
@@ -387,8 +389,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         // A takeover has pinned them.
         let unpinned = export.names.iter().filter(|_| journal.is_none());
         let _pins: Vec<_> = unpinned.chain(&export.holders.labels).map(pin).collect();
-        // The leases are counted in a record of their own, which stays closed until all are there. Until
-        // then it counts as exported, so that a guard of a lease that is coming back does not take it for lost.
+        // The leases are counted in a record of their own, which stays closed until all are there.
+        // Until then it counts as exported, so that a guard of a lease that is coming back does not
+        // take it for lost.
         engine.shards.has_exported.store(true, Ordering::SeqCst);
         let (source, epoch) = export.epochs;
         let closed = self.open_gate(source).with_state(ShardState::Closed);
@@ -441,7 +444,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         for (_, core) in joined.iter().filter(|_| journal.is_some()) {
             core.book.lock().journaled.insert(span.clone());
         }
-        // Any of these leases may be a transaction's on another node, which relies on the count from now on.
+        // Any of these leases may be a transaction's on another node, which relies on the count
+        // from now on.
         engine.interventions.begin_counting();
         engine.forward().import_receipts(&export.holders.receipts);
         let open = self.open_gate(export.epochs.1);

@@ -1,12 +1,14 @@
-//! Observers: each change of a lease is emitted as an event, in the order in which it happened to its key.
+//! Observers: each change of a lease is emitted as an event, in the order in which it happened to
+//! its key.
 //!
-//! An engine is *observed* while it has event streams, or if introspection is on in a build that reports each change. Then no operation takes a
-//! fast path. Each operation that changes a lease holds the lock of the key's queue from before the change
-//! until its event is emitted (`queued/observed.rs`). The wheel does not end expired leases itself, but notes their
-//! keys for the thread that takes that lock.
+//! An engine is *observed* while it has event streams, or if introspection is on in a build that
+//! reports each change. Then no operation takes a fast path. Each operation that changes a lease
+//! holds the lock of the key's queue from before the change until its event is emitted
+//! (`queued/observed.rs`). The wheel does not end expired leases itself, but notes their keys for
+//! the thread that takes that lock.
 //!
-//! An engine that is not observed pays nothing for this: the fast paths compare the engine's number anyway,
-//! and that comparison fails while the engine is observed.
+//! An engine that is not observed pays nothing for this: the fast paths compare the engine's number
+//! anyway, and that comparison fails while the engine is observed.
 //!
 //! A fast path that is under way while the first observer comes may emit no event.
 
@@ -39,7 +41,8 @@ pub(crate) struct Observers {
     fast_id: AtomicU64,
     /// `fast_id` while the engine is not observed.
     unobserved_id: u64,
-    /// The same as `fast_id` for the grants that write no label. Under introspection, none takes these paths.
+    /// The same as `fast_id` for the grants that write no label. Under introspection, none takes
+    /// these paths.
     unlabelled_id: AtomicU64,
     /// The same for those of them that pass no gate. A node never takes that path.
     ungated_id: AtomicU64,

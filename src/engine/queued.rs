@@ -1,8 +1,8 @@
 //! Queued keys: everything that happens under the lock of a key's queue.
 //!
-//! `src/queue` has the data structures and the order of locks. This module keeps a key's queue and its mark in the
-//! table in step (rule 8). Other modules lock a key through [`QueueHandler::lock`], and can change its queue only by
-//! the methods of [`LockedKey`].
+//! `src/queue` has the data structures and the order of locks. This module keeps a key's queue and
+//! its mark in the table in step (rule 8). Other modules lock a key through [`QueueHandler::lock`],
+//! and can change its queue only by the methods of [`LockedKey`].
 //!
 //! | type | stands for |
 //! |---|---|
@@ -191,7 +191,8 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     }
 }
 
-/// A key whose lock is held. No other thread can make or change its queue, or grant the key while it has one.
+/// A key whose lock is held. No other thread can make or change its queue, or grant the key while
+/// it has one.
 pub(super) struct LockedKey<'a, L: Layout> {
     base: &'a Base<L>,
     queues: &'a QueuedKeys,
@@ -231,7 +232,8 @@ impl<L: Layout> LockedKey<'_, L> {
         })
     }
 
-    /// The key's queue, or a new one. The caller puts the mark, or drops the queue again with `tidy`.
+    /// The key's queue, or a new one. The caller puts the mark, or drops the queue again with
+    /// `tidy`.
     #[inline]
     fn queue_or_new(&mut self) -> LockedQueue<'_, L> {
         let queue = self.stripe.get_or_insert(self.key);
@@ -268,8 +270,8 @@ impl<L: Layout> LockedKey<'_, L> {
         marked
     }
 
-    /// Runs a change of the queue. If a panic cuts it off, the key is noted as due, so that the thread serves the queue
-    /// while it unwinds.
+    /// Runs a change of the queue. If a panic cuts it off, the key is noted as due, so that the
+    /// thread serves the queue while it unwinds.
     #[inline(always)]
     fn changing<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
         let outer = std::mem::replace(&mut self.is_changing, true);
@@ -278,7 +280,8 @@ impl<L: Layout> LockedKey<'_, L> {
         result
     }
 
-    /// Reads the clock again. The thread may have waited for the lock, and a TTL counts from the grant.
+    /// Reads the clock again. The thread may have waited for the lock, and a TTL counts from the
+    /// grant.
     fn refresh_now(&mut self) -> u64 {
         self.thread.refresh_now(&self.base.time)
     }

@@ -27,8 +27,8 @@ use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex};
 use crate::table::{Due, Layout};
 use crate::types::{Loss, OwnerId};
 
-/// The least number of ticks for which an `acquire_all` keeps its keys without a poll. Its future is woken
-/// three times in that time, and each needs a tick.
+/// The least number of ticks for which an `acquire_all` keeps its keys without a poll. Its future
+/// is woken three times in that time, and each needs a tick.
 const MIN_POLL_TICKS: u64 = 3;
 
 type Shard = HashMap<u64, Arc<SessionCore>, RandomState>;
@@ -61,8 +61,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         Self { engine }
     }
 
-    /// Opens a session that lasts for `ttl` from now. If it `gathers` keys for an `acquire_all`, it lasts for
-    /// `ttl` after each call of [`keep_gathering`](Self::keep_gathering).
+    /// Opens a session that lasts for `ttl` from now. If it `gathers` keys for an `acquire_all`, it
+    /// lasts for `ttl` after each call of [`keep_gathering`](Self::keep_gathering).
     pub(crate) fn open(
         self,
         owner: OwnerId,
@@ -147,8 +147,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         })
     }
 
-    /// Ends the session of each `acquire_all` that has some of its keys, and waits for others. (One that is granted its
-    /// last key at this moment stays.)
+    /// Ends the session of each `acquire_all` that has some of its keys, and waits for others. (One
+    /// that is granted its last key at this moment stays.)
     pub(super) fn close_gathering(self) {
         for core in self.engine.sessions.all() {
             let holds = core.book.lock().leases() > 0;
@@ -173,8 +173,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         }
     }
 
-    /// Called when the future of an `acquire_all` is polled: it keeps its keys for another TTL. False if it
-    /// has lost them.
+    /// Called when the future of an `acquire_all` is polled: it keeps its keys for another TTL.
+    /// False if it has lost them.
     pub(crate) fn keep_gathering(self, core: &SessionCore) -> bool {
         let now = self.engine.time.now();
         let until = self.poll_deadline(now, core.ttl);
@@ -182,8 +182,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             .is_some()
     }
 
-    /// The tick until which an `acquire_all` keeps its keys, if it was polled at the clock reading `now`. An
-    /// authority matters only for the last grant, so its limit does not count here.
+    /// The tick until which an `acquire_all` keeps its keys, if it was polled at the clock reading
+    /// `now`. An authority matters only for the last grant, so its limit does not count here.
     fn poll_deadline(self, now: u64, ttl: Duration) -> u64 {
         let last = self.engine.time.last_tick();
         let until = self.engine.time.resumed(now, nanos(ttl)).unwrap_or(last);
@@ -208,21 +208,21 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             let waiters = core.book.lock().waiters.clone();
             for waiter in waiters.iter().filter_map(Weak::upgrade) {
                 thread.wakes.extend(waiter.ask());
-                // The acquisition may be dropped meanwhile. Then this is the last reference to its waiter,
-                // which drops a waker and so must be kept until no lock is held.
+                // The acquisition may be dropped meanwhile. Then this is the last reference to its
+                // waiter, which drops a waker and so must be kept until no lock is held.
                 thread.waiters.push(waiter);
             }
         }
         self.set_timer(&core);
     }
 
-    /// Sets the session's timer, if it still has one: to its deadline, or to the tick at which the future of
-    /// an `acquire_all` is woken next.
+    /// Sets the session's timer, if it still has one: to its deadline, or to the tick at which the
+    /// future of an `acquire_all` is woken next.
     pub(crate) fn set_timer(self, core: &SessionCore) {
         let book = core.book.lock();
         if let Some(timer) = book.timer {
-            // Set even if the session is over: the thread that has found it over may leave the rest to the
-            // timer.
+            // Set even if the session is over: the thread that has found it over may leave the rest
+            // to the timer.
             let due = if core.gathers() {
                 let now = self.engine.time.tick_of(self.engine.time.now());
                 let until = core.until().max(now + 1);

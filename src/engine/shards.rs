@@ -43,7 +43,8 @@ facade::thread_local! {
 /// An engine's state for its shards, besides their [`Routes`](crate::routing::Routes).
 #[derive(Debug)]
 pub(super) struct Shards {
-    /// Set before the first shard is marked as exported. Until then no holder has to look for a mark.
+    /// Set before the first shard is marked as exported. Until then no holder has to look for a
+    /// mark.
     pub(super) has_exported: AtomicBool,
     awaiting: Awaiting,
 }
@@ -173,7 +174,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             .filter(|refusal| !self.is_nameless(key, *refusal))
     }
 
-    /// Fails if the token is of a later leader of the key's journal. This node knows nothing of that lease.
+    /// Fails if the token is of a later leader of the key's journal. This node knows nothing of
+    /// that lease.
     #[cold]
     pub(crate) fn check_leader(
         self,
@@ -195,7 +197,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         }
     }
 
-    /// Whether the key's leases here are only copies of exported ones, or have left (`lease/holder.rs`).
+    /// Whether the key's leases here are only copies of exported ones, or have left
+    /// (`lease/holder.rs`).
     #[inline(always)]
     pub(crate) fn is_exported(self, key: Key) -> bool {
         self.has_exported() && self.routes().is_some_and(|routes| routes.is_exported(key))
@@ -234,7 +237,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.routes().map_or(0, |routes| routes.generation())
     }
 
-    /// Runs a holder's operation, which may be repeated. `None` if the key's shard is exported: then only its copy has changed.
+    /// Runs a holder's operation, which may be repeated. `None` if the key's shard is exported:
+    /// then only its copy has changed.
     #[inline]
     pub(crate) fn for_holder<T>(self, key: Key, operation: impl Fn() -> T) -> Option<T> {
         loop {
@@ -278,7 +282,8 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         })
     }
 
-    /// Runs a call by token that may be repeated. Its result counts only if the key's shard has been open throughout.
+    /// Runs a call by token that may be repeated. Its result counts only if the key's shard has
+    /// been open throughout.
     #[inline]
     pub(crate) fn while_open<T, E: From<NotServed>>(
         self,

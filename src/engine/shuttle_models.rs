@@ -1,12 +1,13 @@
-//! Shuttle models of whole managers: table, wheel, queues, clock, thread states and futures together. A
-//! scheduler decides at each access to shared memory which thread goes on.
+//! Shuttle models of whole managers: table, wheel, queues, clock, thread states and futures
+//! together. A scheduler decides at each access to shared memory which thread goes on.
 //!
-//! Run with `RUSTFLAGS='--cfg tenure_shuttle' CARGO_TARGET_DIR=target/shuttle cargo test --release --lib --
-//! shuttle_`.
+//! Run with `RUSTFLAGS='--cfg tenure_shuttle' CARGO_TARGET_DIR=target/shuttle cargo test --release
+//! --lib -- shuttle_`.
 //!
-//! Unlike loom, shuttle tries some interleavings of many, at random, and assumes sequential consistency. So
-//! these models are for scenarios of a manager, which are too large for loom. Loom checks the rules of the
-//! table by themselves, and the memory orderings (`table/loom_models`, `wheel/models.rs`).
+//! Unlike loom, shuttle tries some interleavings of many, at random, and assumes sequential
+//! consistency. So these models are for scenarios of a manager, which are too large for loom. Loom
+//! checks the rules of the table by themselves, and the memory orderings (`table/loom_models`,
+//! `wheel/models.rs`).
 //!
 //! Each model runs `TENURE_SHUTTLE_ITERATIONS` times (8,000 by default) at random, and as often
 //! with few preemptions at random points (PCT: Burckhardt et al., "A Randomized Scheduler with
@@ -100,8 +101,8 @@ struct World {
     visits: Arc<Visits>,
 }
 
-/// Records which holder is at work under the key's lease. These are plain atomics: shuttle does not switch
-/// threads at them, so each check belongs to the step before it.
+/// Records which holder is at work under the key's lease. These are plain atomics: shuttle does not
+/// switch threads at them, so each check belongs to the step before it.
 #[derive(Default)]
 struct Visits {
     inside: Plain,
@@ -109,8 +110,8 @@ struct Visits {
 }
 
 impl Visits {
-    /// The work of a holder, between its grant and its release. No other holder may be inside (I1), and no
-    /// holder with a higher token may have been (I2).
+    /// The work of a holder, between its grant and its release. No other holder may be inside (I1),
+    /// and no holder with a higher token may have been (I2).
     fn work(&self, lease: &Lease<'_>) {
         let token = lease.token().get();
         let other = self.inside.swap(token, PlainOrdering::SeqCst);
@@ -145,7 +146,8 @@ impl Visits {
 }
 
 impl World {
-    /// With a table that keeps its size, or with one that the first grant of each thread makes grow.
+    /// With a table that keeps its size, or with one that the first grant of each thread makes
+    /// grow.
     fn new() -> Arc<Self> {
         Self::with(either(64, 1), None, false)
     }
@@ -287,8 +289,8 @@ impl World {
     }
 
     fn assert_no_ghost(&self) {
-        // A driver may have ended a lease and not have counted it yet, although others have had the key
-        // since.
+        // A driver may have ended a lease and not have counted it yet, although others have had the
+        // key since.
         for _ in 0..1_000 {
             if self.locks.len() == 0 {
                 break;

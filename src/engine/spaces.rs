@@ -1,9 +1,10 @@
 //! Spaces: ordered positions that transactions lock one by one or in ranges.
 //!
-//! A space has one mutex, and its locks and waiters are in a [`RangeTable`] under it. Each decision is made under that
-//! mutex, so there is no protocol between a position and a range. The table of leases has no part in it, except that one
-//! of its buckets counts the tokens of the space. So all tokens of a space have one order, which reservations, epochs and
-//! checkpoints keep as they do that of a key.
+//! A space has one mutex, and its locks and waiters are in a [`RangeTable`] under it. Each decision
+//! is made under that mutex, so there is no protocol between a position and a range. The table of
+//! leases has no part in it, except that one of its buckets counts the tokens of the space. So all
+//! tokens of a space have one order, which reservations, epochs and checkpoints keep as they do
+//! that of a key.
 //!
 //! | file | job |
 //! |---|---|
@@ -131,9 +132,11 @@ pub(crate) struct SpaceCore {
 struct SpaceState {
     table: RangeTable,
     timer: Option<Timer>,
-    /// A waiter's turn has come while the manager lacked the authority or tokens. It is tried again at this tick.
+    /// A waiter's turn has come while the manager lacked the authority or tokens. It is tried again
+    /// at this tick.
     retry: Option<u64>,
-    /// Leases in the table that are locks of this space, and have yet to be moved here (`stored.rs`).
+    /// Leases in the table that are locks of this space, and have yet to be moved here
+    /// (`stored.rs`).
     strays: Vec<Key>,
     regions: Regions,
 }
@@ -196,7 +199,8 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
             .with(now, |thread| self.within(thread, space, f))
     }
 
-    /// The same within an operation. `f` finds no lock that is over, and no waiter that could go on.
+    /// The same within an operation. `f` finds no lock that is over, and no waiter that could go
+    /// on.
     fn within<R>(
         self,
         thread: &mut ThreadState,
@@ -243,7 +247,8 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         }
     }
 
-    /// Runs `f` on each space with a part in the span, with the names of its locks there; without a span, on all.
+    /// Runs `f` on each space with a part in the span, with the names of its locks there; without a
+    /// span, on all.
     fn in_span_or_all(
         self,
         span: Option<&Span>,
@@ -258,7 +263,8 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         }
     }
 
-    /// Serves the waiters that wait for the authority, for tokens or for a thaw: in that span, or all.
+    /// Serves the waiters that wait for the authority, for tokens or for a thaw: in that span, or
+    /// all.
     pub(super) fn serve_in(self, span: Option<&Span>) {
         let retry = |locked: &mut LockedSpace<'_, L>| {
             locked.state.retry = None;
@@ -298,7 +304,8 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         });
     }
 
-    /// Refuses all waiters, and sets the signals of all locks. The engine is closed. The caller wakes the returned wakers.
+    /// Refuses all waiters, and sets the signals of all locks. The engine is closed. The caller
+    /// wakes the returned wakers.
     pub(super) fn close(self) -> Vec<Waker> {
         let mut wakes = vec![];
         for space in self.engine.spaces.all() {

@@ -1,8 +1,10 @@
-//! The state that a thread keeps for each engine that it uses: where it is found, and how it is given back.
+//! The state that a thread keeps for each engine that it uses: where it is found, and how it is
+//! given back.
 //!
-//! The state of the engine used last is in a thread-local slot. Those of other engines are in a list beside
-//! it, each at its engine's number (`identity.rs`), so a thread finds any of them in constant time. An operation
-//! takes the state out of the slot, and puts it back at its end, so no borrow has to be tracked.
+//! The state of the engine used last is in a thread-local slot. Those of other engines are in a
+//! list beside it, each at its engine's number (`identity.rs`), so a thread finds any of them in
+//! constant time. An operation takes the state out of the slot, and puts it back at its end, so no
+//! borrow has to be tracked.
 //!
 //! The first entries of the list are *near*: beside the slot, where a grant reaches them without a
 //! borrow.
@@ -10,13 +12,13 @@
 //! Numbers are reused, so the state at a number may be that of an engine that is gone. Only the
 //! whole id identifies the engine of a state.
 //!
-//! A thread gives its states back to their engines when it ends. If an engine is gone, its state is dropped
-//! the next time that the thread uses a new engine. Dropping a state may run any code, so the list is never
-//! borrowed meanwhile.
+//! A thread gives its states back to their engines when it ends. If an engine is gone, its state is
+//! dropped the next time that the thread uses a new engine. Dropping a state may run any code, so
+//! the list is never borrowed meanwhile.
 //!
-//! The slot has no destructor, which spares each access a check whether that has run. The list's destructor
-//! empties the slot as well. An operation that runs after that, in a destructor of another thread-local
-//! variable, gets a state for itself alone.
+//! The slot has no destructor, which spares each access a check whether that has run. The list's
+//! destructor empties the slot as well. An operation that runs after that, in a destructor of
+//! another thread-local variable, gets a state for itself alone.
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Debug;
@@ -94,7 +96,8 @@ impl ThreadState {
         now
     }
 
-    /// Sets the signals of the guards that watch for a lease's end. Their tasks are woken after the operation.
+    /// Sets the signals of the guards that watch for a lease's end. Their tasks are woken after the
+    /// operation.
     pub(super) fn signal_loss<'a>(
         &mut self,
         watches: impl IntoIterator<Item = &'a Weak<Signal>>,
@@ -161,7 +164,8 @@ impl List {
         with_near(number(id), take).unwrap_or_else(|| take(self.entries.get_mut(number(id))?))
     }
 
-    /// Returns a state that has to be dropped: a second one of the same engine, or one of an engine that is gone.
+    /// Returns a state that has to be dropped: a second one of the same engine, or one of an engine
+    /// that is gone.
     fn insert(&mut self, state: Box<ThreadState>) -> Option<Box<ThreadState>> {
         let at = number(state.id);
         let put = |entry: &mut Entry| match entry {
@@ -252,8 +256,8 @@ fn with_near<R>(at: usize, f: impl FnOnce(&mut Entry) -> R) -> Option<R> {
 
 #[inline(always)]
 fn with_slots<R>(f: impl FnOnce(&Slots) -> R) -> R {
-    // Shuttle drops a thread's variables in the order of their first use, also those without a destructor:
-    // the list must be the first.
+    // Shuttle drops a thread's variables in the order of their first use, also those without a
+    // destructor: the list must be the first.
     #[cfg(tenure_shuttle)]
     let _ = OTHERS.try_with(|_| ());
     // Of the methods of `LocalKey`, only this one is inlined everywhere.
@@ -285,8 +289,8 @@ pub(crate) fn take_if(is_right: impl FnOnce(&ThreadState) -> bool) -> Option<Box
 
 /// Like [`take_if`] for the state with that id, but also takes it from the list, if that is simple.
 ///
-/// For grants, with which a thread usually turns to another engine. The call in here makes the compiler spill
-/// registers in other fast paths, so these leave the list to [`take`].
+/// For grants, with which a thread usually turns to another engine. The call in here makes the
+/// compiler spill registers in other fast paths, so these leave the list to [`take`].
 #[inline(always)]
 pub(crate) fn take_or_switch(id: u64) -> Option<Box<ThreadState>> {
     let state = ManuallyDrop::into_inner(with_last(Cell::take)?);
@@ -301,7 +305,8 @@ pub(crate) fn take_or_switch(id: u64) -> Option<Box<ThreadState>> {
     switch(state, id)
 }
 
-/// Exchanges `last`, which was in the slot, for the state with that id. If the thread has none, `last` goes back.
+/// Exchanges `last`, which was in the slot, for the state with that id. If the thread has none,
+/// `last` goes back.
 #[cold]
 #[inline(never)]
 fn switch(last: Box<ThreadState>, id: u64) -> Option<Box<ThreadState>> {
@@ -339,7 +344,8 @@ fn switch_slow(last: Box<ThreadState>, id: u64) -> Option<Box<ThreadState>> {
     }
     match exchanged.flatten()? {
         (state, None) => Some(state),
-        // Dropping a state may run any code, which a fast path must not. The caller takes a slow one.
+        // Dropping a state may run any code, which a fast path must not. The caller takes a slow
+        // one.
         (state, Some(spare)) => {
             put_back(state);
             drop(spare);
@@ -375,8 +381,8 @@ pub(crate) fn put(state: Box<ThreadState>) {
     }
 }
 
-/// Moves a state from the slot to the list. If the slot or the list has one of the same engine already, gives
-/// this one back.
+/// Moves a state from the slot to the list. If the slot or the list has one of the same engine
+/// already, gives this one back.
 #[cold]
 fn put_aside(other: Box<ThreadState>) {
     let mine = with_last(Cell::take).map(ManuallyDrop::into_inner);

@@ -1,9 +1,9 @@
-//! Time in ticks: the only place that converts between the clock's nanoseconds and the ticks of the table and
-//! the wheel.
+//! Time in ticks: the only place that converts between the clock's nanoseconds and the ticks of the
+//! table and the wheel.
 //!
-//! Tick `t` begins at `t * tick` nanoseconds. A lease with deadline `d` is live in every tick below `d`. A
-//! deadline is rounded up to a tick, and lengthened by the clock's resolution, because a reading may lag by
-//! that much. So a lease lasts for its TTL or longer, and never shorter (I3).
+//! Tick `t` begins at `t * tick` nanoseconds. A lease with deadline `d` is live in every tick below
+//! `d`. A deadline is rounded up to a tick, and lengthened by the clock's resolution, because a
+//! reading may lag by that much. So a lease lasts for its TTL or longer, and never shorter (I3).
 
 mod term;
 
@@ -17,8 +17,8 @@ use crate::sync::{AtomicU64, Ordering};
 use crate::table::Wanted;
 use crate::types::Timestamp;
 
-/// The last tick that a deadline may have, counted from the start. The wheel's words hold 42 bits. That is
-/// 139 years with a tick of 1 ms, and 13.9 years with the shortest tick, 100 microseconds.
+/// The last tick that a deadline may have, counted from the start. The wheel's words hold 42 bits.
+/// That is 139 years with a tick of 1 ms, and 13.9 years with the shortest tick, 100 microseconds.
 pub(crate) const LAST_TICK: u64 = (1 << 42) - (1 << 22);
 const _: () = assert!(LAST_TICK <= crate::wheel::LAST_NOW);
 
@@ -66,8 +66,8 @@ pub(crate) struct Renewal<'a> {
 impl Wanted for Renewal<'_> {
     #[inline]
     fn is_met_by(&self, deadline: u64) -> bool {
-        // The wanted deadline is after `now`, so a deadline that is not earlier is after `now` too. The
-        // comparison is `end / tick <= deadline`, without a division:
+        // The wanted deadline is after `now`, so a deadline that is not earlier is after `now` too.
+        // The comparison is `end / tick <= deadline`, without a division:
         self.end.saturating_sub(self.time.nanos_of(deadline)) < self.time.tick
     }
 
@@ -92,8 +92,8 @@ impl Wanted for Renewal<'_> {
 /// The manager's clock, cut into ticks.
 #[derive(Debug)]
 pub(crate) struct Timeline {
-    /// The coarse clock. If the manager has another clock, this one never ticks. So a reading is tried here
-    /// first, without a check which clock it is.
+    /// The coarse clock. If the manager has another clock, this one never ticks. So a reading is
+    /// tried here first, without a check which clock it is.
     ticking: CoarseClock,
     source: Source,
     tick: u64,
@@ -164,8 +164,8 @@ impl Timeline {
 
     /// How long a thread may sleep if it has work after `left`.
     pub(crate) fn max_sleep(&self, left: Duration) -> Duration {
-        // The system's timers stand still while the machine is suspended. With one long sleep, work that has
-        // become due meanwhile would wait for the rest of that sleep.
+        // The system's timers stand still while the machine is suspended. With one long sleep, work
+        // that has become due meanwhile would wait for the rest of that sleep.
         if self.counts_suspend {
             left.min(LONGEST_SLEEP)
         } else {
@@ -208,8 +208,8 @@ impl Timeline {
         self.ticking.at_most()
     }
 
-    /// A number that is before that tick if and only if the clock's reading is. It is that reading, unless the clock is
-    /// coarse and the tick is over a century ahead.
+    /// A number that is before that tick if and only if the clock's reading is. It is that reading,
+    /// unless the clock is coarse and the tick is over a century ahead.
     #[inline(always)]
     pub(crate) fn now_for(&self, tick: u64) -> u64 {
         let at_most = self.now_at_most();
@@ -248,8 +248,8 @@ impl Timeline {
     /// The tick of a reading.
     #[inline]
     pub(crate) fn tick_of(&self, nanos: u64) -> u64 {
-        // The product falls short of `nanos / tick` by less than one, so the quotient is too low by one at
-        // most.
+        // The product falls short of `nanos / tick` by less than one, so the quotient is too low by
+        // one at most.
         let quotient = ((u128::from(nanos) * u128::from(self.reciprocal)) >> 64) as u64;
         quotient + u64::from(nanos - quotient * self.tick >= self.tick)
     }
@@ -266,7 +266,8 @@ impl Timeline {
         nanos < self.nanos_of(tick)
     }
 
-    /// When a tick begins. This does not overflow for a deadline, which was computed from a 64-bit reading.
+    /// When a tick begins. This does not overflow for a deadline, which was computed from a 64-bit
+    /// reading.
     #[inline]
     fn nanos_of(&self, tick: u64) -> u64 {
         tick.wrapping_mul(self.tick)
@@ -302,8 +303,9 @@ impl Timeline {
         Ok(self.tick_of(self.renewal(now, ttl)?.end))
     }
 
-    /// The tick at which a lease is over that has `left` nanoseconds left at the reading `now`; `None` if
-    /// that is after the last tick. Rounded up as for a grant, but without the limits of TTLs.
+    /// The tick at which a lease is over that has `left` nanoseconds left at the reading `now`;
+    /// `None` if that is after the last tick. Rounded up as for a grant, but without the limits of
+    /// TTLs.
     pub(crate) fn resumed(&self, now: u64, left: u64) -> Option<u64> {
         let end = now.checked_add(left)?.checked_add(self.slack)?;
         (end <= self.last_end).then(|| self.tick_of(end))
@@ -374,7 +376,8 @@ impl Timeline {
         tick.saturating_add(ticks).min(self.last_tick())
     }
 
-    /// The tick that comes one of `parts` equal parts of `length` after `now`, and one tick or more.
+    /// The tick that comes one of `parts` equal parts of `length` after `now`, and one tick or
+    /// more.
     pub(crate) fn part(&self, now: u64, length: Duration, parts: u32) -> u64 {
         let nanos = u64::try_from((length / parts).as_nanos()).unwrap_or(u64::MAX);
         now.saturating_add((nanos / self.tick).max(1))

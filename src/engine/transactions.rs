@@ -1,5 +1,5 @@
-//! The life of a transaction that other threads see (`queue/transaction.rs`): it is found by its locks, kept alive,
-//! and aborted.
+//! The life of a transaction that other threads see (`queue/transaction.rs`): it is found by its
+//! locks, kept alive, and aborted.
 //!
 //! | file | job |
 //! |---|---|
@@ -42,12 +42,14 @@ const STRIPE_BITS: u32 = if MODELLED { 1 } else { 6 };
 /// The id has this many bits.
 const ID_BITS: u32 = 48;
 
-/// The transactions that have a shared part, by owner and id. The lock of a stripe comes before that of a transaction.
+/// The transactions that have a shared part, by owner and id. The lock of a stripe comes before
+/// that of a transaction.
 #[derive(Debug)]
 pub(super) struct Transactions {
     stripes: Box<[CachePadded<Mutex<Stripe>>]>,
     parts: ById<TransactionCore>,
-    /// Held from the check that a lock is of no other transaction until it is published. It comes before all other locks.
+    /// Held from the check that a lock is of no other transaction until it is published. It comes
+    /// before all other locks.
     resuming: Mutex<()>,
 }
 
@@ -87,8 +89,8 @@ impl Transactions {
 }
 
 impl HolderCache {
-    /// The transaction that has published that lock. Takes time in the number of the owner's transactions, unless the last
-    /// call was for the same owner and key.
+    /// The transaction that has published that lock. Takes time in the number of the owner's
+    /// transactions, unless the last call was for the same owner and key.
     pub(super) fn get(
         &mut self,
         all: &Transactions,
@@ -115,9 +117,11 @@ impl HolderCache {
 #[derive(Clone, Copy)]
 pub(crate) struct TransactionHandler<'e, L: Layout> {
     engine: &'e Engine<L>,
-    /// A range counts as far as this node has it: the call is a forwarded one, and goes on to its other shards.
+    /// A range counts as far as this node has it: the call is a forwarded one, and goes on to its
+    /// other shards.
     in_part: bool,
-    /// That call is for a lock in a space. If the node has dropped the space, the key says nothing about the lock's shard.
+    /// That call is for a lock in a space. If the node has dropped the space, the key says nothing
+    /// about the lock's shard.
     in_space: bool,
 }
 
@@ -151,7 +155,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
     }
 
-    /// Makes the shared part of a transaction. None of its locks was granted before the clock reading `begun`.
+    /// Makes the shared part of a transaction. None of its locks was granted before the clock
+    /// reading `begun`.
     pub(crate) fn register(self, owner: u64, ttl: Duration, begun: u64) -> Arc<TransactionCore> {
         let time = &self.engine.time;
         let renew_at = time.part(time.tick_of(begun), ttl, 3);
@@ -173,7 +178,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         core
     }
 
-    /// The [`TransactionCore::id`] that a guard on this node would have, if it has or had that id in the cluster.
+    /// The [`TransactionCore::id`] that a guard on this node would have, if it has or had that id
+    /// in the cluster.
     fn id_of_guard(self, id: HolderId) -> u64 {
         (id.number() ^ self.engine.outbox.origin()) & ((1 << ID_BITS) - 1)
     }
@@ -214,7 +220,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
     }
 
-    /// Waits until those of these locks are durable that are in shards with a journal, with the transaction as it is now.
+    /// Waits until those of these locks are durable that are in shards with a journal, with the
+    /// transaction as it is now.
     pub(crate) fn commit_of(
         self,
         core: &TransactionCore,
@@ -266,14 +273,14 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         phase
     }
 
-    /// Fails the transaction's wait, and releases its locks. It is wounded `by` an older one, or else its handle asks for
-    /// it. False if it is in a phase that rules that out.
+    /// Fails the transaction's wait, and releases its locks. It is wounded `by` an older one, or
+    /// else its handle asks for it. False if it is in a phase that rules that out.
     pub(crate) fn abort(self, core: &TransactionCore, by: Option<OwnerId>) -> bool {
         self.abort_and_ask(core, by).is_some()
     }
 
-    /// Repeats an abort that another node has decided. The transaction may have been prepared here since, or a commit may have
-    /// begun that has yet to release some locks.
+    /// Repeats an abort that another node has decided. The transaction may have been prepared here
+    /// since, or a commit may have begun that has yet to release some locks.
     fn abort_as(self, core: &TransactionCore, by: Option<OwnerId>) {
         let mut state = core.state.lock();
         let has_locks = !state.locks.is_empty();

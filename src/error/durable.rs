@@ -5,11 +5,13 @@ use std::fmt;
 use crate::routing::{NotServed, ShardState};
 use crate::types::FencingToken;
 
-/// The reason why a lock or a change is not known to be durable; see [`Journal`](crate::node::Journal).
+/// The reason why a lock or a change is not known to be durable; see
+/// [`Journal`](crate::node::Journal).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DurableError {
-    /// The lock is over: it has expired, was released or revoked, or has not survived a change of the leader.
+    /// The lock is over: it has expired, was released or revoked, or has not survived a change of
+    /// the leader.
     #[non_exhaustive]
     Lost {
         /// Its fencing token.
@@ -17,8 +19,8 @@ pub enum DurableError {
     },
     /// The session has expired or was closed.
     SessionOver,
-    /// This node does not lead the shard, or has stopped leading it during the wait. Only the next leader knows what has
-    /// committed.
+    /// This node does not lead the shard, or has stopped leading it during the wait. Only the next
+    /// leader knows what has committed.
     #[non_exhaustive]
     NotServed {
         /// The state of the shard on this node.
@@ -26,8 +28,8 @@ pub enum DurableError {
         /// Its last epoch that this node knows, or 0.
         epoch: u64,
     },
-    /// The journal has committed nothing for [too long](crate::node::Journal::set_timeout). The change is in effect on this node, and
-    /// may still commit.
+    /// The journal has committed nothing for [too long](crate::node::Journal::set_timeout). The
+    /// change is in effect on this node, and may still commit.
     Stalled,
     /// The shard has no journal, or the manager is no node.
     NoJournal,

@@ -6,7 +6,8 @@ use super::{
 };
 use crate::routing::{NotServed, ShardState};
 
-/// What to do after an error; each error of a lock, a session or a transaction has a method `remedy`.
+/// What to do after an error; each error of a lock, a session or a transaction has a method
+/// `remedy`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -27,8 +28,9 @@ use crate::routing::{NotServed, ShardState};
 pub enum Remedy {
     /// Ask the node that serves the key now. Only that one knows whether a lock is in force.
     Elsewhere,
-    /// Try again later. A lock that you hold may still be in force, but do not count on it until a call succeeds. After a
-    /// commit or a close that has consumed its guard, it means that the locks are given up, but were not confirmed.
+    /// Try again later. A lock that you hold may still be in force, but do not count on it until a
+    /// call succeeds. After a commit or a close that has consumed its guard, it means that the
+    /// locks are given up, but were not confirmed.
     Retry,
     /// The lock, the session or the transaction is over. Stop the work under it, and begin again.
     Over,
@@ -52,7 +54,8 @@ impl NotServed {
     }
 }
 
-/// Gives an error its method. The variant `NotServed`, if it has one, goes by the state of the shard.
+/// Gives an error its method. The variant `NotServed`, if it has one, goes by the state of the
+/// shard.
 macro_rules! remedies {
     ($error:ty $(, $not_served:ident)?: $($remedy:ident for $($variant:ident)|+);+) => {
         impl $error {

@@ -1,8 +1,8 @@
 //! Acquisitions that wait for their turn: one state machine, polled by a task or by a blocked
 //! thread.
 //!
-//! Each way to wait begins with `grant_fast`, which is inlined and grants a key that is not in use. The request, the waiter
-//! and the waker of a thread are made only if that fails.
+//! Each way to wait begins with `grant_fast`, which is inlined and grants a key that is not in use.
+//! The request, the waiter and the waker of a thread are made only if that fails.
 //!
 //! The TTL of a lease counts from its grant, and a waiter may be polled long after that. So a poll
 //! checks the granted lease again when it takes it. If the lease is over by then, the acquisition
@@ -200,10 +200,11 @@ impl Short {
 /// that resolves to the [`Lease`].
 ///
 /// The methods that return `Self` set options: [`shared`](Self::shared), [`permit`](Self::permit),
-/// [`mode`](Self::mode), [`reentrant`](Self::reentrant), [`at_least`](Self::at_least), [`lock_delay`](Self::lock_delay),
-/// [`min_hold`](Self::min_hold) and [`auto_renew`](Self::auto_renew). Then `.await` the
-/// acquisition, or call [`wait`](Self::wait), [`wait_timeout`](Self::wait_timeout),
-/// [`wait_until`](Self::wait_until), [`wait_for`](Self::wait_for) or [`try_now`](Self::try_now).
+/// [`mode`](Self::mode), [`reentrant`](Self::reentrant), [`at_least`](Self::at_least),
+/// [`lock_delay`](Self::lock_delay), [`min_hold`](Self::min_hold) and
+/// [`auto_renew`](Self::auto_renew). Then `.await` the acquisition, or call [`wait`](Self::wait),
+/// [`wait_timeout`](Self::wait_timeout), [`wait_until`](Self::wait_until),
+/// [`wait_for`](Self::wait_for) or [`try_now`](Self::try_now).
 ///
 /// The future works on every async runtime. It joins the queue at the first poll, or
 /// when one of the blocking methods is called.
@@ -338,7 +339,8 @@ impl<'m> Acquire<'m> {
         self.options.get_or_insert_default()
     }
 
-    /// Returns `true` if the acquisition has not begun, and has nothing to drop but its reference to the engine.
+    /// Returns `true` if the acquisition has not begun, and has nothing to drop but its reference
+    /// to the engine.
     #[inline(always)]
     fn is_bare(&self) -> bool {
         self.extras.is_none() && self.session.is_none() && matches!(*self.state, State::New)
@@ -361,8 +363,8 @@ impl<'m> Acquire<'m> {
 
     /// Answers by [`grant_fast`](Self::grant_fast), or else by `slow`.
     ///
-    /// `slow` gets a copy of the acquisition, and returns no guard. A value whose address is passed on would be in memory on
-    /// the fast path too.
+    /// `slow` gets a copy of the acquisition, and returns no guard. A value whose address is passed
+    /// on would be in memory on the fast path too.
     #[inline(always)]
     fn grant_or(self, slow: impl FnOnce(Self) -> Answer) -> Result<Lease<'m>, AcquireError> {
         let PlainRequest { key, owner, .. } = self.plain;
@@ -466,7 +468,8 @@ impl<'m> Acquire<'m> {
     /// Acquires a lease in that mode: exclusive, shared, a permit, or one of the intention modes
     /// for locks at several levels.
     ///
-    /// For a shared lease or a permit, [`shared`](Self::shared) and [`permit`](Self::permit) are shorter.
+    /// For a shared lease or a permit, [`shared`](Self::shared) and [`permit`](Self::permit) are
+    /// shorter.
     ///
     /// # Examples
     ///
@@ -522,9 +525,9 @@ impl<'m> Acquire<'m> {
     /// for it.
     ///
     /// The new guard has the same token as the others. The existing lease must have the requested
-    /// mode or a stronger one. It must also belong to the same session as this acquisition, or both to
-    /// none. An entry is granted ahead of all waiters. The key is free once all guards of the lease
-    /// have been released.
+    /// mode or a stronger one. It must also belong to the same session as this acquisition, or both
+    /// to none. An entry is granted ahead of all waiters. The key is free once all guards of the
+    /// lease have been released.
     ///
     /// The lease lasts as long as its longest entry, in the strongest mode of its entries.
     /// Releasing an entry also ends what that entry asked for, except its [minimum
@@ -611,7 +614,8 @@ impl<'m> Acquire<'m> {
 
     /// Acquires the lease now, or returns why that is not possible. Never waits.
     ///
-    /// For an exclusive lease without options, call [`LockManager::try_acquire`](crate::LockManager::try_acquire).
+    /// For an exclusive lease without options, call
+    /// [`LockManager::try_acquire`](crate::LockManager::try_acquire).
     ///
     /// # Errors
     ///
@@ -754,7 +758,8 @@ impl<'m> Acquire<'m> {
     /// Returns the lease that this acquisition waits for: of several, the one that lasts longest.
     ///
     /// Returns `None` if no lease is in the way. Then the key has been granted to this acquisition,
-    /// which has not been polled since, or it is in a lock-delay or minimum hold after its last lease.
+    /// which has not been polled since, or it is in a lock-delay or minimum hold after its last
+    /// lease.
     ///
     /// Costs as much as [`LockManager::holder`](crate::LockManager::holder).
     #[must_use]
@@ -824,9 +829,9 @@ impl<'m> Acquire<'m> {
         Lease::with_engine(self.engine.clone(), key, OwnerId(owner), acquired)
     }
 
-    /// [`poll_slow`](Self::poll_slow) with the address of the cell. This result has a tag of its own, so the
-    /// caller copies an error as a whole. With the tag inside the error, it would write the guard in pieces on the fast
-    /// path too.
+    /// [`poll_slow`](Self::poll_slow) with the address of the cell. This result has a tag of its
+    /// own, so the caller copies an error as a whole. With the tag inside the error, it would write
+    /// the guard in pieces on the fast path too.
     #[inline(never)]
     fn poll_located(
         &mut self,

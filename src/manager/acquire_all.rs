@@ -5,8 +5,8 @@
 //! 1968). The keys are held in a session of their own. It gets its deadline when the last key has
 //! been granted: one deadline for all.
 //!
-//! If no key is in use, all are granted at once, and the session is made only when something needs it
-//! (`engine/session/deferred.rs`).
+//! If no key is in use, all are granted at once, and the session is made only when something needs
+//! it (`engine/session/deferred.rs`).
 //!
 //! # While some keys are missing
 //!
@@ -23,9 +23,9 @@
 //!   the manager advances.
 //! - A poll that finds the session over starts again, with the first key.
 //!
-//! A future that is polled in time keeps its keys and its position in the queue, so it waits no longer
-//! than others do. The alternative, to release the keys after a time and to ask for them again,
-//! would lose that position each time. Behind a long queue such a future would never finish.
+//! A future that is polled in time keeps its keys and its position in the queue, so it waits no
+//! longer than others do. The alternative, to release the keys after a time and to ask for them
+//! again, would lose that position each time. Behind a long queue such a future would never finish.
 //!
 //! A poll races with an operation that finds the deadline passed. Both change the one word of the
 //! session (`queue/session_state.rs`). If the poll comes first, the operation finds a later
@@ -80,9 +80,9 @@ impl LockManager {
     ///
     /// Those of [`acquire`](Self::acquire), and
     /// [`CapacityExceeded`](AcquireError::CapacityExceeded) if there is no capacity for one of the
-    /// keys. [`Deadlock`](AcquireError::Deadlock) if `owner` holds one of the keys already, unless by
-    /// an `acquire_all` of another thread or task, which is waited for. After an error, the acquisition
-    /// holds none of the keys.
+    /// keys. [`Deadlock`](AcquireError::Deadlock) if `owner` holds one of the keys already, unless
+    /// by an `acquire_all` of another thread or task, which is waited for. After an error, the
+    /// acquisition holds none of the keys.
     ///
     /// # Examples
     ///
@@ -145,7 +145,8 @@ pub struct AcquireAll<'m> {
     owner: OwnerId,
     ttl: Duration,
     state: State<'m>,
-    /// The number of the thread that blocks on it. A task is known by the address of its waker instead.
+    /// The number of the thread that blocks on it. A task is known by the address of its waker
+    /// instead.
     thread: Option<usize>,
 }
 
@@ -216,7 +217,8 @@ impl<'m> AcquireAll<'m> {
     }
 
     fn block(&mut self, timeout: Option<Duration>) -> Result<MultiLease<'m>, AcquireError> {
-        // Counts down, so that no waker has such an address. A thread's own addresses pass to later threads.
+        // Counts down, so that no waker has such an address. A thread's own addresses pass to later
+        // threads.
         static NEXT: AtomicUsize = AtomicUsize::new(usize::MAX);
         thread_local!(static THREAD: usize = NEXT.fetch_sub(1, Ordering::Relaxed));
         let caller = *self.thread.insert(THREAD.with(|number| *number));
@@ -348,7 +350,8 @@ impl<'m> AcquireAll<'m> {
         for (key, _) in &held {
             engine.note_renewal(*key);
         }
-        // An export leaves out the keys of an unfinished set. It records them before it reads the session.
+        // An export leaves out the keys of an unfinished set. It records them before it reads the
+        // session.
         let noted = session.core().moved();
         if noted
             .iter()
@@ -608,18 +611,19 @@ impl MultiLease<'_> {
 
     /// Renews all leases: makes them last for `ttl` from now at least, and returns their deadline.
     ///
-    /// Never shortens them. Takes constant time after the first call, whatever the number of leases.
-    /// The term of a reservation applies as in [`Session::keep_alive`].
+    /// Never shortens them. Takes constant time after the first call, whatever the number of
+    /// leases. The term of a reservation applies as in [`Session::keep_alive`].
     ///
     /// # Errors
     ///
-    /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the lease that was lost, or
-    /// else of the first key.
+    /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the lease that was lost,
+    /// or else of the first key.
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
         blocking(self.renew_with(ttl, Wait::Block))
     }
 
-    /// Like [`renew`](Self::renew), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`renew`](Self::renew), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -674,7 +678,8 @@ impl MultiLease<'_> {
         blocking(self.release_slow(Wait::Block))
     }
 
-    /// Like [`release`](Self::release), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`release`](Self::release), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -700,7 +705,8 @@ impl MultiLease<'_> {
 
     async fn release_slow(&self, wait: Wait) -> Result<(), SessionError> {
         let session = self.session();
-        // After the end, a lease that is over could not be distinguished from one that has ended with the session.
+        // After the end, a lease that is over could not be distinguished from one that has ended
+        // with the session.
         let checked = session.ask_moved(Op::Check, wait).await;
         session.end(wait).await?;
         checked?;

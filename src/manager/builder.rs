@@ -127,8 +127,9 @@ impl Builder {
     /// Sets the number of leases that may be held at once. Default: 16,777,216, which is all that
     /// the table can index.
     ///
-    /// Shared leases and permits count one each. A key in a lock-delay or minimum hold counts as a lease for that time. So does each waiting observer
-    /// of a [`recipes::Election`](crate::recipes::Election).
+    /// Shared leases and permits count one each. A key in a lock-delay or minimum hold counts as a
+    /// lease for that time. So does each waiting observer of a
+    /// [`recipes::Election`](crate::recipes::Election).
     ///
     /// At the limit, an acquisition first reclaims expired leases. If that frees no capacity,
     /// [`try_acquire`](LockManager::try_acquire) returns
@@ -163,12 +164,12 @@ impl Builder {
     ///
     /// The acquisition that would close a cycle leaves its queue and fails with
     /// [`Deadlock`](crate::AcquireError::Deadlock), and the others continue waiting.
-    /// [`deadlock_victim`](Self::deadlock_victim) can choose another one to fail. Without detection,
-    /// a deadlock lasts until one of its leases expires.
+    /// [`deadlock_victim`](Self::deadlock_victim) can choose another one to fail. Without
+    /// detection, a deadlock lasts until one of its leases expires.
     /// [Transactions](crate::Transaction) always look for deadlocks among themselves.
     ///
-    /// An owner then counts as one thread of control: a lease that no waiting transaction has is taken to
-    /// stay until all waits of its owner are over.
+    /// An owner then counts as one thread of control: a lease that no waiting transaction has is
+    /// taken to stay until all waits of its owner are over.
     ///
     /// Costs each waiting acquisition a lock that all of them share, and a visit to each key of the
     /// chain. An acquisition that does not wait pays nothing.
@@ -186,12 +187,12 @@ impl Builder {
         self
     }
 
-    /// Makes transactions that have an [age](crate::Transaction::with_age) follow wait-die or wound-wait.
-    /// Default: neither.
+    /// Makes transactions that have an [age](crate::Transaction::with_age) follow wait-die or
+    /// wound-wait. Default: neither.
     ///
-    /// A manager finds only the cycles among its own waiters. Set the same rule on all managers that a
-    /// transaction may span, and no cycle forms across them. Waits for transactions without an age, and for
-    /// other leases, are not checked.
+    /// A manager finds only the cycles among its own waiters. Set the same rule on all managers
+    /// that a transaction may span, and no cycle forms across them. Waits for transactions without
+    /// an age, and for other leases, are not checked.
     pub fn deadlock_prevention(mut self, rule: Prevention) -> Self {
         self.deadlocks.prevention = Some(rule);
         self
@@ -203,8 +204,9 @@ impl Builder {
     /// [Snapshots](LockManager::snapshot), [events](LockManager::events) and histograms show them.
     /// The names are those of [`ToKey::name`](crate::ToKey).
     ///
-    /// Each lease takes 64 more bytes, with a name of up to 48. With the feature `histograms`, `metrics` or `tracing`, each
-    /// change is also reported: a grant and its release then take a lock, and several times as long.
+    /// Each lease takes 64 more bytes, with a name of up to 48. With the feature `histograms`,
+    /// `metrics` or `tracing`, each change is also reported: a grant and its release then take a
+    /// lock, and several times as long.
     pub fn introspection(mut self, introspection: bool) -> Self {
         self.introspection = introspection;
         self
@@ -257,8 +259,9 @@ impl Builder {
         self
     }
 
-    /// Sets how far [`renew_at_least`](LockManager::renew_at_least) may raise the tokens of a key at
-    /// once. Default: 2^48, which is 262,144 blocks. A manager skips the rest of a block at each start.
+    /// Sets how far [`renew_at_least`](LockManager::renew_at_least) may raise the tokens of a key
+    /// at once. Default: 2^48, which is 262,144 blocks. A manager skips the rest of a block at each
+    /// start.
     ///
     /// A wrong token of a client then can't use up all tokens there are.
     pub fn max_raise(mut self, tokens: u64) -> Self {
@@ -349,9 +352,10 @@ impl Builder {
     /// Sets the hash that makes the keys of long names and of tuples. Default: that of the
     /// [`hash_seed`](Self::hash_seed), which is [`KeyHash::SipHash`].
     ///
-    /// [`KeyHash::Xxh3`] is the faster one, and the choice for a database. The two make different keys, so stored data keeps
-    /// its hash. A [restored](Self::restore) manager takes that of its checkpoint. All nodes of a cluster need the same:
-    /// they refuse the exports, journals and stores of a node with another.
+    /// [`KeyHash::Xxh3`] is the faster one, and the choice for a database. The two make different
+    /// keys, so stored data keeps its hash. A [restored](Self::restore) manager takes that of its
+    /// checkpoint. All nodes of a cluster need the same: they refuse the exports, journals and
+    /// stores of a node with another.
     pub fn key_hash(mut self, hash: KeyHash) -> Self {
         self.key_hash = Some(hash);
         self
@@ -453,8 +457,8 @@ impl Builder {
             .or(of_seed.filter(|&hash| hash != KeyHash::default()))
     }
 
-    /// Sets the seed with which names become keys, as a node, a replica or a checkpoint needs it. Unlike
-    /// [`hash_seed`](Self::hash_seed), it does not choose their buckets.
+    /// Sets the seed with which names become keys, as a node, a replica or a checkpoint needs it.
+    /// Unlike [`hash_seed`](Self::hash_seed), it does not choose their buckets.
     pub(crate) fn key_seed(mut self, seed: HashSeed) -> Self {
         self.key_seed = Some(seed);
         self

@@ -11,8 +11,8 @@ use crate::table::Origin;
 use crate::types::HashSeed;
 
 impl LockManager {
-    /// Returns a checkpoint: all live leases, the keys in a lock-delay or minimum hold, and a floor for future
-    /// tokens. [`Builder::restore`] builds a manager from it.
+    /// Returns a checkpoint: all live leases, the keys in a lock-delay or minimum hold, and a floor
+    /// for future tokens. [`Builder::restore`] builds a manager from it.
     ///
     /// Other threads continue meanwhile: the call takes the locks of queues one at a time. Each
     /// key is saved as it was at one moment of the call, and different keys at different moments. A
@@ -75,8 +75,9 @@ impl Builder {
     /// # Errors
     ///
     /// - [`RestoreError::HashSeed`] if the builder has another seed than the checkpoint.
-    /// - [`RestoreError::MaxKeys`] if the checkpoint has more leases than any manager may hold. If it has more
-    ///   than `max_keys` allows, they are all restored, and new leases wait until enough have ended.
+    /// - [`RestoreError::MaxKeys`] if the checkpoint has more leases than any manager may hold. If
+    ///   it has more than `max_keys` allows, they are all restored, and new leases wait until
+    ///   enough have ended.
     /// - [`RestoreError::TooLong`] if a lease would last longer than the manager can count.
     /// - [`RestoreError::Build`] for the errors of [`build`](Self::build).
     ///

@@ -18,9 +18,9 @@ use crate::types::{FencingToken, Key, Timestamp};
 
 /// Resolves when locks are durable, with the time until which they are safe whichever node fails.
 ///
-/// Made by [`Lease::durable`](crate::Lease::durable) and [`Node::durable`](crate::Node::durable), among others. It covers what was
-/// done before that call: after a renewal, wait again. A guard whose lease has moved asks the
-/// next node, if this one [forwards](crate::Node::forward_with).
+/// Made by [`Lease::durable`](crate::Lease::durable) and [`Node::durable`](crate::Node::durable),
+/// among others. It covers what was done before that call: after a renewal, wait again. A guard
+/// whose lease has moved asks the next node, if this one [forwards](crate::Node::forward_with).
 ///
 /// # Cancel safety
 ///
@@ -48,7 +48,8 @@ pub(super) enum Losses {
     AreSkipped,
 }
 
-/// Resolves when all changes are durable that were made in some shards before [`Node::flush`](crate::Node::flush).
+/// Resolves when all changes are durable that were made in some shards before
+/// [`Node::flush`](crate::Node::flush).
 ///
 /// # Cancel safety
 ///
@@ -179,7 +180,8 @@ impl Durable {
         Poll::Ready(Ok(Timestamp::from_nanos(until)))
     }
 
-    /// Blocks the thread until the answer has come. Never call it on the thread that cuts or applies the journal's deltas.
+    /// Blocks the thread until the answer has come. Never call it on the thread that cuts or
+    /// applies the journal's deltas.
     ///
     /// # Errors
     ///
@@ -188,7 +190,8 @@ impl Durable {
         self.block(None).unwrap_or(Err(DurableError::Stalled))
     }
 
-    /// Blocks the thread for `timeout` of real time at most. `None` if the answer has not come by then.
+    /// Blocks the thread for `timeout` of real time at most. `None` if the answer has not come by
+    /// then.
     #[must_use]
     pub fn wait_timeout(&self, timeout: Duration) -> Option<Result<Timestamp, DurableError>> {
         self.block(Instant::now().checked_add(timeout))
@@ -259,7 +262,8 @@ impl Flush {
         self.0.wait().map(drop)
     }
 
-    /// Blocks the thread for `timeout` of real time at most. `None` if the answer has not come by then.
+    /// Blocks the thread for `timeout` of real time at most. `None` if the answer has not come by
+    /// then.
     #[must_use]
     pub fn wait_timeout(&self, timeout: Duration) -> Option<Result<(), DurableError>> {
         Some(self.0.wait_timeout(timeout)?.map(drop))

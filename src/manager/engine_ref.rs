@@ -7,7 +7,8 @@ use crate::table::Cell;
 /// A reference to the engine: borrowed from the manager, or owned.
 #[derive(Clone)]
 pub(crate) enum EngineRef<'m> {
-    /// A lease may also know the cell that its token was granted in, which spares its release a lookup. Here that takes no extra memory.
+    /// A lease may also know the cell that its token was granted in, which spares its release a
+    /// lookup. Here that takes no extra memory.
     Borrowed(&'m Engine, Option<Cell<'m>>),
     /// Can outlive the manager.
     Owned(Arc<Engine>),

@@ -37,9 +37,10 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 /// A guard that a panic drops counts as an unclean end, after which the lease's
 /// [lock-delay](crate::Acquire::lock_delay) begins.
 ///
-/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the guard follows its lease when its shard moves.
-/// Its calls then block for the answer of the next node; a drop does not. In a task, call
-/// [`renew_async`](Self::renew_async) and [`release_async`](Self::release_async).
+/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the guard follows its
+/// lease when its shard moves. Its calls then block for the answer of the next node; a drop does
+/// not. In a task, call [`renew_async`](Self::renew_async) and
+/// [`release_async`](Self::release_async).
 ///
 /// # Entries
 ///
@@ -200,8 +201,8 @@ impl<'m> Lease<'m> {
 
     /// Returns `true` if the lease is in force: not expired, not released and not revoked.
     ///
-    /// It is `false` while the manager's term has lapsed, and after the export of its shard unless the next node confirms
-    /// it. Then it may become `true` again.
+    /// It is `false` while the manager's term has lapsed, and after the export of its shard unless
+    /// the next node confirms it. Then it may become `true` again.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.is_confirmed(Wait::Block)
@@ -291,7 +292,8 @@ impl<'m> Lease<'m> {
     /// Never shortens the lease. If the deadline is later already, it stays. If the lease has
     /// several entries, this renews the guard's own.
     ///
-    /// Under an authority lease (a *term*), the lease lasts for `ttl` all the same, but the returned deadline is no later than the end of the term.
+    /// Under an authority lease (a *term*), the lease lasts for `ttl` all the same, but the
+    /// returned deadline is no later than the end of the term.
     ///
     /// Once this has returned `Ok`, no other owner is granted the key before that deadline (I5),
     /// unless the lease is released or revoked. Costs one compare-and-swap at most, and none if the
@@ -375,8 +377,9 @@ impl<'m> Lease<'m> {
     /// # Errors
     ///
     /// [`ReleaseError::Expired`] if the lease was over before. The key was not protected after the
-    /// deadline, so check what was done since then. The same goes for [`ReleaseError::AuthorityLost`]. [`ReleaseError::Closed`] if every handle of the
-    /// manager was dropped.
+    /// deadline, so check what was done since then. The same goes for
+    /// [`ReleaseError::AuthorityLost`]. [`ReleaseError::Closed`] if every handle of the manager was
+    /// dropped.
     #[inline(always)]
     pub fn release(self) -> Result<(), ReleaseError> {
         let mut this = ManuallyDrop::new(self);
@@ -441,11 +444,12 @@ impl<'m> Lease<'m> {
     ///
     /// If the lease was over before this call, the result is [`Expired`](crate::Loss::Expired) if
     /// the deadline that this guard last saw has passed, and [`Revoked`](crate::Loss::Revoked)
-    /// otherwise. If the table is so full that there is no capacity to watch the lease, the result is
-    /// [`Unwatched`](crate::Loss::Unwatched) at once.
+    /// otherwise. If the table is so full that there is no capacity to watch the lease, the result
+    /// is [`Unwatched`](crate::Loss::Unwatched) at once.
     ///
-    /// It also resolves when this manager can no longer confirm the lease, which may then continue: to `Expired` when its term
-    /// lapses, and to [`Moved`](crate::Loss::Moved) when its shard is exported.
+    /// It also resolves when this manager can no longer confirm the lease, which may then continue:
+    /// to `Expired` when its term lapses, and to [`Moved`](crate::Loss::Moved) when its shard is
+    /// exported.
     ///
     /// The manager does not wait for the task that awaits the future, even if that task is slow or
     /// panics. The first call for a lease takes a lock. After it, so do the end of the lease and
@@ -488,8 +492,9 @@ impl<'m> Lease<'m> {
         self.handle().entry()
     }
 
-    /// Returns `true` if the lease is in force and covers that mode. The guard's own entry then gets
-    /// that mode and its token too, if another entry had them, so that the lease keeps them for this guard.
+    /// Returns `true` if the lease is in force and covers that mode. The guard's own entry then
+    /// gets that mode and its token too, if another entry had them, so that the lease keeps them
+    /// for this guard.
     pub(crate) fn covers(&mut self, mode: Mode, wait: Wait) -> bool {
         if !self.mode().covers(mode) || !self.is_confirmed(wait) {
             return false;
@@ -665,7 +670,8 @@ impl EngineRef<'_> {
             owner,
             acquired,
         ));
-        // If its shard has left, the lease may be in the export. Only its holder could release it there.
+        // If its shard has left, the lease may be in the export. Only its holder could release it
+        // there.
         let has_moved = || {
             engine.shards().is_exported(key)
                 && engine.time.is_before(engine.time.now(), acquired.deadline)

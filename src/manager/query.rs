@@ -68,11 +68,11 @@ impl LockManager {
     /// Returns the leases that have expired since the last call, with
     /// [`keep_expired`](crate::Builder::keep_expired).
     ///
-    /// Each lease is returned once, in the order in which the manager has noticed their ends: by the
-    /// driver thread or [`advance`](Self::advance), or by another caller that has asked for the key. A
-    /// lease that was released, revoked or [replaced](Self::replace) is not among them, except perhaps
-    /// one that was released in the very moment of its deadline. Nor is one that a node has exported. They take
-    /// memory until they are taken, so call this from time to time.
+    /// Each lease is returned once, in the order in which the manager has noticed their ends: by
+    /// the driver thread or [`advance`](Self::advance), or by another caller that has asked for the
+    /// key. A lease that was released, revoked or [replaced](Self::replace) is not among them,
+    /// except perhaps one that was released in the very moment of its deadline. Nor is one that a
+    /// node has exported. They take memory until they are taken, so call this from time to time.
     ///
     /// # Examples
     ///
@@ -162,7 +162,8 @@ impl LockManager {
     /// thread reclaims the leases, or a call of [`advance`](Self::advance) does.
     ///
     /// With a subscriber, no operation of the manager takes the fast path: a grant and its release
-    /// take locks. The [manual](crate::manual::performance#queues-sessions-and-events) has their time.
+    /// take locks. The [manual](crate::manual::performance#queues-sessions-and-events) has their
+    /// time.
     ///
     /// ```
     /// use std::time::Duration;
@@ -201,12 +202,12 @@ impl LockManager {
         self.engine.detector.last()
     }
 
-    /// Returns which owner waits for which: the edges of the wait-for graph, for a deadlock detector that
-    /// sees several managers.
+    /// Returns which owner waits for which: the edges of the wait-for graph, for a deadlock
+    /// detector that sees several managers.
     ///
-    /// Each waiter has an edge to the owner of each lease that excludes it, and to the waiter right before
-    /// it. They come in the order in which the waiters arrived. The keys are read one after the other, so a
-    /// cycle is certain only if a second call has its edges again, with the same
+    /// Each waiter has an edge to the owner of each lease that excludes it, and to the waiter right
+    /// before it. They come in the order in which the waiters arrived. The keys are read one after
+    /// the other, so a cycle is certain only if a second call has its edges again, with the same
     /// [`number`](WaitEdge::number)s. Takes time in the number of edges.
     ///
     /// # Examples
@@ -233,10 +234,11 @@ impl LockManager {
         self.engine.waits().edges()
     }
 
-    /// Fails the wait of an [edge](Self::waits_for) with [`Deadlock`](crate::AcquireError::Deadlock), given
-    /// the edge's `key` and `number`.
+    /// Fails the wait of an [edge](Self::waits_for) with
+    /// [`Deadlock`](crate::AcquireError::Deadlock), given the edge's `key` and `number`.
     ///
-    /// Returns `false` if that wait is over. So an old edge never fails a later wait of the same owner.
+    /// Returns `false` if that wait is over. So an old edge never fails a later wait of the same
+    /// owner.
     #[expect(clippy::must_use_candidate, reason = "it is called for its effect")]
     pub fn fail_waiter(&self, key: Key, number: u64) -> bool {
         self.engine.waits().fail_waiter(key, number)

@@ -11,8 +11,8 @@ use crate::table::RenewalFailure;
 use crate::types::{FencingToken, OwnerId, Timestamp, ToKey};
 
 impl LockManager {
-    /// Makes a lease last for `ttl` from now, also if that is shorter than it would have lasted, and
-    /// returns its deadline.
+    /// Makes a lease last for `ttl` from now, also if that is shorter than it would have lasted,
+    /// and returns its deadline.
     ///
     /// [`renew`](Self::renew) never shortens a lease, since two renewals may overtake each other.
     /// With this method, the last call sets the deadline. Of a lease that was entered
@@ -125,8 +125,8 @@ impl LockManager {
     ///
     /// From now on the key's queue holds the lease, so calls for it take a mutex.
     ///
-    /// If the transfer closes a cycle that [deadlock detection](AcquireError::Deadlock) covers, one of
-    /// the waiters fails with `Deadlock`.
+    /// If the transfer closes a cycle that [deadlock detection](AcquireError::Deadlock) covers, one
+    /// of the waiters fails with `Deadlock`.
     ///
     /// # Errors
     ///
@@ -164,9 +164,10 @@ impl LockManager {
 
     /// Ends all leases of `key` and acquires a new one for `owner`, in one step.
     ///
-    /// No other caller is granted the key in between, also if some have waited for it: they continue
-    /// waiting. The new lease has a higher token, so a resource rejects what the former holders
-    /// still write. For them it is like [`revoke`](Self::revoke). A lock-delay or minimum hold of the key ends too. Deadlocks are detected as after a [`transfer`](Self::transfer).
+    /// No other caller is granted the key in between, also if some have waited for it: they
+    /// continue waiting. The new lease has a higher token, so a resource rejects what the former
+    /// holders still write. For them it is like [`revoke`](Self::revoke). A lock-delay or minimum
+    /// hold of the key ends too. Deadlocks are detected as after a [`transfer`](Self::transfer).
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! How a guard waits for the *verdicts*, the answers of the nodes that have its locks now.
 //!
-//! Each such call is written once, as an `async fn` that takes a [`Wait`]. Its blocking form runs it with [`blocking`].
+//! Each such call is written once, as an `async fn` that takes a [`Wait`]. Its blocking form runs
+//! it with [`blocking`].
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -18,7 +19,8 @@ thread_local! {
     static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
 }
 
-/// From now on, a guard's call on this thread waits for no verdict. For a thread that carries them, and runs wakers.
+/// From now on, a guard's call on this thread waits for no verdict. For a thread that carries them,
+/// and runs wakers.
 pub(crate) fn never_wait_on_this_thread() {
     MAY_WAIT.set(false);
 }
@@ -78,7 +80,8 @@ pub(super) async fn confirm(
     Ok(())
 }
 
-/// The same for a caller that does not yield. Not inlined: the future would enlarge the frame of each commit.
+/// The same for a caller that does not yield. Not inlined: the future would enlarge the frame of
+/// each commit.
 #[inline(never)]
 pub(super) fn confirm_now(
     engine: &Engine,

@@ -30,8 +30,8 @@ impl LockManager {
     /// Blocks the thread until the manager may grant leases, for `timeout` of real time at most.
     ///
     /// Returns `false` if the manager may not grant leases by then: it has no authority, or has
-    /// resigned. Returns `true` at once if the manager has no reservation. A [`Node`](crate::Node) with a term waits
-    /// for that to be extended.
+    /// resigned. Returns `true` at once if the manager has no reservation. A [`Node`](crate::Node)
+    /// with a term waits for that to be extended.
     #[must_use]
     pub fn wait_for_authority(&self, timeout: Duration) -> bool {
         let has_keeper = self.engine.authority().standing().is_some();
@@ -46,7 +46,8 @@ impl LockManager {
     /// [`Authority::Resigned`](crate::reservation::Authority::Resigned). Without a driver thread,
     /// [`tend_reservation`](Self::tend_reservation) gives up the authority.
     ///
-    /// The lock of a [`File`](crate::reservation::File) is released only when the manager is dropped.
+    /// The lock of a [`File`](crate::reservation::File) is released only when the manager is
+    /// dropped.
     ///
     /// Dropping the manager resigns too, if no lease is held. If one is, its holder may not know of
     /// the drop, so the authority is left to run out.

@@ -15,8 +15,9 @@ use crate::types::{OwnerId, Timestamp, ToKey};
 /// `retry`.
 ///
 /// Prefer [`LockManager::acquire`] where you can. It waits in a queue, is woken when its turn
-/// comes, and is fair. `Retry` is for callers that must not queue, for example because they would delay the waiters behind them. It tries, sleeps, and tries again. Any other acquisition may overtake it,
-/// queued ones included.
+/// comes, and is fair. `Retry` is for callers that must not queue, for example because they would
+/// delay the waiters behind them. It tries, sleeps, and tries again. Any other acquisition may
+/// overtake it, queued ones included.
 ///
 /// The sleep before retry `n`, counted from 0, is random between zero and the lesser of `cap` and
 /// `base` · 2ⁿ. Drawing from the whole range, and not only from its upper part, best spreads
@@ -110,8 +111,8 @@ impl Retry {
         self
     }
 
-    /// Sets how long to continue, counted from the first attempt on the manager's clock. Default: no
-    /// limit.
+    /// Sets how long to continue, counted from the first attempt on the manager's clock. Default:
+    /// no limit.
     ///
     /// A sleep that would go beyond the limit is cut short, and the attempt after it is the last
     /// one. With zero there is one attempt.
@@ -186,7 +187,8 @@ impl Retry {
     ///
     /// # Cancel safety
     ///
-    /// The future may be dropped at any time. Between attempts it holds no lease, and is in no queue.
+    /// The future may be dropped at any time. Between attempts it holds no lease, and is in no
+    /// queue.
     ///
     /// # Errors
     ///

@@ -63,19 +63,20 @@ impl LockManager {
 /// If a panic drops the session, that counts as an unclean end, as if the session had expired: the
 /// [lock-delays](Self::lock_delay) of its leases begin.
 ///
-/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the session follows its leases when their shards
-/// move. A keep-alive then blocks for the answers of their next nodes, and takes time in the number of those leases. In a
-/// task, call [`keep_alive_async`](Self::keep_alive_async) and [`close_async`](Self::close_async).
+/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the session follows its
+/// leases when their shards move. A keep-alive then blocks for the answers of their next nodes, and
+/// takes time in the number of those leases. In a task, call
+/// [`keep_alive_async`](Self::keep_alive_async) and [`close_async`](Self::close_async).
 ///
 /// ZooKeeper and Consul call this a session too; etcd calls it a lease.
 ///
 /// # Cost
 ///
 /// A keep-alive costs one compare-and-swap and a reading of the clock, whatever the number of
-/// leases. A lease of a session takes some 120 bytes, and its grant and its release take the lock of
-/// the session for a moment. It takes some 900 bytes, and the lock of its key, once another caller
-/// has asked for the key, or if it has options. While a key is shared by leases in sessions, each
-/// operation on it takes time in the number of its holders.
+/// leases. A lease of a session takes some 120 bytes, and its grant and its release take the lock
+/// of the session for a moment. It takes some 900 bytes, and the lock of its key, once another
+/// caller has asked for the key, or if it has options. While a key is shared by leases in sessions,
+/// each operation on it takes time in the number of its holders.
 ///
 /// Ending a session takes time in the number of its leases, on the thread that ends it or that
 /// advances the manager. For every other operation, the leases are over at once.
@@ -107,7 +108,8 @@ pub struct Session<'m> {
     unwinding: bool,
     /// The slot of its names, on a node whose callers route them.
     slot: Option<u32>,
-    /// It was found by its id, so a request may come again after the close, to the next node of its key.
+    /// It was found by its id, so a request may come again after the close, to the next node of its
+    /// key.
     is_by_id: bool,
 }
 
@@ -131,7 +133,8 @@ impl<'m> Session<'m> {
 
     /// Sets a lock-delay for the leases that the session acquires from now on.
     ///
-    /// If the session ends other than by [`close`](Self::close) or an ordinary drop, their keys are blocked for `delay`; see [`Acquire::lock_delay`]. Consul's default is 15 s.
+    /// If the session ends other than by [`close`](Self::close) or an ordinary drop, their keys are
+    /// blocked for `delay`; see [`Acquire::lock_delay`]. Consul's default is 15 s.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
         self
@@ -157,8 +160,9 @@ impl<'m> Session<'m> {
     }
 
     /// Returns the deadline of the session on the manager's clock: when it ends unless it is kept
-    /// alive, or when it was to end. Under an authority lease (a *term*) it is never beyond the end of the term. For leases that have left a node, use the
-    /// result of [`keep_alive`](Self::keep_alive), which has the terms of their next nodes.
+    /// alive, or when it was to end. Under an authority lease (a *term*) it is never beyond the end
+    /// of the term. For leases that have left a node, use the result of
+    /// [`keep_alive`](Self::keep_alive), which has the terms of their next nodes.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         let engine = self.engine.get();
@@ -169,7 +173,8 @@ impl<'m> Session<'m> {
         engine.time.start_of(deadline)
     }
 
-    /// Returns `true` if the session is in force. It is `false` while the term of one of its leases has lapsed.
+    /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
+    /// has lapsed.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let time = &self.engine.get().time;
@@ -202,11 +207,12 @@ impl<'m> Session<'m> {
         self.len() == 0
     }
 
-    /// Waits until the session's leases are durable in the [journals](crate::node::Journal) of their shards, with its last heartbeat.
-    /// Takes time in their number.
+    /// Waits until the session's leases are durable in the [journals](crate::node::Journal) of
+    /// their shards, with its last heartbeat. Takes time in their number.
     ///
-    /// A node that does not [forward](crate::Node::forward_with) can't answer for a lease that has left, and fails. Only for a
-    /// [session by id](crate::Node::session_by_id) it answers for the others: ask each node that has a lease.
+    /// A node that does not [forward](crate::Node::forward_with) can't answer for a lease that has
+    /// left, and fails. Only for a [session by id](crate::Node::session_by_id) it answers for the
+    /// others: ask each node that has a lease.
     pub fn durable(&self) -> Durable {
         let (engine, book) = (self.engine.get(), self.core.book.lock());
         let (mut leases, moved) = (book.all_leases(), book.moved.clone());
@@ -240,15 +246,16 @@ impl<'m> Session<'m> {
     /// Never shortens the session. Costs one compare-and-swap at most, whatever the number of
     /// leases; lock-free. Call it about three times in a TTL.
     ///
-    /// Under an authority lease (a *term*), the session lasts for its TTL all the same, but the returned deadline is no later than the end of the term.
+    /// Under an authority lease (a *term*), the session lasts for its TTL all the same, but the
+    /// returned deadline is no later than the end of the term.
     ///
     /// # Errors
     ///
     /// - [`SessionError::Over`] if the session is over. Open another one.
     /// - [`SessionError::AuthorityLost`] if the manager may not prolong leases at the moment.
     /// - [`SessionError::Closed`] if every handle of the manager was dropped.
-    /// - [`SessionError::NotServed`] if one of its leases has left the node, and the next one has not answered. The session
-    ///   and its other leases were kept alive all the same.
+    /// - [`SessionError::NotServed`] if one of its leases has left the node, and the next one has
+    ///   not answered. The session and its other leases were kept alive all the same.
     pub fn keep_alive(&self) -> Result<Timestamp, SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
@@ -268,11 +275,13 @@ impl<'m> Session<'m> {
     #[cold]
     #[inline(never)]
     fn keep_alive_slow(&self) -> Result<Timestamp, SessionError> {
-        // The TTL was in range at the start. So it is too long only near the end of the manager's time.
+        // The TTL was in range at the start. So it is too long only near the end of the manager's
+        // time.
         blocking(self.prolong(self.core.ttl, Wait::Block)).unwrap_or(Err(SessionError::Over))
     }
 
-    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -289,7 +298,8 @@ impl<'m> Session<'m> {
         kept.unwrap_or(Err(SessionError::Over))
     }
 
-    /// Makes the session and its leases last for `ttl` from now, wherever they are. Fails outright for a bad TTL.
+    /// Makes the session and its leases last for `ttl` from now, wherever they are. Fails outright
+    /// for a bad TTL.
     pub(super) async fn prolong(
         &self,
         ttl: Duration,
@@ -324,8 +334,9 @@ impl<'m> Session<'m> {
         Ok(prolong.await)
     }
 
-    /// Renews or checks the leases that have moved, and drops those that are over. Returns the first tick at which one
-    /// may end on another node. The caller has changed the session before (`engine/queued/frozen.rs`).
+    /// Renews or checks the leases that have moved, and drops those that are over. Returns the
+    /// first tick at which one may end on another node. The caller has changed the session before
+    /// (`engine/queued/frozen.rs`).
     pub(super) async fn ask_moved(&self, op: Op, wait: Wait) -> Result<u64, SessionError> {
         let engine = self.engine.get();
         if !engine.shards().has_exported() {
@@ -355,11 +366,12 @@ impl<'m> Session<'m> {
         unanswered.map_or(Ok(outcome.until), |refusal| Err(refusal.into()))
     }
 
-    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node), and forgets them.
+    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node),
+    /// and forgets them.
     ///
-    /// For a node that does not [forward](crate::Node::forward_with). Each is a lease of its own on its next node, and lasts as
-    /// long as the session did at the export. Renew and release it there by its token. Until this call,
-    /// [`keep_alive`](Self::keep_alive) reports them.
+    /// For a node that does not [forward](crate::Node::forward_with). Each is a lease of its own on
+    /// its next node, and lasts as long as the session did at the export. Renew and release it
+    /// there by its token. Until this call, [`keep_alive`](Self::keep_alive) reports them.
     #[must_use]
     pub fn take_moved(&self) -> Vec<(Key, FencingToken)> {
         let shards = self.engine.get().shards();
@@ -466,13 +478,15 @@ impl<'m> Session<'m> {
     /// # Errors
     ///
     /// [`SessionError::Over`] if the session was over before, and [`SessionError::Closed`] if every
-    /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but the next node of one of
-    /// its leases has not answered. [`SessionError::AuthorityLost`] if it is closed now, but its term had lapsed.
+    /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but the
+    /// next node of one of its leases has not answered. [`SessionError::AuthorityLost`] if it is
+    /// closed now, but its term had lapsed.
     pub fn close(self) -> Result<(), SessionError> {
         blocking(self.kept_open().end(Wait::Block))
     }
 
-    /// Like [`close`](Self::close), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`close`](Self::close), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -480,7 +494,8 @@ impl<'m> Session<'m> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping it before its first poll is like dropping the session. A call that was polled continues.
+    /// Dropping it before its first poll is like dropping the session. A call that was polled
+    /// continues.
     pub async fn close_async(self) -> Result<(), SessionError> {
         self.kept_open().end(Wait::Yield).await
     }

@@ -8,11 +8,12 @@ use super::LockManager;
 ///
 /// # Memory
 ///
-/// - *Buckets* take 8 bytes each, and there are 1.5 to 16 for each cell in use. Their number follows
-///   the leases that are held. A resize allocates new buckets, and frees the old ones once no thread
-///   refers to them. A thread refers to the buckets that it used last until it uses the manager
-///   again, [trims](LockManager::trim) or ends.
-/// - *Cells* take 64 bytes each. Their number follows the *largest* number of leases that were ever held at once: one cell for each plain lease and each session, and one or two for each key that
+/// - *Buckets* take 8 bytes each, and there are 1.5 to 16 for each cell in use. Their number
+///   follows the leases that are held. A resize allocates new buckets, and frees the old ones once
+///   no thread refers to them. A thread refers to the buckets that it used last until it uses the
+///   manager again, [trims](LockManager::trim) or ends.
+/// - *Cells* take 64 bytes each. Their number follows the *largest* number of leases that were ever
+///   held at once: one cell for each plain lease and each session, and one or two for each key that
 ///   has a queue. Cells are reused, but not freed before the manager is dropped: after ten million
 ///   leases at once, 610 MiB stay.
 /// - *Queues* belong to keys that are waited for, or held by a lease that is not plain. They are
@@ -25,11 +26,12 @@ use super::LockManager;
 ///
 /// To bound the memory, set [`max_keys`](crate::Builder::max_keys). To get it back, take a
 /// [`checkpoint`](LockManager::checkpoint) while no operation is under way, drop the manager, and
-/// [restore](crate::Builder::restore) it. Tokens continue rising, and holders can continue by token.
+/// [restore](crate::Builder::restore) it. Tokens continue rising, and holders can continue by
+/// token.
 ///
 /// The memory that the system reports for the program also depends on the allocator. glibc keeps
-/// freed blocks of up to 32 MiB: 46 to 60 MiB after those ten million leases, and next to nothing with
-/// `GLIBC_TUNABLES=glibc.malloc.mmap_threshold=131072`.
+/// freed blocks of up to 32 MiB: 46 to 60 MiB after those ten million leases, and next to nothing
+/// with `GLIBC_TUNABLES=glibc.malloc.mmap_threshold=131072`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
@@ -56,15 +58,16 @@ pub struct Stats {
     pub buckets: usize,
     /// Whether leases are being moved to a table of another size.
     pub resizing: bool,
-    /// Bytes of all buckets, and of all cells that were ever used, with their names. On a node with an
-    /// [index](crate::node::NodeBuilder::index_shards), also of its entries.
+    /// Bytes of all buckets, and of all cells that were ever used, with their names. On a node with
+    /// an [index](crate::node::NodeBuilder::index_shards), also of its entries.
     pub memory_bytes: usize,
     /// Cells that were ever used, of 64 bytes each.
     pub cells: usize,
     /// Bytes of the timer wheel, which has one shard for each processor of the machine, up to 16.
     pub wheel_bytes: usize,
-    /// With [`introspection`](crate::Builder::introspection), the leases: each has a name or an age. Also the names that are kept
-    /// apart from leases: for waiters, for leases that have moved, were lost or are in a journal, and those of over 240 bytes.
+    /// With [`introspection`](crate::Builder::introspection), the leases: each has a name or an
+    /// age. Also the names that are kept apart from leases: for waiters, for leases that have
+    /// moved, were lost or are in a journal, and those of over 240 bytes.
     pub names: usize,
 }
 
@@ -95,7 +98,8 @@ impl LockManager {
         }
     }
 
-    /// Frees memory that this thread keeps: up to 224 free cells, and the buckets that it used last.
+    /// Frees memory that this thread keeps: up to 224 free cells, and the buckets that it used
+    /// last.
     ///
     /// Those buckets may belong to a table that was larger. After ten million leases, two idle
     /// threads kept 128 MiB of them. Call this on threads that have used the manager and will not
@@ -107,8 +111,8 @@ impl LockManager {
     /// some microseconds; so does the next operation of this thread. [`Stats`] describes the memory
     /// that stays.
     ///
-    /// On a node, it also drops the names and the index entries of keys that are no longer in use, if
-    /// those are the majority. That takes time in their number.
+    /// On a node, it also drops the names and the index entries of keys that are no longer in use,
+    /// if those are the majority. That takes time in their number.
     ///
     /// ```
     /// use std::time::Duration;

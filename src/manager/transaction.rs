@@ -57,17 +57,17 @@ impl LockManager {
     /// Each lock lasts for `ttl` from its grant, unless the transaction waits for another one or is
     /// [kept alive](Transaction::keep_alive).
     ///
-    /// A transaction has an identity of its own: two of one owner exclude each other and wait for each
-    /// other like any two. Still, give each its own owner id if you can. Errors, snapshots and
+    /// A transaction has an identity of its own: two of one owner exclude each other and wait for
+    /// each other like any two. Still, give each its own owner id if you can. Errors, snapshots and
     /// [`waits_for`](Self::waits_for) name only the owner, and a search for a cycle visits all
     /// transactions of a holder's owner.
     ///
     /// A lock that closes a cycle of transactions fails with
     /// [`Deadlock`](crate::AcquireError::Deadlock), however long the cycle is.
-    /// [`deadlock_victim`](crate::Builder::deadlock_victim) sets which of them fails. A cycle through
-    /// a wait for a permit is found within a third of the TTL.
-    /// [`deadlock_detection`](crate::Builder::deadlock_detection) also finds cycles with acquisitions
-    /// outside of transactions, but needs an owner id for each transaction.
+    /// [`deadlock_victim`](crate::Builder::deadlock_victim) sets which of them fails. A cycle
+    /// through a wait for a permit is found within a third of the TTL.
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection) also finds cycles with
+    /// acquisitions outside of transactions, but needs an owner id for each transaction.
     ///
     /// # Examples
     ///
@@ -107,20 +107,21 @@ impl LockManager {
 /// than its TTL.
 ///
 /// A lock is *lost* if it expires, or is revoked, replaced, transferred or released by its token.
-/// Every further lock then fails with [`Lapsed`](crate::AcquireError::Lapsed), and `keep_alive` and `commit`
-/// with [`Lost`](TransactionError::Lost). [`restart`](Self::restart), or [roll back](Self::rollback_to) to a
-/// savepoint from before that lock was taken.
+/// Every further lock then fails with [`Lapsed`](crate::AcquireError::Lapsed), and `keep_alive` and
+/// `commit` with [`Lost`](TransactionError::Lost). [`restart`](Self::restart), or
+/// [roll back](Self::rollback_to) to a savepoint from before that lock was taken.
 ///
-/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the transaction follows its locks when their shards
-/// move. Each of its calls then asks their next nodes, and blocks for the answer. In a task, await locks and the calls that
-/// end in `_async`, such as [`commit_async`](Self::commit_async). A drop never waits. On
-/// another node these calls fail with `Moved`: pass the locks on with [`take_moved`](Self::take_moved) and
-/// [`resume`](Self::resume).
+/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the transaction follows
+/// its locks when their shards move. Each of its calls then asks their next nodes, and blocks for
+/// the answer. In a task, await locks and the calls that end in `_async`, such as
+/// [`commit_async`](Self::commit_async). A drop never waits. On another node these calls fail with
+/// `Moved`: pass the locks on with [`take_moved`](Self::take_moved) and [`resume`](Self::resume).
 ///
 /// # Cost
 ///
-/// A lock on a key costs as much as a lease, so it takes no mutex while the key is free or can be shared.
-/// The transaction keeps 48 bytes for each, and finds a key among more than 128 by an index.
+/// A lock on a key costs as much as a lease, so it takes no mutex while the key is free or can be
+/// shared. The transaction keeps 48 bytes for each, and finds a key among more than 128 by an
+/// index.
 ///
 /// # Examples
 ///
@@ -164,8 +165,8 @@ impl Transaction<'_> {
         key_in(self.engine.get(), self.state.slot, named)
     }
 
-    /// Returns the same transaction without the borrow of the manager, so that it can be stored or sent to
-    /// another thread or task.
+    /// Returns the same transaction without the borrow of the manager, so that it can be stored or
+    /// sent to another thread or task.
     ///
     /// An owned transaction does not keep the manager running. When the last
     /// [`LockManager`](crate::LockManager) handle is dropped, its calls fail with `Closed`.
@@ -180,12 +181,14 @@ impl Transaction<'_> {
 
     /// Gives the transaction an age, such as the time at which it began: a lower number is older.
     ///
-    /// Call it before the first lock. Give the same age and owner to all parts of a transaction that spans
-    /// several managers, and to each retry. Of equal ages, the lower owner id is the older.
+    /// Call it before the first lock. Give the same age and owner to all parts of a transaction
+    /// that spans several managers, and to each retry. Of equal ages, the lower owner id is the
+    /// older.
     ///
     /// In a cycle on this manager, the transaction then yields to older ones only. With
-    /// [`deadlock_prevention`](crate::Builder::deadlock_prevention), no cycle of such transactions can form
-    /// at all, across any number of managers. Each lock then takes the mutex of its key for a moment.
+    /// [`deadlock_prevention`](crate::Builder::deadlock_prevention), no cycle of such transactions
+    /// can form at all, across any number of managers. Each lock then takes the mutex of its key
+    /// for a moment.
     pub fn with_age(mut self, age: u64) -> Self {
         let engine = self.engine.get();
         self.state.rare().age.given = Some(age);
@@ -198,9 +201,9 @@ impl Transaction<'_> {
 
     /// Makes the manager keep the transaction alive, for `max_hold` from now at most.
     ///
-    /// The driver thread, or the caller of [`advance`](crate::LockManager::advance), renews all locks each
-    /// time that a third of the TTL has passed. No such renewal reaches beyond `max_hold`, so the locks of a
-    /// transaction that hangs still end.
+    /// The driver thread, or the caller of [`advance`](crate::LockManager::advance), renews all
+    /// locks each time that a third of the TTL has passed. No such renewal reaches beyond
+    /// `max_hold`, so the locks of a transaction that hangs still end.
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
         let engine = self.engine.get();
         engine
@@ -240,7 +243,8 @@ impl Transaction<'_> {
 
     /// Returns the key and the fencing token of each lock, in the order in which they were taken.
     ///
-    /// On a node that does not forward they are followed by the locks that a rollback could not release, because their shards had left.
+    /// On a node that does not forward they are followed by the locks that a rollback could not
+    /// release, because their shards had left.
     pub fn tokens(&self) -> impl Iterator<Item = (Key, FencingToken)> {
         let moved = self
             .state
@@ -256,7 +260,8 @@ impl Transaction<'_> {
     ///
     /// Call it about three times in a TTL. Costs one compare-and-swap for each lock on a key.
     ///
-    /// Under an authority lease (a *term*), the locks last for the TTL all the same, but the returned time is no later than the end of the term.
+    /// Under an authority lease (a *term*), the locks last for the TTL all the same, but the
+    /// returned time is no later than the end of the term.
     ///
     /// # Errors
     ///
@@ -269,7 +274,8 @@ impl Transaction<'_> {
         blocking(self.keep_alive_with(Wait::Block))
     }
 
-    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -308,7 +314,8 @@ impl Transaction<'_> {
     /// Returns the time at which the first lock ends, unless the transaction is
     /// [kept alive](Self::keep_alive). `None` if it has none.
     ///
-    /// Under an authority lease (a *term*) it is never beyond the end of the term. If a lock is no longer there, that time is not in the future.
+    /// Under an authority lease (a *term*) it is never beyond the end of the term. If a lock is no
+    /// longer there, that time is not in the future.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         let engine = self.engine.get();
@@ -334,9 +341,9 @@ impl Transaction<'_> {
 
     /// Releases all locks, and begins the transaction again with the age that it had.
     ///
-    /// Call it after an error that [`needs_restart`](crate::AcquireError::needs_restart). From then on the
-    /// transaction yields only to older ones in a deadlock, so small transactions can't starve a large one.
-    /// Its handles and options stay, and its savepoints end.
+    /// Call it after an error that [`needs_restart`](crate::AcquireError::needs_restart). From then
+    /// on the transaction yields only to older ones in a deadlock, so small transactions can't
+    /// starve a large one. Its handles and options stay, and its savepoints end.
     ///
     /// # Examples
     ///
@@ -367,22 +374,25 @@ impl Transaction<'_> {
 
     /// Checks that all locks are in force, and ends the time in which the transaction takes locks.
     ///
-    /// From then on no older transaction can wound it ([`WoundWait`](crate::Prevention::WoundWait)): those wait.
-    /// So prepare all parts of a transaction, then write, then commit them. Its locks still expire, and
-    /// its handle can still abort it.
+    /// From then on no older transaction can wound it
+    /// ([`WoundWait`](crate::Prevention::WoundWait)): those wait. So prepare all parts of a
+    /// transaction, then write, then commit them. Its locks still expire, and its handle can still
+    /// abort it.
     ///
-    /// In shards with a [journal](crate::node::Journal) it also waits until the locks are durable, once for all of them.
+    /// In shards with a [journal](crate::node::Journal) it also waits until the locks are durable,
+    /// once for all of them.
     ///
     /// # Errors
     ///
-    /// Those of [`commit`](Self::commit). Nothing changes then, with one exception. Locks that have moved are checked in one
-    /// round trip, and prepared in a second. If that one fails, the transaction takes no further lock: call this again, or
-    /// [`restart`](Self::restart).
+    /// Those of [`commit`](Self::commit). Nothing changes then, with one exception. Locks that have
+    /// moved are checked in one round trip, and prepared in a second. If that one fails, the
+    /// transaction takes no further lock: call this again, or [`restart`](Self::restart).
     pub fn prepare(&mut self) -> Result<(), TransactionError> {
         blocking(self.prepare_with(Wait::Block))
     }
 
-    /// Like [`prepare`](Self::prepare), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`prepare`](Self::prepare), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -403,7 +413,8 @@ impl Transaction<'_> {
         }
         state.check(engine)?;
         if engine.shards().has_exported() {
-            // First a check that changes nothing: no call takes the prepared state back from another node.
+            // First a check that changes nothing: no call takes the prepared state back from
+            // another node.
             remote::confirm(engine, state.unlocking(), wait).await?;
             state.confirm_remote(engine, Op::Check, wait).await?;
         }
@@ -414,9 +425,11 @@ impl Transaction<'_> {
             }
             published.phase = Phase::Prepared;
         }
-        // Also if an error follows. A transaction that some node would not wound must wait nowhere, or it could close a cycle.
+        // Also if an error follows. A transaction that some node would not wound must wait nowhere,
+        // or it could close a cycle.
         state.set_prepared();
-        // First: a shard that closes later fails the wait, and one that has closed before is found below.
+        // First: a shard that closes later fails the wait, and one that has closed before is found
+        // below.
         let commit = state
             .core
             .as_ref()
@@ -425,7 +438,8 @@ impl Transaction<'_> {
                 let locks: Vec<_> = state.locks.from(0).map(Lock::name).collect();
                 engine.transactions().commit_of(core, &locks)
             });
-        // An export reads the phase after it has marked its shard. So it has the new one, or this check finds the mark.
+        // An export reads the phase after it has marked its shard. So it has the new one, or this
+        // check finds the mark.
         if engine.shards().has_exported() {
             state.check(engine)?;
             state.confirm_remote(engine, Op::Prepare, wait).await?;
@@ -450,19 +464,21 @@ impl Transaction<'_> {
     ///
     /// # Errors
     ///
-    /// [`TransactionError::Lost`] if a lock was over before, and [`TransactionError::Aborted`]. Reads and writes
-    /// under it may be out of date: undo them, and begin again. A fenced resource has rejected such
-    /// writes if another owner was faster. [`TransactionError::AuthorityLost`] if a term had lapsed, so that another
-    /// manager may have granted a key. On a node, [`TransactionError::Moved`] if no lock is known to be lost, but the next
-    /// node of one has not answered, or [`TransactionError::Moving`] during that move.
-    /// The error names only one such lock: without forwarding, copy [`tokens`](Self::tokens)
-    /// before the call. [`TransactionError::Closed`] if every handle of the manager was dropped.
+    /// [`TransactionError::Lost`] if a lock was over before, and [`TransactionError::Aborted`].
+    /// Reads and writes under it may be out of date: undo them, and begin again. A fenced resource
+    /// has rejected such writes if another owner was faster. [`TransactionError::AuthorityLost`] if
+    /// a term had lapsed, so that another manager may have granted a key. On a node,
+    /// [`TransactionError::Moved`] if no lock is known to be lost, but the next node of one has not
+    /// answered, or [`TransactionError::Moving`] during that move. The error names only one such
+    /// lock: without forwarding, copy [`tokens`](Self::tokens) before the call.
+    /// [`TransactionError::Closed`] if every handle of the manager was dropped.
     #[inline(always)]
     pub fn commit(mut self) -> Result<(), TransactionError> {
         self.state.end(self.engine.get(), Wait::Block)
     }
 
-    /// Like [`commit`](Self::commit), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`commit`](Self::commit), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///

@@ -26,7 +26,8 @@ impl<'m> Lease<'m> {
     /// ([`LockManager::renew`](crate::LockManager::renew)), or acquire it with
     /// [`auto_renew`](crate::Acquire::auto_renew).
     ///
-    /// The other [entries](Self#entries) of a reentrant lease stay, with their modes and their token.
+    /// The other [entries](Self#entries) of a reentrant lease stay, with their modes and their
+    /// token.
     ///
     /// An exclusive lease stays as it is.
     ///
@@ -84,7 +85,8 @@ impl<'m> Lease<'m> {
     /// ```
     pub fn upgrade_to(&mut self, mode: Mode, ttl: Duration) -> Upgrade<'_, 'm> {
         let (engine, lease) = (self.engine_ref().get(), (self.key(), self.token().get()));
-        // A session's lease that has left and come back has a deadline of its own, which follows that of the session.
+        // A session's lease that has left and come back has a deadline of its own, which follows
+        // that of the session.
         let is_in_session =
             engine.shards().has_exported() && engine.sessions().has_moved(self.owner().0, lease);
         let ttl = if is_in_session {
@@ -273,8 +275,8 @@ fn explain(lease: &Lease<'_>, error: AcquireError) -> AcquireError {
     error
 }
 
-/// Takes the waiter's answer. If the stronger lease is over by now, the old one is over as well, and
-/// another owner may have had the key since. So nothing is left to upgrade or to wait for.
+/// Takes the waiter's answer. If the stronger lease is over by now, the old one is over as well,
+/// and another owner may have had the key since. So nothing is left to upgrade or to wait for.
 fn take_answer(
     lease: &mut Lease<'_>,
     answer: Result<Acquired, AcquireError>,

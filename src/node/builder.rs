@@ -46,24 +46,24 @@ impl NodeBuilder {
         }
     }
 
-    /// Sets the options of the node's manager: its clock, its limits, deadlock detection and so on. It can't have a
-    /// [`reservation`](Builder::reservation), since tokens come from epochs.
+    /// Sets the options of the node's manager: its clock, its limits, deadlock detection and so on.
+    /// It can't have a [`reservation`](Builder::reservation), since tokens come from epochs.
     ///
-    /// All nodes need one [`key_hash`](Builder::key_hash) and one [`hash_seed`](Builder::hash_seed). By default the seed
-    /// follows from the cluster's name. Set a
-    /// secret one if clients must not be able to search for two names that share a lock or a space: see
-    /// [security](crate::manual::security).
+    /// All nodes need one [`key_hash`](Builder::key_hash) and one
+    /// [`hash_seed`](Builder::hash_seed). By default the seed follows from the cluster's name. Set
+    /// a secret one if clients must not be able to search for two names that share a lock or a
+    /// space: see [security](crate::manual::security).
     pub fn locks(mut self, locks: Builder) -> Self {
         self.locks = locks;
         self
     }
 
-    /// Sets how many of a token's 63 bits are the epoch of its shard, from 8 to 24. Default: 20. All nodes need the
-    /// same, for as long as any resource remembers a token.
+    /// Sets how many of a token's 63 bits are the epoch of its shard, from 8 to 24. Default: 20.
+    /// All nodes need the same, for as long as any resource remembers a token.
     ///
-    /// The default gives a shard a million epochs, with some 2^42 to 2^43 tokens each. The node's busiest key uses
-    /// them up for all of its shards: in 50 days at a million grants a second. Each further bit halves that, and doubles
-    /// the epochs.
+    /// The default gives a shard a million epochs, with some 2^42 to 2^43 tokens each. The node's
+    /// busiest key uses them up for all of its shards: in 50 days at a million grants a second.
+    /// Each further bit halves that, and doubles the epochs.
     pub fn epoch_bits(mut self, bits: u32) -> Self {
         self.epoch_bits = bits;
         self
@@ -72,12 +72,12 @@ impl NodeBuilder {
     /// Sets the number of leases that one shard may have. Default: no limit.
     ///
     /// At the limit, an acquisition first reclaims expired leases. Then it fails with
-    /// [`ShardFull`](crate::AcquireError::ShardFull), and so does a waiter whose turn comes. An import or a merge may
-    /// take a shard above the limit: no lease is dropped.
+    /// [`ShardFull`](crate::AcquireError::ShardFull), and so does a waiter whose turn comes. An
+    /// import or a merge may take a shard above the limit: no lease is dropped.
     ///
-    /// Each grant and each end then takes one more compare-and-swap, on a word of its slot. They take a lock of the shard
-    /// instead under [`Routing::Ranges`], near the limit of a shard with several slots, or if it has more slots than
-    /// the limit.
+    /// Each grant and each end then takes one more compare-and-swap, on a word of its slot. They
+    /// take a lock of the shard instead under [`Routing::Ranges`], near the limit of a shard with
+    /// several slots, or if it has more slots than the limit.
     pub fn max_leases_per_shard(mut self, leases: usize) -> Self {
         self.limit = Some(leases);
         self
@@ -85,12 +85,14 @@ impl NodeBuilder {
 
     /// Keeps an index of the keys by shard. Default: none.
     ///
-    /// With it, a freeze, a close and [`Shard::stats`](super::Shard::stats) take time in the leases of their shards. Without
-    /// it, each such call reads the node's whole table. Choose it if a node with many leases often moves small shards one
-    /// by one. The nodes of a cluster may differ in this.
+    /// With it, a freeze, a close and [`Shard::stats`](super::Shard::stats) take time in the leases
+    /// of their shards. Without it, each such call reads the node's whole table. Choose it if a
+    /// node with many leases often moves small shards one by one. The nodes of a cluster may differ
+    /// in this.
     ///
-    /// Each grant then takes one of 32 mutexes, and so is no longer lock-free. Releases and renewals don't touch the index. A
-    /// key in use takes about 80 bytes more, and a copy of its name if that is long and the node routes by ranges. See
+    /// Each grant then takes one of 32 mutexes, and so is no longer lock-free. Releases and
+    /// renewals don't touch the index. A key in use takes about 80 bytes more, and a copy of its
+    /// name if that is long and the node routes by ranges. See
     /// [performance](crate::manual::performance) for the times.
     ///
     /// ```
@@ -107,14 +109,16 @@ impl NodeBuilder {
     /// Lets the node grant only under an authority lease, its *term*, which [`Node::extend_term`]
     /// prolongs. It starts without one.
     ///
-    /// With the feature `boot-time`, the node's clock then counts the time for which the machine is suspended.
+    /// With the feature `boot-time`, the node's clock then counts the time for which the machine is
+    /// suspended.
     pub fn with_term(mut self) -> Self {
         self.has_term = true;
         self
     }
 
-    /// Lets each shard grant only during a term of its own, which [`Node::extend_shard_term`] prolongs: for a node on which
-    /// each shard has its own leader lease. Otherwise like [`with_term`](Self::with_term). With both, a shard needs both.
+    /// Lets each shard grant only during a term of its own, which [`Node::extend_shard_term`]
+    /// prolongs: for a node on which each shard has its own leader lease. Otherwise like
+    /// [`with_term`](Self::with_term). With both, a shard needs both.
     pub fn with_shard_terms(mut self) -> Self {
         self.has_shard_terms = true;
         self
@@ -124,7 +128,8 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// [`BuildError::Node`] if an option of the node is out of range, and the errors of [`Builder::build`].
+    /// [`BuildError::Node`] if an option of the node is out of range, and the errors of
+    /// [`Builder::build`].
     pub fn build(self) -> Result<Node, BuildError> {
         let bad = |reason| Err(BuildError::Node { reason });
         if !self.routing.is_valid() {
@@ -139,7 +144,8 @@ impl NodeBuilder {
         if self.locks.has_reservation() {
             return bad("its tokens come from epochs, so leave out the `reservation`");
         }
-        // Exports store the fingerprint, and keys that were made under the seed. Neither may change between versions.
+        // Exports store the fingerprint, and keys that were made under the seed. Neither may change
+        // between versions.
         let of_name = HashSeed::new(0).derive(self.cluster.as_bytes());
         let hash = self.locks.given_hash().unwrap_or_default();
         let seed = self

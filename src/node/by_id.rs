@@ -11,17 +11,19 @@ use crate::types::HolderId;
 impl Node {
     /// Returns this node's part of the transaction with that id, whose locks last for `ttl`.
     ///
-    /// It costs nothing. The first lock begins the part, and sets its TTL. [`TransactionPart`] has the rules and an example.
+    /// It costs nothing. The first lock begins the part, and sets its TTL. [`TransactionPart`] has
+    /// the rules and an example.
     pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'_> {
         TransactionPart::new(self.locks.engine(), id, ttl, None)
     }
 
     /// Returns the session with that id, and opens it with `ttl` if this node does not know it.
     ///
-    /// Dropping the result leaves the session open. It moves with its leases: send its heartbeats, and its
-    /// [`close`](Session::close), to each node that has one of their keys, or that had it and [forwards](Self::forward_with).
-    /// A node remembers the end of a session for its TTL, so a late call does not open it again.
-    /// Never use that id again, not even later: another node may still know of the close, and would end the new leases.
+    /// Dropping the result leaves the session open. It moves with its leases: send its heartbeats,
+    /// and its [`close`](Session::close), to each node that has one of their keys, or that had it
+    /// and [forwards](Self::forward_with). A node remembers the end of a session for its TTL, so a
+    /// late call does not open it again. Never use that id again, not even later: another node may
+    /// still know of the close, and would end the new leases.
     ///
     /// # Errors
     ///

@@ -15,7 +15,8 @@
 //! A *frame* is a magic of 8 bytes, the format as a `u32`, the content, and SipHash-2-4 of all that
 //! under a key of zeros, as a `u64`.
 //!
-//! The checksum detects torn writes and corruption. It is no signature, so the content is checked as well.
+//! The checksum detects torn writes and corruption. It is no signature, so the content is checked
+//! as well.
 
 use std::time::Duration;
 

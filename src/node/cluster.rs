@@ -1,8 +1,9 @@
 //! Nodes that share their shards through a store.
 //!
-//! Each [`Cluster`] is one member: a [`Node`], and its threads that talk to the [`Store`]. The members spread the shards
-//! evenly, and take over those of a member that has died. A shard that moves, splits or merges keeps its leases, and
-//! their guards continue working: the members carry their calls through the store.
+//! Each [`Cluster`] is one member: a [`Node`], and its threads that talk to the [`Store`]. The
+//! members spread the shards evenly, and take over those of a member that has died. A shard that
+//! moves, splits or merges keeps its leases, and their guards continue working: the members carry
+//! their calls through the store.
 //!
 //! | you need | use |
 //! |---|---|
@@ -34,14 +35,16 @@
 //!
 //! # Costs
 //!
-//! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a term if that is
-//! more. The number of shards does not matter. A move, split or merge takes each member time for the shards that change,
-//! and little for the others.
+//! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a
+//! term if that is more. The number of shards does not matter. A move, split or merge takes each
+//! member time for the shards that change, and little for the others.
 //!
-//! Without a journal the store has no copy of the leases: when a member dies, they are lost. With one, a member has a third
-//! thread, and one append at a time for the changes of all its shards. It appends nothing at rest.
+//! Without a journal the store has no copy of the leases: when a member dies, they are lost. With
+//! one, a member has a third thread, and one append at a time for the changes of all its shards. It
+//! appends nothing at rest.
 //!
-//! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at the same time share them.
+//! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at
+//! the same time share them.
 
 mod blobs;
 mod builder;
@@ -111,15 +114,18 @@ use crate::node::{Node, NodeBuilder, Span};
 
 /// One member of a cluster. Clones are handles to the same member.
 ///
-/// No call blocks. A call that needs the store returns a [`Pending`] answer, and waits for as long as the store is
-/// unavailable. Any member can change any shard. If the member stops, all such calls fail with the reason.
+/// No call blocks. A call that needs the store returns a [`Pending`] answer, and waits for as long
+/// as the store is unavailable. Any member can change any shard. If the member stops, all such
+/// calls fail with the reason.
 ///
-/// A member stops granting if it can't reach the store within its *term*, the length of its authority lease. When the store is back, it continues with the locks and
-/// waiters of each shard that no other member has taken over. After three terms without the store it closes its shards,
+/// A member stops granting if it can't reach the store within its *term*, the length of its
+/// authority lease. When the store is back, it continues with the locks and waiters of each shard
+/// that no other member has taken over. After three terms without the store it closes its shards,
 /// unless it has a [journal](ClusterBuilder::with_journal).
 ///
-/// Dropping the last handle is like a crash: the member's thread closes the shards, and the others take them over after
-/// a term. The drop does not wait for that. To keep the leases, [`leave`](Self::leave) first.
+/// Dropping the last handle is like a crash: the member's thread closes the shards, and the others
+/// take them over after a term. The drop does not wait for that. To keep the leases,
+/// [`leave`](Self::leave) first.
 #[derive(Clone)]
 pub struct Cluster(Arc<Handle>);
 
@@ -147,8 +153,8 @@ pub enum Status {
 impl Cluster {
     /// Begins to configure a member. The node is built with a term when the member joins.
     ///
-    /// The address is any text by which callers find this member, such as `10.0.0.7:7000`. The cluster only passes it on:
-    /// members never connect to each other. Give each member its own.
+    /// The address is any text by which callers find this member, such as `10.0.0.7:7000`. The
+    /// cluster only passes it on: members never connect to each other. Give each member its own.
     pub fn builder(
         node: NodeBuilder,
         store: impl Store,
@@ -161,7 +167,8 @@ impl Cluster {
         &self.0.0
     }
 
-    /// The node, for all calls about locks. Leave its shards, its term and its forwarding to the cluster.
+    /// The node, for all calls about locks. Leave its shards, its term and its forwarding to the
+    /// cluster.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.shared().node
@@ -190,7 +197,8 @@ impl Cluster {
         self.shared().state.lock().last_error.clone()
     }
 
-    /// The members and shards, as this member last read them. Without a term it names itself for no shard.
+    /// The members and shards, as this member last read them. Without a term it names itself for no
+    /// shard.
     #[must_use]
     pub fn routes(&self) -> Routes {
         self.shared().own_routes()
@@ -198,14 +206,17 @@ impl Cluster {
 
     /// The key's shard and its owner's address.
     ///
-    /// After a `NotServed` error, prefer [`serving`](Self::serving), which waits until a member serves the key.
+    /// After a `NotServed` error, prefer [`serving`](Self::serving), which waits until a member
+    /// serves the key.
     ///
-    /// `None` if no shard has the key. If the caller routes the keys, use [`Routes::find`] with the slot.
+    /// `None` if no shard has the key. If the caller routes the keys, use [`Routes::find`] with the
+    /// slot.
     pub fn owner_of(&self, key: impl ToKey) -> Option<Route> {
         self.routes().find(self.node().span_of(key)?)
     }
 
-    /// Waits until the [version](Routes::version) of this member's routes is above `version`. It adds no call of the store.
+    /// Waits until the [version](Routes::version) of this member's routes is above `version`. It
+    /// adds no call of the store.
     pub fn changed(&self, version: u64) -> Pending<()> {
         let mut state = self.shared().state.lock();
         if let Some(reason) = &state.stopped {
@@ -235,15 +246,17 @@ impl Cluster {
         self.request(Goal::Served)
     }
 
-    /// Waits until a member serves the key, and returns its route. It reads the store at least once.
+    /// Waits until a member serves the key, and returns its route. It reads the store at least
+    /// once.
     ///
-    /// Call it after a `NotServed` error, instead of polling [`owner_of`](Self::owner_of). A member that has just died
-    /// counts as serving until its term has passed. If the caller routes the keys, pass `node.shard(slot).key(…)`.
+    /// Call it after a `NotServed` error, instead of polling [`owner_of`](Self::owner_of). A member
+    /// that has just died counts as serving until its term has passed. If the caller routes the
+    /// keys, pass `node.shard(slot).key(…)`.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Unroutable`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`] if no member will ever
-    /// serve the key.
+    /// [`ClusterError::Unroutable`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`]
+    /// if no member will ever serve the key.
     ///
     /// ```
     /// use tenure::node::cluster::{Cluster, Memory};
@@ -261,18 +274,19 @@ impl Cluster {
         }
     }
 
-    /// Moves a shard with its leases to the member at that address. The answer comes when it is served there.
+    /// Moves a shard with its leases to the member at that address. The answer comes when it is
+    /// served there.
     ///
-    /// Once the target has accepted it, the shard is frozen for a few calls of the store. If either member dies then, and
-    /// there is no journal, the leases may end as in any crash. The shard stays with its new owner until the members change, or until
-    /// [`rebalance`](Self::rebalance).
+    /// Once the target has accepted it, the shard is frozen for a few calls of the store. If either
+    /// member dies then, and there is no journal, the leases may end as in any crash. The shard
+    /// stays with its new owner until the members change, or until [`rebalance`](Self::rebalance).
     ///
     /// # Errors
     ///
     /// - [`ClusterError::NoSuchShard`], [`ClusterError::NoSuchMember`], [`ClusterError::Pinned`] or
     ///   [`ClusterError::OutOfEpochs`].
-    /// - [`ClusterError::CalledOff`] if the target has gone, the store did not take the export, a [hook](Hook::fail) has
-    ///   failed, or the shard has moved on.
+    /// - [`ClusterError::CalledOff`] if the target has gone, the store did not take the export, a
+    ///   [hook](Hook::fail) has failed, or the shard has moved on.
     pub fn move_shard(&self, span: impl Into<Span>, address: impl Into<String>) -> Pending<()> {
         self.request(Goal::Moved(Move {
             span: span.into(),
@@ -281,17 +295,19 @@ impl Cluster {
         }))
     }
 
-    /// Pins a shard to that address, and moves it there. No rebalancing takes it from the member at that address.
+    /// Pins a shard to that address, and moves it there. No rebalancing takes it from the member at
+    /// that address.
     ///
-    /// If that member leaves or dies, the shard goes to another like any shard. It comes back when a member joins at the
-    /// address. Both halves of a split keep the pin, and only shards with the same pin merge.
+    /// If that member leaves or dies, the shard goes to another like any shard. It comes back when
+    /// a member joins at the address. Both halves of a split keep the pin, and only shards with the
+    /// same pin merge.
     ///
     /// Members of versions without pins stop with [`ClusterError::Format`].
     ///
     /// # Errors
     ///
-    /// Those of [`move_shard`](Self::move_shard), except that an earlier pin is replaced. After `CalledOff` the pin stays,
-    /// and the next rebalancing tries the move again.
+    /// Those of [`move_shard`](Self::move_shard), except that an earlier pin is replaced. After
+    /// `CalledOff` the pin stays, and the next rebalancing tries the move again.
     pub fn pin(&self, span: impl Into<Span>, address: impl Into<String>) -> Pending<()> {
         self.request(Goal::Moved(Move {
             span: span.into(),
@@ -300,7 +316,8 @@ impl Cluster {
         }))
     }
 
-    /// Removes a shard's pin, if it has one. The shard stays where it is until the next rebalancing.
+    /// Removes a shard's pin, if it has one. The shard stays where it is until the next
+    /// rebalancing.
     ///
     /// # Errors
     ///
@@ -315,23 +332,27 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotAdjacent`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`].
+    /// [`ClusterError::NotAdjacent`], [`ClusterError::NoSuchShard`] or
+    /// [`ClusterError::OutOfEpochs`].
     pub fn split(&self, left: impl Into<Span>, right: impl Into<Span>) -> Pending<()> {
         self.reshape(Halves::new(left.into(), right.into()).map(Goal::Split))
     }
 
-    /// Merges two neighbors. If they have two owners, the right one first moves to the owner of the left one.
+    /// Merges two neighbors. If they have two owners, the right one first moves to the owner of the
+    /// left one.
     ///
     /// It is no error if the merged shard exists already.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotAdjacent`], [`ClusterError::NoSuchShard`], [`ClusterError::Pinned`] or [`ClusterError::OutOfEpochs`].
+    /// [`ClusterError::NotAdjacent`], [`ClusterError::NoSuchShard`], [`ClusterError::Pinned`] or
+    /// [`ClusterError::OutOfEpochs`].
     pub fn merge(&self, left: impl Into<Span>, right: impl Into<Span>) -> Pending<()> {
         self.reshape(Halves::new(left.into(), right.into()).map(Goal::Merged))
     }
 
-    /// Spreads the shards evenly again, with the fewest moves. The cluster does this itself when its members change.
+    /// Spreads the shards evenly again, with the fewest moves. The cluster does this itself when
+    /// its members change.
     ///
     /// # Errors
     ///
@@ -342,11 +363,12 @@ impl Cluster {
 
     /// Hands all shards with their leases to the other members, and stops this one.
     ///
-    /// If another member has just died, this takes up to a term. Before the answer, the member delivers the calls that its
-    /// guards have made so far. Its threads carry later ones until the last handle is dropped.
+    /// If another member has just died, this takes up to a term. Before the answer, the member
+    /// delivers the calls that its guards have made so far. Its threads carry later ones until the
+    /// last handle is dropped.
     ///
-    /// The last member closes its shards, and a new member can serve them after a term. Their leases end, unless the
-    /// cluster has a [journal](ClusterBuilder::with_journal).
+    /// The last member closes its shards, and a new member can serve them after a term. Their
+    /// leases end, unless the cluster has a [journal](ClusterBuilder::with_journal).
     ///
     /// # Errors
     ///

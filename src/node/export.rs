@@ -1,7 +1,8 @@
 //! The export of a shard, and its bytes.
 //!
-//! An export has the lowest format that can hold it: 3 if it has any of the lists of that format, or else 2 if a space has a
-//! lock in the shard. Times count from the export. `bytes.rs` has the frame, whose magic is `tenureSX`, and the forms.
+//! An export has the lowest format that can hold it: 3 if it has any of the lists of that format,
+//! or else 2 if a space has a lock in the shard. Times count from the export. `bytes.rs` has the
+//! frame, whose magic is `tenureSX`, and the forms.
 //!
 //! - fingerprint of the cluster: `u128`
 //! - span: 0 and two `u32`, or 1 and two strings
@@ -9,8 +10,8 @@
 //! - entries of leases, by key and token: list of: key `u128`, owner `u64`, token `u64`, mode `u8`
 //!   (plus 128 if the lease was transferred), permits `u32`, times entered `u32`, remaining `u64`,
 //!   option of lease options
-//!   - lease options: lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of a
-//!     renewal's TTL and next time, two `u64`
+//!   - lease options: lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of
+//!     a renewal's TTL and next time, two `u64`
 //! - keys in a lock-delay or minimum hold: list of: key `u128`, remaining `u64`
 //! - names, by key: list of: key `u128`, string
 //! - from format 2: locks of spaces, by key and token: list of: space `u128`, key `u128`, owner
@@ -50,10 +51,12 @@ const FORMAT: u32 = 3;
 const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
 const NUMERIC: u8 = 64;
-/// The locks of a frozen shard with their transactions and sessions, made by [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
+/// The locks of a frozen shard with their transactions and sessions, made by
+/// [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
 ///
-/// Send its [bytes](Self::to_bytes) over your network, or put them in your log. They have a version and a checksum, and
-/// all later versions read them. A plain lease takes 50 bytes. They do not contain the hash seed.
+/// Send its [bytes](Self::to_bytes) over your network, or put them in your log. They have a version
+/// and a checksum, and all later versions read them. A plain lease takes 50 bytes. They do not
+/// contain the hash seed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Export {
     pub(super) fingerprint: u128,
@@ -95,8 +98,9 @@ impl Export {
         self.shard.content.leases.is_empty() && self.shard.content.ranges.is_empty()
     }
 
-    /// Returns the same leases without their transactions, sessions and display names. For a node that
-    /// answers [`Format`](ShardError::Format) with `known` 2, during an upgrade. Their holders then continue by token.
+    /// Returns the same leases without their transactions, sessions and display names. For a node
+    /// that answers [`Format`](ShardError::Format) with `known` 2, during an upgrade. Their holders
+    /// then continue by token.
     #[must_use]
     pub fn without_holders(&self) -> Self {
         let mut export = self.clone();
@@ -149,12 +153,14 @@ impl Export {
         }
     }
 
-    /// Reads what [`to_bytes`](Self::to_bytes) has written. Time and memory are linear in the number of bytes.
+    /// Reads what [`to_bytes`](Self::to_bytes) has written. Time and memory are linear in the
+    /// number of bytes.
     ///
     /// # Errors
     ///
-    /// [`NotAnExport`](ShardError::NotAnExport), [`Format`](ShardError::Format), [`Damaged`](ShardError::Damaged) or
-    /// [`Malformed`](ShardError::Malformed) if `to_bytes` did not write these bytes, or they have changed since.
+    /// [`NotAnExport`](ShardError::NotAnExport), [`Format`](ShardError::Format),
+    /// [`Damaged`](ShardError::Damaged) or [`Malformed`](ShardError::Malformed) if `to_bytes` did
+    /// not write these bytes, or they have changed since.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ShardError> {
         let (format, mut reader) = Reader::new(bytes, MAGIC, FORMAT)?;
         let export = reader.export(format);

@@ -6,7 +6,8 @@ use super::message::{self, Message};
 use super::{Node, ShardError, Span};
 use crate::engine::{Call, Courier};
 
-/// A call of a guard whose lock has left, for the node that has the lock now; see [`Node::forward_with`].
+/// A call of a guard whose lock has left, for the node that has the lock now; see
+/// [`Node::forward_with`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     span: Span,
@@ -20,7 +21,8 @@ impl Forwarded {
         &self.span
     }
 
-    /// Returns the call, for [`Node::receive`]: about 100 bytes and the key's name, with a version and a checksum.
+    /// Returns the call, for [`Node::receive`]: about 100 bytes and the key's name, with a version
+    /// and a checksum.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
@@ -37,19 +39,22 @@ impl Forwarded {
 ///
 /// A [cluster](super::cluster) sets this up by itself.
 impl Node {
-    /// Lets guards, transactions and sessions continue after their locks have left this node. It hands each of their calls to
-    /// `send`, which takes its bytes to [`receive`](Self::receive) of the node that serves its span, and brings the answer
-    /// back to `receive` of this one.
+    /// Lets guards, transactions and sessions continue after their locks have left this node. It
+    /// hands each of their calls to `send`, which takes its bytes to [`receive`](Self::receive) of
+    /// the node that serves its span, and brings the answer back to `receive` of this one.
     ///
-    /// Calls and answers may be lost, repeated, late or sent to a wrong node, also to this one. The node sends a call again
-    /// until it has an answer, or has heard nothing for five minutes. `send` runs on the caller's thread or the driver's,
-    /// outside all locks. It may deliver at once, but should not wait for a network. It must not own a clone of this node,
-    /// which would then never be dropped.
+    /// Calls and answers may be lost, repeated, late or sent to a wrong node, also to this one. The
+    /// node sends a call again until it has an answer, or has heard nothing for five minutes.
+    /// `send` runs on the caller's thread or the driver's, outside all locks. It may deliver at
+    /// once, but should not wait for a network. It must not own a clone of this node, which would
+    /// then never be dropped.
     ///
-    /// A call that returns a result waits for the answer: for one round trip, or until the move has ended. It blocks its thread,
-    /// unless it is a form for tasks, such as [`commit_async`](crate::Transaction::commit_async). After `patience` it fails with
-    /// `NotServed`, `Moving` or `Moved`, and may still take effect. That is real time for a thread, and the node's clock for a
-    /// task. A renewal or keep-alive fails so after a third of its TTL, so that the next one comes in time. A drop never waits.
+    /// A call that returns a result waits for the answer: for one round trip, or until the move has
+    /// ended. It blocks its thread, unless it is a form for tasks, such as
+    /// [`commit_async`](crate::Transaction::commit_async). After `patience` it fails with
+    /// `NotServed`, `Moving` or `Moved`, and may still take effect. That is real time for a thread,
+    /// and the node's clock for a task. A renewal or keep-alive fails so after a third of its TTL,
+    /// so that the next one comes in time. A drop never waits.
     ///
     /// # Examples
     ///
@@ -98,16 +103,17 @@ impl Node {
             .set_courier(Some(Courier { patience, send }));
     }
 
-    /// Drops the `send` of [`forward_with`](Self::forward_with). Calls that wait for an answer fail, and so do later ones.
+    /// Drops the `send` of [`forward_with`](Self::forward_with). Calls that wait for an answer
+    /// fail, and so do later ones.
     pub fn stop_forwarding(&self) {
         self.locks.engine().forward().set_courier(None);
     }
 
-    /// Takes a [forwarded](Self::forward_with) call, and returns the answer for `receive` of its sender. Or takes such an
-    /// answer, and returns `None`. It waits for nothing.
+    /// Takes a [forwarded](Self::forward_with) call, and returns the answer for `receive` of its
+    /// sender. Or takes such an answer, and returns `None`. It waits for nothing.
     ///
-    /// A node that does not serve the call's span confirms nothing, and answers that the sender should try again. The bytes
-    /// carry no signature: take them only from your own nodes.
+    /// A node that does not serve the call's span confirms nothing, and answers that the sender
+    /// should try again. The bytes carry no signature: take them only from your own nodes.
     ///
     /// # Errors
     ///

@@ -23,20 +23,22 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the locks of shards in your replicated log, so that they outlive their node.
 ///
-/// Each replica of a log has one journal, for any number of shards. The leader grants as any node does, and [cuts](Self::cut) what
-/// has changed into *deltas*. You put them into your log, and [apply](Self::apply) them on every replica once they have committed.
-/// Any replica can then [take over](Self::lead). The journal has no thread, and does no I/O.
+/// Each replica of a log has one journal, for any number of shards. The leader grants as any node
+/// does, and [cuts](Self::cut) what has changed into *deltas*. You put them into your log, and
+/// [apply](Self::apply) them on every replica once they have committed. Any replica can then
+/// [take over](Self::lead). The journal has no thread, and does no I/O.
 ///
-/// A lock that was acknowledged as [durable](Node::durable) keeps its token, and has no second holder before its deadline or its
-/// release, whichever node fails. The manual has [a page on replication](crate::manual::replication).
+/// A lock that was acknowledged as [durable](Node::durable) keeps its token, and has no second
+/// holder before its deadline or its release, whichever node fails. The manual has
+/// [a page on replication](crate::manual::replication).
 ///
 /// Cheap to clone. Dropping the last clone closes the shards that it leads.
 ///
 /// # Cost
 ///
-/// A grant also writes its key to a list of its thread. A lock that comes and goes between two cuts is in no delta. Another plain
-/// lease takes 52 bytes in one delta, and 17 in a later one. A heartbeat takes one row for its holder. Each replica keeps a copy of
-/// each lock in memory.
+/// A grant also writes its key to a list of its thread. A lock that comes and goes between two cuts
+/// is in no delta. Another plain lease takes 52 bytes in one delta, and 17 in a later one. A
+/// heartbeat takes one row for its holder. Each replica keeps a copy of each lock in memory.
 ///
 /// # Examples
 ///
@@ -116,9 +118,10 @@ impl Journal {
 
     /// Applies a delta that has committed, or the [snapshot of a span](Self::snapshot_of).
     ///
-    /// Call it on every replica, in the order of the log. On the leader this makes locks durable, and lets it cut again.
-    /// A repeated delta changes nothing, and neither does one of a leader that has been replaced. If a delta of another leader
-    /// changes a shard that this journal leads, the shard is closed.
+    /// Call it on every replica, in the order of the log. On the leader this makes locks durable,
+    /// and lets it cut again. A repeated delta changes nothing, and neither does one of a leader
+    /// that has been replaced. If a delta of another leader changes a shard that this journal
+    /// leads, the shard is closed.
     ///
     /// Times count from this call. So a log that is replayed after a restart ends no lock early.
     ///
@@ -126,15 +129,18 @@ impl Journal {
     ///
     /// - [`NotADelta`](ShardError::NotADelta) for an entry of another kind. Nothing has changed.
     /// - [`Format`](ShardError::Format), [`Damaged`](ShardError::Damaged),
-    ///   [`Malformed`](ShardError::Malformed) or [`ForeignExport`](ShardError::ForeignExport). No lock has changed. Apply the right
-    ///   bytes next: until then, [`lead`](Self::lead) and the snapshots fail in the same way.
-    /// - [`Gap`](ShardError::Gap) if an earlier delta is missing. Apply the log again from there, or [install](Self::install) a
-    ///   snapshot. Until then, the journal leads no shard that the delta may have changed.
+    ///   [`Malformed`](ShardError::Malformed) or [`ForeignExport`](ShardError::ForeignExport). No
+    ///   lock has changed. Apply the right bytes next: until then, [`lead`](Self::lead) and the
+    ///   snapshots fail in the same way.
+    /// - [`Gap`](ShardError::Gap) if an earlier delta is missing. Apply the log again from there,
+    ///   or [install](Self::install) a snapshot. Until then, the journal leads no shard that the
+    ///   delta may have changed.
     pub fn apply(&self, bytes: &[u8]) -> Result<(), ShardError> {
         self.apply_aged(bytes, 0)
     }
 
-    /// The same for bytes that were made at least `age` nanoseconds ago. That time is taken off their locks.
+    /// The same for bytes that were made at least `age` nanoseconds ago. That time is taken off
+    /// their locks.
     pub(super) fn apply_aged(&self, bytes: &[u8], age: u64) -> Result<(), ShardError> {
         let delta = self.read(bytes).inspect_err(|error| {
             if *error != ShardError::NotADelta {
@@ -165,27 +171,31 @@ impl Journal {
         Ok(delta)
     }
 
-    /// Takes over: opens `span` on the node at `epoch`, with the locks, transactions and sessions that were applied there.
+    /// Takes over: opens `span` on the node at `epoch`, with the locks, transactions and sessions
+    /// that were applied there.
     ///
-    /// Apply all that has committed first. If a delta of the former leader commits later, the shard closes again, and no lock of it
-    /// has become durable meanwhile. The span need not be that of an earlier shard. Takes time in the number of its locks.
+    /// Apply all that has committed first. If a delta of the former leader commits later, the shard
+    /// closes again, and no lock of it has become durable meanwhile. The span need not be that of
+    /// an earlier shard. Takes time in the number of its locks.
     ///
-    /// The shard's splits, merges and further epochs go into the journal by themselves. When the node is no longer the leader,
-    /// [`resign`](Self::resign).
+    /// The shard's splits, merges and further epochs go into the journal by themselves. When the
+    /// node is no longer the leader, [`resign`](Self::resign).
     ///
     /// # Errors
     ///
-    /// Those of [`Node::open`]. [`StaleEpoch`](ShardError::StaleEpoch) also if the journal has that epoch there, or a higher one.
-    /// The error of [`apply`](Self::apply) if it lacks an entry. [`NoAuthority`](ShardError::NoAuthority) and
-    /// [`OutOfMemory`](ShardError::OutOfMemory).
+    /// Those of [`Node::open`]. [`StaleEpoch`](ShardError::StaleEpoch) also if the journal has that
+    /// epoch there, or a higher one. The error of [`apply`](Self::apply) if it lacks an entry.
+    /// [`NoAuthority`](ShardError::NoAuthority) and [`OutOfMemory`](ShardError::OutOfMemory).
     pub fn lead(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         self.0.node.handler().lead(&self.0.log, &span.into(), epoch)
     }
 
-    /// Closes all shards that the journal leads. Call it when the node is no longer the leader of the log.
+    /// Closes all shards that the journal leads. Call it when the node is no longer the leader of
+    /// the log.
     ///
-    /// Waits for them fail. Their guards behave as after a move: they [forward](Node::forward_with) their calls, or fail with
-    /// [`Remedy::Elsewhere`](crate::Remedy::Elsewhere). To [close](Node::close) one of the shards does the same for that one.
+    /// Waits for them fail. Their guards behave as after a move: they [forward](Node::forward_with)
+    /// their calls, or fail with [`Remedy::Elsewhere`](crate::Remedy::Elsewhere). To
+    /// [close](Node::close) one of the shards does the same for that one.
     pub fn resign(&self) {
         self.0.resign();
     }
@@ -194,11 +204,12 @@ impl Journal {
     ///
     /// Prefer [`next`](Self::next), which waits for a delta. This call is for a loop that polls.
     ///
-    /// Returns `None` if nothing has, and while the last delta has not been applied. So changes gather while the log is busy.
-    /// Propose each delta until it has committed, again if need be, or else [`resign`](Self::resign).
+    /// Returns `None` if nothing has, and while the last delta has not been applied. So changes
+    /// gather while the log is busy. Propose each delta until it has committed, again if need be,
+    /// or else [`resign`](Self::resign).
     ///
-    /// A delta stays below 512 KiB, unless one key, space or holder has more changes than that, or one shard replaces
-    /// thousands.
+    /// A delta stays below 512 KiB, unless one key, space or holder has more changes than that, or
+    /// one shard replaces thousands.
     #[must_use = "no further delta comes until this one is applied"]
     pub fn cut(&self) -> Option<Vec<u8>> {
         let delta = self.handler().cut(&self.0.log)?;
@@ -207,8 +218,9 @@ impl Journal {
 
     /// Waits until [`cut`](Self::cut) has a delta. Await the result, or call its `wait`.
     ///
-    /// A change that a caller waits for is cut at once, and any other within a few ticks of the node's clock. The wait does not end
-    /// when the journal resigns: drop the future, or give it a timeout.
+    /// A change that a caller waits for is cut at once, and any other within a few ticks of the
+    /// node's clock. The wait does not end when the journal resigns: drop the future, or give it a
+    /// timeout.
     pub fn next(&self) -> NextDelta {
         NextDelta::new(self.clone())
     }
@@ -219,37 +231,41 @@ impl Journal {
     ///
     /// # Errors
     ///
-    /// The error of [`apply`](Self::apply) if the journal lacks an entry. Apply that, or install the snapshot of another replica.
+    /// The error of [`apply`](Self::apply) if the journal lacks an entry. Apply that, or install
+    /// the snapshot of another replica.
     pub fn snapshot(&self) -> Result<Vec<u8>, ShardError> {
         let snapshot = self.handler().snapshot(&self.0.log)?;
         Ok(format::write(self.0.node.fingerprint, &snapshot))
     }
 
-    /// Puts a [snapshot](Self::snapshot) in place of all that was applied, and [resigns](Self::resign). Apply the later entries next.
+    /// Puts a [snapshot](Self::snapshot) in place of all that was applied, and
+    /// [resigns](Self::resign). Apply the later entries next.
     ///
     /// # Errors
     ///
-    /// Those of [`apply`](Self::apply) for bytes that it can't read. [`NotADelta`](ShardError::NotADelta) also if they are a delta.
+    /// Those of [`apply`](Self::apply) for bytes that it can't read.
+    /// [`NotADelta`](ShardError::NotADelta) also if they are a delta.
     pub fn install(&self, snapshot: &[u8]) -> Result<(), ShardError> {
         self.handler().install(&self.0.log, self.read(snapshot)?)
     }
 
-    /// Returns what was applied in one span, to move it into another log. There it is an entry for [`apply`](Self::apply), which
-    /// replaces only what is earlier.
+    /// Returns what was applied in one span, to move it into another log. There it is an entry for
+    /// [`apply`](Self::apply), which replaces only what is earlier.
     ///
     /// # Errors
     ///
-    /// [`BadSpan`](ShardError::BadSpan) if the span does not fit the routing. The error of [`apply`](Self::apply) if the journal
-    /// lacks an entry.
+    /// [`BadSpan`](ShardError::BadSpan) if the span does not fit the routing. The error of
+    /// [`apply`](Self::apply) if the journal lacks an entry.
     pub fn snapshot_of(&self, span: impl Into<Span>) -> Result<Vec<u8>, ShardError> {
         let snapshot = self.handler().snapshot_of(&self.0.log, &span.into())?;
         Ok(format::write(self.0.node.fingerprint, &snapshot))
     }
 
-    /// Drops what was applied in a span that has left this log, and closes the shards that the journal leads there.
+    /// Drops what was applied in a span that has left this log, and closes the shards that the
+    /// journal leads there.
     ///
-    /// Call it on every replica at the same index in the log. Late deltas for the span are ignored, and a later
-    /// [`lead`](Self::lead) there needs a higher epoch than it had.
+    /// Call it on every replica at the same index in the log. Late deltas for the span are ignored,
+    /// and a later [`lead`](Self::lead) there needs a higher epoch than it had.
     ///
     /// # Errors
     ///
@@ -275,21 +291,23 @@ impl Journal {
 
     /// Begins a planned move, which keeps the locks that no caller has waited for, too.
     ///
-    /// It freezes the shard, and its guards forward their calls from now on. The result resolves when the last delta is applied.
-    /// Then [close](Node::close) the shard, and let the next node [lead](Self::lead) it. To cancel the move,
-    /// [thaw](Node::thaw) it two epochs higher. With [`RaftEpochs`], first commit an entry that counts two [reshapes](RaftEpochs::reshaped).
+    /// It freezes the shard, and its guards forward their calls from now on. The result resolves
+    /// when the last delta is applied. Then [close](Node::close) the shard, and let the next node
+    /// [lead](Self::lead) it. To cancel the move, [thaw](Node::thaw) it two epochs higher. With
+    /// [`RaftEpochs`], first commit an entry that counts two [reshapes](RaftEpochs::reshaped).
     ///
     /// # Errors
     ///
-    /// Those of [`Node::freeze`], but the shard may be frozen. [`OtherJournal`](ShardError::OtherJournal) if this journal does not
-    /// lead it.
+    /// Those of [`Node::freeze`], but the shard may be frozen.
+    /// [`OtherJournal`](ShardError::OtherJournal) if this journal does not lead it.
     pub fn hand_over(&self, span: impl Into<Span>) -> Result<Flush, ShardError> {
         let span = span.into();
         self.0.node.handler().hand_over(&self.0.log, &span)?;
         Ok(self.0.node.flush(span))
     }
 
-    /// Sets after how long without a commit a wait fails with [`Stalled`](DurableError::Stalled), on the node's clock. Default: 10 s.
+    /// Sets after how long without a commit a wait fails with [`Stalled`](DurableError::Stalled),
+    /// on the node's clock. Default: 10 s.
     ///
     /// After that, further waits fail at once until a delta has committed. Grants continue.
     pub fn set_timeout(&self, timeout: Duration) {
@@ -307,11 +325,12 @@ impl fmt::Debug for Journal {
 
 /// # Waiting for a journal
 impl Node {
-    /// Waits until the lock with that token is durable in the [`Journal`] of its shard, as it is now.
+    /// Waits until the lock with that token is durable in the [`Journal`] of its shard, as it is
+    /// now.
     ///
-    /// Await the result, or call its `wait`. It gives the time until which the lock is safe, whichever node fails. On a new leader
-    /// it shows whether the lock has survived. Guards have [a method of their own](crate::Lease::durable), and a transaction
-    /// waits in its `prepare`.
+    /// Await the result, or call its `wait`. It gives the time until which the lock is safe,
+    /// whichever node fails. On a new leader it shows whether the lock has survived. Guards have
+    /// [a method of their own](crate::Lease::durable), and a transaction waits in its `prepare`.
     pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
         let (engine, raw) = (self.locks.engine(), self.key(&key));
         let _pin = engine.shards().pin(raw, &key);
@@ -327,7 +346,8 @@ impl Node {
 
     /// Waits until all that this node has done in `span` so far is durable: releases, too.
     ///
-    /// The span may have any part of any shards that journals lead here. To flush one key, pass its [`span_of`](Self::span_of).
+    /// The span may have any part of any shards that journals lead here. To flush one key, pass its
+    /// [`span_of`](Self::span_of).
     pub fn flush(&self, span: impl Into<Span>) -> Flush {
         Flush::new(self.locks.engine(), span.into())
     }

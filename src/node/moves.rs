@@ -4,35 +4,39 @@ use super::{Export, Node, ShardError, Span};
 
 /// # Changing shards
 ///
-/// Your consensus, or a [cluster](super::cluster), decides which node has a shard, and gives each decision an *epoch*.
-/// For each key, later decisions need higher epochs, and no two nodes may be given the same one. A shard's tokens are
-/// then above those of all its earlier epochs, on whichever node.
+/// Your consensus, or a [cluster](super::cluster), decides which node has a shard, and gives each
+/// decision an *epoch*. For each key, later decisions need higher epochs, and no two nodes may be
+/// given the same one. A shard's tokens are then above those of all its earlier epochs, on
+/// whichever node.
 ///
-/// A node remembers the epochs of its closed shards, until the process ends. One call at a time changes shards; the
-/// others wait for it. Operations on leases never do.
+/// A node remembers the epochs of its closed shards, until the process ends. One call at a time
+/// changes shards; the others wait for it. Operations on leases never do.
 ///
-/// All these methods fail with [`BadSpan`](ShardError::BadSpan) if the span does not fit the routing, and with
-/// [`BadEpoch`](ShardError::BadEpoch) if the epoch is out of range. Those that name a shard need its exact span, and
-/// fail with [`Overlaps`](ShardError::Overlaps) or [`NotInState`](ShardError::NotInState) otherwise.
+/// All these methods fail with [`BadSpan`](ShardError::BadSpan) if the span does not fit the
+/// routing, and with [`BadEpoch`](ShardError::BadEpoch) if the epoch is out of range. Those that
+/// name a shard need its exact span, and fail with [`Overlaps`](ShardError::Overlaps) or
+/// [`NotInState`](ShardError::NotInState) otherwise.
 impl Node {
-    /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of the shards.
+    /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of
+    /// the shards.
     ///
-    /// Only a [`Journal`](super::Journal) keeps the leases of a node that has crashed. Without one, their holders are fenced by
-    /// the higher tokens. To keep a key from two holders as well, wait for the end of that node's [term](Self::extend_term), or
-    /// for its longest TTL.
+    /// Only a [`Journal`](super::Journal) keeps the leases of a node that has crashed. Without one,
+    /// their holders are fenced by the higher tokens. To keep a key from two holders as well, wait
+    /// for the end of that node's [term](Self::extend_term), or for its longest TTL.
     ///
     /// # Errors
     ///
-    /// [`StaleEpoch`](ShardError::StaleEpoch) if a part of the span has had that epoch here, or a higher one.
-    /// [`Overlaps`](ShardError::Overlaps) if a part of it is open or frozen.
+    /// [`StaleEpoch`](ShardError::StaleEpoch) if a part of the span has had that epoch here, or a
+    /// higher one. [`Overlaps`](ShardError::Overlaps) if a part of it is open or frozen.
     pub fn open(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         self.handler().open(&span.into(), epoch)
     }
 
-    /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end, unless it was exported
-    /// or has a [journal](super::Journal).
+    /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end,
+    /// unless it was exported or has a [journal](super::Journal).
     ///
-    /// Reads the whole table, unless the shard is frozen or the node has an [index](super::NodeBuilder::index_shards).
+    /// Reads the whole table, unless the shard is frozen or the node has an
+    /// [index](super::NodeBuilder::index_shards).
     ///
     /// # Errors
     ///
@@ -50,13 +54,15 @@ impl Node {
         self.handler().close(spans)
     }
 
-    /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters continue.
+    /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters
+    /// continue.
     ///
     /// Call it before [`tokens_left`](super::ShardInfo::tokens_left) reaches zero.
     ///
-    /// While the shard's [term](Self::extend_term) has lapsed, an epoch that skips one ends its leases: another node may have
-    /// had that epoch. The same holds for a split and a merge. With a [journal](super::Journal), the call fails with
-    /// [`NoAuthority`](ShardError::NoAuthority) instead: close the shard, and lead it again.
+    /// While the shard's [term](Self::extend_term) has lapsed, an epoch that skips one ends its
+    /// leases: another node may have had that epoch. The same holds for a split and a merge. With a
+    /// [journal](super::Journal), the call fails with [`NoAuthority`](ShardError::NoAuthority)
+    /// instead: close the shard, and lead it again.
     ///
     /// # Errors
     ///
@@ -66,10 +72,11 @@ impl Node {
         self.handler().reshape([span], [span], span, epoch)
     }
 
-    /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters continue, and no call
-    /// is refused meanwhile.
+    /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters
+    /// continue, and no call is refused meanwhile.
     ///
-    /// Touches no lease, unless there is a [limit](super::NodeBuilder::max_leases_per_shard) on them.
+    /// Touches no lease, unless there is a [limit](super::NodeBuilder::max_leases_per_shard) on
+    /// them.
     ///
     /// # Errors
     ///
@@ -119,15 +126,18 @@ impl Node {
 
     /// Freezes an open shard: the first step of a move.
     ///
-    /// Later grants and calls by token fail with `NotServed`. Its waiters stay in their queues. Guards, transactions and sessions
-    /// continue with their locks, and so does automatic renewal, however long the freeze lasts.
+    /// Later grants and calls by token fail with `NotServed`. Its waiters stay in their queues.
+    /// Guards, transactions and sessions continue with their locks, and so does automatic renewal,
+    /// however long the freeze lasts.
     ///
-    /// Reads the whole table, unless the node has an [index](super::NodeBuilder::index_shards). Takes 16 bytes for each key of
-    /// the shard. In async code, use a thread that may block if the node has very many leases.
+    /// Reads the whole table, unless the node has an [index](super::NodeBuilder::index_shards).
+    /// Takes 16 bytes for each key of the shard. In async code, use a thread that may block if the
+    /// node has very many leases.
     ///
     /// # Errors
     ///
-    /// [`NotInState`](ShardError::NotInState) if it is not open, and [`OutOfMemory`](ShardError::OutOfMemory).
+    /// [`NotInState`](ShardError::NotInState) if it is not open, and
+    /// [`OutOfMemory`](ShardError::OutOfMemory).
     pub fn freeze(&self, span: impl Into<Span>) -> Result<(), ShardError> {
         self.freeze_all(&[span.into()])
     }
@@ -141,48 +151,57 @@ impl Node {
         self.handler().freeze(spans)
     }
 
-    /// Returns the leases of a frozen shard, for an [import](Self::import) at `next_epoch`. It may be called again.
+    /// Returns the leases of a frozen shard, for an [import](Self::import) at `next_epoch`. It may
+    /// be called again.
     ///
-    /// The shard stays frozen. [Close](Self::close) it once the move is decided, or [thaw](Self::thaw) it.
+    /// The shard stays frozen. [Close](Self::close) it once the move is decided, or
+    /// [thaw](Self::thaw) it.
     ///
-    /// Each call that has succeeded is in the export. From now on this node confirms nothing about these locks: their guards
-    /// [forward](Self::forward_with) their calls, or fail with `NotServed` or `Moved`.
+    /// Each call that has succeeded is in the export. From now on this node confirms nothing about
+    /// these locks: their guards [forward](Self::forward_with) their calls, or fail with
+    /// `NotServed` or `Moved`.
     ///
     /// # Errors
     ///
-    /// [`NotInState`](ShardError::NotInState) if it is not frozen. [`StaleEpoch`](ShardError::StaleEpoch) if
-    /// `next_epoch` is not above the shard's.
+    /// [`NotInState`](ShardError::NotInState) if it is not frozen.
+    /// [`StaleEpoch`](ShardError::StaleEpoch) if `next_epoch` is not above the shard's.
     pub fn export(&self, span: impl Into<Span>, next_epoch: u64) -> Result<Export, ShardError> {
         let shard = self.handler().export(&span.into(), next_epoch)?;
         Ok(Export::new(self.fingerprint, shard))
     }
 
-    /// Cancels a move: opens a frozen shard again, at `epoch`, with its leases, their guards and its waiters.
+    /// Cancels a move: opens a frozen shard again, at `epoch`, with its leases, their guards and
+    /// its waiters.
     ///
-    /// If the shard was not exported, it may keep its epoch. Otherwise the epoch has to be above that of each export,
-    /// which makes these stale. Thaw only once it is decided that no node imports them.
+    /// If the shard was not exported, it may keep its epoch. Otherwise the epoch has to be above
+    /// that of each export, which makes these stale. Thaw only once it is decided that no node
+    /// imports them.
     ///
     /// # Errors
     ///
-    /// [`NotInState`](ShardError::NotInState) if it is not frozen, and [`StaleEpoch`](ShardError::StaleEpoch).
+    /// [`NotInState`](ShardError::NotInState) if it is not frozen, and
+    /// [`StaleEpoch`](ShardError::StaleEpoch).
     pub fn thaw(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         self.handler().thaw(&span.into(), epoch)
     }
 
     /// Opens the shard of an export at `epoch`, with its leases. Takes time in their number.
     ///
-    /// Pass the epoch that was decided for this move, so that the export of a move that was cancelled is refused.
+    /// Pass the epoch that was decided for this move, so that the export of a move that was
+    /// cancelled is refused.
     ///
-    /// Each lease keeps its token, owner, mode, entries, lock-delay, minimum hold and automatic renewal. Its remaining
-    /// time counts from now. Each [transaction](Self::transaction_by_id), and each [session](Self::session_by_id) with an id,
-    /// joins its part on this node. Other holders continue by token, or by the guards that they have on the former node.
+    /// Each lease keeps its token, owner, mode, entries, lock-delay, minimum hold and automatic
+    /// renewal. Its remaining time counts from now. Each [transaction](Self::transaction_by_id),
+    /// and each [session](Self::session_by_id) with an id, joins its part on this node. Other
+    /// holders continue by token, or by the guards that they have on the former node.
     ///
     /// # Errors
     ///
     /// - [`ForeignExport`](ShardError::ForeignExport) if it is of another cluster.
     /// - [`WrongEpoch`](ShardError::WrongEpoch) if it was made for another epoch.
-    /// - [`RepeatedExport`](ShardError::RepeatedExport) and [`StaleExport`](ShardError::StaleExport) if this node has
-    ///   had it, or knows of a later epoch.
+    /// - [`RepeatedExport`](ShardError::RepeatedExport) and
+    ///   [`StaleExport`](ShardError::StaleExport) if this node has had it, or knows of a later
+    ///   epoch.
     /// - [`Overlaps`](ShardError::Overlaps) if a part of its span is open or frozen here.
     /// - [`Malformed`](ShardError::Malformed), [`NoAuthority`](ShardError::NoAuthority) and
     ///   [`OutOfMemory`](ShardError::OutOfMemory).

@@ -12,11 +12,13 @@ use crate::sync::Arc;
 use crate::types::ToKey;
 
 impl Node {
-    /// Waits until this node serves `key`: its shard is open, and has a term. Call it after an error whose
-    /// [remedy](crate::Remedy) is to try again, or on the node that a shard is moving to.
+    /// Waits until this node serves `key`: its shard is open, and has a term. Call it after an
+    /// error whose [remedy](crate::Remedy) is to try again, or on the node that a shard is moving
+    /// to.
     ///
-    /// Returns a [`Served`]: `.await` it, or block with [`Served::wait_timeout`]. It stays pending while the shard is closed
-    /// here, so bound the wait. It is ready at once for a key that belongs to no shard: the next call says so.
+    /// Returns a [`Served`]: `.await` it, or block with [`Served::wait_timeout`]. It stays pending
+    /// while the shard is closed here, so bound the wait. It is ready at once for a key that
+    /// belongs to no shard: the next call says so.
     ///
     /// ```
     /// use std::time::Duration;
@@ -42,7 +44,8 @@ impl Node {
     }
 }
 
-/// A future that resolves when a node serves a key, made by [`Node::served`]. It also resolves when the node is dropped.
+/// A future that resolves when a node serves a key, made by [`Node::served`]. It also resolves when
+/// the node is dropped.
 ///
 /// # Cancel safety
 ///

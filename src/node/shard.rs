@@ -16,8 +16,9 @@ use crate::types::{FencingToken, HashSeed, HolderId, Key, MAX_SLOTS, OwnerId, Ti
 
 /// The calls of a lock manager for the keys of one span, made by [`Node::shard`].
 ///
-/// Each call fails with `NotServed` if the key's shard is not open on the node. For a key outside of the span, the state
-/// in that error is [`Unrouted`](super::ShardState::Unrouted). Guards borrow the node, not the handle.
+/// Each call fails with `NotServed` if the key's shard is not open on the node. For a key outside
+/// of the span, the state in that error is [`Unrouted`](super::ShardState::Unrouted). Guards borrow
+/// the node, not the handle.
 ///
 /// ```
 /// use std::time::Duration;
@@ -121,8 +122,8 @@ impl<'n> Shard<'n> {
 
     /// Returns the space of that name, like [`LockManager::space`](crate::LockManager::space).
     ///
-    /// Under [`Routing::Caller`] it is a space of this slot. Under [`Routing::Ranges`] it is the node's: each position is
-    /// in the shard of its bytes.
+    /// Under [`Routing::Caller`] it is a space of this slot. Under [`Routing::Ranges`] it is the
+    /// node's: each position is in the shard of its bytes.
     #[must_use]
     pub fn space(&self, name: impl ToKey) -> Space {
         match self.node.routing {
@@ -146,8 +147,8 @@ impl<'n> Shard<'n> {
 
     /// Counts the leases and the waiters in the span.
     ///
-    /// Reads the node's whole table, unless it has an [index](super::NodeBuilder::index_shards). [`Node::shard_stats`] does
-    /// that once for all shards.
+    /// Reads the node's whole table, unless it has an [index](super::NodeBuilder::index_shards).
+    /// [`Node::shard_stats`] does that once for all shards.
     #[must_use]
     pub fn stats(&self) -> ShardStats {
         if self.node.routing.check(&self.span).is_err() {
@@ -161,14 +162,16 @@ impl<'n> Shard<'n> {
 
     /// Returns the key as the node stores it.
     ///
-    /// Under [`Routing::Caller`] it includes the slot. Pass it to the node, or to a transaction, a session or an
-    /// `acquire_all` that spans several shards. Under [`Routing::Ranges`], pass the name itself instead.
+    /// Under [`Routing::Caller`] it includes the slot. Pass it to the node, or to a transaction, a
+    /// session or an `acquire_all` that spans several shards. Under [`Routing::Ranges`], pass the
+    /// name itself instead.
     #[must_use]
     pub fn key(&self, key: impl ToKey) -> Key {
         self.node.key(self.inside(key))
     }
 
-    /// Waits for several keys of the span, like [`LockManager::acquire_all`](crate::LockManager::acquire_all).
+    /// Waits for several keys of the span, like
+    /// [`LockManager::acquire_all`](crate::LockManager::acquire_all).
     pub fn acquire_all<K: ToKey>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -179,15 +182,16 @@ impl<'n> Shard<'n> {
         self.node.acquire_all(keys, owner, ttl)
     }
 
-    /// Begins a transaction, like [`LockManager::transaction`](crate::LockManager::transaction). It may lock keys of
-    /// all shards of the node. Under [`Routing::Caller`], its names are those of this slot.
+    /// Begins a transaction, like [`LockManager::transaction`](crate::LockManager::transaction). It
+    /// may lock keys of all shards of the node. Under [`Routing::Caller`], its names are those of
+    /// this slot.
     #[inline(always)]
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'n> {
         self.node.transaction(owner, ttl).in_slot(self.slot())
     }
 
-    /// Opens a session, like [`LockManager::session`](crate::LockManager::session). It may hold keys of all shards of
-    /// the node. Under [`Routing::Caller`], its names are those of this slot.
+    /// Opens a session, like [`LockManager::session`](crate::LockManager::session). It may hold
+    /// keys of all shards of the node. Under [`Routing::Caller`], its names are those of this slot.
     ///
     /// # Errors
     ///
@@ -200,7 +204,8 @@ impl<'n> Shard<'n> {
         Ok(self.node.session(owner, ttl)?.in_slot(self.slot()))
     }
 
-    /// Like [`Node::transaction_by_id`]. Under [`Routing::Caller`], its names are those of this slot.
+    /// Like [`Node::transaction_by_id`]. Under [`Routing::Caller`], its names are those of this
+    /// slot.
     pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'n> {
         TransactionPart::new(self.node.engine(), id, ttl, self.slot())
     }
@@ -236,7 +241,8 @@ impl<'n> Shard<'n> {
             .acquire_through(gate, (raw, key), owner.into(), ttl)
     }
 
-    /// Waits for a lease, in any mode and with any option, like [`LockManager::acquire`](crate::LockManager::acquire).
+    /// Waits for a lease, in any mode and with any option, like
+    /// [`LockManager::acquire`](crate::LockManager::acquire).
     #[inline(always)]
     pub fn acquire(
         &self,
@@ -294,7 +300,8 @@ impl<'n> Shard<'n> {
         self.node.release(self.inside(key), token)
     }
 
-    /// Returns the live lease with that token, like [`LockManager::validate`](crate::LockManager::validate).
+    /// Returns the live lease with that token, like
+    /// [`LockManager::validate`](crate::LockManager::validate).
     ///
     /// # Errors
     ///
@@ -322,7 +329,8 @@ impl<'n> Shard<'n> {
         self.node.set_ttl(self.inside(key), token, ttl)
     }
 
-    /// Gives a lease to another owner, like [`LockManager::transfer`](crate::LockManager::transfer).
+    /// Gives a lease to another owner, like
+    /// [`LockManager::transfer`](crate::LockManager::transfer).
     ///
     /// # Errors
     ///
@@ -336,7 +344,8 @@ impl<'n> Shard<'n> {
         self.node.transfer(self.inside(key), token, owner)
     }
 
-    /// Acquires a lease in place of those of the key, like [`LockManager::replace`](crate::LockManager::replace).
+    /// Acquires a lease in place of those of the key, like
+    /// [`LockManager::replace`](crate::LockManager::replace).
     ///
     /// # Errors
     ///
@@ -359,7 +368,8 @@ impl<'n> Shard<'n> {
         self.node.revoke(self.inside(key))
     }
 
-    /// Ends a lock-delay or minimum hold early, like [`LockManager::lift_delay`](crate::LockManager::lift_delay).
+    /// Ends a lock-delay or minimum hold early, like
+    /// [`LockManager::lift_delay`](crate::LockManager::lift_delay).
     ///
     /// # Errors
     ///
@@ -368,7 +378,8 @@ impl<'n> Shard<'n> {
         self.node.lift_delay(self.inside(key))
     }
 
-    /// Returns a future that resolves when that lease is over here, like [`LockManager::lost`](crate::LockManager::lost).
+    /// Returns a future that resolves when that lease is over here, like
+    /// [`LockManager::lost`](crate::LockManager::lost).
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         self.node.lost(self.inside(key), token)
     }

@@ -12,8 +12,9 @@ use crate::types::Timestamp;
 /// fail with `AuthorityLost`, guards are not live, and waiters stay in their queues. So a successor
 /// that waits for the end of your lease meets no live lock, even if this process is paused.
 ///
-/// A term does not shorten locks. Each lasts for its TTL, and is live again once the term is renewed.
-/// [`Lease::deadline`](crate::Lease::deadline) says how long it is safe if the term is not.
+/// A term does not shorten locks. Each lasts for its TTL, and is live again once the term is
+/// renewed. [`Lease::deadline`](crate::Lease::deadline) says how long it is safe if the term is
+/// not.
 impl Node {
     /// Returns `true` if the node was built [with a term](super::NodeBuilder::with_term).
     #[must_use]
@@ -21,13 +22,16 @@ impl Node {
         self.locks.engine().time.has_term()
     }
 
-    /// Lets the node grant until that time on its clock. It takes constant time, unless it ends a lapse.
+    /// Lets the node grant until that time on its clock. It takes constant time, unless it ends a
+    /// lapse.
     ///
-    /// Call it each time that your own lease on the shards is renewed. Count from a [reading](Self::precise_now) from
-    /// before you asked for the renewal, and take off a margin for clocks of different speed. After a lapse, first
-    /// [close](Self::close) the shards that another node may have had meanwhile.
+    /// Call it each time that your own lease on the shards is renewed. Count from a
+    /// [reading](Self::precise_now) from before you asked for the renewal, and take off a margin
+    /// for clocks of different speed. After a lapse, first [close](Self::close) the shards that
+    /// another node may have had meanwhile.
     ///
-    /// An earlier time than the present one changes nothing, and neither does any call on a node without a term.
+    /// An earlier time than the present one changes nothing, and neither does any call on a node
+    /// without a term.
     pub fn extend_term(&self, until: Timestamp) {
         if self.has_term() {
             self.locks
@@ -37,17 +41,20 @@ impl Node {
         }
     }
 
-    /// The same for one shard, open or frozen, of a node [with shard terms](super::NodeBuilder::with_shard_terms). Call it
-    /// each time that the leader lease of the shard's Raft group is renewed.
+    /// The same for one shard, open or frozen, of a node
+    /// [with shard terms](super::NodeBuilder::with_shard_terms). Call it each time that the leader
+    /// lease of the shard's Raft group is renewed.
     ///
-    /// A shard that is opened or imported has no term until this call. The parts of a split inherit the term, and a merge
-    /// has the earlier of the two. The call takes time in the logarithm of the shards.
+    /// A shard that is opened or imported has no term until this call. The parts of a split inherit
+    /// the term, and a merge has the earlier of the two. The call takes time in the logarithm of
+    /// the shards.
     ///
     /// # Errors
     ///
-    /// [`NotInState`](ShardError::NotInState) if the shard is closed, and [`Overlaps`](ShardError::Overlaps) or
-    /// [`BadSpan`](ShardError::BadSpan) unless the span is exactly that of a shard. [`NoShardTerms`](ShardError::NoShardTerms)
-    /// on a node that was built without them.
+    /// [`NotInState`](ShardError::NotInState) if the shard is closed, and
+    /// [`Overlaps`](ShardError::Overlaps) or [`BadSpan`](ShardError::BadSpan) unless the span is
+    /// exactly that of a shard. [`NoShardTerms`](ShardError::NoShardTerms) on a node that was built
+    /// without them.
     ///
     /// # Examples
     ///

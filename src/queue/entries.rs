@@ -10,8 +10,8 @@
 //! entries hold the key in a mode that covers its own: it may still renew its entry. A caller that
 //! has only the token can't.
 //!
-//! An upgrade gives the lease a new token. The other entries keep the token that their guards have. Such a *former*
-//! token names the lease until the last entry that has it is left.
+//! An upgrade gives the lease a new token. The other entries keep the token that their guards have.
+//! Such a *former* token names the lease until the last entry that has it is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -118,8 +118,8 @@ pub(crate) struct Summary {
     pub(crate) visit: Option<u64>,
 }
 
-/// All entries of a lease. A single entry takes no list. With more, each operation takes time in the
-/// logarithm of their number, if not said otherwise.
+/// All entries of a lease. A single entry takes no list. With more, each operation takes time in
+/// the logarithm of their number, if not said otherwise.
 #[derive(Debug)]
 pub(crate) enum Entries {
     One(u64, Entry),
@@ -275,8 +275,8 @@ impl Entries {
         self.remove(number).map(|entry| (number, entry))
     }
 
-    /// The entry that is left by a caller that has only the token: the latest one without a guard, or else
-    /// the latest one.
+    /// The entry that is left by a caller that has only the token: the latest one without a guard,
+    /// or else the latest one.
     pub(crate) fn by_token(&self, now: u64) -> Option<u64> {
         let many = match self {
             Self::One(only, _) => return Some(*only),

@@ -43,12 +43,14 @@ pub(crate) struct Holder {
     next_number: u64,
     /// See [`skip_numbers`](Self::skip_numbers).
     has_skipped: bool,
-    /// The tokens of the entries that were there when another one upgraded the lease, by their numbers.
+    /// The tokens of the entries that were there when another one upgraded the lease, by their
+    /// numbers.
     former: BTreeMap<u64, u64>,
     /// The end of the lock-delay that follows this lease because of entries that were left or have
     /// lapsed.
     pub(crate) delayed_until: u64,
-    /// The signals of guards that watch for the end of the lease, with the numbers of their entries.
+    /// The signals of guards that watch for the end of the lease, with the numbers of their
+    /// entries.
     watches: Vec<(u64, Weak<Signal>)>,
     /// The signals, not set yet, of guards that have lost the lease because their entries were
     /// forgotten.
@@ -206,8 +208,9 @@ impl Holder {
         self.entries.get(number).map(|entry| entry.deadline)
     }
 
-    /// The entry that a release by that token leaves: one that has the token. The present token stands for the others
-    /// too, if no such entry lasts. Takes time in the number of entries if some have a former token.
+    /// The entry that a release by that token leaves: one that has the token. The present token
+    /// stands for the others too, if no such entry lasts. Takes time in the number of entries if
+    /// some have a former token.
     pub(crate) fn entry_of(&self, token: u64, now: u64) -> Option<u64> {
         if self.former.is_empty() {
             return Some(BY_TOKEN);
@@ -239,13 +242,14 @@ impl Holder {
         Some(self.entries.get(self.entries.named(number, now)?)?.cap)
     }
 
-    /// Whether a caller still has the lease: by its token, or by the guard of an entry that is good.
+    /// Whether a caller still has the lease: by its token, or by the guard of an entry that is
+    /// good.
     pub(crate) fn is_good(&self, number: u64, now: u64) -> bool {
         number == BY_TOKEN || self.good(number, now).is_some()
     }
 
-    /// Adds an entry, and returns its number. `after` computes the tick that comes a given time after
-    /// another.
+    /// Adds an entry, and returns its number. `after` computes the tick that comes a given time
+    /// after another.
     pub(crate) fn enter(
         &mut self,
         (entry, is_in_session): (Entry, bool),
@@ -299,8 +303,9 @@ impl Holder {
         numbers.filter(|number| number.is_multiple_of(2)).collect()
     }
 
-    /// Called when a panic drops the guard of an entry. Work of the holder may still be under way, so the
-    /// entry's lock-delay begins. `after` computes the tick that comes a given time after another.
+    /// Called when a panic drops the guard of an entry. Work of the holder may still be under way,
+    /// so the entry's lock-delay begins. `after` computes the tick that comes a given time after
+    /// another.
     pub(crate) fn fail(&mut self, number: u64, now: u64, after: impl Fn(u64, Duration) -> u64) {
         if let Some(number) = self.entries.named(number, now)
             && let Some(entry) = self.good(number, now)
@@ -401,12 +406,13 @@ impl Holder {
         true
     }
 
-    /// Gives the lease a new token, and one entry the key in `mode` until `deadline`. Returns the number of that entry,
-    /// and the signals that watched only the old token. `None` if the entry has lapsed. `after` computes the tick that
-    /// comes a given time after another.
+    /// Gives the lease a new token, and one entry the key in `mode` until `deadline`. Returns the
+    /// number of that entry, and the signals that watched only the old token. `None` if the entry
+    /// has lapsed. `after` computes the tick that comes a given time after another.
     ///
-    /// The other entries stay if their guards are good: the stronger mode must not revive the rest. An upgrade
-    /// `BY_TOKEN` is a replica's, and ends them all, since stored logs have to give the same outcomes for ever.
+    /// The other entries stay if their guards are good: the stronger mode must not revive the rest.
+    /// An upgrade `BY_TOKEN` is a replica's, and ends them all, since stored logs have to give the
+    /// same outcomes for ever.
     pub(crate) fn upgrade(
         &mut self,
         number: u64,
@@ -443,9 +449,9 @@ impl Holder {
         Some((number, others.map(|watch| watch.1).collect()))
     }
 
-    /// Calls `renew` for the entries that the manager has to renew by that tick, and updates the mode. An
-    /// entry that its waiter has not taken yet is not renewed, but checked again later: the waiter may never
-    /// take it.
+    /// Calls `renew` for the entries that the manager has to renew by that tick, and updates the
+    /// mode. An entry that its waiter has not taken yet is not renewed, but checked again later:
+    /// the waiter may never take it.
     pub(crate) fn maintain(&mut self, now: u64, renew: impl Fn(&mut Entry)) {
         for number in self.entries.to_renew(now) {
             if self.is_offered(number) {
@@ -487,8 +493,8 @@ impl Holder {
         self.watches.iter().map(|watch| &watch.1)
     }
 
-    /// Takes the signals of guards that have just ceased to be good. (The signal of an entry that was left
-    /// stays: for it, the end of the lease counts.)
+    /// Takes the signals of guards that have just ceased to be good. (The signal of an entry that
+    /// was left stays: for it, the end of the lease counts.)
     pub(crate) fn take_lapsed_watches(&mut self, now: u64) -> Vec<Weak<Signal>> {
         let mut watches = std::mem::take(&mut self.watches);
         let lapsed = watches.extract_if(.., |watch| {
@@ -593,10 +599,11 @@ impl HolderIndex {
     }
 }
 
-/// All leases of a queue. Each operation takes time in the logarithm of their number, if not said otherwise.
+/// All leases of a queue. Each operation takes time in the logarithm of their number, if not said
+/// otherwise.
 ///
-/// The counts include the light leases (`light.rs`). The methods that return a [`Holder`] see them only after
-/// [`inflate`](Self::inflate).
+/// The counts include the light leases (`light.rs`). The methods that return a [`Holder`] see them
+/// only after [`inflate`](Self::inflate).
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
     lights: Lights,
@@ -669,8 +676,8 @@ impl Holders {
         }
     }
 
-    /// The present token of the lease that has this one, or had it and is still named by it (`entries.rs`). All
-    /// methods that take a token accept both.
+    /// The present token of the lease that has this one, or had it and is still named by it
+    /// (`entries.rs`). All methods that take a token accept both.
     #[inline]
     pub(crate) fn current(&self, token: u64) -> u64 {
         if self.upgraded.is_empty() {
@@ -773,7 +780,8 @@ impl Holders {
         self.kinds[Mode::Permit { of: 0 }.kind() as usize]
     }
 
-    /// Whether another owner may have a lease in that mode beside all of these, as long as there are permits.
+    /// Whether another owner may have a lease in that mode beside all of these, as long as there
+    /// are permits.
     fn are_compatible(&self, mode: Mode) -> bool {
         let mut kinds = (0..).zip(self.kinds);
         kinds.all(|(kind, count)| count == 0 || are_compatible(mode.kind(), kind))
@@ -812,7 +820,8 @@ impl Holders {
         few.chain(indexed.filter_map(|due| self.get(due.1)))
     }
 
-    /// The lease that the request enters, if there is one. Takes time in the number of the owner's leases.
+    /// The lease that the request enters, if there is one. Takes time in the number of the owner's
+    /// leases.
     pub(crate) fn entered_by(&self, request: &Request) -> Option<u64> {
         let owner = request.plain.owner;
         let entered = if let Some(index) = &self.index {
@@ -842,7 +851,8 @@ impl Holders {
         holders
     }
 
-    /// Of the leases in these kinds of modes, the one that lasts longest, or nearly so. Never that of the token `but`.
+    /// Of the leases in these kinds of modes, the one that lasts longest, or nearly so. Never that
+    /// of the token `but`.
     pub(crate) fn last_of(&self, kinds: u64, but: u64) -> Option<&Holder> {
         let Some(index) = &self.index else {
             let others = self.of_kinds(kinds).filter(|holder| holder.token != but);
@@ -854,8 +864,8 @@ impl Holders {
         self.get(last.max()?.1)
     }
 
-    /// The leases that are over at that tick. Takes time in their number, and in that of all leases if some
-    /// are in sessions.
+    /// The leases that are over at that tick. Takes time in their number, and in that of all leases
+    /// if some are in sessions.
     pub(crate) fn over(&self, now: u64) -> Vec<(u64, Loss)> {
         let visit = |holder: &Holder| Some((holder.token, holder.over(now)?));
         let Some(index) = &self.index else {

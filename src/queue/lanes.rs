@@ -20,7 +20,8 @@
 //!   the lane's mutex. If the grant locks the lane first, the request finds the lease, and any
 //!   later token is higher. If the request locks it first, the grant finds the key closed, and
 //!   takes its turn in the queue.
-//! - *A release* against *the closing*. It finds its lease in the lane, or else in the queue once that is unlocked.
+//! - *A release* against *the closing*. It finds its lease in the lane, or else in the queue once
+//!   that is unlocked.
 //!
 //! A lane is locked after a stripe. Under a lane's lock, only the locks for reading a gate are
 //! taken.
@@ -86,7 +87,8 @@ pub(crate) struct OpenKey {
 pub(crate) struct Sharing {
     /// `IntentionExclusive` or `Shared`. `IntentionShared` is compatible with both.
     pub(crate) mode: Mode,
-    /// They grant before this tick only. The queue's timer fires by then, and no lease of the key ends earlier.
+    /// They grant before this tick only. The queue's timer fires by then, and no lease of the key
+    /// ends earlier.
     pub(crate) until: u64,
 }
 

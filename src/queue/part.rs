@@ -23,17 +23,20 @@ pub(crate) struct Part {
     pub(crate) steps: HashMap<Key, Steps, RandomState>,
     /// The same keys by step. Some may have been given up.
     pub(crate) by_step: BTreeSet<(u64, Key)>,
-    /// The keys of its locks by position, so that an export finds those that are lost. Some may have been given up.
+    /// The keys of its locks by position, so that an export finds those that are lost. Some may
+    /// have been given up.
     pub(crate) keys_by_position: ByPosition<Key>,
     /// The steps that were rolled back: ends by starts. No two ranges meet.
     undone: BTreeMap<u64, u64>,
-    /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
+    /// The [`fingerprint`]s of the locks that the transaction has given up while they were in
+    /// force.
     pub(crate) released: HashSet<u64, RandomState>,
     /// The same by position, so that an export has only its own.
     pub(crate) released_by_position: ByPosition<u64>,
     /// For those that are ranges in several shards: the pieces that are not known to be released.
     pub(crate) unreleased: HashMap<u64, Vec<Interval>, RandomState>,
-    /// The earlier tokens of its upgraded locks. They count only while that lock is listed, since a takeover may undo an upgrade.
+    /// The earlier tokens of its upgraded locks. They count only while that lock is listed, since a
+    /// takeover may undo an upgrade.
     pub(crate) earlier: BTreeMap<LockName, Vec<u64>>,
     /// The first lock that a commit has found lost.
     pub(crate) lost: Option<LockName>,
@@ -98,7 +101,8 @@ impl Part {
         }
     }
 
-    /// Takes out the steps of a lock that were rolled back, once the lock has the mode of its others.
+    /// Takes out the steps of a lock that were rolled back, once the lock has the mode of its
+    /// others.
     pub(crate) fn remove_undone_steps(&mut self, key: Key) {
         if let Some(mut steps) = self.steps.remove(&key) {
             steps.retain(|(step, _)| !self.is_undone(*step));

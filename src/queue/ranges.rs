@@ -1,7 +1,7 @@
 //! The locks of one space, and their waiters. A position is a range of one string.
 //!
-//! This is a plain data structure: it has no clock, grants no token and wakes no task. `engine/spaces` does that,
-//! under the lock of the space.
+//! This is a plain data structure: it has no clock, grants no token and wakes no task.
+//! `engine/spaces` does that, under the lock of the space.
 //!
 //! | file | job |
 //! |---|---|
@@ -106,7 +106,8 @@ pub(crate) struct RangeTable {
     held: Index<LockName>,
     deadlines: BTreeSet<(u64, LockName)>,
     serial: u64,
-    /// The transaction that has all locks, if that is known; or 0. It needs no search for a conflict.
+    /// The transaction that has all locks, if that is known; or 0. It needs no search for a
+    /// conflict.
     sole: u64,
     waiters: Waiters,
 }

@@ -22,9 +22,9 @@ use crate::types::{Key, Loss};
 /// - `deadline << 3 | OVER`: it has expired. This is final.
 /// - `deadline << 3 | OVER | CLOSED`: it was closed. This is final.
 ///
-/// A thread that finds the deadline passed first sets `OVER`, by a compare-and-swap on the word with that
-/// deadline. If a keep-alive comes before, the compare-and-swap fails, and the session lives. If it comes
-/// after, the keep-alive fails.
+/// A thread that finds the deadline passed first sets `OVER`, by a compare-and-swap on the word
+/// with that deadline. If a keep-alive comes before, the compare-and-swap fails, and the session
+/// lives. If it comes after, the keep-alive fails.
 #[derive(Debug)]
 pub(crate) struct SessionCore {
     pub(crate) id: u64,
@@ -57,11 +57,13 @@ pub(crate) struct Book {
     sealed: bool,
     /// The token of the first of these that was lost, and how.
     pub(crate) lost: Option<(u64, Loss)>,
-    /// Its leases that have been exported or imported, by key and token. They have deadlines of their own, wherever they are.
+    /// Its leases that have been exported or imported, by key and token. They have deadlines of
+    /// their own, wherever they are.
     pub(crate) moved: BTreeSet<(Key, u64)>,
     /// Its id in the cluster, together with its owner, if it has one.
     pub(crate) number: Option<u64>,
-    /// The spans that shards had when their journals read a lease of it, or took it over (`engine/journal/notes.rs`).
+    /// The spans that shards had when their journals read a lease of it, or took it over
+    /// (`engine/journal/notes.rs`).
     pub(crate) journaled: BTreeSet<Span>,
 }
 
@@ -79,7 +81,8 @@ impl Book {
         self.held.remove(&(key, token));
     }
 
-    /// The same for a lease that has ended or has another owner. Returns the signals that the caller has to set.
+    /// The same for a lease that has ended or has another owner. Returns the signals that the
+    /// caller has to set.
     pub(crate) fn lose_lease(&mut self, key: Key, token: u64, loss: Loss) -> Vec<Weak<Signal>> {
         self.remove_lease(key, token);
         if !self.sealed || matches!(loss, Loss::SessionOver | Loss::Moved) {
@@ -115,7 +118,8 @@ impl Book {
         all.chain(self.moved.iter().copied()).collect()
     }
 
-    /// From now on, the loss of one lease counts for all. False if fewer than `leases` are left already.
+    /// From now on, the loss of one lease counts for all. False if fewer than `leases` are left
+    /// already.
     pub(crate) fn seal(&mut self, leases: usize) -> bool {
         self.sealed = self.leases() >= leases;
         self.sealed
@@ -251,19 +255,21 @@ impl SessionCore {
         }
     }
 
-    /// Makes the session last until that deadline or longer, and returns its deadline. `None` if it is over.
+    /// Makes the session last until that deadline or longer, and returns its deadline. `None` if it
+    /// is over.
     pub(crate) fn keep_alive(&self, now: u64, deadline: u64) -> Option<u64> {
         let later = |word: u64| (word >> FLAGS).max(deadline) << FLAGS | word & GATHERS;
         self.move_deadline(now, later)
     }
 
-    /// Sets the deadline, earlier or later, when all keys of an `acquire_all` are granted. False if the
-    /// session is over.
+    /// Sets the deadline, earlier or later, when all keys of an `acquire_all` are granted. False if
+    /// the session is over.
     pub(crate) fn set_deadline(&self, now: u64, deadline: u64) -> bool {
         self.move_deadline(now, |_| deadline << FLAGS).is_some()
     }
 
-    /// Takes one compare-and-swap if no other thread moves the deadline, and none if it stays the same.
+    /// Takes one compare-and-swap if no other thread moves the deadline, and none if it stays the
+    /// same.
     fn move_deadline(&self, now: u64, to: impl Fn(u64) -> u64) -> Option<u64> {
         while !self.is_over(now) {
             let word = self.word.load(Ordering::Acquire);
@@ -283,7 +289,8 @@ impl SessionCore {
         self.end(|word| Some(word | OVER | CLOSED))
     }
 
-    /// Ends the session as if its deadline had come at the end of this tick. False if it was over before.
+    /// Ends the session as if its deadline had come at the end of this tick. False if it was over
+    /// before.
     pub(crate) fn fail(&self, now: u64) -> bool {
         let at = |word: u64| (word >> FLAGS).min(now + 1);
         self.end(|word| Some(at(word) << FLAGS | OVER))
@@ -313,9 +320,9 @@ impl SessionCore {
         self.word.load(Ordering::Acquire) & CLOSED != 0
     }
 
-    /// Adds a lease that is granted now. If it is one of an `acquire_all`, the session lasts for a whole TTL
-    /// from now, so that the caller can take notice. False if the session is over at the tick `now`, which the caller
-    /// has read after the lease got its token.
+    /// Adds a lease that is granted now. If it is one of an `acquire_all`, the session lasts for a
+    /// whole TTL from now, so that the caller can take notice. False if the session is over at the
+    /// tick `now`, which the caller has read after the lease got its token.
     pub(crate) fn add_lease(
         &self,
         now: u64,
@@ -344,8 +351,9 @@ mod loom_models {
     use crate::sync::exploring::explore;
     use loom::thread;
 
-    /// A keep-alive that was granted holds: a thread that checks the old deadline, or the new one before its
-    /// time, finds the session alive. After a keep-alive that was refused, every thread finds it over.
+    /// A keep-alive that was granted holds: a thread that checks the old deadline, or the new one
+    /// before its time, finds the session alive. After a keep-alive that was refused, every thread
+    /// finds it over.
     #[test]
     fn loom_a_keep_alive_that_is_granted_is_kept() {
         explore(32, "", || {

@@ -20,7 +20,8 @@ impl Signal {
         Arc::new(Self(Mutex::new(SignalState::Unset(None))))
     }
 
-    /// Sets the signal, unless it was set before. The caller wakes the returned waker, when it holds no lock.
+    /// Sets the signal, unless it was set before. The caller wakes the returned waker, when it
+    /// holds no lock.
     pub(crate) fn set(&self, loss: Loss) -> Option<Waker> {
         let mut state = self.0.lock();
         match &mut *state {

@@ -1,7 +1,7 @@
 //! The part of a transaction that other threads see.
 //!
-//! A transaction that never waits has none, and costs only its leases. It gets one when it waits while it has a lock,
-//! locks in a space, or is given a handle, an age or an automatic renewal.
+//! A transaction that never waits has none, and costs only its leases. It gets one when it waits
+//! while it has a lock, locks in a space, or is given a handle, an age or an automatic renewal.
 //!
 //! | phase | further locks | abort by its handle | wound | becomes |
 //! |---|---|---|---|---|
@@ -10,12 +10,14 @@
 //! | aborted | no | no | no | ended; active by a restart |
 //! | ended | no | no | no | |
 //!
-//! One mutex guards all of it, and no other lock is taken inside but that of a waiter's answer. So it decides each race:
+//! One mutex guards all of it, and no other lock is taken inside but that of a waiter's answer. So
+//! it decides each race:
 //!
-//! - *A grant* against *an abort*. The transaction is granted a lock, *then* publishes it here. If that comes first,
-//!   the abort releases the lock. If the abort comes first, the transaction sees it, and releases the lock itself.
-//! - *A wait* against *an abort*. The transaction joins a queue, *then* publishes its waiter. In the same way, one of
-//!   the two takes the waiter out.
+//! - *A grant* against *an abort*. The transaction is granted a lock, *then* publishes it here. If
+//!   that comes first, the abort releases the lock. If the abort comes first, the transaction sees
+//!   it, and releases the lock itself.
+//! - *A wait* against *an abort*. The transaction joins a queue, *then* publishes its waiter. In
+//!   the same way, one of the two takes the waiter out.
 //! - *A commit* against *an abort*. The commit ends the transaction here before it releases a lock.
 
 use std::collections::HashMap;
@@ -59,7 +61,8 @@ pub(crate) struct Published {
     pub(crate) number: u64,
     /// Set if it has no guard on this node.
     pub(crate) part: Option<Box<Part>>,
-    /// The tokens of its locks. All are here while it waits, and always if other threads may keep it alive or abort it.
+    /// The tokens of its locks. All are here while it waits, and always if other threads may keep
+    /// it alive or abort it.
     pub(crate) locks: HashMap<Key, u64, RandomState>,
     /// The key of a lock that may have another token by now.
     pub(crate) upgrading: Option<Key>,
@@ -67,15 +70,19 @@ pub(crate) struct Published {
     pub(crate) has_permit: bool,
     /// The age that its caller has given it.
     pub(crate) age: Option<u64>,
-    /// Its last wait. The last reference to a waiter drops a waker, so upgrade it only to use it after this lock.
+    /// Its last wait. The last reference to a waiter drops a waker, so upgrade it only to use it
+    /// after this lock.
     pub(crate) waiter: Weak<Waiter>,
     /// Alive while it waits for the verdicts of other nodes.
     pub(crate) confirming: Weak<()>,
-    /// The tick at which a third of the TTL has passed since it began or was last renewed by the manager.
+    /// The tick at which a third of the TTL has passed since it began or was last renewed by the
+    /// manager.
     pub(crate) renew_at: u64,
-    /// The tick up to which the manager renews its locks even if it does not wait; 0 if it does not.
+    /// The tick up to which the manager renews its locks even if it does not wait; 0 if it does
+    /// not.
     pub(crate) renew_until: u64,
-    /// Some of its locks may have left before that renewal began, so their next node does not renew them.
+    /// Some of its locks may have left before that renewal began, so their next node does not renew
+    /// them.
     pub(crate) forwards_renewals: bool,
     /// The last renewal ended at `renew_until`, so the locks may end before `renew_at`.
     pub(crate) was_cut_short: bool,

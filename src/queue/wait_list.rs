@@ -128,7 +128,8 @@ impl WaitList {
         few.chain(many).map(|item| &item.waiter)
     }
 
-    /// The waiters whose transactions have a rank within these bounds, of which one is open and the other excluded.
+    /// The waiters whose transactions have a rank within these bounds, of which one is open and the
+    /// other excluded.
     pub(super) fn ranked(
         &self,
         ranks: (Bound<Rank>, Bound<Rank>),

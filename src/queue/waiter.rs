@@ -87,7 +87,8 @@ impl Waiter {
                 Answer::Given(_) | Answer::Taken => waker,
             };
             drop(answer);
-            // Dropped before the answer is taken: if the drop panicked later, the answer would be lost.
+            // Dropped before the answer is taken: if the drop panicked later, the answer would be
+            // lost.
             drop(unused);
         }
         Poll::Ready(())

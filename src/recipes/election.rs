@@ -16,9 +16,9 @@ use crate::{
 
 /// An election: one of all candidates leads at a time, in FIFO order.
 ///
-/// The leader holds a lease on the election's key. Its *term* of office ends when it resigns, when its lease
-/// expires because [`keep_alive`](Leadership::keep_alive) was not called in time, or when it is
-/// [deposed](Self::depose). Then the next candidate in the queue leads, with a higher fencing
+/// The leader holds a lease on the election's key. Its *term* of office ends when it resigns, when
+/// its lease expires because [`keep_alive`](Leadership::keep_alive) was not called in time, or when
+/// it is [deposed](Self::depose). Then the next candidate in the queue leads, with a higher fencing
 /// token. A [transfer](LockManager::transfer) of the lease ends the term too, and the new owner
 /// leads by the token.
 ///
@@ -154,8 +154,8 @@ impl Election {
     }
 }
 
-/// Makes all observers read the leader again when it is dropped. The drop of another field changes the
-/// leadership, so that field has to come before this one.
+/// Makes all observers read the leader again when it is dropped. The drop of another field changes
+/// the leadership, so that field has to come before this one.
 struct Announcer(Election);
 
 impl Drop for Announcer {

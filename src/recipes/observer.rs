@@ -12,9 +12,9 @@
 //!   sleep until the watch is over
 //! ```
 //!
-//! If (1) comes before (b), the watch is revoked and the observer reads the leader again. If (1) comes after
-//! (b), then (2) comes after (a), and sees the new leader. Either way, the observer sees the newest
-//! leader.
+//! If (1) comes before (b), the watch is revoked and the observer reads the leader again. If (1)
+//! comes after (b), then (2) comes after (a), and sees the new leader. Either way, the observer
+//! sees the newest leader.
 //!
 //! A leader that dies revokes no watch. So a watch ends with the lease of the leader that was seen,
 //! and no later than [`RECHECK`] after it was placed. That also bounds the delay if a lease on the
@@ -132,9 +132,10 @@ impl Observer {
     ///
     /// # Errors
     ///
-    /// [`AcquireError::CapacityExceeded`] if the manager has no capacity for the lease of an observer.
-    /// With a [`reservation`](crate::Builder::reservation), [`AcquireError::AuthorityLost`] and
-    /// [`AcquireError::TokensNotReserved`] while the manager can't grant leases. Call it again once
+    /// [`AcquireError::CapacityExceeded`] if the manager has no capacity for the lease of an
+    /// observer. With a [`reservation`](crate::Builder::reservation),
+    /// [`AcquireError::AuthorityLost`] and [`AcquireError::TokensNotReserved`] while the manager
+    /// can't grant leases. Call it again once
     /// [`wait_for_authority`](crate::LockManager::wait_for_authority) returns `true`.
     ///
     /// # Cancel safety

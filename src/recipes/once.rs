@@ -1,7 +1,7 @@
 //! Operations that run once for each idempotency key, despite retries and concurrent callers.
 //!
-//! [`Once`] has the outcomes in memory. [`postgres`] and [`sqlite`] keep them in a table, in the transaction of the
-//! operation itself.
+//! [`Once`] has the outcomes in memory. [`postgres`] and [`sqlite`] keep them in a table, in the
+//! transaction of the operation itself.
 
 mod outcomes;
 pub mod postgres;
@@ -24,8 +24,9 @@ const KEPT: Duration = Duration::from_secs(24 * 3600);
 /// The owners of the leases are numbered from here on.
 const OWNERS: u64 = 1 << 63;
 
-/// How often a caller waits for a new lease, if its lease expires while another process has the database's lock. After
-/// that it continues, since the database keeps other callers out, and the TTL may be too short for any attempt.
+/// How often a caller waits for a new lease, if its lease expires while another process has the
+/// database's lock. After that it continues, since the database keeps other callers out, and the
+/// TTL may be too short for any attempt.
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 const NEW_TURNS: u32 = 3;
 
@@ -33,28 +34,30 @@ type Fingerprint = Arc<[u8]>;
 
 /// Runs an operation once for each idempotency key, and gives its outcome to all callers.
 ///
-/// The first caller with a key runs its operation, and holds a lease meanwhile. The others wait, and get the same
-/// outcome. So does a later caller: a client that retries because the response was lost is not
-/// charged twice.
+/// The first caller with a key runs its operation, and holds a lease meanwhile. The others wait,
+/// and get the same outcome. So does a later caller: a client that retries because the response was
+/// lost is not charged twice.
 ///
 /// - If the operation succeeds, its outcome is kept for a day, or for [`keep_for`](Self::keep_for).
 /// - If it fails or panics, nothing is kept, and the next caller runs its own.
 /// - If it takes longer than the TTL, the next caller runs its own as well, with a higher fencing
 ///   token.
 ///
-/// In the last case two operations may run concurrently. So pass the token of the lease along with each write, to a
-/// resource that rejects lower ones ([`Fenced`](crate::Fenced)). Or [renew](Lease::renew) the lease while the operation
-/// runs, each time a third of the [remaining](Lease::remaining) time has passed.
+/// In the last case two operations may run concurrently. So pass the token of the lease along with
+/// each write, to a resource that rejects lower ones ([`Fenced`](crate::Fenced)). Or
+/// [renew](Lease::renew) the lease while the operation runs, each time a third of the
+/// [remaining](Lease::remaining) time has passed.
 ///
-/// No operation begins after one has succeeded, however late. The success with the highest token counts, as its writes
-/// do at the resource. So callers wait for later operations that are under way, even if their leases are over: for as
-/// long again as the success took, plus one or two TTLs. Then they fail with
-/// [`StillRunning`](OnceError::StillRunning).
+/// No operation begins after one has succeeded, however late. The success with the highest token
+/// counts, as its writes do at the resource. So callers wait for later operations that are under
+/// way, even if their leases are over: for as long again as the success took, plus one or two TTLs.
+/// Then they fail with [`StillRunning`](OnceError::StillRunning).
 ///
-/// If the manager's authority lease is shorter than the TTL, the manager renews the lease up to the TTL.
+/// If the manager's authority lease is shorter than the TTL, the manager renews the lease up to the
+/// TTL.
 ///
-/// An outcome that should not be retried, such as a card that was declined, is a success for this purpose: let `T`
-/// say so.
+/// An outcome that should not be retried, such as a card that was declined, is a success for this
+/// purpose: let `T` say so.
 ///
 /// # Where outcomes are kept
 ///
@@ -128,21 +131,23 @@ pub enum OnceError<E> {
     Failed(E),
     /// The lease that keeps other callers out could not be acquired.
     Acquire(AcquireError),
-    /// The operation took longer than its lease. Another caller has retried it meanwhile, and has failed or hangs.
+    /// The operation took longer than its lease. Another caller has retried it meanwhile, and has
+    /// failed or hangs.
     ///
-    /// That run may have overwritten a part of this one's writes. The next call runs nothing, and returns the outcome
-    /// of the success with the highest token.
+    /// That run may have overwritten a part of this one's writes. The next call runs nothing, and
+    /// returns the outcome of the success with the highest token.
     Overtaken {
         /// The token of the lease that was over.
         token: FencingToken,
     },
     /// The key was used for a request with another [fingerprint](Once::with_fingerprint).
     KeyReused,
-    /// The operation has returned `Ok`, but its transaction had been rolled back. Nothing is kept, so the next call
-    /// runs it again.
+    /// The operation has returned `Ok`, but its transaction had been rolled back. Nothing is kept,
+    /// so the next call runs it again.
     RolledBack,
-    /// An operation has succeeded, but one with a higher token is overdue and may still replace its outcome. This call
-    /// has run nothing. Calls with this key fail until that operation ends, or its future is dropped.
+    /// An operation has succeeded, but one with a higher token is overdue and may still replace its
+    /// outcome. This call has run nothing. Calls with this key fail until that operation ends, or
+    /// its future is dropped.
     StillRunning,
     /// The operation is done, but its stored outcome can't be read as a `T`. No call runs it again.
     Unreadable(E),
@@ -194,8 +199,8 @@ impl<E: std::error::Error + 'static> std::error::Error for OnceError<E> {
 impl<T> Once<T> {
     /// Operations of that name, whose callers hold leases of length `ttl`.
     ///
-    /// Only this value and its clones share outcomes. Others of the same name and manager wait for each other all the
-    /// same.
+    /// Only this value and its clones share outcomes. Others of the same name and manager wait for
+    /// each other all the same.
     #[must_use]
     pub fn new(locks: &LockManager, name: impl Into<Arc<str>>, ttl: Duration) -> Self {
         Self {
@@ -212,19 +217,21 @@ impl<T> Once<T> {
 
     /// Sets how long outcomes are kept in memory. Default: a day.
     ///
-    /// Applies to operations that run through this handle. Callers that wait for an operation get its outcome even if
-    /// this is zero.
+    /// Applies to operations that run through this handle. Callers that wait for an operation get
+    /// its outcome even if this is zero.
     #[must_use]
     pub fn keep_for(mut self, time: Duration) -> Self {
         self.kept = time;
         self
     }
 
-    /// Returns a handle for one request, which refuses the outcome of another request with the same key.
+    /// Returns a handle for one request, which refuses the outcome of another request with the same
+    /// key.
     ///
-    /// The fingerprint is stored with the outcome, byte for byte: take a digest of a request that is long or secret. A
-    /// call fails with [`KeyReused`](OnceError::KeyReused) if it and the outcome both have a fingerprint, and these
-    /// differ. A table needs the column `fingerprint`; see [`postgres`] and [`sqlite`].
+    /// The fingerprint is stored with the outcome, byte for byte: take a digest of a request that
+    /// is long or secret. A call fails with [`KeyReused`](OnceError::KeyReused) if it and the
+    /// outcome both have a fingerprint, and these differ. A table needs the column `fingerprint`;
+    /// see [`postgres`] and [`sqlite`].
     ///
     /// # Examples
     ///
@@ -266,8 +273,8 @@ impl<T> Once<T> {
         self.locks.key(("tenure::recipes/once", &*self.name, key))
     }
 
-    /// Waits until no other caller runs the operation. Each call is an owner of its own, so that none takes another
-    /// one's lease for its own.
+    /// Waits until no other caller runs the operation. Each call is an owner of its own, so that
+    /// none takes another one's lease for its own.
     fn turn(&self, key: Key) -> Acquire<'_> {
         static CALLS: AtomicU64 = AtomicU64::new(OWNERS);
         let owner = OwnerId(CALLS.fetch_add(1, Ordering::Relaxed) | OWNERS);
@@ -282,10 +289,12 @@ impl<T: Clone> Once<T> {
         self.known::<()>(self.key(key))?.ok()
     }
 
-    /// Runs the operation, or waits for the caller that runs it, and returns the outcome. Blocks the thread.
+    /// Runs the operation, or waits for the caller that runs it, and returns the outcome. Blocks
+    /// the thread.
     ///
-    /// Don't call it from within an operation, unless the keys have an order. Two operations that wait for each other,
-    /// or one that waits for itself, would run a second time when their TTL is over.
+    /// Don't call it from within an operation, unless the keys have an order. Two operations that
+    /// wait for each other, or one that waits for itself, would run a second time when their TTL is
+    /// over.
     ///
     /// # Errors
     ///

@@ -2,30 +2,35 @@
 //!
 //! # The protocol
 //!
-//! The nodes are independent, each with its own token counter. With N nodes, M = N / 2 + 1 is a majority.
+//! The nodes are independent, each with its own token counter. With N nodes, M = N / 2 + 1 is a
+//! majority.
 //!
 //! 1. The client asks all nodes for the lock. Each node that grants it answers with its own token.
-//! 2. If M answers are the same, that is the token T. Otherwise T is the highest answer, and the client has each node
-//!    with a lower one *raise* its counter: from then on, that node grants only tokens above T. The node does so only
-//!    while the lease lives that it has answered with.
+//! 2. If M answers are the same, that is the token T. Otherwise T is the highest answer, and the
+//!    client has each node with a lower one *raise* its counter: from then on, that node grants
+//!    only tokens above T. The node does so only while the lease lives that it has answered with.
 //! 3. The client has the lock when M nodes have answered T, or have raised their counter to it.
 //!
-//! If too few nodes confirm T, the client ignores the highest answer, as if it were lost, and repeats step 2 while M
-//! answers are left. If it has not waited for all answers, it begins again, and waits for them this time.
+//! If too few nodes confirm T, the client ignores the highest answer, as if it were lost, and
+//! repeats step 2 while M answers are left. If it has not waited for all answers, it begins again,
+//! and waits for them this time.
 //!
 //! The lock lasts while M of the leases do. `lease.rs` describes its renewal.
 //!
 //! # Why the tokens rise
 //!
-//! When client A has the lock with the token T, the counters of M nodes are T or higher. A client B that begins later
-//! needs answers of M nodes, so one of them comes from such a node, and is above T.
+//! When client A has the lock with the token T, the counters of M nodes are T or higher. A client B
+//! that begins later needs answers of M nodes, so one of them comes from such a node, and is above
+//! T.
 //!
-//! If A and B ask at the same time, their tokens differ: one node has confirmed both. There, one of the two leases came
-//! first, and was confirmed while it lived. So the other one's answer is above that token.
+//! If A and B ask at the same time, their tokens differ: one node has confirmed both. There, one of
+//! the two leases came first, and was confirmed while it lived. So the other one's answer is above
+//! that token.
 //!
-//! It depends on three things. A lease is named by the token that the node has granted, since an answer that was lost
-//! may belong to another lease of the same client. Only answers from which T was chosen count. And a node never forgets
-//! its counter. `tests/model/clusters/quorum.pml` checks all this, and fails without any one of them.
+//! It depends on three things. A lease is named by the token that the node has granted, since an
+//! answer that was lost may belong to another lease of the same client. Only answers from which T
+//! was chosen count. And a node never forgets its counter. `tests/model/clusters/quorum.pml` checks
+//! all this, and fails without any one of them.
 //!
 //! # A node that has lost its counter
 //!
@@ -61,30 +66,30 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 
 /// A lock that a majority of independent nodes has to grant, with one fencing token.
 ///
-/// This is Redlock with a token. The nodes are [`LockManager`](crate::LockManager)s, or [lock
-/// servers](crate::manual::server) (`recipes::Server`, with the feature `quorum-servers`). They do not communicate.
-/// Locks are granted while a majority of them is available. A holder may [lose](QuorumLease::renew) its lock when a
-/// node crashes.
+/// This is Redlock with a token. The nodes are [`LockManager`](crate::LockManager)s, or
+/// [lock servers](crate::manual::server) (`recipes::Server`, with the feature `quorum-servers`).
+/// They do not communicate. Locks are granted while a majority of them is available. A holder may
+/// [lose](QuorumLease::renew) its lock when a node crashes.
 ///
-/// Every acquisition gets a higher token than all that had succeeded before it began. Pass the token along with each
-/// write, to a resource that rejects lower ones ([`Fenced`](crate::Fenced)).
+/// Every acquisition gets a higher token than all that had succeeded before it began. Pass the
+/// token along with each write, to a resource that rejects lower ones ([`Fenced`](crate::Fenced)).
 ///
 /// # Requirements
 ///
-/// - **Persistent tokens.** Give each manager a [reservation](crate::reservation) of its own, and don't run
-///   servers with `--in-memory`. A node that has lost its tokens must stay out forever: with
-///   [`FileOptions::create(false)`](crate::reservation::FileOptions::create), it does.
+/// - **Persistent tokens.** Give each manager a [reservation](crate::reservation) of its own, and
+///   don't run servers with `--in-memory`. A node that has lost its tokens must stay out forever:
+///   with [`FileOptions::create(false)`](crate::reservation::FileOptions::create), it does.
 /// - **Delayed restarts.** A restarted manager has lost its leases. Start it when the longest TTL
 ///   has passed. Lock servers keep their locks, and need no delay.
 /// - **Fixed membership.** A node can't be added or replaced while clients are active.
-/// - For speed, the same [`hash_seed`](crate::Builder::hash_seed) in all managers. Their tokens then agree, and an
-///   acquisition takes one round trip instead of two.
+/// - For speed, the same [`hash_seed`](crate::Builder::hash_seed) in all managers. Their tokens
+///   then agree, and an acquisition takes one round trip instead of two.
 ///
 /// # Unresponsive nodes
 ///
-/// Once a majority has answered, a call waits for the other nodes for a twentieth of the TTL, and half a second at
-/// most. For these timeouts, a quorum and its clones share one thread. It starts when a node first fails to answer at
-/// once.
+/// Once a majority has answered, a call waits for the other nodes for a twentieth of the TTL, and
+/// half a second at most. For these timeouts, a quorum and its clones share one thread. It starts
+/// when a node first fails to answer at once.
 ///
 /// # Examples
 ///
@@ -125,14 +130,16 @@ impl<N> Clone for Quorum<N> {
 
 /// A pending operation of a [`Quorum`]: await it, or block on it with [`wait`](Self::wait).
 ///
-/// If it is dropped before it is ready, some nodes may have granted the lock. They keep it until its TTL is over.
+/// If it is dropped before it is ready, some nodes may have granted the lock. They keep it until
+/// its TTL is over.
 #[must_use = "nothing is asked before this is awaited or waited for"]
 pub struct Asking<'a, T>(Pin<Box<dyn Future<Output = T> + Send + 'a>>);
 
 impl<T> Asking<'_, T> {
     /// Blocks the thread until the answer is there.
     ///
-    /// In a task, await it instead: the thread may be the one that drives the connections to the nodes.
+    /// In a task, await it instead: the thread may be the one that drives the connections to the
+    /// nodes.
     #[expect(clippy::must_use_candidate, reason = "a release has no answer")]
     pub fn wait(mut self) -> T {
         loop {
@@ -158,7 +165,8 @@ impl<T> fmt::Debug for Asking<'_, T> {
 }
 
 impl<N: Node> Quorum<N> {
-    /// A quorum of these nodes. Take an odd number: an even one tolerates no more failures than one less.
+    /// A quorum of these nodes. Take an odd number: an even one tolerates no more failures than one
+    /// less.
     ///
     /// A node that is named twice has one vote. Its second entry counts as a node that has failed.
     pub fn new(nodes: impl IntoIterator<Item = N>) -> Self {
@@ -176,12 +184,14 @@ impl<N: Node> Quorum<N> {
 
     /// Asks all nodes once for the lock of that name.
     ///
-    /// Takes one round trip if the tokens of a majority agree, and two otherwise. It doesn't wait for the other nodes.
-    /// Nodes may grant less than `ttl`, so use the lock's [`deadline`](QuorumLease::deadline).
+    /// Takes one round trip if the tokens of a majority agree, and two otherwise. It doesn't wait
+    /// for the other nodes. Nodes may grant less than `ttl`, so use the lock's
+    /// [`deadline`](QuorumLease::deadline).
     ///
     /// # Errors
     ///
-    /// See [`QuorumError`]. The nodes that have granted the lock have released it then, as far as they can be reached.
+    /// See [`QuorumError`]. The nodes that have granted the lock have released it then, as far as
+    /// they can be reached.
     pub fn try_acquire(
         &self,
         name: impl Into<Vec<u8>>,
@@ -190,8 +200,8 @@ impl<N: Node> Quorum<N> {
         Asking(Box::pin(self.claim(name.into(), ttl)))
     }
 
-    /// Asks for the lock until it is granted, with jittered backoff: clients that retry at the same moment would split
-    /// the vote again.
+    /// Asks for the lock until it is granted, with jittered backoff: clients that retry at the same
+    /// moment would split the vote again.
     ///
     /// `sleep` makes the pauses, with the timer of your runtime. For a timeout, drop the future.
     ///
@@ -255,7 +265,8 @@ impl<N: Node> Quorum<N> {
             let end = began + claim.safe_ttl();
             let mut answers = self.request(&claim, (began, end), straggler_wait).await;
             let failed_before = failures(&answers).count();
-            // If a node fails between the two steps, one whose answer was not awaited can replace it.
+            // If a node fails between the two steps, one whose answer was not awaited can replace
+            // it.
             let has_spare = retries < spare_nodes
                 && granted(&answers).count() >= majority
                 && answers.iter().any(Option::is_none);
@@ -284,7 +295,8 @@ impl<N: Node> Quorum<N> {
         }
     }
 
-    /// The first step: asks all nodes for the lock. After a majority of grants, it waits for `straggler_wait`.
+    /// The first step: asks all nodes for the lock. After a majority of grants, it waits for
+    /// `straggler_wait`.
     async fn request(
         &self,
         claim: &Claim,
@@ -304,14 +316,16 @@ impl<N: Node> Quorum<N> {
             if grants + (answers.len() - answered) < majority {
                 return Some(Duration::ZERO);
             }
-            // A split vote must not wait for a node that hangs: its leases keep the other clients out.
+            // A split vote must not wait for a node that hangs: its leases keep the other clients
+            // out.
             (answered - failures(answers).count() >= majority).then(|| grace(end))
         };
         self.timer.round(requests.collect(), end, timeout).await
     }
 
-    /// The second step: chooses the token, and has the nodes raise their counters to it. Returns it if a majority has
-    /// confirmed it. A refusal replaces the node's answer to the first step, unless a lower token is agreed on.
+    /// The second step: chooses the token, and has the nodes raise their counters to it. Returns it
+    /// if a majority has confirmed it. A refusal replaces the node's answer to the first step,
+    /// unless a lower token is agreed on.
     async fn agree(
         &self,
         claim: &Claim,
@@ -356,7 +370,8 @@ impl<N: Node> Quorum<N> {
         agreed
     }
 
-    /// Has the nodes with lower answers raise their counters to `token`. A node with a higher answer can't confirm it.
+    /// Has the nodes with lower answers raise their counters to `token`. A node with a higher
+    /// answer can't confirm it.
     async fn raise(
         &self,
         claim: &Claim,

@@ -49,7 +49,8 @@ const BLOCK: u64 = 32;
 
 /// A pool of shards, each of which is owned by one member at a time.
 ///
-/// Its workers share one manager. To spread the shards of a [`Node`](crate::node::Node) over machines, use a [`Cluster`](crate::node::cluster::Cluster).
+/// Its workers share one manager. To spread the shards of a [`Node`](crate::node::Node) over
+/// machines, use a [`Cluster`](crate::node::cluster::Cluster).
 ///
 /// Members can join and leave at any time. Each member calls [`rebalance`](Member::rebalance) and
 /// [`keep_alive`](Member::keep_alive) regularly, and the shards spread evenly. Once every member
@@ -62,8 +63,8 @@ const BLOCK: u64 = 32;
 /// workers has about 100.
 ///
 /// All users of a pool must give the same number of shards. Under
-/// [`max_keys`](crate::Builder::max_keys), each member counts as two leases (three or more in a pool of
-/// over 32 members), and each owned shard as one.
+/// [`max_keys`](crate::Builder::max_keys), each member counts as two leases (three or more in a
+/// pool of over 32 members), and each owned shard as one.
 ///
 /// # Examples
 ///
@@ -337,7 +338,8 @@ impl Member {
         self.session.is_live() && self.pool.is_owned(key, token)
     }
 
-    /// The lease on the member's slot. If it is revoked, the other members no longer count this one.
+    /// The lease on the member's slot. If it is revoked, the other members no longer count this
+    /// one.
     fn slot_lease(&self) -> (Key, FencingToken) {
         let (token, number) = self.slot;
         (self.pool.derived("slot", number), token)
@@ -376,10 +378,10 @@ impl Member {
     /// Moves the member closer to its fair share of the shards, and returns the changes. Never
     /// waits.
     ///
-    /// A member with too few shards takes free ones. A member with too many learns from the result which ones to
-    /// stop using. The next call [lets them go](Self::let_go) first, so calling `rebalance`
-    /// confirms that the worker has stopped using them. This method does not keep the membership
-    /// alive.
+    /// A member with too few shards takes free ones. A member with too many learns from the result
+    /// which ones to stop using. The next call [lets them go](Self::let_go) first, so calling
+    /// `rebalance` confirms that the worker has stopped using them. This method does not keep the
+    /// membership alive.
     ///
     /// Costs a lookup for each member and for each shard that it holds. While the member has too
     /// few shards, it also costs one for each shard of the pool.
@@ -421,7 +423,8 @@ impl Member {
         Ok(changes)
     }
 
-    /// Frees the shards that the last [`rebalance`](Self::rebalance) asked the worker to stop using.
+    /// Frees the shards that the last [`rebalance`](Self::rebalance) asked the worker to stop
+    /// using.
     ///
     /// Other members then need not wait for the worker's next `rebalance`. Calling this confirms
     /// that the worker has stopped using those shards.

@@ -67,7 +67,8 @@ pub enum Command {
     /// Upgrades a shared lease to an exclusive one, with a new token, if no other lease shares the
     /// key.
     ///
-    /// The exclusive lease has one entry, however often the shared one was entered: one release ends it.
+    /// The exclusive lease has one entry, however often the shared one was entered: one release
+    /// ends it.
     Upgrade {
         /// The key of the lease.
         key: Key,

@@ -1,6 +1,7 @@
 use super::*;
 
-/// All replicas have the seed, and so does each snapshot. It must not reveal to a client which keys share a bucket.
+/// All replicas have the seed, and so does each snapshot. It must not reveal to a client which keys
+/// share a bucket.
 #[test]
 fn each_replica_places_keys_in_its_own_way() {
     let [first, second] = [(); 2].map(|()| Replica::new(HashSeed::new(7)).unwrap());

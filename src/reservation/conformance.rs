@@ -1,7 +1,9 @@
-//! The tests that every [`Reservation`] has to pass, for the author of one to run (feature `conformance`).
+//! The tests that every [`Reservation`] has to pass, for the author of one to run (feature
+//! `conformance`).
 //!
-//! [`run`] opens many clients of one shard, and compares their answers with the promises of the trait. Each check is also
-//! a function of its own. All of them return a [`Failure`] that names the promise and the answer; none panics.
+//! [`run`] opens many clients of one shard, and compares their answers with the promises of the
+//! trait. Each check is also a function of its own. All of them return a [`Failure`] that names the
+//! promise and the answer; none panics.
 //!
 //! ```
 //! use tenure::reservation::conformance::{self, Failure, Options};
@@ -43,11 +45,11 @@
 //! - [`after_a_loss_nothing_is_handed_out`] (in real time): until the next campaign, even if the
 //!   shard has no holder then.
 //!
-//! The backend's own tests have to cover a full disk, a killed server and a network partition: these checks can't
-//! cause them.
+//! The backend's own tests have to cover a full disk, a killed server and a network partition:
+//! these checks can't cause them.
 //!
-//! All checks hold in real time on a busy machine: a slow answer is no failure, except where a limit says so
-//! ([`Options::slack`]).
+//! All checks hold in real time on a busy machine: a slow answer is no failure, except where a
+//! limit says so ([`Options::slack`]).
 
 mod authority;
 mod blocks;
@@ -69,10 +71,11 @@ pub use self::blocks::{
 };
 use super::{Reservation, ReservationError};
 
-/// Puts a backend through every check that is meant for its kind, and stops at the first that fails.
+/// Puts a backend through every check that is meant for its kind, and stops at the first that
+/// fails.
 ///
-/// Each call of `open` makes a new client of the *same* shard, which must have no other clients meanwhile. It must have at
-/// least 2^62 tokens left, and has none left afterwards.
+/// Each call of `open` makes a new client of the *same* shard, which must have no other clients
+/// meanwhile. It must have at least 2^62 tokens left, and has none left afterwards.
 ///
 /// With [`elected`](Options::elected), it takes about ten times the term, and less than a second
 /// otherwise, besides the time that the backend itself needs for about a thousand reservations.
@@ -158,8 +161,8 @@ impl Options {
         }
     }
 
-    /// A backend without authority, of which any number of clients are handed blocks at the same time: a
-    /// counter.
+    /// A backend without authority, of which any number of clients are handed blocks at the same
+    /// time: a counter.
     ///
     /// ```
     /// let options = tenure::reservation::conformance::Options::shared();
@@ -169,7 +172,8 @@ impl Options {
         Self::new(Clients::Shared)
     }
 
-    /// A backend that can be opened once at a time, and answers `Held` to all other clients: a locked file.
+    /// A backend that can be opened once at a time, and answers `Held` to all other clients: a
+    /// locked file.
     ///
     /// ```
     /// let options = tenure::reservation::conformance::Options::one_at_a_time();
@@ -179,9 +183,9 @@ impl Options {
         Self::new(Clients::OneAtATime)
     }
 
-    /// A backend with authority for a term, which is the longest that [`Reservation::keep_alive`] ever says.
-    /// The shorter it is, the quicker are the checks; one of less than a second may be over before a busy
-    /// machine comes to use it.
+    /// A backend with authority for a term, which is the longest that [`Reservation::keep_alive`]
+    /// ever says. The shorter it is, the quicker are the checks; one of less than a second may be
+    /// over before a busy machine comes to use it.
     ///
     /// ```
     /// use std::time::Duration;
@@ -205,8 +209,8 @@ impl Options {
         self
     }
 
-    /// How often clients are opened, by each thread and in turn; 20 by default. An elected client that
-    /// crashes keeps the next one waiting for a term, so that those are fewer.
+    /// How often clients are opened, by each thread and in turn; 20 by default. An elected client
+    /// that crashes keeps the next one waiting for a term, so that those are fewer.
     ///
     /// ```
     /// let options = tenure::reservation::conformance::Options::shared().rounds(100);
@@ -231,8 +235,8 @@ impl Options {
         self
     }
 
-    /// How late the backend may be: in giving a campaign up after its timeout, and in passing authority on
-    /// when a term is over. 5 s by default.
+    /// How late the backend may be: in giving a campaign up after its timeout, and in passing
+    /// authority on when a term is over. 5 s by default.
     ///
     /// ```
     /// use std::time::Duration;

@@ -13,49 +13,57 @@ use super::remote::etcd::{Connection, Servers};
 use super::remote::{Candidate, backend, block_on, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};
 
-/// etcd's leases have whole seconds, and its servers raise shorter ones to two with their default timing.
+/// etcd's leases have whole seconds, and its servers raise shorter ones to two with their default
+/// timing.
 const SHORTEST_TERM: Duration = Duration::from_secs(2);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Authority over one shard by an election in etcd, and its tokens by compare-and-swap under that authority.
+/// Authority over one shard by an election in etcd, and its tokens by compare-and-swap under that
+/// authority.
 ///
-/// It is for one manager with one shard. For many shards in one process, use a [`Cluster`](crate::node::cluster::Cluster).
+/// It is for one manager with one shard. For many shards in one process, use a
+/// [`Cluster`](crate::node::cluster::Cluster).
 ///
-/// The holder has the key `<prefix>/<shard>/leader` under an etcd lease; `<prefix>/<shard>/mark` is the
-/// highest token that was handed out, in decimal digits. A transaction raises the mark only if both keys are as its
-/// sender has read them. So blocks rise even if processes, connections and single servers fail.
+/// The holder has the key `<prefix>/<shard>/leader` under an etcd lease; `<prefix>/<shard>/mark` is
+/// the highest token that was handed out, in decimal digits. A transaction raises the mark only if
+/// both keys are as its sender has read them. So blocks rise even if processes, connections and
+/// single servers fail.
 ///
 /// These keys are format 1, which all later versions use.
 ///
 /// # Costs
 ///
-/// On an idle loopback server, a block is one round trip and one write to etcd's disk, a keep-alive two round
-/// trips, a campaign for a free shard three. All backends of a process share one thread for their
-/// connections. While it waits for another holder, a candidate has one watch open, and asks once a term.
+/// On an idle loopback server, a block is one round trip and one write to etcd's disk, a keep-alive
+/// two round trips, a campaign for a free shard three. All backends of a process share one thread
+/// for their connections. While it waits for another holder, a candidate has one watch open, and
+/// asks once a term.
 ///
 /// # Requirements
 ///
-/// - **Servers of version 3.4.31, 3.5.13 or later.** Before, a former leader of the cluster that was stalled could have
-///   a lease revoked although it was renewed: then another candidate wins the shard while the last one still grants,
-///   until its next keep-alive. Older servers are accepted all the same, since some distributions ship them (Debian 12
-///   has 3.4.23). [`EtcdOptions::refuse_old_servers`] refuses them, and [`Etcd::check_servers`] reports them. With the feature
-///   `tracing`, there is a warning for each when the shard is opened.
-/// - **etcd answers by majority.** A cluster that is restored from a backup, or started with `--force-new-cluster`, may
-///   have forgotten the last blocks. A manager that has seen a higher mark answers
-///   [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the mark by hand before the shard is used again.
-/// - **The servers' clocks and the holder's run at nearly the same rate** for the length of a term; the manager's safety
-///   margin covers the difference. Their time of day doesn't matter. If the rates differ by more, two managers may grant
-///   at once, and still no token twice: the later holder's are higher.
+/// - **Servers of version 3.4.31, 3.5.13 or later.** Before, a former leader of the cluster that
+///   was stalled could have a lease revoked although it was renewed: then another candidate wins
+///   the shard while the last one still grants, until its next keep-alive. Older servers are
+///   accepted all the same, since some distributions ship them (Debian 12 has 3.4.23).
+///   [`EtcdOptions::refuse_old_servers`] refuses them, and [`Etcd::check_servers`] reports them.
+///   With the feature `tracing`, there is a warning for each when the shard is opened.
+/// - **etcd answers by majority.** A cluster that is restored from a backup, or started with
+///   `--force-new-cluster`, may have forgotten the last blocks. A manager that has seen a higher
+///   mark answers [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the mark by
+///   hand before the shard is used again.
+/// - **The servers' clocks and the holder's run at nearly the same rate** for the length of a term;
+///   the manager's safety margin covers the difference. Their time of day doesn't matter. If the
+///   rates differ by more, two managers may grant at once, and still no token twice: the later
+///   holder's are higher.
 ///
-/// A new leader of the etcd cluster, or a server that restarts, gives all leases a full term again. Then it takes longer
-/// until a dead holder is replaced.
+/// A new leader of the etcd cluster, or a server that restarts, gives all leases a full term again.
+/// Then it takes longer until a dead holder is replaced.
 ///
 /// When several candidates wait, any of them may be next.
 ///
 /// # From inside a runtime
 ///
-/// The calls block, like those of every [`Reservation`]. They may be made from a thread of an asynchronous
-/// runtime, which then can't do anything else meanwhile.
+/// The calls block, like those of every [`Reservation`]. They may be made from a thread of an
+/// asynchronous runtime, which then can't do anything else meanwhile.
 ///
 /// ```no_run
 /// use std::num::NonZeroU64;
@@ -76,10 +84,11 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// The options for one shard, kept by the servers with those addresses, like `http://10.0.0.1:2379`.
+    /// The options for one shard, kept by the servers with those addresses, like
+    /// `http://10.0.0.1:2379`.
     ///
-    /// Give every server of the cluster: any of them will do, and another is asked if one is silent. A shard
-    /// is a name of 1 to 512 bytes without control characters.
+    /// Give every server of the cluster: any of them will do, and another is asked if one is
+    /// silent. A shard is a name of 1 to 512 bytes without control characters.
     pub fn options<E: Into<String>>(
         endpoints: impl IntoIterator<Item = E>,
         shard: impl Into<String>,
@@ -122,7 +131,8 @@ impl Etcd {
         answers.into_iter().min_by_key(weight).unwrap_or(Ok(()))
     }
 
-    /// Warns of old servers. They are asked in the background, so that opening a shard takes no longer for it.
+    /// Warns of old servers. They are asked in the background, so that opening a shard takes no
+    /// longer for it.
     #[cfg(feature = "tracing")]
     fn warn_of_old_servers(&self) {
         let asked = self.ask_versions();
@@ -174,7 +184,8 @@ impl EtcdOptions {
         self
     }
 
-    /// Logs in as that user, and again when the server's token has expired. Errors and `Debug` never show the password.
+    /// Logs in as that user, and again when the server's token has expired. Errors and `Debug`
+    /// never show the password.
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.servers.user = Some((name.into(), password.into()));
         self
@@ -189,17 +200,18 @@ impl EtcdOptions {
 
     /// TCP keep-alives and other options, as the `etcd-client` crate has them.
     ///
-    /// They replace the default, which only asks for servers that have a leader. [`user`](Self::user) and `tls` are added.
+    /// They replace the default, which only asks for servers that have a leader.
+    /// [`user`](Self::user) and `tls` are added.
     pub fn connect_options(mut self, options: ConnectOptions) -> Self {
         self.servers.options = Some(options);
         self
     }
 
-    /// Whether servers are refused that may end a lease early although it was renewed: those before 3.4.31, and from
-    /// 3.5.0 to 3.5.12. Unless set, they are accepted.
+    /// Whether servers are refused that may end a lease early although it was renewed: those before
+    /// 3.4.31, and from 3.5.0 to 3.5.12. Unless set, they are accepted.
     ///
-    /// All that were named are asked when the shard is opened. One that doesn't answer then is skipped, and none is
-    /// asked again later: call [`Etcd::check_servers`] for that.
+    /// All that were named are asked when the shard is opened. One that doesn't answer then is
+    /// skipped, and none is asked again later: call [`Etcd::check_servers`] for that.
     ///
     /// ```
     /// let options = tenure::reservation::Etcd::options(["http://127.0.0.1:2379"], "orders");
@@ -216,9 +228,10 @@ impl EtcdOptions {
     ///
     /// # Errors
     ///
-    /// [`Term`](ConnectError::Term), [`Timeout`](ConnectError::Timeout) and [`Name`](ConnectError::Name) if
-    /// an option is unusable; [`Reservation`](ConnectError::Reservation) if no server answers, or if its stored
-    /// content is no reservation; [`OldServer`](ConnectError::OldServer) if such are refused and there is one.
+    /// [`Term`](ConnectError::Term), [`Timeout`](ConnectError::Timeout) and
+    /// [`Name`](ConnectError::Name) if an option is unusable;
+    /// [`Reservation`](ConnectError::Reservation) if no server answers, or if its stored content is
+    /// no reservation; [`OldServer`](ConnectError::OldServer) if such are refused and there is one.
     pub fn connect(self) -> Result<Etcd, ConnectError> {
         let refuse_old_servers = self.refuse_old_servers;
         let session = Box::new(open(self.session()?)?);

@@ -25,43 +25,50 @@ use self::store::{Store, failed, storage};
 use super::{Block, Reservation, ReservationError};
 use crate::types::FencingToken;
 
-/// A file that remembers the highest token that was handed out: tokens that outlive the process, on one node.
+/// A file that remembers the highest token that was handed out: tokens that outlive the process, on
+/// one node.
 ///
-/// One process at a time has it. Opening it a second time is an error, in the same process too. When the process ends
-/// for any reason, the next one can open the file at once, and is handed blocks above all before. There is no term, so
-/// the authority is not lost while the process runs.
+/// One process at a time has it. Opening it a second time is an error, in the same process too.
+/// When the process ends for any reason, the next one can open the file at once, and is handed
+/// blocks above all before. There is no term, so the authority is not lost while the process runs.
 ///
-/// A child that is forked, and continues without `exec`, has a copy. It is handed tokens when its parent has ended or has
-/// dropped the file, and gets [`Held`](ReservationError::Held) before. A copy that the child does not use keeps other
-/// processes from the file after the parent's end: have the child drop it.
+/// A child that is forked, and continues without `exec`, has a copy. It is handed tokens when its
+/// parent has ended or has dropped the file, and gets [`Held`](ReservationError::Held) before. A
+/// copy that the child does not use keeps other processes from the file after the parent's end:
+/// have the child drop it.
 ///
 /// # Files
 ///
-/// - `path`: one line of text with the mark and a checksum. For every block, the new line is written to `path.tmp` and
-///   synced, replaces the old one, and the directory is synced. Only then is the block handed out. A `path.tmp`
-///   that was left by a crash does no harm.
-/// - `path.lock`: locked while the file is open; it names the process. **Never remove it**, except together with
-///   `path`, to begin anew.
+/// - `path`: one line of text with the mark and a checksum. For every block, the new line is
+///   written to `path.tmp` and synced, replaces the old one, and the directory is synced. Only then
+///   is the block handed out. A `path.tmp` that was left by a crash does no harm.
+/// - `path.lock`: locked while the file is open; it names the process. **Never remove it**, except
+///   together with `path`, to begin anew.
 ///
 /// This is format 1, which all later versions open.
 ///
-/// A file that is empty, torn, altered or something else is [`Corrupt`](ReservationError::Corrupt). So is one that is
-/// missing although it was there before: the lock file shows that. Neither is taken for a new one. An old copy can't be distinguished from the current file: after restoring a backup, open it with [`FileOptions::above`].
+/// A file that is empty, torn, altered or something else is [`Corrupt`](ReservationError::Corrupt).
+/// So is one that is missing although it was there before: the lock file shows that. Neither is
+/// taken for a new one. An old copy can't be distinguished from the current file: after restoring a
+/// backup, open it with [`FileOptions::above`].
 ///
-/// When the disk is full or can't be written to, the error is [`Storage`](ReservationError::Storage), and nothing has
-/// been handed out. The next try works when the cause is gone. If the system can't say whether the mark has become
-/// durable, its tokens are given up.
+/// When the disk is full or can't be written to, the error is
+/// [`Storage`](ReservationError::Storage), and nothing has been handed out. The next try works when
+/// the cause is gone. If the system can't say whether the mark has become durable, its tokens are
+/// given up.
 ///
 /// # File systems
 ///
-/// Use a local file system that keeps synced content. Links to the file are followed, and the three files are in the
-/// directory that they lead to. The locks of some network file systems are not reliable; there, use a backend that was
-/// made for several nodes. On systems other than Unix, directories are not synced: after a power failure (not a crash of
-/// the process), it is up to the file system that a mark is still in its place.
+/// Use a local file system that keeps synced content. Links to the file are followed, and the three
+/// files are in the directory that they lead to. The locks of some network file systems are not
+/// reliable; there, use a backend that was made for several nodes. On systems other than Unix,
+/// directories are not synced: after a power failure (not a crash of the process), it is up to the
+/// file system that a mark is still in its place.
 ///
 /// # Cost
 ///
-/// A block takes two syncs: up to some milliseconds, in a thread of the manager. Grants don't wait for it.
+/// A block takes two syncs: up to some milliseconds, in a thread of the manager. Grants don't wait
+/// for it.
 ///
 /// ```
 /// use std::num::NonZeroU64;
@@ -91,9 +98,9 @@ impl File {
     ///
     /// # Errors
     ///
-    /// [`Held`](ReservationError::Held) if it is open, [`Corrupt`](ReservationError::Corrupt) if it has no mark, or is
-    /// missing although it was there, and [`Storage`](ReservationError::Storage) if the system won't let it be
-    /// read, locked or created.
+    /// [`Held`](ReservationError::Held) if it is open, [`Corrupt`](ReservationError::Corrupt) if it
+    /// has no mark, or is missing although it was there, and [`Storage`](ReservationError::Storage)
+    /// if the system won't let it be read, locked or created.
     ///
     /// ```
     /// use tenure::reservation::File;
@@ -174,7 +181,8 @@ impl FileOptions {
 
     /// Hands out tokens above that one only, even if the mark in the file is lower.
     ///
-    /// This is for the first file of a shard that had its tokens from elsewhere, and for a restored backup.
+    /// This is for the first file of a shard that had its tokens from elsewhere, and for a restored
+    /// backup.
     ///
     /// ```
     /// use std::num::NonZeroU64;
@@ -227,7 +235,8 @@ impl FileOptions {
     }
 }
 
-/// The file's path without links, so that all processes use the same lock, and no link is replaced by a file.
+/// The file's path without links, so that all processes use the same lock, and no link is replaced
+/// by a file.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     match fs::canonicalize(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -9,10 +9,10 @@ use super::{Block, Reservation, ReservationError};
 
 /// A counter in memory: **tokens begin anew at 1 with the process.**
 ///
-/// Clones share the counter, so managers of one process that are given clones of one `Memory` never grant the same
-/// token, whichever of them owns a key at the time. It is the wrong choice for resources that outlive the process, such
-/// as a file or a database that checks tokens: they would reject the tokens of the next process, or take them for those
-/// of this one.
+/// Clones share the counter, so managers of one process that are given clones of one `Memory` never
+/// grant the same token, whichever of them owns a key at the time. It is the wrong choice for
+/// resources that outlive the process, such as a file or a database that checks tokens: they would
+/// reject the tokens of the next process, or take them for those of this one.
 ///
 /// A reservation takes a mutex for a few nanoseconds. There is no authority to lose.
 ///

@@ -23,41 +23,45 @@ const TABLE: &str = "tenure_reservations";
 
 /// Authority over one shard, and its tokens, from one row in `PostgreSQL`.
 ///
-/// It is for one manager with one shard. For many shards in one process, use a [`Cluster`](crate::node::cluster::Cluster).
+/// It is for one manager with one shard. For many shards in one process, use a
+/// [`Cluster`](crate::node::cluster::Cluster).
 ///
-/// The row has the name of the shard's holder, the end of its authority by the server's clock, and the highest token that
-/// was handed out. Every change is one conditional `UPDATE` of its own. So the database never holds a lock while it waits
-/// for a client, and blocks rise even if processes and connections fail.
+/// The row has the name of the shard's holder, the end of its authority by the server's clock, and
+/// the highest token that was handed out. Every change is one conditional `UPDATE` of its own. So
+/// the database never holds a lock while it waits for a client, and blocks rise even if processes
+/// and connections fail.
 ///
 /// The table is format 1, which all later versions use.
 ///
 /// # Costs
 ///
-/// One round trip and one commit for each call, one connection for each shard, and one thread for all
-/// connections of the process. While a candidate waits for another holder, it listens on the channel `tenure`, and also
-/// reads the row every second.
+/// One round trip and one commit for each call, one connection for each shard, and one thread for
+/// all connections of the process. While a candidate waits for another holder, it listens on the
+/// channel `tenure`, and also reads the row every second.
 ///
 /// # Requirements
 ///
-/// - **An answered commit is kept.** Each statement sets `synchronous_commit` to `on`, unless it is `remote_apply`. A
-///   commit whose wait for a synchronous standby is cancelled counts as unanswered. With
-///   `fsync` or `full_page_writes` off, a crash of the machine may forget the last blocks. So may a failover to a
-///   standby that was not synchronous, and a backup that is restored: *then tokens are handed out twice.* A manager that
-///   has seen a higher mark answers [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the mark by hand
-///   before the shard is used again.
-/// - **The server's clock doesn't jump.** If it is set forward, a holder's time is over early, and for the rest of
-///   it two managers may grant: still no token twice, and the later holder's are higher, so resources that check
-///   reject the earlier one. If it is set back, a dead holder keeps its shard for that much longer; one that is
-///   alive corrects it with its next keep-alive. Marks only rise, even if the clock jumps.
-/// - **One session stays one session.** Proxies that pool by transaction lose the settings and the notifications:
-///   connect past them, or let them pool by session.
+/// - **An answered commit is kept.** Each statement sets `synchronous_commit` to `on`, unless it is
+///   `remote_apply`. A commit whose wait for a synchronous standby is cancelled counts as
+///   unanswered. With `fsync` or `full_page_writes` off, a crash of the machine may forget the last
+///   blocks. So may a failover to a standby that was not synchronous, and a backup that is
+///   restored: *then tokens are handed out twice.* A manager that has seen a higher mark answers
+///   [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the mark by hand before
+///   the shard is used again.
+/// - **The server's clock doesn't jump.** If it is set forward, a holder's time is over early, and
+///   for the rest of it two managers may grant: still no token twice, and the later holder's are
+///   higher, so resources that check reject the earlier one. If it is set back, a dead holder keeps
+///   its shard for that much longer; one that is alive corrects it with its next keep-alive. Marks
+///   only rise, even if the clock jumps.
+/// - **One session stays one session.** Proxies that pool by transaction lose the settings and the
+///   notifications: connect past them, or let them pool by session.
 ///
 /// When several candidates wait, any of them may be next.
 ///
 /// # From inside a runtime
 ///
-/// The calls block, like those of every [`Reservation`]. They may be made from a thread of an asynchronous
-/// runtime, which then can't do anything else meanwhile.
+/// The calls block, like those of every [`Reservation`]. They may be made from a thread of an
+/// asynchronous runtime, which then can't do anything else meanwhile.
 ///
 /// ```no_run
 /// use std::num::NonZeroU64;
@@ -78,9 +82,11 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Creates the table, if it is run by hand rather than by [`connect`](PostgresOptions::connect).
+    /// Creates the table, if it is run by hand rather than by
+    /// [`connect`](PostgresOptions::connect).
     ///
-    /// A role that uses it needs `SELECT`, `INSERT` and `UPDATE`. Never delete a row: its mark begins anew.
+    /// A role that uses it needs `SELECT`, `INSERT` and `UPDATE`. Never delete a row: its mark
+    /// begins anew.
     ///
     /// ```
     /// assert!(tenure::reservation::Postgres::CREATE_TABLE.contains("mark bigint NOT NULL"));
@@ -93,10 +99,11 @@ impl Postgres {
 
     /// The options for one shard, kept by the server or servers of that configuration.
     ///
-    /// Name the primary and its standbys, in any order: the one that can be written to is looked for at every
-    /// connection, as with `target_session_attrs=read-write`. After a failover that is the new primary. While there is
-    /// none, a standby will do for opening the shard, and campaigns fail until there is one. `any` means the same, since
-    /// the client does not distinguish it from the default.
+    /// Name the primary and its standbys, in any order: the one that can be written to is looked
+    /// for at every connection, as with `target_session_attrs=read-write`. After a failover that is
+    /// the new primary. While there is none, a standby will do for opening the shard, and campaigns
+    /// fail until there is one. `any` means the same, since the client does not distinguish it from
+    /// the default.
     ///
     /// A shard is a name of 1 to 512 bytes without control characters.
     pub fn options(config: Config, shard: impl Into<String>) -> PostgresOptions {
@@ -133,7 +140,8 @@ impl std::panic::UnwindSafe for PostgresOptions {}
 impl std::panic::RefUnwindSafe for PostgresOptions {}
 
 impl PostgresOptions {
-    /// The table, or `schema.table`; `tenure_reservations` unless set. All candidates must use the same.
+    /// The table, or `schema.table`; `tenure_reservations` unless set. All candidates must use the
+    /// same.
     ///
     /// The name is case-sensitive.
     pub fn table(mut self, table: impl Into<String>) -> Self {
@@ -154,16 +162,17 @@ impl PostgresOptions {
     ///
     /// # Errors
     ///
-    /// [`Term`](ConnectError::Term), [`Timeout`](ConnectError::Timeout) and [`Name`](ConnectError::Name) if
-    /// an option is unusable; [`Reservation`](ConnectError::Reservation) if the server can't be asked, or if its stored
+    /// [`Term`](ConnectError::Term), [`Timeout`](ConnectError::Timeout) and
+    /// [`Name`](ConnectError::Name) if an option is unusable;
+    /// [`Reservation`](ConnectError::Reservation) if the server can't be asked, or if its stored
     /// content is no reservation.
     pub fn connect(self) -> Result<Postgres, ConnectError> {
         let session = open(self.session()?)?;
         Ok(Postgres { session })
     }
 
-    /// Connects as [`connect`](Self::connect) does, with TLS from a crate like `postgres-native-tls` or
-    /// `tokio-postgres-rustls`.
+    /// Connects as [`connect`](Self::connect) does, with TLS from a crate like
+    /// `postgres-native-tls` or `tokio-postgres-rustls`.
     ///
     /// With the feature `postgres-tls`, prefer `tls` and [`connect`](Self::connect).
     ///

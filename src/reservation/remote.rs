@@ -1,19 +1,23 @@
-//! The common part of all backends behind a network: options, and the connections that the stores of a cluster use too.
+//! The common part of all backends behind a network: options, and the connections that the stores
+//! of a cluster use too.
 //!
-//! [`etcd`] and [`postgres`] connect, log in, choose among servers, and classify errors. [`retry`] has the timeouts and
-//! retries, and [`runtime`] lets a thread wait for them.
+//! [`etcd`] and [`postgres`] connect, log in, choose among servers, and classify errors. [`retry`]
+//! has the timeouts and retries, and [`runtime`] lets a thread wait for them.
 //!
 //! # How to write another backend
 //!
-//! 1. **A session** is one candidate's connection and the answers that it has had. It implements [`Remote`]: each method
-//!    makes one attempt, and [`Retry::retry`] makes the further ones.
-//! 2. **The options** have a field `candidate`, a [`Candidate`], beside those that only this backend has. Their `connect`
-//!    calls [`Candidate::check`], makes the session, and has [`open`] connect it.
-//! 3. **The public type** has a field `session`. [`backend!`] makes a [`Reservation`] of it. `reservation.rs` exports it with a
-//!    feature of its own.
+//! 1. **A session** is one candidate's connection and the answers that it has had. It
+//!    implements [`Remote`]: each method makes one attempt, and [`Retry::retry`] makes the further
+//!    ones.
+//! 2. **The options** have a field `candidate`, a [`Candidate`], beside those that only this
+//!    backend has. Their `connect` calls [`Candidate::check`], makes the session, and has [`open`]
+//!    connect it.
+//! 3. **The public type** has a field `session`. [`backend!`] makes a [`Reservation`] of it.
+//!    `reservation.rs` exports it with a feature of its own.
 //!
-//! The tests below have the shortest backend, a counter. [`conformance`](super::conformance) has the tests that every
-//! backend has to pass; `tests/servers/postgres.rs` runs them on a real server.
+//! The tests below have the shortest backend, a counter. [`conformance`](super::conformance) has
+//! the tests that every backend has to pass; `tests/servers/postgres.rs` runs them on a real
+//! server.
 //!
 //! [`Reservation`]: super::Reservation
 
@@ -40,7 +44,8 @@ pub(super) use self::runtime::spawn;
 pub use self::tls::{Tls, TlsError};
 use super::{Block, ReservationError};
 
-/// The longest name of a shard or a candidate, in bytes: an etcd key and a `PostgreSQL` notification hold it.
+/// The longest name of a shard or a candidate, in bytes: an etcd key and a `PostgreSQL`
+/// notification hold it.
 const LONGEST_NAME: usize = 512;
 
 /// A dead holder keeps its shard for a term, so longer ones are mistakes.
@@ -77,7 +82,8 @@ pub enum ConnectError {
         /// The authority's term, below which it has to be.
         term: Duration,
     },
-    /// The name of a shard, a candidate, a table or a prefix, or the address of a server, is unusable.
+    /// The name of a shard, a candidate, a table or a prefix, or the address of a server, is
+    /// unusable.
     Name {
         /// The kind of thing that it names.
         what: &'static str,
@@ -88,7 +94,8 @@ pub enum ConnectError {
     },
     /// The server could not be asked, or its stored content is no reservation.
     Reservation(ReservationError),
-    /// This version of etcd may end a lease early although it was renewed: then two managers grant at once.
+    /// This version of etcd may end a lease early although it was renewed: then two managers grant
+    /// at once.
     OldServer {
         /// Its address.
         server: String,
@@ -167,7 +174,8 @@ impl Candidate {
         self.timeout.unwrap_or(self.term / 3)
     }
 
-    /// Refuses names and times that can't work. Terms are multiples of `step`, from `shortest` to a day.
+    /// Refuses names and times that can't work. Terms are multiples of `step`, from `shortest` to a
+    /// day.
     pub(super) fn check(&self, shortest: Duration, step: Duration) -> Result<(), ConnectError> {
         check_name("shard", &self.shard)?;
         check_name("candidate", &self.name)?;
@@ -230,8 +238,8 @@ pub(super) fn open<R: Remote + Send>(mut session: R) -> Result<R, ReservationErr
     Ok(session)
 }
 
-/// Implements [`Reservation`](super::Reservation) for a type with a field `session`, a [`Remote`], and the setters for its
-/// options with a field `candidate`, a [`Candidate`].
+/// Implements [`Reservation`](super::Reservation) for a type with a field `session`, a [`Remote`],
+/// and the setters for its options with a field `candidate`, a [`Candidate`].
 ///
 /// The comments are added to the documentation of the two setters.
 macro_rules! backend {
@@ -247,7 +255,8 @@ macro_rules! backend {
             use $crate::reservation::remote::{Remote, block_on};
 
             impl $options {
-                /// For how long authority lasts, and so how long a dead holder keeps its shard: 10 s unless set.
+                /// For how long authority lasts, and so how long a dead holder keeps its shard: 10
+                /// s unless set.
                 ///
                 $(#[$term])*
                 pub fn term(mut self, term: Duration) -> Self {
@@ -255,16 +264,18 @@ macro_rules! backend {
                     self
                 }
 
-                /// The name that others see while this candidate holds the shard; `process` and its number unless set.
+                /// The name that others see while this candidate holds the shard; `process` and its
+                /// number unless set.
                 pub fn name(mut self, name: impl Into<String>) -> Self {
                     self.candidate.name = name.into();
                     self
                 }
 
-                /// How long a call may take: a third of the term unless set, and always below the term.
+                /// How long a call may take: a third of the term unless set, and always below the
+                /// term.
                 ///
-                /// Within it, an attempt with a transient failure is repeated. A campaign may take that long for each of its
-                /// steps, besides the time that it waits.
+                /// Within it, an attempt with a transient failure is repeated. A campaign may take
+                /// that long for each of its steps, besides the time that it waits.
                 $(#[$timeout])*
                 pub fn timeout(mut self, timeout: Duration) -> Self {
                     self.candidate.timeout = Some(timeout);

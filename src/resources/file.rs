@@ -1,7 +1,7 @@
 //! Files: locked while they are compared and replaced.
 //!
-//! A file's first line is the highest token that it has seen, in decimal; the rest is the value. A file of a
-//! token alone, without a line break, has seen that token and holds no value yet.
+//! A file's first line is the highest token that it has seen, in decimal; the rest is the value. A
+//! file of a token alone, without a line break, has seen that token and holds no value yet.
 //!
 //! ```text
 //! 34
@@ -12,18 +12,18 @@
 //!
 //! # Why it is safe
 //!
-//! Each call locks the file `<name>#0` beside it, compares, writes the new content to `<name>#1`, flushes it to disk,
-//! renames it over the file, and unlocks. Readers without a token never see half a file, and need no lock. The operating
-//! system releases the lock when the process that holds it dies, at any moment. While a process is paused within the
-//! call, the others wait for it.
+//! Each call locks the file `<name>#0` beside it, compares, writes the new content to `<name>#1`,
+//! flushes it to disk, renames it over the file, and unlocks. Readers without a token never see
+//! half a file, and need no lock. The operating system releases the lock when the process that
+//! holds it dies, at any moment. While a process is paused within the call, the others wait for it.
 //!
-//! A symbolic link stands for the file that it points to, so all writers compare with the same content. A second
-//! *hard* link is cut off by the first write: don't use any. The new content has the permissions and the owner of the
-//! old one; access control lists are not copied.
+//! A symbolic link stands for the file that it points to, so all writers compare with the same
+//! content. A second *hard* link is cut off by the first write: don't use any. The new content has
+//! the permissions and the owner of the old one; access control lists are not copied.
 //!
-//! All of it holds on one machine's file systems. A network file system must have locks that hold between machines, and
-//! atomic renames; NFS before version 4 has not. The lock file stays: if it is removed while a process waits for it, two
-//! processes may have the lock.
+//! All of it holds on one machine's file systems. A network file system must have locks that hold
+//! between machines, and atomic renames; NFS before version 4 has not. The lock file stays: if it
+//! is removed while a process waits for it, two processes may have the lock.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -36,13 +36,15 @@ use crate::{FencingToken, StaleToken};
 
 /// Reads a file's value under a token: `None` if there is no such file, or it was never written.
 ///
-/// From then on lower tokens are refused. Blocks while another call is at this file. Costs as much as [`write()`] if the
-/// token is new to the file; else a lock, a read, and a flush of the directory.
+/// From then on lower tokens are refused. Blocks while another call is at this file. Costs as much
+/// as [`write()`] if the token is new to the file; else a lock, a read, and a flush of the
+/// directory.
 ///
 /// # Errors
 ///
-/// [`Stale`](ResourceError::Stale) if a higher token was seen; [`Failed`](ResourceError::Failed) for every error of the
-/// operating system, and for a file that does not begin with a token: it is left as it was.
+/// [`Stale`](ResourceError::Stale) if a higher token was seen; [`Failed`](ResourceError::Failed)
+/// for every error of the operating system, and for a file that does not begin with a token: it is
+/// left as it was.
 ///
 /// ```
 /// use tenure::FencingToken;
@@ -80,14 +82,14 @@ pub fn read(
 
 /// Writes a file's value under a token.
 ///
-/// Blocks while another call is at this file. Costs a lock, a read of the file, a new file that is flushed to
-/// disk, a rename, and a flush of the directory: milliseconds on most disks.
+/// Blocks while another call is at this file. Costs a lock, a read of the file, a new file that is
+/// flushed to disk, a rename, and a flush of the directory: milliseconds on most disks.
 ///
 /// # Errors
 ///
 /// [`Stale`](ResourceError::Stale) if a higher token was seen: nothing was written;
-/// [`Failed`](ResourceError::Failed) for every error of the operating system, and for a file that does not begin with a
-/// token: it is left as it was.
+/// [`Failed`](ResourceError::Failed) for every error of the operating system, and for a file that
+/// does not begin with a token: it is left as it was.
 ///
 /// See [`read`] for an example.
 pub fn write(
@@ -107,7 +109,8 @@ pub fn write(
 /// The content of a file or an object: its fence, and its value if it was ever written.
 type Parts<'c> = (FencingToken, Option<&'c [u8]>);
 
-/// Splits a file's or an object's content into its fence and its value, for readers without a token.
+/// Splits a file's or an object's content into its fence and its value, for readers without a
+/// token.
 ///
 /// # Errors
 ///
@@ -217,8 +220,8 @@ impl Locked {
 }
 
 impl Drop for Locked {
-    /// Closing the file is not enough: a process that was forked meanwhile has a copy of it, and would keep the lock
-    /// until it ends.
+    /// Closing the file is not enough: a process that was forked meanwhile has a copy of it, and
+    /// would keep the lock until it ends.
     fn drop(&mut self) {
         let _ = self.lock.unlock();
     }
@@ -226,14 +229,15 @@ impl Drop for Locked {
 
 /// The file that a path leads to, if need be through symbolic links; it need not be there.
 ///
-/// A rename would replace the link by the new file. Writers that use the file's other name would continue with
-/// the old content and its fence, under another lock.
+/// A rename would replace the link by the new file. Writers that use the file's other name would
+/// continue with the old content and its fence, under another lock.
 fn without_links(path: &Path) -> io::Result<PathBuf> {
     /// As many as Linux follows.
     const MOST_LINKS: u32 = 40;
     let mut end = path.to_owned();
     for _ in 0..MOST_LINKS {
-        // An error means that it is no link, or not there. The next step fails for any other reason.
+        // An error means that it is no link, or not there. The next step fails for any other
+        // reason.
         let Ok(target) = fs::read_link(&end) else {
             return Ok(end);
         };

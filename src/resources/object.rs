@@ -1,35 +1,39 @@
 //! Object stores: put only over the version that was read.
 //!
-//! An object's content is that of a file, see [`file`]: a first line with the highest token that it has
-//! seen, then the value. It is kept in the content and not in the object's attributes, since some stores have
-//! none, and copying tools lose them.
+//! An object's content is that of a file, see [`file`]: a first line with the highest token that it
+//! has seen, then the value. It is kept in the content and not in the object's attributes, since
+//! some stores have none, and copying tools lose them.
 //!
 //! This is format 1, which all later versions read.
 //!
 //! # Why it is safe
 //!
-//! Each call reads the object with its `ETag` or version, compares its token with the object's, and puts the new
-//! content on condition that the object is still the one that was read ([`PutMode::Update`], or
-//! [`PutMode::Create`] if there was none). If it is another one, the call begins again: with its comparison
-//! too. S3 (`If-Match`), Google Cloud Storage, Azure and the in-memory store can do that.
+//! Each call reads the object with its `ETag` or version, compares its token with the object's, and
+//! puts the new content on condition that the object is still the one that was read
+//! ([`PutMode::Update`], or [`PutMode::Create`] if there was none). If it is another one, the call
+//! begins again: with its comparison too. S3 (`If-Match`), Google Cloud Storage, Azure and the
+//! in-memory store can do that.
 //!
-//! **Some stores that speak S3's protocol ignore `If-Match`** and answer 200, so that a stale writer wins. So the first
-//! call that writes to a store tries two puts that must fail, on the object `.tenure-conditions` beside the data. If
-//! one of them is done, the answer is [`ConditionIgnored`](super::ResourceError::ConditionIgnored), and the data was
-//! not touched. That object stays; its content is `1`. A program that may not write that name continues without the
+//! **Some stores that speak S3's protocol ignore `If-Match`** and answer 200, so that a stale
+//! writer wins. So the first call that writes to a store tries two puts that must fail, on the
+//! object `.tenure-conditions` beside the data. If one of them is done, the answer is
+//! [`ConditionIgnored`](super::ResourceError::ConditionIgnored), and the data was not touched. That
+//! object stays; its content is `1`. A program that may not write that name continues without the
 //! check: allow it, or try the store with other credentials.
 //!
-//! **A client repeats a put if its answer is lost**, and is refused if the first one was done. So writers leave an id
-//! in the attribute `tenurewrites` of the object, and look for it after a refusal: a write that was done is `Ok`, and
-//! is not done twice. If the ids are missing, because another program has written the object since, the answer can be
+//! **A client repeats a put if its answer is lost**, and is refused if the first one was done. So
+//! writers leave an id in the attribute `tenurewrites` of the object, and look for it after a
+//! refusal: a write that was done is `Ok`, and is not done twice. If the ids are missing, because
+//! another program has written the object since, the answer can be
 //! [`OutcomeUnknown`](super::ResourceError::OutcomeUnknown).
 //!
 //! # Local files
 //!
-//! `object_store`'s [`LocalFileSystem`] can't: it answers `PutMode::Update` with `NotImplemented`. Its
-//! `PutMode::Create` alone is not enough, with names that count up: deleting an old version makes its name free for a
-//! writer that was paused before it. So [`local`] locks the object's file as [`file`] does. The objects that it writes can
-//! be read and listed through the store, and its lock and temporary files can't be seen there.
+//! `object_store`'s [`LocalFileSystem`] can't: it answers `PutMode::Update` with `NotImplemented`.
+//! Its `PutMode::Create` alone is not enough, with names that count up: deleting an old version
+//! makes its name free for a writer that was paused before it. So [`local`] locks the object's file
+//! as [`file`] does. The objects that it writes can be read and listed through the store, and its
+//! lock and temporary files can't be seen there.
 //!
 //! [`file`]: super::file
 //! [`PutMode::Update`]: https://docs.rs/object_store/latest/object_store/enum.PutMode.html
@@ -57,24 +61,27 @@ mod conditional {
     use super::super::{ResourceError, file};
     use crate::FencingToken;
 
-    /// How often a put is tried that the store refuses for its condition, though the object has not changed.
+    /// How often a put is tried that the store refuses for its condition, though the object has not
+    /// changed.
     ///
-    /// A store may do so for a while if its answers lag behind, and always behind a proxy that alters `ETag`s.
+    /// A store may do so for a while if its answers lag behind, and always behind a proxy that
+    /// alters `ETag`s.
     const MOST_REFUSALS: u32 = 32;
 
-    /// Reads an object's value under a token: `None` if there is no such object, or it was never written.
+    /// Reads an object's value under a token: `None` if there is no such object, or it was never
+    /// written.
     ///
-    /// From then on lower tokens are refused. Costs a get, and a put if the token is new to the object; both
-    /// again for each put of another writer that comes in between; and two to four small puts, once for each store,
-    /// to check that it honours conditions. Cancelled, it may or may not have raised the fence, which does not harm
-    /// the holder of a live lease.
+    /// From then on lower tokens are refused. Costs a get, and a put if the token is new to the
+    /// object; both again for each put of another writer that comes in between; and two to four
+    /// small puts, once for each store, to check that it honours conditions. Cancelled, it may or
+    /// may not have raised the fence, which does not harm the holder of a live lease.
     ///
     /// # Errors
     ///
     /// [`Stale`](ResourceError::Stale) if a higher token was seen;
-    /// [`ConditionIgnored`](ResourceError::ConditionIgnored) if the store ignores the conditions of puts;
-    /// [`Failed`](ResourceError::Failed) for every other error of the store, and for an object that does not begin
-    /// with a token: it is left as it was.
+    /// [`ConditionIgnored`](ResourceError::ConditionIgnored) if the store ignores the conditions of
+    /// puts; [`Failed`](ResourceError::Failed) for every other error of the store, and for an
+    /// object that does not begin with a token: it is left as it was.
     ///
     /// ```
     /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -125,16 +132,18 @@ mod conditional {
 
     /// Writes an object's value under a token.
     ///
-    /// Costs a get and a put; both again for each put of another writer that comes in between; and, once for each
-    /// store, the check that [`read`] describes. Cancelled, it may or may not have written.
+    /// Costs a get and a put; both again for each put of another writer that comes in between; and,
+    /// once for each store, the check that [`read`] describes. Cancelled, it may or may not have
+    /// written.
     ///
     /// # Errors
     ///
     /// [`Stale`](ResourceError::Stale) if a higher token was seen: nothing was written;
-    /// [`OutcomeUnknown`](ResourceError::OutcomeUnknown) if a higher token was seen, and this write may have been done
-    /// before it; [`ConditionIgnored`](ResourceError::ConditionIgnored) if the store ignores the conditions of puts;
-    /// [`Failed`](ResourceError::Failed) for every other error of the store, and for an object that does not begin
-    /// with a token: it is left as it was.
+    /// [`OutcomeUnknown`](ResourceError::OutcomeUnknown) if a higher token was seen, and this write
+    /// may have been done before it; [`ConditionIgnored`](ResourceError::ConditionIgnored) if the
+    /// store ignores the conditions of puts; [`Failed`](ResourceError::Failed) for every other
+    /// error of the store, and for an object that does not begin with a token: it is left as it
+    /// was.
     ///
     /// See [`read`] for an example.
     pub async fn write(
@@ -244,7 +253,8 @@ mod conditional {
             }
         }
 
-        /// Puts; `false` if something else has been put since, or this put itself without our knowledge.
+        /// Puts; `false` if something else has been put since, or this put itself without our
+        /// knowledge.
         async fn put(
             &mut self,
             store: &(impl ObjectStore + ?Sized),
@@ -290,12 +300,14 @@ mod conditional {
             };
             self.are_in_doubt |=
                 !refused.was_sent_once && !found.writes.go_back_to(&refused.before);
-            // The same content under the same token is as good: only this lease's holder can have put it there.
+            // The same content under the same token is as good: only this lease's holder can have
+            // put it there.
             found.writes.include(&self.id) || found.content.as_deref() == Some(content)
         }
     }
 
-    /// The refusal in a store's answer to a put, if another object is there than the one to be replaced.
+    /// The refusal in a store's answer to a put, if another object is there than the one to be
+    /// replaced.
     fn refusal(
         answer: Result<(), Error>,
         replaces: bool,
@@ -305,7 +317,8 @@ mod conditional {
             Err(error @ (Error::AlreadyExists { .. } | Error::Precondition { .. })) => {
                 Ok(Some(error))
             }
-            // Deleted since. Where there was nothing to replace, it is the bucket that was not found.
+            // Deleted since. Where there was nothing to replace, it is the bucket that was not
+            // found.
             Err(error @ Error::NotFound { .. }) if replaces => Ok(Some(error)),
             Err(error) => Err(ResourceError::Failed(error)),
         }
@@ -322,10 +335,11 @@ mod conditional {
     mod tests;
 }
 
-/// The same for [`LocalFileSystem`](object_store::local::LocalFileSystem), which has no conditional put.
+/// The same for [`LocalFileSystem`](object_store::local::LocalFileSystem), which has no conditional
+/// put.
 ///
-/// Within a tokio runtime the work is done by one of its threads for blocking work, as that store does it;
-/// elsewhere by the caller's thread.
+/// Within a tokio runtime the work is done by one of its threads for blocking work, as that store
+/// does it; elsewhere by the caller's thread.
 #[cfg(feature = "object-store")]
 pub mod local {
     use object_store::local::LocalFileSystem;

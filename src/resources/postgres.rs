@@ -1,46 +1,51 @@
 //! PostgreSQL: a conditional statement, or a trigger that holds every writer to it.
 //!
-//! The constants name a table `fenced_values`; put your own names in. Their parameters are always in
-//! the same order: `$1` the key, `$2` the token, `$3` the new value.
+//! The constants name a table `fenced_values`; put your own names in. Their parameters are always
+//! in the same order: `$1` the key, `$2` the token, `$3` the new value.
 //!
 //! The table and its triggers are format 1, which all later versions use.
 //!
 //! # Why it is safe
 //!
-//! A statement that changes a row locks it, until its transaction ends. A second statement waits. At the default isolation
-//! level (read committed) it then compares its token with the row as the first one left it. At the higher levels it fails
-//! with SQLSTATE 40001 instead and has to begin again. Neither loses a write.
+//! A statement that changes a row locks it, until its transaction ends. A second statement waits.
+//! At the default isolation level (read committed) it then compares its token with the row as the
+//! first one left it. At the higher levels it fails with SQLSTATE 40001 instead and has to begin
+//! again. Neither loses a write.
 //!
-//! So a transaction may also change many rows under one lease: let its first statement be [`READ`] or
-//! [`WRITE`] of one row that stands for all of them, and no other holder gets past that row before the commit.
+//! So a transaction may also change many rows under one lease: let its first statement be [`READ`]
+//! or [`WRITE`] of one row that stands for all of them, and no other holder gets past that row
+//! before the commit.
 //!
 //! # The statement or the trigger
 //!
-//! The statements protect against paused holders, as long as all writers use them. The trigger ([`CREATE_CHECK`],
-//! [`CREATE_TRIGGERS`]) also checks writers that don't: the old release, the script, the administrator. It refuses every
-//! `INSERT` and `UPDATE` that does not set the fence, or sets it lower, and every `DELETE` and `TRUNCATE`, which would
-//! forget it. With the trigger, any statement will do that says `SET …, fence = <my token>`. Both can be used together.
+//! The statements protect against paused holders, as long as all writers use them. The trigger
+//! ([`CREATE_CHECK`], [`CREATE_TRIGGERS`]) also checks writers that don't: the old release, the
+//! script, the administrator. It refuses every `INSERT` and `UPDATE` that does not set the fence,
+//! or sets it lower, and every `DELETE` and `TRUNCATE`, which would forget it. With the trigger,
+//! any statement will do that says `SET …, fence = <my token>`. Both can be used together.
 //!
 //! # Writes that PostgreSQL drops
 //!
-//! Some writes are accepted and not done: a policy of row-level security hides the row from the `UPDATE`, or a
-//! trigger returns `NULL`. The functions here then return [`WriteIgnored`](super::ResourceError::WriteIgnored).
-//! To a role that may not even see a row, `update` says that there is none; `read` and `write` fail with SQLSTATE
-//! 42501.
+//! Some writes are accepted and not done: a policy of row-level security hides the row from the
+//! `UPDATE`, or a trigger returns `NULL`. The functions here then return
+//! [`WriteIgnored`](super::ResourceError::WriteIgnored). To a role that may not even see a row,
+//! `update` says that there is none; `read` and `write` fail with SQLSTATE 42501.
 //!
 //! # Failover
 //!
-//! The functions here wait for the disk and for the synchronous standbys, whatever `synchronous_commit` is. That holds for
-//! the whole transaction that they run in. A statement of your own does so with the condition `DURABLE`.
+//! The functions here wait for the disk and for the synchronous standbys, whatever
+//! `synchronous_commit` is. That holds for the whole transaction that they run in. A statement of
+//! your own does so with the condition `DURABLE`.
 //!
-//! If that wait is cancelled, PostgreSQL reports success, and warns only the connection. Run the connection with `drive`,
-//! and the call fails instead. Otherwise a failover can undo a write that was `Ok`, with its fence.
+//! If that wait is cancelled, PostgreSQL reports success, and warns only the connection. Run the
+//! connection with `drive`, and the call fails instead. Otherwise a failover can undo a write that
+//! was `Ok`, with its fence.
 //!
 //! # Partitioned tables
 //!
-//! The statements need a unique index on `key` alone, so partition the table by `key`. The trigger has no such
-//! need: rows may also move between partitions, in an `UPDATE` that presents a token. Before PostgreSQL 13, put
-//! the triggers on each partition.
+//! The statements need a unique index on `key` alone, so partition the table by `key`. The trigger
+//! has no such need: rows may also move between partitions, in an `UPDATE` that presents a token.
+//! Before PostgreSQL 13, put the triggers on each partition.
 //!
 //! A plain client needs nothing else than these statements:
 //!
@@ -68,7 +73,8 @@ use crate::{FencingToken, StaleToken};
 
 /// A table of values with their fence; a value that is `NULL` has not been written, or is deleted.
 ///
-/// To a table that is there already, add the column: `ALTER TABLE … ADD COLUMN fence bigint NOT NULL DEFAULT 0`.
+/// To a table that is there already, add the column:
+/// `ALTER TABLE … ADD COLUMN fence bigint NOT NULL DEFAULT 0`.
 pub const CREATE_TABLE: &str = "\
 CREATE TABLE IF NOT EXISTS fenced_values (
     key   text   PRIMARY KEY,
@@ -102,17 +108,19 @@ WHERE key = $1 AND fence <= $2";
 
 /// The highest token that a key has seen: `$1` the key.
 ///
-/// Asked after a statement that affected no row. The fence only rises, so a token that is below it now was
-/// stale then, or has become so since; it is over in any case.
+/// Asked after a statement that affected no row. The fence only rises, so a token that is below it
+/// now was stale then, or has become so since; it is over in any case.
 pub const HIGHEST: &str = "SELECT fence FROM fenced_values WHERE key = $1";
 
 /// Reads a value that has the token as its fence already: `$1` the key, `$2` the token.
 #[cfg(feature = "postgres")]
 const READ_SAME: &str = "SELECT value FROM fenced_values WHERE key = $1 AND fence = $2";
 
-/// Finds a value that is stored under the token already: `$1` the key, `$2` the token, `$3` the value.
+/// Finds a value that is stored under the token already: `$1` the key, `$2` the token, `$3` the
+/// value.
 ///
-/// The `CASE` gives `$3` the type of the column. The texts are compared, since not every type has an `=`.
+/// The `CASE` gives `$3` the type of the column. The texts are compared, since not every type has
+/// an `=`.
 #[cfg(feature = "postgres")]
 const FIND_SAME: &str = "\
 SELECT 1 FROM fenced_values WHERE key = $1 AND fence = $2
@@ -120,12 +128,14 @@ SELECT 1 FROM fenced_values WHERE key = $1 AND fence = $2
 
 /// The trigger's function, for all tables with a column `fence`; needs PostgreSQL 11.
 ///
-/// It is called twice for an `UPDATE` that sets the column: there is no other way to distinguish a writer that sets it
-/// to what it is from one that does not know of it. The first call turns the sign, which the second undoes.
+/// It is called twice for an `UPDATE` that sets the column: there is no other way to distinguish a
+/// writer that sets it to what it is from one that does not know of it. The first call turns the
+/// sign, which the second undoes.
 ///
-/// PostgreSQL moves a row to another partition by a `DELETE` and an `INSERT`. The function lets that `DELETE` pass:
-/// the `UPDATE` has noted the row in the setting `tenure.checked` just before. An earlier version of the function
-/// refuses it with `TN003`. Execute this statement again to replace it; the triggers can stay.
+/// PostgreSQL moves a row to another partition by a `DELETE` and an `INSERT`. The function lets
+/// that `DELETE` pass: the `UPDATE` has noted the row in the setting `tenure.checked` just before.
+/// An earlier version of the function refuses it with `TN003`. Execute this statement again to
+/// replace it; the triggers can stay.
 pub const CREATE_CHECK: &str = "\
 CREATE OR REPLACE FUNCTION tenure_check_fence() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
@@ -168,7 +178,8 @@ $$";
 
 /// Puts the triggers on a table; [`CREATE_CHECK`] comes first. Three statements.
 ///
-/// Triggers of the same moment fire in the order of their names. Don't rename them so that it changes.
+/// Triggers of the same moment fire in the order of their names. Don't rename them so that it
+/// changes.
 ///
 /// A statement that changes a row's key takes its fence with it: don't.
 pub const CREATE_TRIGGERS: &str = "\
@@ -185,20 +196,21 @@ pub const STALE_TOKEN: &str = "TN001";
 pub const NO_TOKEN: &str = "TN002";
 /// SQLSTATE of the trigger: the statement would delete the fence with the row.
 ///
-/// If the statement is an `UPDATE` that moves a row to another partition, the trigger's function is an old one:
-/// execute [`CREATE_CHECK`] again.
+/// If the statement is an `UPDATE` that moves a row to another partition, the trigger's function is
+/// an old one: execute [`CREATE_CHECK`] again.
 pub const FENCE_FORGOTTEN: &str = "TN003";
 
 /// Reads a value under a token, with [`READ`]: `None` if it was never written.
 ///
-/// From then on lower tokens are refused. Costs a write of the row, and two round trips of which one prepares
-/// the statement. Cancelled, it may or may not have raised the fence, which does not harm the holder of a live lease.
+/// From then on lower tokens are refused. Costs a write of the row, and two round trips of which
+/// one prepares the statement. Cancelled, it may or may not have raised the fence, which does not
+/// harm the holder of a live lease.
 ///
 /// # Errors
 ///
 /// [`Stale`](ResourceError::Stale) if a higher token was seen;
-/// [`WriteIgnored`](ResourceError::WriteIgnored) if the database drops the write that raises the fence;
-/// [`Failed`](ResourceError::Failed) for every other error of the database.
+/// [`WriteIgnored`](ResourceError::WriteIgnored) if the database drops the write that raises the
+/// fence; [`Failed`](ResourceError::Failed) for every other error of the database.
 ///
 /// ```no_run
 /// # async fn transfer(client: &tokio_postgres::Client, lease: &tenure::Lease<'_>)
@@ -239,13 +251,14 @@ pub async fn read<V: FromSqlOwned>(
 
 /// Writes a value under a token, with [`WRITE`].
 ///
-/// Costs two round trips, of which one prepares the statement. Cancelled, it may or may not have written.
+/// Costs two round trips, of which one prepares the statement. Cancelled, it may or may not have
+/// written.
 ///
 /// # Errors
 ///
 /// [`Stale`](ResourceError::Stale) if a higher token was seen: nothing was written;
-/// [`WriteIgnored`](ResourceError::WriteIgnored) if row-level security or a trigger drops the write;
-/// [`Failed`](ResourceError::Failed) for every other error of the database.
+/// [`WriteIgnored`](ResourceError::WriteIgnored) if row-level security or a trigger drops the
+/// write; [`Failed`](ResourceError::Failed) for every other error of the database.
 ///
 /// See [`read`] for an example.
 #[cfg(feature = "postgres")]
@@ -268,7 +281,8 @@ pub async fn write<V: ToSql + Sync>(
             return Ok(());
         }
         if check_fence(client, key, token).await? == Unchanged::Same {
-            // Not a second time: a trigger may have written the row in its own way, and would do so again.
+            // Not a second time: a trigger may have written the row in its own way, and would do so
+            // again.
             return if is_stored(client, &parameters).await? {
                 Ok(())
             } else {
@@ -288,8 +302,8 @@ pub async fn write<V: ToSql + Sync>(
 /// # Errors
 ///
 /// [`Stale`](ResourceError::Stale) if a higher token was seen: nothing was written;
-/// [`WriteIgnored`](ResourceError::WriteIgnored) if row-level security or a trigger drops the write;
-/// [`Failed`](ResourceError::Failed) for every other error of the database.
+/// [`WriteIgnored`](ResourceError::WriteIgnored) if row-level security or a trigger drops the
+/// write; [`Failed`](ResourceError::Failed) for every other error of the database.
 ///
 /// ```no_run
 /// # async fn close(client: &tokio_postgres::Client, lease: &tenure::Lease<'_>)
@@ -362,8 +376,8 @@ fn refused(error: Error) -> ResourceError<Error> {
     stale(&error).map_or(ResourceError::Failed(error), ResourceError::Stale)
 }
 
-/// Waits a little before the later attempts. A client that inserts and deletes the row without a pause may make each
-/// statement wait for its own, and then always be one statement ahead.
+/// Waits a little before the later attempts. A client that inserts and deletes the row without a
+/// pause may make each statement wait for its own, and then always be one statement ahead.
 #[cfg(feature = "postgres")]
 async fn back_off(client: &impl GenericClient, attempt: u32) -> Result<(), ResourceError<Error>> {
     if attempt < 3 {
@@ -373,7 +387,8 @@ async fn back_off(client: &impl GenericClient, attempt: u32) -> Result<(), Resou
     pause.await.map_err(ResourceError::Failed)
 }
 
-/// Whether a value is there that a statement did not write: one that changes nothing is dropped by some triggers.
+/// Whether a value is there that a statement did not write: one that changes nothing is dropped by
+/// some triggers.
 #[cfg(feature = "postgres")]
 async fn is_stored(
     client: &impl GenericClient,

@@ -1,33 +1,37 @@
 //! Redis: scripts that compare and set.
 //!
 //! A value and its fence are two fields of one hash, `value` and `fence`, so that they share one
-//! slot of a cluster, one expiry, one eviction. Where the value has to be a key of its own, keep the fence in
-//! a second key with the same hash tag, `{account/7}` and `{account/7}:fence`, pass both as `KEYS`, and use
-//! `GET` and `SET` instead of `HGET` and `HSET`; never let one of the two expire without the other.
+//! slot of a cluster, one expiry, one eviction. Where the value has to be a key of its own, keep
+//! the fence in a second key with the same hash tag, `{account/7}` and `{account/7}:fence`, pass
+//! both as `KEYS`, and use `GET` and `SET` instead of `HGET` and `HSET`; never let one of the two
+//! expire without the other.
 //!
 //! These fields are format 1, which all later versions use.
 //!
 //! # Why it is safe
 //!
-//! Redis runs a script as one step. The scripts compare tokens as *texts*, by length and then digit by
-//! digit: numbers in Lua are floating point, and from 2<sup>53</sup> on two different tokens could be equal
-//! there.
+//! Redis runs a script as one step. The scripts compare tokens as *texts*, by length and then digit
+//! by digit: numbers in Lua are floating point, and from 2<sup>53</sup> on two different tokens
+//! could be equal there.
 //!
 //! # Turn its log on
 //!
-//! **Redis stores nothing by default.** With `appendonly no` a restart forgets values and tokens, and then a stale
-//! token is accepted. Set `appendonly yes` in its configuration, and call `require_durable` once for each server when
-//! the program starts: it refuses a server that forgets. `read` and `write` don't ask, so that programs may also keep
-//! values in Redis that need not survive a restart.
+//! **Redis stores nothing by default.** With `appendonly no` a restart forgets values and tokens,
+//! and then a stale token is accepted. Set `appendonly yes` in its configuration, and call
+//! `require_durable` once for each server when the program starts: it refuses a server that
+//! forgets. `read` and `write` don't ask, so that programs may also keep values in Redis that need
+//! not survive a restart.
 //!
 //! # Limits of Redis
 //!
-//! - *Expiry forgets the fence.* A holder that was paused for longer than the key's TTL is accepted again. Set no TTL on
-//!   these keys, or one that is longer than any pause: days.
-//! - *Eviction* does the same: `maxmemory-policy noeviction`, or one of the `volatile-` policies and no TTL.
-//! - *Failover forgets writes.* Replication is asynchronous; a replica that takes over may have seen neither
-//!   the last writes nor the last tokens. `WAIT` makes that rarer, not impossible. So does `appendfsync always`
-//!   for a crash of the machine; with `everysec` it may forget a second of both.
+//! - *Expiry forgets the fence.* A holder that was paused for longer than the key's TTL is accepted
+//!   again. Set no TTL on these keys, or one that is longer than any pause: days.
+//! - *Eviction* does the same: `maxmemory-policy noeviction`, or one of the `volatile-` policies
+//!   and no TTL.
+//! - *Failover forgets writes.* Replication is asynchronous; a replica that takes over may have
+//!   seen neither the last writes nor the last tokens. `WAIT` makes that rarer, not impossible. So
+//!   does `appendfsync always` for a crash of the machine; with `everysec` it may forget a second
+//!   of both.
 
 #[cfg(feature = "redis")]
 use std::collections::HashMap;
@@ -45,10 +49,11 @@ use redis::{
     ToSingleRedisArg,
 };
 
-/// Reads a value and raises its fence, in one step: `KEYS[1]` the key, `ARGV[1]` the token in decimal.
+/// Reads a value and raises its fence, in one step: `KEYS[1]` the key, `ARGV[1]` the token in
+/// decimal.
 ///
-/// Answers with the fence and the value, nil if there is none. The fence is your own token; if it is another,
-/// yours is stale, and there is no value.
+/// Answers with the fence and the value, nil if there is none. The fence is your own token; if it
+/// is another, yours is stale, and there is no value.
 pub const READ: &str = "\
 local token = ARGV[1]
 if not string.match(token, '^[1-9]%d*$') then
@@ -64,7 +69,8 @@ return {token, redis.call('HGET', KEYS[1], 'value')}
 
 /// Writes a value: `KEYS[1]` the key, `ARGV[1]` the token in decimal, `ARGV[2]` the value.
 ///
-/// Answers with the fence. It is your own token; if it is another, yours is stale, and nothing was written.
+/// Answers with the fence. It is your own token; if it is another, yours is stale, and nothing was
+/// written.
 pub const WRITE: &str = "\
 local token = ARGV[1]
 if not string.match(token, '^[1-9]%d*$') then
@@ -84,7 +90,8 @@ return {token}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NotDurable {
-    /// `appendonly no`, which is the default: a restart forgets every write since the last snapshot, or all.
+    /// `appendonly no`, which is the default: a restart forgets every write since the last
+    /// snapshot, or all.
     AppendOnlyOff,
     /// `maxmemory` is set, and `maxmemory-policy` lets Redis evict keys that have no expiry.
     EvictsKeys,
@@ -107,17 +114,18 @@ impl fmt::Display for NotDurable {
 
 /// Makes sure that a server does not forget tokens when it restarts or when its memory is full.
 ///
-/// Call it once for each server, before the first [`read`] or [`write()`]; of a cluster, for each node. Costs one
-/// round trip. It asks `INFO`, and `CONFIG GET` for settings that `INFO` does not show to this user.
+/// Call it once for each server, before the first [`read`] or [`write()`]; of a cluster, for each
+/// node. Costs one round trip. It asks `INFO`, and `CONFIG GET` for settings that `INFO` does not
+/// show to this user.
 ///
 /// A program that can live with forgotten tokens does not call it, or continues after
-/// [`NotDurable`](ResourceError::NotDurable). So may a program with a server that is durable in a way of its own, as some
-/// hosted ones are.
+/// [`NotDurable`](ResourceError::NotDurable). So may a program with a server that is durable in a
+/// way of its own, as some hosted ones are.
 ///
 /// # Errors
 ///
-/// [`NotDurable`](ResourceError::NotDurable) names the setting to change; [`Failed`](ResourceError::Failed) if the server
-/// can't be asked.
+/// [`NotDurable`](ResourceError::NotDurable) names the setting to change;
+/// [`Failed`](ResourceError::Failed) if the server can't be asked.
 ///
 /// ```no_run
 /// use tenure::resources::{self, ResourceError};
@@ -161,8 +169,8 @@ pub fn require_durable(
 
 /// Reads a value under a token, with [`READ`]: `None` if it was never written.
 ///
-/// From then on lower tokens are refused. Costs one round trip; three the first time that a server sees the
-/// script.
+/// From then on lower tokens are refused. Costs one round trip; three the first time that a server
+/// sees the script.
 ///
 /// # Errors
 ///

@@ -1,26 +1,29 @@
 //! SQLite: a conditional statement, or triggers that hold every writer to it.
 //!
-//! The constants name a table `fenced_values`; put your own names in. Their parameters are always in
-//! the same order: `?1` the key, `?2` the token, `?3` the new value.
+//! The constants name a table `fenced_values`; put your own names in. Their parameters are always
+//! in the same order: `?1` the key, `?2` the token, `?3` the new value.
 //!
 //! The table and its triggers are format 1, which all later versions use.
 //!
 //! # Why it is safe
 //!
-//! A database has one writer at a time, and a statement that writes is one from its first comparison on. So is
-//! a transaction that was begun with `BEGIN IMMEDIATE`. One that was begun with a plain `BEGIN` and reads first
-//! may get `SQLITE_BUSY` when it comes to write: nothing is lost then, but it has to begin again.
+//! A database has one writer at a time, and a statement that writes is one from its first
+//! comparison on. So is a transaction that was begun with `BEGIN IMMEDIATE`. One that was begun
+//! with a plain `BEGIN` and reads first may get `SQLITE_BUSY` when it comes to write: nothing is
+//! lost then, but it has to begin again.
 //!
 //! Set a busy timeout, or a statement that finds another one writing fails at once:
 //! `PRAGMA busy_timeout = 5000`. With `PRAGMA journal_mode = WAL` readers don't disturb writers.
 //!
 //! # The statement or the triggers
 //!
-//! The statements protect against paused holders, as long as all writers use them. The triggers ([`CREATE_TRIGGERS`])
-//! also check writers that don't. They refuse every statement that does not set the fence, or sets it lower, and every
-//! `DELETE`, which would forget it. Then any statement will do that says `SET …, fence = <my token>`. Both can be used at
-//! once. Execute `PRAGMA recursive_triggers = ON` in every connection: without it the triggers can't see all rows that
-//! `INSERT OR REPLACE` deletes. ([`CREATE_TRIGGERS`] says more of that, and of a gap after `UPDATE OR IGNORE`.)
+//! The statements protect against paused holders, as long as all writers use them. The triggers
+//! ([`CREATE_TRIGGERS`]) also check writers that don't. They refuse every statement that does not
+//! set the fence, or sets it lower, and every `DELETE`, which would forget it. Then any statement
+//! will do that says `SET …, fence = <my token>`. Both can be used at once. Execute
+//! `PRAGMA recursive_triggers = ON` in every connection: without it the triggers can't see all rows
+//! that `INSERT OR REPLACE` deletes. ([`CREATE_TRIGGERS`] says more of that, and of a gap after
+//! `UPDATE OR IGNORE`.)
 //!
 //! A trigger of your own that runs `RAISE(IGNORE)` drops writes. The functions here then return
 //! [`WriteIgnored`](super::ResourceError::WriteIgnored).
@@ -35,9 +38,11 @@ use super::{ATTEMPTS, ResourceError, Unchanged, judge};
 #[cfg(feature = "sqlite")]
 use crate::FencingToken;
 
-/// A table of values of any type with their fence; a value that is `NULL` has not been written, or is deleted.
+/// A table of values of any type with their fence; a value that is `NULL` has not been written, or
+/// is deleted.
 ///
-/// To a table that is there already, add the column: `ALTER TABLE … ADD COLUMN fence INTEGER NOT NULL DEFAULT 0`.
+/// To a table that is there already, add the column:
+/// `ALTER TABLE … ADD COLUMN fence INTEGER NOT NULL DEFAULT 0`.
 pub const CREATE_TABLE: &str = "\
 CREATE TABLE IF NOT EXISTS fenced_values (
     key   TEXT    NOT NULL PRIMARY KEY,
@@ -45,7 +50,8 @@ CREATE TABLE IF NOT EXISTS fenced_values (
     fence INTEGER NOT NULL
 )";
 
-/// Reads a value and raises its fence, in one step: `?1` the key, `?2` the token. Needs SQLite 3.35.
+/// Reads a value and raises its fence, in one step: `?1` the key, `?2` the token. Needs SQLite
+/// 3.35.
 ///
 /// No row comes back if the token is stale, and only then: a key that was not there is, after this.
 pub const READ: &str = "\
@@ -71,41 +77,45 @@ WHERE key = ?1 AND fence <= ?2";
 
 /// The highest token that a key has seen: `?1` the key.
 ///
-/// Asked after a statement that changed no row. The fence only rises, so a token that is below it now was
-/// stale then, or has become so since; it is over in any case.
+/// Asked after a statement that changed no row. The fence only rises, so a token that is below it
+/// now was stale then, or has become so since; it is over in any case.
 pub const HIGHEST: &str = "SELECT fence FROM fenced_values WHERE key = ?1";
 
 /// Reads a value that has the token as its fence already: `?1` the key, `?2` the token.
 #[cfg(feature = "sqlite")]
 const READ_SAME: &str = "SELECT value FROM fenced_values WHERE key = ?1 AND fence = ?2";
 
-/// Finds a value that is stored under the token already: `?1` the key, `?2` the token, `?3` the value.
+/// Finds a value that is stored under the token already: `?1` the key, `?2` the token, `?3` the
+/// value.
 #[cfg(feature = "sqlite")]
 const FIND_SAME: &str = "SELECT 1 FROM fenced_values WHERE key = ?1 AND fence = ?2 AND value IS ?3";
 
 /// The triggers; several statements, for `sqlite3_exec` or `Connection::execute_batch`.
 ///
-/// A table notes which rows the running statement presents a token to: there is no other way to distinguish a writer
-/// that sets the fence to what it is from one that does not know of it. It is empty between statements, but
-/// for rows that an `UPDATE OR IGNORE` presented a token to and left as they were: don't use that, for one
-/// statement after it that sets no fence is accepted, as long as the row's fence is that token.
+/// A table notes which rows the running statement presents a token to: there is no other way to
+/// distinguish a writer that sets the fence to what it is from one that does not know of it. It is
+/// empty between statements, but for rows that an `UPDATE OR IGNORE` presented a token to and left
+/// as they were: don't use that, for one statement after it that sets no fence is accepted, as long
+/// as the row's fence is that token.
 ///
 /// A statement that changes a row's key takes its fence with it: don't.
 ///
 /// # `OR REPLACE` needs `PRAGMA recursive_triggers = ON`
 ///
-/// `INSERT OR REPLACE`, `REPLACE` and `UPDATE OR REPLACE` delete every row that is in the way. If it is in the way
-/// by its key, its fence is compared, and a lower token is refused. If the table has another `UNIQUE` column, a row
-/// can be in the way by that one as well, and SQLite deletes it without asking its triggers. Its fence is forgotten,
-/// and a stale token is accepted afterwards.
+/// `INSERT OR REPLACE`, `REPLACE` and `UPDATE OR REPLACE` delete every row that is in the way. If
+/// it is in the way by its key, its fence is compared, and a lower token is refused. If the table
+/// has another `UNIQUE` column, a row can be in the way by that one as well, and SQLite deletes it
+/// without asking its triggers. Its fence is forgotten, and a stale token is accepted afterwards.
 ///
-/// With `PRAGMA recursive_triggers = ON` SQLite asks them, and they refuse the statement. The setting belongs to the
-/// connection: execute it after each `open`. It makes them refuse all statements that replace a row, those with a
-/// valid token too: write `INSERT … ON CONFLICT (key) DO UPDATE` instead, as [`WRITE`] does.
+/// With `PRAGMA recursive_triggers = ON` SQLite asks them, and they refuse the statement. The
+/// setting belongs to the connection: execute it after each `open`. It makes them refuse all
+/// statements that replace a row, those with a valid token too: write
+/// `INSERT … ON CONFLICT (key) DO UPDATE` instead, as [`WRITE`] does.
 ///
 /// # Upgrading
 ///
-/// The statements replace triggers of the same names. Execute them in a transaction if others write meanwhile.
+/// The statements replace triggers of the same names. Execute them in a transaction if others write
+/// meanwhile.
 pub const CREATE_TRIGGERS: &str = "\
 CREATE TABLE IF NOT EXISTS fenced_values_presented (
     key   TEXT    NOT NULL PRIMARY KEY,
@@ -138,20 +148,23 @@ CREATE TRIGGER fenced_values_delete BEFORE DELETE ON fenced_values BEGIN
     SELECT RAISE(ABORT, 'tenure: a DELETE or OR REPLACE would forget the fence; set the value to NULL, or use ON CONFLICT DO UPDATE');
 END";
 
-/// The triggers' error for a token that is below the row's, with the code `SQLITE_CONSTRAINT_TRIGGER`.
+/// The triggers' error for a token that is below the row's, with the code
+/// `SQLITE_CONSTRAINT_TRIGGER`.
 pub const STALE_TOKEN: &str = "tenure: stale fencing token";
-/// The triggers' error for a statement that sets no fence, or none that is a token; with the same code.
+/// The triggers' error for a statement that sets no fence, or none that is a token; with the same
+/// code.
 pub const NO_TOKEN: &str = "tenure: no fencing token";
 
 /// Reads a value under a token, with [`READ`]: `None` if it was never written.
 ///
-/// From then on lower tokens are refused. Costs a write; the statement is prepared once for each connection.
+/// From then on lower tokens are refused. Costs a write; the statement is prepared once for each
+/// connection.
 ///
 /// # Errors
 ///
 /// [`Stale`](ResourceError::Stale) if a higher token was seen;
-/// [`WriteIgnored`](ResourceError::WriteIgnored) if a trigger drops the write that raises the fence;
-/// [`Failed`](ResourceError::Failed) for every other error of SQLite.
+/// [`WriteIgnored`](ResourceError::WriteIgnored) if a trigger drops the write that raises the
+/// fence; [`Failed`](ResourceError::Failed) for every other error of SQLite.
 ///
 /// ```
 /// use tenure::FencingToken;
@@ -180,7 +193,8 @@ pub fn read<V: FromSql>(
         let mut statement = connection.prepare_cached(READ)?;
         let mut rows = statement.query(params![key, token.as_i64()])?;
         let value = rows.next()?.map(|row| row.get(0)).transpose()?;
-        // The fence is raised when the statement has ended, and ends as it says that there is no other row.
+        // The fence is raised when the statement has ended, and ends as it says that there is no
+        // other row.
         while rows.next()?.is_some() {}
         Ok(value)
     };
@@ -230,7 +244,8 @@ pub fn write<V: ToSql + ?Sized>(
             return Ok(());
         }
         if check_fence(connection, key, token)? == Unchanged::Same {
-            // Not a second time: a trigger may have written the row in its own way, and would do so again.
+            // Not a second time: a trigger may have written the row in its own way, and would do so
+            // again.
             return if is_stored(connection, key, token, value)? {
                 Ok(())
             } else {
@@ -333,7 +348,8 @@ fn refused(
     ResourceError::Failed(error)
 }
 
-/// Whether a value is there that a statement did not write: one that changes nothing is dropped by some triggers.
+/// Whether a value is there that a statement did not write: one that changes nothing is dropped by
+/// some triggers.
 #[cfg(feature = "sqlite")]
 fn is_stored<V: ToSql + ?Sized>(
     connection: &Connection,

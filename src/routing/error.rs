@@ -14,8 +14,8 @@ pub enum ShardState {
     Frozen,
     /// It is not served here: it was closed, or never opened.
     Closed,
-    /// The key belongs to no shard under the node's [`Routing`](crate::node::Routing), or not to the shard whose handle
-    /// was asked.
+    /// The key belongs to no shard under the node's [`Routing`](crate::node::Routing), or not to
+    /// the shard whose handle was asked.
     Unrouted,
 }
 
@@ -44,7 +44,8 @@ pub enum ShardError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// The epoch is 0, or too high for the node's [`epoch_bits`](crate::node::NodeBuilder::epoch_bits).
+    /// The epoch is 0, or too high for the node's
+    /// [`epoch_bits`](crate::node::NodeBuilder::epoch_bits).
     BadEpoch {
         /// The epoch that was passed.
         epoch: u64,
@@ -85,7 +86,8 @@ pub enum ShardError {
     },
     /// This node has imported the export before.
     RepeatedExport,
-    /// The export is from a node with another cluster name, routing, hash seed or number of epoch bits.
+    /// The export is from a node with another cluster name, routing, hash seed or number of epoch
+    /// bits.
     ForeignExport,
     /// The export was made for another epoch.
     WrongEpoch {
@@ -112,7 +114,8 @@ pub enum ShardError {
     },
     /// The node's [term](crate::Node::extend_term) is over, so it can't take leases.
     NoAuthority,
-    /// There is no memory for the leases. After a failed freeze the shard is frozen, but can only be thawed or closed.
+    /// There is no memory for the leases. After a failed freeze the shard is frozen, but can only
+    /// be thawed or closed.
     OutOfMemory,
     /// The node was built without [shard terms](crate::node::NodeBuilder::with_shard_terms).
     NoShardTerms,

@@ -8,8 +8,9 @@
 //! | 26 | the shard is frozen |
 //! | 25 to 0 | the upper bits of the offset; its others are zero |
 //!
-//! A word of zero stands for a shard that was never open. So one signed comparison with a counter says that the shard
-//! is open, and that its epoch has a token for that counter. The lower half may only move that bound by less than 2^32.
+//! A word of zero stands for a shard that was never open. So one signed comparison with a counter
+//! says that the shard is open, and that its epoch has a token for that counter. The lower half may
+//! only move that bound by less than 2^32.
 //!
 //! A stopped gate is that of an open shard whose own authority term has lapsed. Only grants see it
 //! (`engine/shards/terms.rs`). Likewise, the gate of an open shard with a *journal* reads as
@@ -17,13 +18,15 @@
 //!
 //! # Tokens
 //!
-//! All shards count in the buckets of one table, so a counter says nothing about one shard. If tokens were counters,
-//! a busy shard would raise the tokens of all others. A node that has lost a shard without knowing it could then
-//! grant higher tokens than its successor. So a token is `counter + offset`, and its upper bits are the shard's epoch.
+//! All shards count in the buckets of one table, so a counter says nothing about one shard. If
+//! tokens were counters, a busy shard would raise the tokens of all others. A node that has lost a
+//! shard without knowing it could then grant higher tokens than its successor. So a token is
+//! `counter + offset`, and its upper bits are the shard's epoch.
 //!
-//! The offset is the first token of the epoch less an *origin*: the table's lowest counter when the shard opened,
-//! rounded down to half of an epoch's tokens. So nearly half of them or more are left, and a token equals its counter in all
-//! lower bits. A release finds the bucket's version from those (rule G).
+//! The offset is the first token of the epoch less an *origin*: the table's lowest counter when the
+//! shard opened, rounded down to half of an epoch's tokens. So nearly half of them or more are
+//! left, and a token equals its counter in all lower bits. A release finds the bucket's version
+//! from those (rule G).
 
 use crate::types::Key;
 use std::ops::RangeInclusive;

@@ -1,16 +1,20 @@
 //! The gates of ranges, in a form that a grant reads without a lock.
 //!
 //! An *index* is a copy of the map's bounds and gates that never changes. It has the number of
-//! [`generation`](Routes::generation) that it was made at. Each thread keeps the index that it used last.
+//! [`generation`](Routes::generation) that it was made at. Each thread keeps the index that it used
+//! last.
 //!
-//! A change of the map raises that number *first*, under the write lock. An index is made under the read lock. A grant
-//! loads the number where it would load the gate of a slot (rule N). Both accesses are sequentially consistent:
+//! A change of the map raises that number *first*, under the write lock. An index is made under the
+//! read lock. A grant loads the number where it would load the gate of a slot (rule N). Both
+//! accesses are sequentially consistent:
 //!
-//! - If the load comes first, no change has begun, and the index has the present gate. A sweep stops that grant.
-//! - If the change comes first, the numbers differ. The grant takes the read lock, and so waits for the change.
+//! - If the load comes first, no change has begun, and the index has the present gate. A sweep
+//!   stops that grant.
+//! - If the change comes first, the numbers differ. The grant takes the read lock, and so waits for
+//!   the change.
 //!
-//! Making an index takes time for each shard. So after a change, grants search the map itself until that has cost about as
-//! much. A series of changes then does not make an index for each.
+//! Making an index takes time for each shard. So after a change, grants search the map itself until
+//! that has cost about as much. A series of changes then does not make an index for each.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -25,12 +29,14 @@ const WORD: usize = size_of::<u64>();
 #[derive(Debug)]
 struct Index {
     generation: u64,
-    /// The fast path of a grant may use it: there are no common words, and the grant has no key to note.
+    /// The fast path of a grant may use it: there are no common words, and the grant has no key to
+    /// note.
     is_fast: bool,
     /// The first words, as far as all bounds have the same.
     common: Box<[u64]>,
-    /// The next word of each bound, which decides most comparisons: a complete search tree, in which the children of `n`
-    /// are `2n` and `2n + 1` (Eytzinger's layout). It begins at 1, and is filled up with the highest word.
+    /// The next word of each bound, which decides most comparisons: a complete search tree, in
+    /// which the children of `n` are `2n` and `2n + 1` (Eytzinger's layout). It begins at 1, and is
+    /// filled up with the highest word.
     tree: Box<[u64]>,
     /// The same words in their order, and then the highest. Each is with the gate below its bound.
     leaves: Box<[(u64, Gate)]>,
@@ -50,8 +56,8 @@ pub(super) struct SharedIndex {
 #[derive(Debug, Default)]
 pub(crate) struct LastIndex(RefCell<Option<Arc<Index>>>);
 
-/// The eight bytes of that number, filled up with zeros. If the words of two positions differ first here, they are in
-/// the order of these words.
+/// The eight bytes of that number, filled up with zeros. If the words of two positions differ first
+/// here, they are in the order of these words.
 #[inline(always)]
 fn word(bytes: &[u8], number: usize) -> u64 {
     let rest = bytes.get(number * WORD..).unwrap_or_default();
@@ -154,7 +160,8 @@ impl SharedIndex {
 }
 
 impl Routes {
-    /// The gate of an integer key, if the thread has the present index and one search of it finds the gate.
+    /// The gate of an integer key, if the thread has the present index and one search of it finds
+    /// the gate.
     #[inline(always)]
     pub(crate) fn indexed_gate_fast(&self, last: &LastIndex, key: Key) -> Option<Gate> {
         let (number, last) = (u64::try_from(key.as_raw()).ok()?, last.0.try_borrow().ok()?);
@@ -165,7 +172,8 @@ impl Routes {
         index.gate_fast(number)
     }
 
-    /// The gate for a grant at that position among ranges, by the thread's index if that is the present one.
+    /// The gate for a grant at that position among ranges, by the thread's index if that is the
+    /// present one.
     #[inline(always)]
     pub(crate) fn gate_at(&self, last: &LastIndex, position: &[u8]) -> Gate {
         if let Some(index) = &*last.0.borrow()

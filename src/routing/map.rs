@@ -1,7 +1,7 @@
 //! The shards that a node knows, by span.
 //!
-//! Spans never overlap. A closed shard keeps its record, so that an older epoch is refused for every part of it. A
-//! shard that opens later replaces the parts that it covers.
+//! Spans never overlap. A closed shard keeps its record, so that an older epoch is refused for
+//! every part of it. A shard that opens later replaces the parts that it covers.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -79,7 +79,8 @@ impl Record {
     }
 }
 
-/// Bytes, in their order. Their first eight come first as a number, which decides most comparisons without a call.
+/// Bytes, in their order. Their first eight come first as a number, which decides most comparisons
+/// without a call.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Position<'b>(u64, Cow<'b, [u8]>);
 
@@ -185,7 +186,8 @@ impl ShardMap {
         epochs.max().unwrap_or(0)
     }
 
-    /// Removes what lies within the span, and returns the records that it has touched. Their other parts stay.
+    /// Removes what lies within the span, and returns the records that it has touched. Their other
+    /// parts stay.
     pub(crate) fn take(&mut self, span: &Span) -> Vec<Record> {
         let spans: Vec<Span> = self
             .overlapping(span)

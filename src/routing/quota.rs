@@ -1,24 +1,28 @@
 //! The number of leases of each shard, on a node that limits it.
 //!
-//! A lease is counted before it is granted, so a shard never has too many. The thread that reports its end takes it
-//! off again. Leases are counted by slot, or by key under [`Routing::Ranges`], so that a split can divide them.
+//! A lease is counted before it is granted, so a shard never has too many. The thread that reports
+//! its end takes it off again. Leases are counted by slot, or by key under [`Routing::Ranges`], so
+//! that a split can divide them.
 //!
 //! # Slots
 //!
-//! Each slot has a word, `[allowance : 32 | leases : 32]`. The *allowance* is the part of the shard's limit that is lent to
-//! the slot. A shard's [`Quota`] counts it as taken, and recalls all allowances before it refuses a lease.
+//! Each slot has a word, `[allowance : 32 | leases : 32]`. The *allowance* is the part of the
+//! shard's limit that is lent to the slot. A shard's [`Quota`] counts it as taken, and recalls all
+//! allowances before it refuses a lease.
 //!
 //! | allowance | the quota counts | `leases` is changed |
 //! |---|---|---|
 //! | 0 | `leases` | under the lock of the quota |
 //! | `leases` or more | the allowance | by a CAS, within the allowance, without a lock |
 //!
-//! An allowance changes under the lock of the quota, by a read-modify-write of the same word. If the CAS of a grant or an
-//! end comes first, the recall reads its result. If the recall comes first, that CAS fails, and its thread takes the lock.
-//! All changes are acquire-release, so the end that frees capacity comes before the grant that takes it.
+//! An allowance changes under the lock of the quota, by a read-modify-write of the same word. If
+//! the CAS of a grant or an end comes first, the recall reads its result. If the recall comes
+//! first, that CAS fails, and its thread takes the lock. All changes are acquire-release, so the
+//! end that frees capacity comes before the grant that takes it.
 //!
-//! A quota is locked under the read lock of the map. A split holds the write lock, recalls the allowances, and adds up the
-//! slots of each new shard. So no count goes to a record that is being replaced.
+//! A quota is locked under the read lock of the map. A split holds the write lock, recalls the
+//! allowances, and adds up the slots of each new shard. So no count goes to a record that is being
+//! replaced.
 
 use std::hash::Hash;
 
@@ -107,9 +111,9 @@ impl Routes {
         slot.is_some_and(Slot::uncount_fast)
     }
 
-    /// Counts a lock that has no key, at a position as [`ShardMap::find`] takes it. A split leaves it with the shard of
-    /// that position. False if the shard would go above its limit by more than `over`, or there is no shard. Always true
-    /// on a node without a limit.
+    /// Counts a lock that has no key, at a position as [`ShardMap::find`] takes it. A split leaves
+    /// it with the shard of that position. False if the shard would go above its limit by more than
+    /// `over`, or there is no shard. Always true on a node without a limit.
     pub(crate) fn count_at(&self, position: &[u8], over: usize) -> bool {
         let note = |counts: &mut Counts| counts.by_bytes.entry(position.into()).or_default().0 += 1;
         self.limit.is_none()
@@ -134,7 +138,8 @@ impl Routes {
         Some((number, self.slot_count(number)?))
     }
 
-    /// Counts one more under the lock of the quota. `note` counts it by key, if the node has no slots.
+    /// Counts one more under the lock of the quota. `note` counts it by key, if the node has no
+    /// slots.
     fn add(&self, position: &[u8], over: usize, note: impl FnOnce(&mut Counts)) -> bool {
         let map = self.map();
         let (Some(record), Some(limit)) = (map.find(position), self.limit) else {
@@ -175,7 +180,8 @@ impl Routes {
         true
     }
 
-    /// Takes one off under the lock of the quota. `take_off` does that by key, if the node has no slots.
+    /// Takes one off under the lock of the quota. `take_off` does that by key, if the node has no
+    /// slots.
     fn remove(&self, position: &[u8], take_off: impl FnOnce(&mut Counts) -> bool) {
         let map = self.map();
         let Some(record) = map.find(position) else {
@@ -202,7 +208,8 @@ impl Routes {
         };
     }
 
-    /// Forgets what was counted in a shard that has no leases. The caller holds the write lock of the map.
+    /// Forgets what was counted in a shard that has no leases. The caller holds the write lock of
+    /// the map.
     pub(crate) fn clear_count(&self, record: &Record) {
         let slots = record.span.as_slots().into_iter().flatten();
         for slot in slots.filter_map(|slot| self.slot_count(slot)) {
@@ -213,7 +220,8 @@ impl Routes {
 }
 
 impl Router<'_> {
-    /// Counts one more lease of the key. False if its shard is full, or it has none. The node has a limit.
+    /// Counts one more lease of the key. False if its shard is full, or it has none. The node has a
+    /// limit.
     #[inline(never)]
     pub(crate) fn count(self, key: Key) -> bool {
         self.count_fast(key) || self.count_over(key, 0)
@@ -243,8 +251,8 @@ impl Router<'_> {
         });
     }
 
-    /// Moves the counts of the `old` records, which were within `whole` or reached into it, to those that have their
-    /// keys now.
+    /// Moves the counts of the `old` records, which were within `whole` or reached into it, to
+    /// those that have their keys now.
     pub(crate) fn recount(self, map: &ShardMap, whole: &Span, old: &[Record]) {
         if self.limit.is_none() {
             return;

@@ -1,4 +1,5 @@
-//! Finds the shard of any key. Under [`Routing::Ranges`] that takes the name of a long key, which the table keeps.
+//! Finds the shard of any key. Under [`Routing::Ranges`] that takes the name of a long key, which
+//! the table keeps.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -82,7 +83,8 @@ impl<'t> Router<'t> {
         self.at(key, None, |position| map.find(position).map(read))?
     }
 
-    /// Runs `f` on the key's position among the spans, if it has one. `bytes` are those of its name, if known.
+    /// Runs `f` on the key's position among the spans, if it has one. `bytes` are those of its
+    /// name, if known.
     pub(crate) fn at<R>(
         self,
         key: Key,

@@ -8,7 +8,8 @@ use crate::types::{Interval, Point};
 
 /// A range of slots or of keys, with its start and without its end. It names a shard.
 ///
-/// Cheap to clone. A number converts to the span of that one slot, and a `Range<u32>` to that of its slots.
+/// Cheap to clone. A number converts to the span of that one slot, and a `Range<u32>` to that of
+/// its slots.
 ///
 /// ```
 /// use tenure::node::Span;
@@ -20,7 +21,8 @@ use crate::types::{Interval, Point};
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span {
-    /// Big-endian, so that slots compare as the bytes of keys do. (In an enum, they would not stay in registers.)
+    /// Big-endian, so that slots compare as the bytes of keys do. (In an enum, they would not stay
+    /// in registers.)
     slots: ([u8; 4], [u8; 4]),
     /// The same as numbers, so that a shard's handle converts nothing.
     numbers: (u32, u32),
@@ -40,8 +42,8 @@ impl Span {
         }
     }
 
-    /// Returns the span of the keys from `start` up to `end`. An empty `end` means that there is no end, so
-    /// `Span::keys("", "")` has all keys.
+    /// Returns the span of the keys from `start` up to `end`. An empty `end` means that there is no
+    /// end, so `Span::keys("", "")` has all keys.
     #[must_use]
     pub fn keys(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
         let bounds = [start.as_ref().into(), end.as_ref().into()];
@@ -184,8 +186,8 @@ impl Span {
     }
 }
 
-/// Small enough to be inlined even where a panic unwinds. So the span of a shard's handle needs no address, and stays
-/// in registers.
+/// Small enough to be inlined even where a panic unwinds. So the span of a shard's handle needs no
+/// address, and stays in registers.
 impl Drop for Span {
     #[inline(always)]
     fn drop(&mut self) {
@@ -220,8 +222,8 @@ impl From<&Self> for Span {
     }
 }
 
-/// `slots 0..16`, `keys "a".."m"` or `keys "m"..`. Bytes that are not printable ASCII are escaped, and
-/// a bound is cut off after 256 bytes.
+/// `slots 0..16`, `keys "a".."m"` or `keys "m"..`. Bytes that are not printable ASCII are escaped,
+/// and a bound is cut off after 256 bytes.
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(slots) = self.as_slots() {

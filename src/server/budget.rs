@@ -1,4 +1,5 @@
-//! One budget for the memory that clients make a node hold: requests, transactions, waits, replies and messages.
+//! One budget for the memory that clients make a node hold: requests, transactions, waits, replies
+//! and messages.
 //!
 //! Each connection measures its buffers and updates its [`Account`]: at the end of each poll, and
 //! when its replies have grown. Only the task of a connection changes its account, or frees its
@@ -17,13 +18,14 @@
 //! - *Dropped*: its inbox is closed, and it is in the statistic only. It becomes small when its
 //!   task has freed the buffers.
 //!
-//! The ledger decides on drops, so memory that is about to be freed does not disconnect a second client. The statistic
-//! decides on back-pressure, so that memory is not given out twice. It also has the messages that a subscriber's task has
-//! not seen yet. Both kinds belong to tasks that have been woken, so an overdraft ends without any help from a client.
+//! The ledger decides on drops, so memory that is about to be freed does not disconnect a second
+//! client. The statistic decides on back-pressure, so that memory is not given out twice. It also
+//! has the messages that a subscriber's task has not seen yet. Both kinds belong to tasks that have
+//! been woken, so an overdraft ends without any help from a client.
 //!
-//! An account is dropped under the mutex of the ledger, and its task checks for that under the same mutex. So it never
-//! returns to the ledger. No other mutex is taken under this one. The statistic is read without it: a stale value allows one
-//! more step on each thread.
+//! An account is dropped under the mutex of the ledger, and its task checks for that under the same
+//! mutex. So it never returns to the ledger. No other mutex is taken under this one. The statistic
+//! is read without it: a stale value allows one more step on each thread.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -34,7 +36,8 @@ use parking_lot::Mutex;
 use super::refusals::Limit;
 use super::stats::Stats;
 
-/// Accounts are rounded down to this. So a usual command writes nothing that is shared, even while its reply is held.
+/// Accounts are rounded down to this. So a usual command writes nothing that is shared, even while
+/// its reply is held.
 const UNIT: usize = 1 << 10;
 /// A buffer keeps this much spare capacity, however short it is.
 const SPARE: usize = 2 << 10;
@@ -47,7 +50,8 @@ pub(super) trait Closable: Debug + Send + Sync {
     fn refuse(&self, limit: Limit, why: String);
 }
 
-/// Frees most of a buffer's spare capacity, which counts as memory. The rest still lets it grow in linear time.
+/// Frees most of a buffer's spare capacity, which counts as memory. The rest still lets it grow in
+/// linear time.
 pub(super) fn trim(buffer: &mut Vec<u8>) {
     let length = buffer.len();
     if buffer.capacity() > length + length / 4 + SPARE {

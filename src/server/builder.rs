@@ -40,7 +40,8 @@ impl ServerBuilder {
         self
     }
 
-    /// Also listens on a Unix socket, without TLS. Its permissions are `mode`, such as `0o660`, or follow the umask.
+    /// Also listens on a Unix socket, without TLS. Its permissions are `mode`, such as `0o660`, or
+    /// follow the umask.
     #[cfg(unix)]
     pub fn unix_socket(mut self, path: impl Into<PathBuf>, mode: Option<u32>) -> Self {
         self.config.unix_socket = Some((path.into(), mode));
@@ -49,8 +50,8 @@ impl ServerBuilder {
 
     /// Requires TLS, with the certificate chain and the private key of these PEM files.
     ///
-    /// The files are read every second. New connections get a new pair once it has stayed the same for two readings. A pair
-    /// that can't be used is logged, and the former one stays.
+    /// The files are read every second. New connections get a new pair once it has stayed the same
+    /// for two readings. A pair that can't be used is logged, and the former one stays.
     pub fn tls(mut self, certificates: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.config.tls = Some((certificates.into(), key.into()));
         self
@@ -64,8 +65,8 @@ impl ServerBuilder {
 
     /// Requires authentication, and sets the password of clients that name no user.
     ///
-    /// A password is refused if it is empty, has a line break, or is a placeholder such as `${PASSWORD}`. Clients
-    /// can send 16 KiB of it at most.
+    /// A password is refused if it is empty, has a line break, or is a placeholder such as
+    /// `${PASSWORD}`. Clients can send 16 KiB of it at most.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.config.credentials.password = Some(password.into());
         self
@@ -73,8 +74,8 @@ impl ServerBuilder {
 
     /// Requires authentication, and adds users: pairs of a name and a password.
     ///
-    /// A name may be repeated, so that a user has two passwords during a rotation. An empty list without a
-    /// [`password`](Self::password) is refused.
+    /// A name may be repeated, so that a user has two passwords during a rotation. An empty list
+    /// without a [`password`](Self::password) is refused.
     pub fn users(
         mut self,
         users: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
@@ -90,18 +91,21 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets the password of the user `operator`, and denies these commands to all other clients: `FLUSHDB`, `FLUSHALL`,
-    /// `CLIENT KILL`, and those that change a group's members or leader.
+    /// Sets the password of the user `operator`, and denies these commands to all other clients:
+    /// `FLUSHDB`, `FLUSHALL`, `CLIENT KILL`, and those that change a group's members or leader.
     ///
-    /// It does not make applications authenticate: [`password`](Self::password) and [`users`](Self::users) do.
+    /// It does not make applications authenticate: [`password`](Self::password) and
+    /// [`users`](Self::users) do.
     pub fn operator_password(mut self, password: impl Into<String>) -> Self {
         self.config.credentials.operator = Some(password.into());
         self
     }
 
-    /// Also serves clients that send no password. It is the step between no passwords and required ones.
+    /// Also serves clients that send no password. It is the step between no passwords and required
+    /// ones.
     ///
-    /// Such a node can be in a group with nodes of either kind, so the group serves during the change.
+    /// Such a node can be in a group with nodes of either kind, so the group serves during the
+    /// change.
     pub fn password_optional(mut self, is_optional: bool) -> Self {
         self.config.credentials.are_optional = is_optional;
         self
@@ -119,7 +123,8 @@ impl ServerBuilder {
         self
     }
 
-    /// The limit of connected clients; 10,000 by default. It is lowered to what the limit of open files allows.
+    /// The limit of connected clients; 10,000 by default. It is lowered to what the limit of open
+    /// files allows.
     pub fn max_clients(mut self, count: usize) -> Self {
         self.config.max_clients = count as u64;
         self
@@ -127,14 +132,15 @@ impl ServerBuilder {
 
     /// The limit of the memory for locks, in bytes. Beyond it, new locks get the error `OOM`.
     ///
-    /// Zero, the default, means half of the memory that the process may use, if the system reports that.
+    /// Zero, the default, means half of the memory that the process may use, if the system reports
+    /// that.
     pub fn max_memory(mut self, bytes: usize) -> Self {
         self.config.max_memory = bytes.min(MAX_SIZE);
         self
     }
 
-    /// The limit of the memory for the requests, transactions, replies and messages of all clients, in bytes. Beyond it,
-    /// the client that takes most is disconnected.
+    /// The limit of the memory for the requests, transactions, replies and messages of all clients,
+    /// in bytes. Beyond it, the client that takes most is disconnected.
     ///
     /// Zero, the default, means that it follows [`max_memory`](Self::max_memory).
     pub fn client_memory(mut self, bytes: usize) -> Self {
@@ -156,8 +162,8 @@ impl ServerBuilder {
 
     /// The CPU time after which a script is stopped, and its changes are undone; 200 ms by default.
     ///
-    /// A script gets this time for each 500 of its arguments, or of the elements in the longest reply of its commands. It gets
-    /// 25 times as much at most, and 5 times in a cluster.
+    /// A script gets this time for each 500 of its arguments, or of the elements in the longest
+    /// reply of its commands. It gets 25 times as much at most, and 5 times in a cluster.
     ///
     /// No other command runs meanwhile, so keep it well below the shortest TTL.
     pub fn script_time_limit(mut self, limit: Duration) -> Self {
@@ -171,22 +177,25 @@ impl ServerBuilder {
         self
     }
 
-    /// Disconnects a client that is idle for this time, unless it is a subscriber. Zero, the default, means never.
+    /// Disconnects a client that is idle for this time, unless it is a subscriber. Zero, the
+    /// default, means never.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.config.idle_timeout = timeout.min(MAX_DURATION);
         self
     }
 
-    /// The suffix by which `GET` reads a lock's fencing token; `:token` by default. An empty one turns that off.
+    /// The suffix by which `GET` reads a lock's fencing token; `:token` by default. An empty one
+    /// turns that off.
     pub fn token_suffix(mut self, suffix: impl Into<String>) -> Self {
         self.config.token_suffix = suffix.into();
         self
     }
 
-    /// Checks the options, the certificates and keys, and the permission to write the data directory and the Unix socket.
+    /// Checks the options, the certificates and keys, and the permission to write the data
+    /// directory and the Unix socket.
     ///
-    /// It binds, writes and connects to nothing, so a server with these options may be running. It needs no runtime, and
-    /// blocks while it reads the files.
+    /// It binds, writes and connects to nothing, so a server with these options may be running. It
+    /// needs no runtime, and blocks while it reads the files.
     ///
     /// ```
     /// use tenure::server::{Server, Storage};
@@ -197,16 +206,18 @@ impl ServerBuilder {
     ///
     /// # Errors
     ///
-    /// Those of [`start`](Self::start), except where they depend on an address being available, on the contents of the
-    /// data directory, or on a cluster's store.
+    /// Those of [`start`](Self::start), except where they depend on an address being available, on
+    /// the contents of the data directory, or on a cluster's store.
     pub fn check(&self) -> Result<(), ServerError> {
         self.config.check()?;
         check(&self.config, &self.storage.clone().check()?)
     }
 
-    /// Binds the addresses, opens the storage, and serves clients in tasks of the current Tokio runtime.
+    /// Binds the addresses, opens the storage, and serves clients in tasks of the current Tokio
+    /// runtime.
     ///
-    /// Clients can connect when it returns. A node finds its group's leader, or takes over its shards, afterwards.
+    /// Clients can connect when it returns. A node finds its group's leader, or takes over its
+    /// shards, afterwards.
     ///
     /// # Errors
     ///
@@ -218,7 +229,8 @@ impl ServerBuilder {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the start is completed in the background, and the server shuts down gracefully.
+    /// If the future is dropped, the start is completed in the background, and the server shuts
+    /// down gracefully.
     pub async fn start(self) -> Result<Server, ServerError> {
         self.config.check()?;
         let backend = self.storage.check()?;

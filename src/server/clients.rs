@@ -122,7 +122,8 @@ impl Profile {
     }
 }
 
-/// A line of `CLIENT LIST`. Clients parse the fields of Redis by their names, so those without a meaning here are 0.
+/// A line of `CLIENT LIST`. Clients parse the fields of Redis by their names, so those without a
+/// meaning here are 0.
 impl Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (activity, user, [remote, local]) =

@@ -1,7 +1,9 @@
-//! Several servers that share the names of locks. Each shard of them is served by one node at a time.
+//! Several servers that share the names of locks. Each shard of them is served by one node at a
+//! time.
 //!
-//! A shard is a range of the 16,384 slots of a Redis Cluster. [`node::cluster`](crate::node::cluster) decides which node
-//! has it, renews each node's authority lease (its *term*), and moves shards. Its locks are in a log in the same store (`journal.rs`).
+//! A shard is a range of the 16,384 slots of a Redis Cluster.
+//! [`node::cluster`](crate::node::cluster) decides which node has it, renews each node's authority
+//! lease (its *term*), and moves shards. Its locks are in a log in the same store (`journal.rs`).
 //!
 //! | a shard | its clients get |
 //! |---|---|

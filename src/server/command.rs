@@ -1,9 +1,10 @@
 //! The commands. Replies and errors are those of Redis 7.0.
 //!
-//! `table.rs` has one row for each command: name, arity, keys, flags and handler. Dispatch, cluster routing and
-//! `COMMAND` all read it, so a new command is a row and a handler.
+//! `table.rs` has one row for each command: name, arity, keys, flags and handler. Dispatch, cluster
+//! routing and `COMMAND` all read it, so a new command is a row and a handler.
 //!
-//! A handler runs under the mutex of the shards, and never waits. A command that takes time returns a [`Next`], which the connection waits for.
+//! A handler runs under the mutex of the shards, and never waits. A command that takes time returns
+//! a [`Next`], which the connection waits for.
 
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one type")]
 

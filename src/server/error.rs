@@ -2,8 +2,8 @@
 
 use std::{fmt, io};
 
-/// Why a server could not start, had to stop, or could not shut down gracefully. Its text says what to do, and never has a
-/// password or a private key.
+/// Why a server could not start, had to stop, or could not shut down gracefully. Its text says what
+/// to do, and never has a password or a private key.
 #[derive(Debug)]
 pub struct ServerError {
     kind: ErrorKind,
@@ -23,11 +23,13 @@ pub enum ErrorKind {
     Tls,
     /// Another server uses the data directory.
     InUse,
-    /// A file of the data directory is damaged or missing, and the directory needs `tenure serve --repair`.
+    /// A file of the data directory is damaged or missing, and the directory needs
+    /// `tenure serve --repair`.
     Damaged,
     /// The data directory can't be read or written.
     Storage,
-    /// The cluster's store can't be reached, or the cluster or group has other settings than this node.
+    /// The cluster's store can't be reached, or the cluster or group has other settings than this
+    /// node.
     Cluster,
     /// There is no Tokio runtime, or it has shut down.
     Runtime,
@@ -40,8 +42,8 @@ impl ServerError {
         self.kind
     }
 
-    /// The option at fault, if there is one. It is spelled as in the configuration file of `tenure serve`, such as
-    /// `max-clients`.
+    /// The option at fault, if there is one. It is spelled as in the configuration file of
+    /// `tenure serve`, such as `max-clients`.
     #[must_use]
     pub fn option(&self) -> Option<&str> {
         self.option

@@ -1,7 +1,8 @@
 //! The replies of a group's leader to a client of another node.
 //!
-//! Each is a *frame*: a length (4 bytes), the connection's database (4) and whether it uses RESP3 (1), and then the reply. An
-//! empty frame says that this command and all later ones were not run, since the node is not the leader any more.
+//! Each is a *frame*: a length (4 bytes), the connection's database (4) and whether it uses RESP3
+//! (1), and then the reply. An empty frame says that this command and all later ones were not run,
+//! since the node is not the leader any more.
 
 use bytes::{Buf, BytesMut};
 

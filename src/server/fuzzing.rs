@@ -1,4 +1,5 @@
-//! The properties that the fuzz targets check of private parts. Each function panics if one does not hold.
+//! The properties that the fuzz targets check of private parts. Each function panics if one does
+//! not hold.
 
 use super::glob;
 use super::legacy::format::{Manifest, Replay, Snapshot};
@@ -12,8 +13,8 @@ const LIMITS: Limits = Limits {
     command: 4096,
 };
 
-/// Any bytes from a client: a command is parsed when it is complete, and never before. It makes no difference
-/// how they are cut into reads.
+/// Any bytes from a client: a command is parsed when it is complete, and never before. It makes no
+/// difference how they are cut into reads.
 pub fn requests(data: &[u8]) {
     let (mut rest, mut resumed) = (data, Parser::default());
     while !rest.is_empty() {
@@ -56,7 +57,8 @@ pub fn requests(data: &[u8]) {
             }
             Ok(Parsed::Incomplete(needed)) => {
                 assert!(needed > rest.len());
-                // The input of a connection is bounded. The header of an argument takes less than its overhead.
+                // The input of a connection is bounded. The header of an argument takes less than
+                // its overhead.
                 assert!(!rest.starts_with(b"*") || needed <= LIMITS.command + ARGUMENT_OVERHEAD);
                 return;
             }
@@ -68,8 +70,8 @@ pub fn requests(data: &[u8]) {
     }
 }
 
-/// Any bytes in a file of the data directory, and as the effects of a batch: the table that they build survives a
-/// rewrite. `stripes` chooses its layout.
+/// Any bytes in a file of the data directory, and as the effects of a batch: the table that they
+/// build survives a rewrite. `stripes` chooses its layout.
 pub fn files(stripes: u8, data: &[u8]) {
     let _ = (
         Snapshot::read(data),
@@ -102,8 +104,8 @@ impl Host for Echo {
     }
 }
 
-/// Any bytes as a script, and their first two lines as a pattern, a subject and JSON: each run ends with a reply, and
-/// the next script still works.
+/// Any bytes as a script, and their first two lines as a pattern, a subject and JSON: each run ends
+/// with a reply, and the next script still works.
 pub fn scripts(data: &[u8]) {
     const PARSERS: &str = "
         for _, use in ipairs{string.find, string.match, string.gsub} do pcall(use, ARGV[2], ARGV[1], ARGV[3]) end

@@ -1,8 +1,10 @@
-//! The patterns of `KEYS` and `PSUBSCRIBE`, as Redis reads them: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a literal byte.
+//! The patterns of `KEYS` and `PSUBSCRIBE`, as Redis reads them: `*`, `?`, `[a-c]`, `[^a]`, and `\`
+//! before a literal byte.
 
 /// The steps of one [`Budget`], which take some milliseconds. A step reads one byte of a pattern.
 const SHARED_STEPS: usize = 1 << 22;
-/// Each match has these steps for itself. So short patterns and names are always matched, however many there are.
+/// Each match has these steps for itself. So short patterns and names are always matched, however
+/// many there are.
 const OWN_STEPS: usize = 1 << 10;
 
 /// Limits the work of all matches for one message or command.
@@ -67,7 +69,8 @@ fn step<'p>(pattern: &'p [u8], byte: u8, steps: &mut usize) -> Option<&'p [u8]> 
     is_match.then_some(rest)
 }
 
-/// Whether the byte is in the class, and the pattern after it. The end of the pattern closes a class, too.
+/// Whether the byte is in the class, and the pattern after it. The end of the pattern closes a
+/// class, too.
 fn class(mut pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     let mut is_member = false;
     loop {

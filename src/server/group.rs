@@ -1,23 +1,27 @@
 //! A replicated group: three or five servers with one log, on `openraft`.
 //!
-//! The leader serves the table, and its batches are the entries of the log. The other nodes apply the committed ones, and
-//! forward their clients' commands. Raft runs on a thread of its own (`thread.rs`).
+//! The leader serves the table, and its batches are the entries of the log. The other nodes apply
+//! the committed ones, and forward their clients' commands. Raft runs on a thread of its own
+//! (`thread.rs`).
 //!
 //! # Why an acknowledged lock survives
 //!
-//! 1. A reply waits until a majority has synced its batch. If the command has changed nothing, it waits until a majority
-//!    has confirmed the leader, in a round that began after it (`leading.rs`).
+//! 1. A reply waits until a majority has synced its batch. If the command has changed nothing, it
+//!    waits until a majority has confirmed the leader, in a round that began after it
+//!    (`leading.rs`).
 //! 2. A leader serves only after it has applied an entry of its own, and so all earlier ones.
 //! 3. Its batches are accepted only in the term in which it began to serve.
-//! 4. If it stops serving with effects that have not committed, it drops its table and reads the log again (`machine.rs`).
-//!    Its own clients are disconnected then: an error would say that nothing has happened. Those of other nodes get their
-//!    outcomes from the log (`outcomes.rs`).
-//! 5. A node is named by a random number in its directory, and each connection names the node and the group that it is
-//!    for (`wire.rs`). So a node with a wiped disk can't vote under its former ID.
+//! 4. If it stops serving with effects that have not committed, it drops its table and reads the
+//!    log again (`machine.rs`). Its own clients are disconnected then: an error would say that
+//!    nothing has happened. Those of other nodes get their outcomes from the log (`outcomes.rs`).
+//! 5. A node is named by a random number in its directory, and each connection names the node and
+//!    the group that it is for (`wire.rs`). So a node with a wiped disk can't vote under its former
+//!    ID.
 //! 6. The nodes store each other's progress (`history.rs`). Once a peer shows that a node was
 //!    restored from an old copy, that node does not vote until it has caught up (`rejoin.rs`).
 //!
-//! None of this depends on a clock. `tests/model/clusters/leader.pml` fails if one of the first four is left out.
+//! None of this depends on a clock. `tests/model/clusters/leader.pml` fails if one of the first
+//! four is left out.
 
 mod call;
 mod check;

@@ -22,9 +22,10 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// A running lock server. The [module](super) has an example.
 ///
-/// Dropping it begins a graceful shutdown in the background. If the runtime ends before that is complete, no lock
-/// is lost, but clients lose replies, and other nodes have to notice the failure. So await [`shutdown`](Self::shutdown) before the program ends,
-/// and before another server starts with the same address or directory.
+/// Dropping it begins a graceful shutdown in the background. If the runtime ends before that is
+/// complete, no lock is lost, but clients lose replies, and other nodes have to notice the failure.
+/// So await [`shutdown`](Self::shutdown) before the program ends, and before another server starts
+/// with the same address or directory.
 #[derive(Debug)]
 #[must_use = "the server shuts down when this is dropped"]
 pub struct Server {
@@ -95,8 +96,8 @@ impl Server {
         self.metrics_addr
     }
 
-    /// The time after the start for which no lock is granted. It is zero, except after a repair or a crash of a version
-    /// without a log.
+    /// The time after the start for which no lock is granted. It is zero, except after a repair or
+    /// a crash of a version without a log.
     #[must_use]
     pub fn recovery_wait(&self) -> Duration {
         self.recovery_wait
@@ -104,9 +105,9 @@ impl Server {
 
     /// Shuts the server down gracefully, and waits until that is complete.
     ///
-    /// A node first hands its leadership or its shards over. Clients have up to 5 seconds to read their last replies, and
-    /// waiting clients are disconnected. When this returns, the addresses and the data directory are free for another
-    /// server.
+    /// A node first hands its leadership or its shards over. Clients have up to 5 seconds to read
+    /// their last replies, and waiting clients are disconnected. When this returns, the addresses
+    /// and the data directory are free for another server.
     ///
     /// # Errors
     ///

@@ -1,19 +1,21 @@
-//! A table that is being served: the rules of grants, the waiters, and the effects that have yet to commit.
+//! A table that is being served: the rules of grants, the waiters, and the effects that have yet to
+//! commit.
 //!
-//! A command runs under one mutex ([`Shards`]), changes the table at once, and appends its effects to the open batch. It
-//! never waits for the disk, so its result depends on its time of arrival. Its reply is held back by a [`Ticket`] until all that it has
-//! seen has committed. That holds for reads and refusals too.
+//! A command runs under one mutex ([`Shards`]), changes the table at once, and appends its effects
+//! to the open batch. It never waits for the disk, so its result depends on its time of arrival.
+//! Its reply is held back by a [`Ticket`] until all that it has seen has committed. That holds for
+//! reads and refusals too.
 //!
 //! - An *open* keyspace runs commands. Its tickets wait for their batches.
 //! - A *closed* one refuses, redirects or forwards commands. Its tickets still wait.
 //! - One that has *ended* does the same with commands. Its uncommitted tickets are lost, and their
 //!   clients are disconnected.
 //!
-//! A keyspace is never opened again. If it ends with effects that have not committed, its table is dropped too, and the
-//! next one is read from the log.
+//! A keyspace is never opened again. If it ends with effects that have not committed, its table is
+//! dropped too, and the next one is read from the log.
 //!
-//! The server does not keep its locks in a `LockManager`. A follower would have to import them all before it could lead,
-//! and a manager grants to waiters outside of the order of a log.
+//! The server does not keep its locks in a `LockManager`. A follower would have to import them all
+//! before it could lead, and a manager grants to waiters outside of the order of a log.
 
 mod capacity;
 mod channels;

@@ -7,8 +7,8 @@
 //! | `endless-N` | the changes of locks without a TTL since the N-th snapshot |
 //! | `longest` | the longest TTL since the last snapshot, and the last journal |
 //!
-//! After a crash, a client may hold a lock that is in none of them. So no lock is granted before the longest TTL has
-//! passed. Each file names another, so a missing one is noticed.
+//! After a crash, a client may hold a lock that is in none of them. So no lock is granted before
+//! the longest TTL has passed. Each file names another, so a missing one is noticed.
 
 mod contents;
 pub(super) mod format;

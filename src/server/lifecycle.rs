@@ -5,7 +5,8 @@ use tokio::sync::oneshot;
 /// The storage's side.
 #[derive(Debug)]
 pub(super) struct Lifecycle {
-    /// Hand the locks over to other nodes. Clients are still connected, so that they are redirected.
+    /// Hand the locks over to other nodes. Clients are still connected, so that they are
+    /// redirected.
     pub(super) leave: oneshot::Receiver<()>,
     pub(super) left: oneshot::Sender<()>,
     /// No command runs any more.

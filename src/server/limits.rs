@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-/// Descriptors for the log, for other nodes and stores, for probes, and for clients that are being refused.
+/// Descriptors for the log, for other nodes and stores, for probes, and for clients that are being
+/// refused.
 const RESERVED_DESCRIPTORS: u64 = 128;
 
 /// The limits of open files, of the address space and of the data segment, where there are any.
@@ -25,8 +26,8 @@ pub(super) fn spare_descriptors() -> u64 {
     })
 }
 
-/// Half of the memory of the machine or the container, which leaves the rest to buffers and recovery. Of a limit of the address
-/// space it is a quarter, since threads reserve much of that.
+/// Half of the memory of the machine or the container, which leaves the rest to buffers and
+/// recovery. Of a limit of the address space it is a quarter, since threads reserve much of that.
 pub(super) fn default_memory() -> usize {
     let number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
     let text = |path: &Path| fs::read_to_string(path).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The write-ahead log of a data directory. A single server and a node of a group have the same files:
+//! The write-ahead log of a data directory. A single server and a node of a group have the same
+//! files:
 //!
 //! - `log/entries.db`, `log/entries.db-wal`: the entries and the [`State`], in `SQLite`, each with
 //!   a checksum of its own
@@ -8,7 +9,9 @@
 //! - `log/peers`: in a group, the progress of the other nodes
 //! - `tokens`: a line that keeps earlier versions from taking the directory for a new one
 //!
-//! `SQLite` overwrites its own log in place. A sync of that is faster than one of a file that grows, as those of the crates `raft-log` and `raft-engine` do. It also runs on Windows, and goes on after a full disk.
+//! `SQLite` overwrites its own log in place. A sync of that is faster than one of a file that
+//! grows, as those of the crates `raft-log` and `raft-engine` do. It also runs on Windows, and goes
+//! on after a full disk.
 
 mod database;
 mod directory;

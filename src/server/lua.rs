@@ -1,12 +1,14 @@
 //! Lua 5.1 as in `EVAL` of Redis 7.0, with limits on time and memory.
 //!
-//! The scripts that a thread runs share one Lua state, since a new one costs as much as hundreds of runs. Two rules make that safe:
+//! The scripts that a thread runs share one Lua state, since a new one costs as much as hundreds of
+//! runs. Two rules make that safe:
 //!
 //! 1. No script changes anything that a later script sees (`sandbox.lua`).
 //! 2. A script that is over a limit is stopped and cannot catch that (`budget.rs`).
 //!
-//! A state that moves between threads needs atomic operations for each value that Rust touches. So each thread has its own,
-//! and compiles a script when it first runs it. This file is the cache of sources that they share.
+//! A state that moves between threads needs atomic operations for each value that Rust touches. So
+//! each thread has its own, and compiles a script when it first runs it. This file is the cache of
+//! sources that they share.
 
 mod bit;
 mod budget;
@@ -36,7 +38,8 @@ use crate::server::resp::Replies;
 
 const COMPILATION_FAILED: &str = "ERR Error compiling script (new function): ";
 
-/// Whether an error of [`Interpreter::load`] comes from a limit. It then quotes no part of the script.
+/// Whether an error of [`Interpreter::load`] comes from a limit. It then quotes no part of the
+/// script.
 pub(super) fn is_limit(error: &str) -> bool {
     let reason = error.strip_prefix(COMPILATION_FAILED);
     reason.is_some_and(|reason| reason.starts_with(budget::COMPILATION_STOPPED))
@@ -84,7 +87,8 @@ pub(super) struct Interpreter {
     bytes: usize,
     /// Counts loads and runs.
     uses: u64,
-    /// Replaced when scripts are forgotten. Each thread then drops its state before it makes the next one.
+    /// Replaced when scripts are forgotten. Each thread then drops its state before it makes the
+    /// next one.
     identity: Arc<()>,
 }
 

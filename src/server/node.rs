@@ -76,7 +76,8 @@ impl Node {
             limit => limit,
         };
         let router = Router::new(placement, &config.token_suffix);
-        // The scripts of a cluster's node delay the renewal of its authority lease, and the other nodes would take over.
+        // The scripts of a cluster's node delay the renewal of its authority lease, and the other
+        // nodes would take over.
         let max_extension = if router.is_cluster() { 5 } else { 25 };
         Self {
             router,
@@ -124,8 +125,8 @@ impl Node {
         summary
     }
 
-    /// Why clients should not be sent here, if there is a reason. A server that refuses only new locks for lack of memory or disk space is
-    /// ready: its holders have to renew and release.
+    /// Why clients should not be sent here, if there is a reason. A server that refuses only new
+    /// locks for lack of memory or disk space is ready: its holders have to renew and release.
     pub(super) fn outage(&self, summary: &Summary) -> Option<String> {
         let refusal = summary
             .refusal

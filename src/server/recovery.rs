@@ -158,20 +158,22 @@ fn quoted(text: &str) -> String {
     }
 }
 
-/// Repairs a data directory whose files are damaged or missing, and returns a report for the operator. It is public for
-/// `tenure serve --repair` only, and not covered by semver.
+/// Repairs a data directory whose files are damaged or missing, and returns a report for the
+/// operator. It is public for `tenure serve --repair` only, and not covered by semver.
 ///
-/// It keeps all that can be read. The next server grants no lock for `longest_ttl`, which must be the longest TTL that
-/// clients use. If the tokens are lost, `tokens_above` must be above every token that was granted.
-/// [The manual](crate::manual::operations#repair) says which clients to stop first.
+/// It keeps all that can be read. The next server grants no lock for `longest_ttl`, which must be
+/// the longest TTL that clients use. If the tokens are lost, `tokens_above` must be above every
+/// token that was granted. [The manual](crate::manual::operations#repair) says which clients to
+/// stop first.
 ///
-/// Blocks while it reads and writes the files. An interrupted repair can be run again. The directory of a group's node
-/// becomes that of a single server.
+/// Blocks while it reads and writes the files. An interrupted repair can be run again. The
+/// directory of a group's node becomes that of a single server.
 ///
 /// # Errors
 ///
 /// - [`ErrorKind::Damaged`] if the tokens are lost and `tokens_above` is `None`.
-/// - [`ErrorKind::InvalidOption`] if no server has used the directory, or `tokens_above` exceeds 2^62.
+/// - [`ErrorKind::InvalidOption`] if no server has used the directory, or `tokens_above` exceeds
+///   2^62.
 /// - [`ErrorKind::InUse`] if a server uses it, and [`ErrorKind::Storage`] for an I/O error.
 #[doc(hidden)]
 pub fn repair(
@@ -270,7 +272,8 @@ fn entries(table: &Table, first: u64) -> impl Iterator<Item = (u64, &Holders)> {
     stripes.flat_map(|(db, stripe)| stripe.iter().map(move |entry| (db, entry)))
 }
 
-/// Reads all intact entries. If a part of the log is lost, any lock may have ended since, so all are blocked.
+/// Reads all intact entries. If a part of the log is lost, any lock may have ended since, so all
+/// are blocked.
 fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
     let mut table = Table::new(STRIPES);
     let found = check(directory, |_, entry| {

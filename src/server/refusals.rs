@@ -1,8 +1,9 @@
 //! Counts and logs the requests that a limit has refused.
 //!
-//! A library may hide such an error from its application, as watchdogs do with a failed renewal. So the operator has to see it
-//! here. Each limit has its own throttle, so that a flood of one kind does not hide the first refusal of another.
-//! Each client that is dropped for its memory is logged, since the operator needs its address.
+//! A library may hide such an error from its application, as watchdogs do with a failed renewal. So
+//! the operator has to see it here. Each limit has its own throttle, so that a flood of one kind
+//! does not hide the first refusal of another. Each client that is dropped for its memory is
+//! logged, since the operator needs its address.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
@@ -78,7 +79,8 @@ impl Tally {
 }
 
 impl Refusals {
-    /// Counts and logs a refusal. `why` must not contain a part of the request, which could be a secret.
+    /// Counts and logs a refusal. `why` must not contain a part of the request, which could be a
+    /// secret.
     #[cold]
     pub(super) fn add(&self, limit: Limit, why: impl Display) {
         let mut tally = self.0[limit as usize].lock();

@@ -3,10 +3,12 @@
 use std::fmt;
 use std::ops::Range;
 
-/// The version that is announced. Clients choose commands by it, so it must be one that had no newer ones than these.
+/// The version that is announced. Clients choose commands by it, so it must be one that had no
+/// newer ones than these.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
 
-/// The memory of an argument beside its bytes: its range, and its slice. So empty arguments count against the limit too.
+/// The memory of an argument beside its bytes: its range, and its slice. So empty arguments count
+/// against the limit too.
 pub(super) const ARGUMENT_OVERHEAD: usize = 32;
 
 /// The size limits of a command.
@@ -61,18 +63,22 @@ const MAX_LINE: usize = 64 * 1024;
 /// A number with its sign.
 const MAX_DIGITS: usize = 20;
 
-/// Reads one command while it arrives. Each call goes on after the last complete argument, so the time is linear.
+/// Reads one command while it arrives. Each call goes on after the last complete argument, so the
+/// time is linear.
 #[derive(Debug, Default)]
 pub(super) struct Parser {
-    /// The ranges of the arguments so far. Those of an inline command have yet to be [unquoted](unquote).
+    /// The ranges of the arguments so far. Those of an inline command have yet to be
+    /// [unquoted](unquote).
     pub(super) arguments: Vec<Range<usize>>,
-    /// The bytes of an array that have been read, and the number of its elements. Both are zero before its header.
+    /// The bytes of an array that have been read, and the number of its elements. Both are zero
+    /// before its header.
     at: usize,
     count: usize,
 }
 
 impl Parser {
-    /// Reads the first command of `input`. Until a [`reset`](Self::reset), each input has to begin with the one before.
+    /// Reads the first command of `input`. Until a [`reset`](Self::reset), each input has to begin
+    /// with the one before.
     pub(super) fn parse(&mut self, input: &[u8], limits: Limits) -> Result<Parsed, Malformed> {
         match input.first() {
             None => Ok(Parsed::Incomplete(1)),
@@ -220,7 +226,8 @@ fn parse_line(
     Ok(Parsed::Command(end + 1))
 }
 
-/// Reads the word at the beginning of `line`, passes on the bytes that it stands for, and returns its length.
+/// Reads the word at the beginning of `line`, passes on the bytes that it stands for, and returns
+/// its length.
 fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, Malformed> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
     let is_end = |rest: &[u8]| rest.first().is_none_or(u8::is_ascii_whitespace);
@@ -253,7 +260,8 @@ fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, Malformed>
     }
 }
 
-/// Removes quotes and escapes from the arguments that a [`Parser`] has found, in place, if the command is an inline one.
+/// Removes quotes and escapes from the arguments that a [`Parser`] has found, in place, if the
+/// command is an inline one.
 pub(super) fn unquote(command: &mut [u8], arguments: &mut [Range<usize>]) {
     if command.starts_with(b"*") {
         return;

@@ -51,7 +51,8 @@ impl Router {
         }
     }
 
-    /// `None` for a command without keys in a cluster: it is about the shards of this node. The error is a reply.
+    /// `None` for a command without keys in a cluster: it is about the shards of this node. The
+    /// error is a reply.
     pub(super) fn route<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,

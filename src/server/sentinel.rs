@@ -1,8 +1,8 @@
-//! A group as the clients of Redis Sentinel see it. The leader is the master, the other nodes are its replicas, and each
-//! node is a sentinel too.
+//! A group as the clients of Redis Sentinel see it. The leader is the master, the other nodes are
+//! its replicas, and each node is a sentinel too.
 //!
-//! A node reports only its own view, and announces changes to its own subscribers. No lock depends on that: a client
-//! that takes another node for the master has its commands forwarded.
+//! A node reports only its own view, and announces changes to its own subscribers. No lock depends
+//! on that: a client that takes another node for the master has its commands forwarded.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -63,8 +63,8 @@ impl Roles {
             .count()
     }
 
-    /// The leader, if a majority is online. A leader that was just cut off sees all others as down. If it said so, clients
-    /// would forget those sentinels, and never find the next leader.
+    /// The leader, if a majority is online. A leader that was just cut off sees all others as down.
+    /// If it said so, clients would forget those sentinels, and never find the next leader.
     pub(super) fn master(&self) -> Option<&str> {
         let has_majority = self.online() >= self.quorum;
         self.leader.as_deref().filter(|_| has_majority)

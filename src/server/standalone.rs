@@ -122,7 +122,8 @@ async fn follow_capacity(log: &Log, shards: &Shards) {
     }
 }
 
-/// Frees the directory, and `rest` with it, on a thread that may block. Reports the failure that has ended the log.
+/// Frees the directory, and `rest` with it, on a thread that may block. Reports the failure that
+/// has ended the log.
 pub(super) async fn close_log(log: Arc<Log>, rest: impl Send + 'static) -> Result<(), ServerError> {
     let closed = spawn_blocking(move || (log.close(), drop(rest)).0);
     closed.await.map_err(ServerError::task)?.map_err(|error| {

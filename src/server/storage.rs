@@ -18,7 +18,8 @@ use super::syntax::{check_literal_path, check_plain_path};
 
 /// Where a server keeps its tokens and locks.
 ///
-/// There is no default. A server that starts with another storage than before grants its tokens and locks again.
+/// There is no default. A server that starts with another storage than before grants its tokens and
+/// locks again.
 #[derive(Clone, Debug)]
 pub struct Storage(Choice);
 
@@ -32,30 +33,32 @@ enum Choice {
 }
 
 impl Storage {
-    /// A data directory, which is created if it is missing. A lock that was acknowledged survives any crash, with its token.
+    /// A data directory, which is created if it is missing. A lock that was acknowledged survives
+    /// any crash, with its token.
     ///
-    /// One server at a time can use it. A path that does not exist is refused if it is empty or looks unexpanded, such
-    /// as `~/locks` or `$DATA`.
+    /// One server at a time can use it. A path that does not exist is refused if it is empty or
+    /// looks unexpanded, such as `~/locks` or `$DATA`.
     #[must_use]
     pub fn directory(path: impl Into<PathBuf>) -> Self {
         Self(Choice::Directory(path.into()))
     }
 
-    /// The server is a node of a [replicated group](crate::manual::groups), with that [directory](Self::directory). Locks
-    /// are served while a majority of the nodes runs.
+    /// The server is a node of a [replicated group](crate::manual::groups), with that
+    /// [directory](Self::directory). Locks are served while a majority of the nodes runs.
     #[must_use]
     pub fn group(directory: impl Into<PathBuf>, options: GroupOptions) -> Self {
         Self(Choice::Group(directory.into(), options))
     }
 
-    /// No persistence, for tests. After a restart all locks are free and **tokens start again**, so they fence nothing.
+    /// No persistence, for tests. After a restart all locks are free and **tokens start again**, so
+    /// they fence nothing.
     #[must_use]
     pub fn in_memory() -> Self {
         Self(Choice::Memory)
     }
 
-    /// The server is a node of a [cluster](crate::manual::clusters), whose store has the locks. Needs the feature
-    /// `cluster`.
+    /// The server is a node of a [cluster](crate::manual::clusters), whose store has the locks.
+    /// Needs the feature `cluster`.
     #[cfg(feature = "cluster")]
     #[must_use]
     pub fn cluster(options: ClusterOptions) -> Self {
@@ -93,7 +96,8 @@ pub(super) enum Backend {
     Cluster(ClusterConfig),
 }
 
-/// The work of an open storage. It ends after the last step of its lifecycle, or earlier with an error.
+/// The work of an open storage. It ends after the last step of its lifecycle, or earlier with an
+/// error.
 pub(super) type Work = Pin<Box<dyn Future<Output = Result<(), ServerError>> + Send>>;
 
 impl Backend {

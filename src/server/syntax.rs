@@ -1,7 +1,7 @@
 //! The syntax and the limits of option values. Not covered by semver.
 //!
-//! [`ServerBuilder`](super::ServerBuilder) applies these rules. `tenure serve` applies them earlier, to name the flag,
-//! variable or line at fault.
+//! [`ServerBuilder`](super::ServerBuilder) applies these rules. `tenure serve` applies them
+//! earlier, to name the flag, variable or line at fault.
 
 mod address;
 mod literal;
@@ -20,7 +20,8 @@ pub use self::store_url::check_store;
 
 /// A longer duration means "never", and is cut to this century, so that no deadline overflows.
 pub const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-/// A larger size means "no limit", and is cut to this one, so that the limits that are its multiples don't overflow.
+/// A larger size means "no limit", and is cut to this one, so that the limits that are its
+/// multiples don't overflow.
 pub const MAX_SIZE: usize = usize::MAX >> 10;
 
 /// Tokens can't be lowered again, so a bound for them has to leave half of all.

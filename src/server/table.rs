@@ -1,20 +1,23 @@
-//! The locks as data, built from the effects in a log. Nothing here reads a clock, waits, or decides a grant.
+//! The locks as data, built from the effects in a log. Nothing here reads a clock, waits, or
+//! decides a grant.
 //!
-//! A server that serves a table changes it and logs each change as an *effect*. Recovery and the followers of a group
-//! [apply](Table::apply) those effects, and get the same table.
+//! A server that serves a table changes it and logs each change as an *effect*. Recovery and the
+//! followers of a group [apply](Table::apply) those effects, and get the same table.
 //!
 //! # Time
 //!
-//! Deadlines are milliseconds of the table's own time. It begins at zero, and each batch records it. The next server goes
-//! on from the last recorded time, by its own monotonic clock. So the table's time never runs faster than real time, and
-//! no lock ends early, whatever the wall clocks do.
+//! Deadlines are milliseconds of the table's own time. It begins at zero, and each batch records
+//! it. The next server goes on from the last recorded time, by its own monotonic clock. So the
+//! table's time never runs faster than real time, and no lock ends early, whatever the wall clocks
+//! do.
 //!
 //! # Compaction
 //!
-//! Effects are idempotent, and `Put` carries a whole lock. So a *rewrite* logs every lock once more, a few in each batch,
-//! among the effects of clients. When its last batch has committed, the log before its first batch is not needed. There is
-//! no snapshot file, and nothing uncommitted can get into one. A log that begins with a rewrite may change an element before
-//! it has the rest of that collection, so no effect depends on another record.
+//! Effects are idempotent, and `Put` carries a whole lock. So a *rewrite* logs every lock once
+//! more, a few in each batch, among the effects of clients. When its last batch has committed, the
+//! log before its first batch is not needed. There is no snapshot file, and nothing uncommitted can
+//! get into one. A log that begins with a rewrite may change an element before it has the rest of
+//! that collection, so no effect depends on another record.
 
 mod batch;
 mod copied;

@@ -1,10 +1,12 @@
 //! Keeps slow scripts from taking all of a server's time.
 //!
-//! The time limit bounds one script, but many clients may send the same endless one. Back to back, they would hold up the
-//! renewals of other clients, and the commits that their replies wait for. So after a slow script all clients pause for a moment,
-//! and its own client waits for a turn. The turns leave at least half of the time to the others.
+//! The time limit bounds one script, but many clients may send the same endless one. Back to back,
+//! they would hold up the renewals of other clients, and the commits that their replies wait for.
+//! So after a slow script all clients pause for a moment, and its own client waits for a turn. The
+//! turns leave at least half of the time to the others.
 //!
-//! A large request may be a script with many times the time limit. It pauses for longer, so that small ones go first.
+//! A large request may be a script with many times the time limit. It pauses for longer, so that
+//! small ones go first.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -24,8 +24,8 @@ pub(super) struct Topology {
 }
 
 impl Topology {
-    /// The served slots in order: the address of a node, and the first and last slot of a range. Adjacent shards of one
-    /// node are one range.
+    /// The served slots in order: the address of a node, and the first and last slot of a range.
+    /// Adjacent shards of one node are one range.
     pub(super) fn ranges(&self) -> Vec<(&str, (usize, usize))> {
         let first_slot = |shard: usize| (shard * SLOTS).div_ceil(self.shards);
         let mut ranges: Vec<(&str, (usize, usize))> = vec![];

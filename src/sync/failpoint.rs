@@ -1,19 +1,20 @@
 //! Points at which a test can pause a thread, or make it panic.
 //!
-//! Without the feature `failpoints`, and in models, [`failpoint!`] compiles to nothing. With it, each is a
-//! point of [`fail`], configured by its name, as `tests/nemesis` does. The names may change in any version.
+//! Without the feature `failpoints`, and in models, [`failpoint!`] compiles to nothing. With it,
+//! each is a point of [`fail`], configured by its name, as `tests/nemesis` does. The names may
+//! change in any version.
 //!
 //! # What a panic costs
 //!
-//! The core itself never panics. But a clock that breaks its contract may: operations read it, even under the
-//! lock of a queue. (Wakers, backends and observers may panic too; they are called where that does no harm.)
-//! So that nothing is lost even then:
+//! The core itself never panics. But a clock that breaks its contract may: operations read it, even
+//! under the lock of a queue. (Wakers, backends and observers may panic too; they are called where
+//! that does no harm.) So that nothing is lost even then:
 //!
-//! - A thread that wins a compare-and-swap has to finish the step. A scope guard does that on the way
-//!   out of a panic.
-//! - An operation holds its thread's state of the manager while it lasts. On the way out, that state does
-//!   the operation's deferred work, and becomes free again (`engine/thread_state.rs`). If the panic is
-//!   caught, the thread may go on to use the manager.
+//! - A thread that wins a compare-and-swap has to finish the step. A scope guard does that on the
+//!   way out of a panic.
+//! - An operation holds its thread's state of the manager while it lasts. On the way out, that
+//!   state does the operation's deferred work, and becomes free again (`engine/thread_state.rs`).
+//!   If the panic is caught, the thread may go on to use the manager.
 //!
 //! Wherever the panic comes: no key is granted twice, tokens rise, and all other threads go on.
 //! Unless a list below names a cost, no cell, no count and no waiter is lost either, without help

@@ -9,7 +9,8 @@ pub(crate) fn unlikely() {}
 
 /// Prefetches the cache line of that word.
 ///
-/// On x86-64 no later instruction waits for it. Elsewhere it is a load, which overlaps with fewer instructions.
+/// On x86-64 no later instruction waits for it. Elsewhere it is a load, which overlaps with fewer
+/// instructions.
 #[inline(always)]
 pub(crate) fn prefetch(word: &AtomicU64) {
     #[cfg(all(target_arch = "x86_64", target_feature = "sse"))]

@@ -1,5 +1,5 @@
-//! Distinguishes a forked child from its parent: the child has a copy of all managers and clocks, and none of their
-//! threads.
+//! Distinguishes a forked child from its parent: the child has a copy of all managers and clocks,
+//! and none of their threads.
 
 /// The process that a value was made in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -40,7 +40,8 @@ impl Round {
         self.0.load(Ordering::Relaxed) > 0
     }
 
-    /// Runs `visit` on the numbers of the next stripes. It returns the number of entries that it has passed.
+    /// Runs `visit` on the numbers of the next stripes. It returns the number of entries that it
+    /// has passed.
     pub(crate) fn step(&self, mut visit: impl FnMut(usize) -> usize) {
         let (mut passed, next) = (0, |left: usize| left.checked_sub(1));
         while passed < Self::STEP

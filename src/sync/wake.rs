@@ -1,8 +1,8 @@
-//! Runs the user's code when all locks have been released: wakers, their destructors, and metrics recorders. Such
-//! code may do anything.
+//! Runs the user's code when all locks have been released: wakers, their destructors, and metrics
+//! recorders. Such code may do anything.
 //!
-//! A thread that has to run whole operations under a lock calls [`postpone`] first. Then the code that these
-//! operations would run waits until the lock is free.
+//! A thread that has to run whole operations under a lock calls [`postpone`] first. Then the code
+//! that these operations would run waits until the lock is free.
 
 use std::cell::RefCell;
 use std::mem::{self, ManuallyDrop};
@@ -14,8 +14,8 @@ use crate::sync::facade;
 facade::thread_local! {
     /// The wakers that come after the one that this thread is waking.
     ///
-    /// Without a destructor, so that it still works in the destructors of other thread-locals. The outermost
-    /// `wake_all` leaves nothing in it.
+    /// Without a destructor, so that it still works in the destructors of other thread-locals. The
+    /// outermost `wake_all` leaves nothing in it.
     static WAKING: RefCell<Option<ManuallyDrop<Vec<Waker>>>> = const { RefCell::new(None) };
 
     /// The work that this thread has postponed; `None` if it does not postpone anything. Without a
@@ -31,8 +31,8 @@ struct Later {
     others: Vec<Box<dyn FnOnce()>>,
 }
 
-/// While this lives, its thread postpones all code of the user's that its operations would run. The drop runs
-/// that code.
+/// While this lives, its thread postpones all code of the user's that its operations would run. The
+/// drop runs that code.
 #[derive(Debug)]
 #[must_use = "dropping it ends the delay"]
 pub(crate) struct Postponed {
@@ -40,8 +40,8 @@ pub(crate) struct Postponed {
     is_first: bool,
 }
 
-/// Postpones the user's code, for a caller that is about to run operations under a lock. The result must be
-/// dropped after that lock has been released.
+/// Postpones the user's code, for a caller that is about to run operations under a lock. The result
+/// must be dropped after that lock has been released.
 pub(crate) fn postpone() -> Postponed {
     let begun = POSTPONED.try_with(|postponed| {
         let mut postponed = postponed.borrow_mut();
@@ -105,11 +105,11 @@ fn unless_postponed<T>(item: T, keep: impl FnOnce(&mut Later, T)) -> Option<T> {
     item
 }
 
-/// Wakes them all, even if one of them panics. Such a panic is reported by the panic hook. It does not reach
-/// the caller, which has only ended a lease.
+/// Wakes them all, even if one of them panics. Such a panic is reported by the panic hook. It does
+/// not reach the caller, which has only ended a lease.
 ///
-/// If a waker ends a lease itself, the next waiter is not woken from within, but after that waker has
-/// returned or when it blocks. So a queue of any length takes no more stack than one waiter.
+/// If a waker ends a lease itself, the next waiter is not woken from within, but after that waker
+/// has returned or when it blocks. So a queue of any length takes no more stack than one waiter.
 pub(crate) fn wake_all(wakes: Vec<Waker>) {
     if wakes.is_empty() {
         return;
@@ -175,8 +175,8 @@ fn later() -> Vec<Waker> {
         .unwrap_or_default()
 }
 
-/// Wakes the wakers that would come after the one that this thread is in, and those that it has postponed. To
-/// be called before the thread blocks: it may wait for one of them.
+/// Wakes the wakers that would come after the one that this thread is in, and those that it has
+/// postponed. To be called before the thread blocks: it may wait for one of them.
 pub(crate) fn wake_before_blocking() {
     loop {
         let mut wakes = later();
@@ -199,7 +199,8 @@ pub(crate) fn discard<T: 'static>(items: Vec<T>) {
     call_each(items, drop);
 }
 
-/// Calls `f`, which runs code of the user's, for each of the items, even if it panics for one of them.
+/// Calls `f`, which runs code of the user's, for each of the items, even if it panics for one of
+/// them.
 pub(crate) fn call_each<T: 'static>(items: Vec<T>, f: fn(T)) {
     if items.is_empty() {
         return;

@@ -5,7 +5,8 @@
 //! *bound*, which is zero if leases are limited. So a limit that is not set costs nothing. A stale
 //! bound does no harm: see [`Array::grant_limit`](super::array::Array::grant_limit).
 //!
-//! Under a limit, a lease is counted before its CAS. If that fails, [`Table::withdraw`] undoes the count.
+//! Under a limit, a lease is counted before its CAS. If that fails, [`Table::withdraw`] undoes the
+//! count.
 
 use super::ask::{Ask, Checks};
 use super::layout::Layout;
@@ -16,13 +17,15 @@ use crate::sync::hint::unlikely;
 use crate::types::Key;
 
 impl<L: Layout> Table<L> {
-    /// Limits the number of leases: a fast grant needs a slot from its thread's loan. No thread has seen the table yet.
+    /// Limits the number of leases: a fast grant needs a slot from its thread's loan. No thread has
+    /// seen the table yet.
     pub(crate) fn with_capacity_limit(mut self, needs_slots: bool) -> Self {
         self.needs_slots = needs_slots;
         self
     }
 
-    /// The token for a grant that raises its bucket to that version and counter, if it may be granted.
+    /// The token for a grant that raises its bucket to that version and counter, if it may be
+    /// granted.
     #[inline(always)]
     pub(super) fn admit(
         &self,
@@ -55,7 +58,8 @@ impl<L: Layout> Table<L> {
         Some(token)
     }
 
-    /// The token by the gate of the key's slot, or else by that of its range. A journal gives one only if the grant `notes` its key.
+    /// The token by the gate of the key's slot, or else by that of its range. A journal gives one
+    /// only if the grant `notes` its key.
     #[inline(always)]
     fn pass(
         &self,

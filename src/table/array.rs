@@ -1,10 +1,11 @@
 //! An array of buckets: one generation of the table.
 //!
-//! - Any thread may change a bucket's word, by [`Bucket::change`] only. Plain stores fill the first array, before
-//!   another thread can see it.
-//! - `base`, `version_limit` and `shut` never change, so a thread that has the array needs no ordering for them.
-//! - `grant_limit` is stored without a CAS. A slow thread may put an older, lower limit back: that only sends the next
-//!   grant to `token_limit.rs` again.
+//! - Any thread may change a bucket's word, by [`Bucket::change`] only. Plain stores fill the first
+//!   array, before another thread can see it.
+//! - `base`, `version_limit` and `shut` never change, so a thread that has the array needs no
+//!   ordering for them.
+//! - `grant_limit` is stored without a CAS. A slow thread may put an older, lower limit back: that
+//!   only sends the next grant to `token_limit.rs` again.
 
 use crossbeam_utils::CachePadded;
 
@@ -15,9 +16,9 @@ use crate::sync::{Arc, AtomicU64, AtomicUsize, Ordering, SharedArc, zeroed_words
 
 /// The buckets of one generation, in a power-of-two number.
 ///
-/// Rule A: arrays are never reused. Each resize makes one, with all words `UNINIT` (zero). It is freed when
-/// no thread caches it any more. So a thread may work on the array that it last saw, however old: a bucket
-/// that has moved says so by its flag.
+/// Rule A: arrays are never reused. Each resize makes one, with all words `UNINIT` (zero). It is
+/// freed when no thread caches it any more. So a thread may work on the array that it last saw,
+/// however old: a bucket that has moved says so by its flag.
 #[derive(Debug)]
 pub(crate) struct Array {
     words: Box<[AtomicU64]>,
@@ -27,8 +28,8 @@ pub(crate) struct Array {
     /// The last version that a change may make here: within [`Layout::VERSION_SOFT`] and the range
     /// of tokens.
     pub(crate) version_limit: u64,
-    /// The last version that a grant may make here for now: its token is within the token limit. A grant that
-    /// reaches it calls `token_limit.rs`, which raises it if possible.
+    /// The last version that a grant may make here for now: its token is within the token limit. A
+    /// grant that reaches it calls `token_limit.rs`, which raises it if possible.
     grant_limit: AtomicU64,
     /// Nothing is ever granted here.
     shut: bool,
@@ -41,9 +42,9 @@ pub(crate) struct Array {
 }
 
 impl Array {
-    /// `None` if the allocation fails. The words are zero pages, which take no memory until they are
-    /// written. `allowed` is the greatest token that may be granted without reading the token limit, and
-    /// whether the array is shut.
+    /// `None` if the allocation fails. The words are zero pages, which take no memory until they
+    /// are written. `allowed` is the greatest token that may be granted without reading the token
+    /// limit, and whether the array is shut.
     pub(crate) fn new<L: Layout>(
         buckets: usize,
         base: u64,
@@ -140,7 +141,8 @@ impl Bucket<'_> {
         BucketWord::from_raw(self.0.load(Ordering::Acquire))
     }
 
-    /// Loads in the total order of all sequentially consistent accesses; see "Orderings" in `table.rs`.
+    /// Loads in the total order of all sequentially consistent accesses; see "Orderings" in
+    /// `table.rs`.
     #[inline]
     pub(crate) fn load_in_order<L: Layout>(self) -> BucketWord<L> {
         #[cfg(tenure_loom)]
@@ -148,11 +150,13 @@ impl Bucket<'_> {
         BucketWord::from_raw(self.0.load(Ordering::SeqCst))
     }
 
-    /// One CAS on the whole word. No word repeats (`bucket.rs`), so success proves that the chain is the one that
-    /// the caller has read under `from`. It proves nothing about the states of its cells.
+    /// One CAS on the whole word. No word repeats (`bucket.rs`), so success proves that the chain
+    /// is the one that the caller has read under `from`. It proves nothing about the states of its
+    /// cells.
     ///
-    /// Partner: the acquire in [`load`](Self::load). A thread that reads the new word sees all that was written to the
-    /// cells that it links. Success is also sequentially consistent, for the pairs in "Orderings" in `table.rs`.
+    /// Partner: the acquire in [`load`](Self::load). A thread that reads the new word sees all that
+    /// was written to the cells that it links. Success is also sequentially consistent, for the
+    /// pairs in "Orderings" in `table.rs`.
     #[inline]
     pub(crate) fn change<L: Layout>(self, from: BucketWord<L>, to: BucketWord<L>) -> bool {
         self.0

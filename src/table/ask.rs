@@ -14,8 +14,8 @@ pub(crate) struct Ask {
     pub(crate) deadline: u64,
     /// The least token; 0 for any. In an exact table, the token.
     pub(crate) at_least: u64,
-    /// The caller holds the lock of the key's queue, and the queue admits the lease. Without this, a key that
-    /// has a queue is refused.
+    /// The caller holds the lock of the key's queue, and the queue admits the lease. Without this,
+    /// a key that has a queue is refused.
     pub(crate) admitted: bool,
     pub(crate) mode: Mode,
     /// Permits of the key that its queue has granted: they count, like those in the table.
@@ -64,8 +64,10 @@ pub(crate) enum Checks<'r> {
     Gate(SlotGate<'r>),
     /// The table may have gates.
     Inlined,
-    /// The same, but the gate of a journal refuses it: for a lease whose end might not be noted (`changes.rs`).
+    /// The same, but the gate of a journal refuses it: for a lease whose end might not be noted
+    /// (`changes.rs`).
     Unnoted,
-    /// Like `Inlined`, with a call or a lock if necessary. Only such a grant labels its cell (rule P).
+    /// Like `Inlined`, with a call or a lock if necessary. Only such a grant labels its cell
+    /// (rule P).
     All(Given<'r>),
 }

@@ -1,4 +1,5 @@
-//! The bucket word: `[version : 32 | head : 32]`, with the [`Head`] `[fingerprint : 4 | flag : 3 | first cell : 25]`.
+//! The bucket word: `[version : 32 | head : 32]`, with the [`Head`]
+//! `[fingerprint : 4 | flag : 3 | first cell : 25]`.
 //!
 //! A bucket without cells has 0 for the first one.
 //!
@@ -20,20 +21,21 @@
 //! - `ALONE`: no cell is behind the first, whose key has this fingerprint. So, in addition, a grant
 //!   of a key with another fingerprint reads no cell.
 //!
-//! The CAS that links a cell publishes its hint, so hints need no ordering of their own. They stay true, because key and
-//! link of a linked cell never change, and new cells come in front. (A session's lease may become a mark in place, but
-//! its key has no other lease.) The link of a new cell saves the previous head, and its end puts that head back.
+//! The CAS that links a cell publishes its hint, so hints need no ordering of their own. They stay
+//! true, because key and link of a linked cell never change, and new cells come in front. (A
+//! session's lease may become a mark in place, but its key has no other lease.) The link of a new
+//! cell saves the previous head, and its end puts that head back.
 //!
-//! Such an end would leave dead cells behind it linked, with no operation to free them. So a thread that leaves a dead
-//! cell in a chain takes `CLEAR` off the word by a CAS, and links never keep `CLEAR`. If that CAS comes first, the CAS
-//! of the end fails, and the end walks. If the end comes first, the killing thread reloads the
-//! word, and may find its cell in front. Races with a kill are tolerated: a thread that has seen
-//! the cell live may bring it to the front, or publish `CLEAR` over it, after it is dead. That cell
-//! stays until a grant reads it in front, or the bucket is copied. Such cells can't pile up: a
-//! grant passes only one cell unread.
+//! Such an end would leave dead cells behind it linked, with no operation to free them. So a thread
+//! that leaves a dead cell in a chain takes `CLEAR` off the word by a CAS, and links never keep
+//! `CLEAR`. If that CAS comes first, the CAS of the end fails, and the end walks. If the end comes
+//! first, the killing thread reloads the word, and may find its cell in front. Races with a kill
+//! are tolerated: a thread that has seen the cell live may bring it to the front, or publish
+//! `CLEAR` over it, after it is dead. That cell stays until a grant reads it in front, or the
+//! bucket is copied. Such cells can't pile up: a grant passes only one cell unread.
 //!
-//! A word never repeats within its array (no ABA problem). The version rises at each grant, mark, rebuild and copy. In between, the
-//! first cell only moves down one chain, or loses its hint.
+//! A word never repeats within its array (no ABA problem). The version rises at each grant, mark,
+//! rebuild and copy. In between, the first cell only moves down one chain, or loses its hint.
 
 use std::marker::PhantomData;
 
@@ -42,7 +44,8 @@ use super::layout::Layout;
 const FLAG_SHIFT: u32 = 25;
 const CELL: u32 = (1 << FLAG_SHIFT) - 1;
 const FLAG: u32 = 7 << FLAG_SHIFT;
-/// These bits of the key's hash, where the hash has them. They choose no bucket: no array is that large.
+/// These bits of the key's hash, where the hash has them. They choose no bucket: no array is that
+/// large.
 const FINGERPRINT: u32 = !(FLAG | CELL);
 
 pub(crate) const UNINIT: u32 = 0;
@@ -54,7 +57,8 @@ pub(crate) const NORMAL: u32 = 4 << FLAG_SHIFT;
 const CLEAR: u32 = 5 << FLAG_SHIFT;
 const ALONE: u32 = 6 << FLAG_SHIFT;
 
-/// The beginning of a chain: the lower half of a bucket's word, of a cell's link, and of a handle's `location`.
+/// The beginning of a chain: the lower half of a bucket's word, of a cell's link, and of a handle's
+/// `location`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head(pub(super) u32);
 
@@ -68,7 +72,8 @@ impl Head {
         Self(NORMAL | cell)
     }
 
-    /// A cell for a key with that hash, in front of the chain `behind`. That chain has no mark of the key.
+    /// A cell for a key with that hash, in front of the chain `behind`. That chain has no mark of
+    /// the key.
     #[inline(always)]
     pub(crate) fn over(behind: Self, cell: u32, hash: u64) -> Self {
         debug_assert!(cell != 0 && cell <= CELL);
@@ -112,7 +117,8 @@ impl Head {
     /// Whether the chain is one cell, and certainly not of the key with that hash.
     #[inline(always)]
     pub(crate) fn rules_out(self, hash: u64) -> bool {
-        // With the flag on top, and the fingerprint at the bottom: the flags are equal, and the fingerprints differ.
+        // With the flag on top, and the fingerprint at the bottom: the flags are equal, and the
+        // fingerprints differ.
         let differences = (self.0 ^ (hash as u32 & FINGERPRINT | ALONE)) & (FINGERPRINT | FLAG);
         let bits = FINGERPRINT.count_ones();
         differences.rotate_left(bits).wrapping_sub(1) < (1 << bits) - 1

@@ -29,12 +29,11 @@
 //! - `TIMER`: in no bucket; the wheel reports when its deadline comes (`timer.rs`). Next: `TIMER`
 //!   with another deadline, `DEAD`.
 //!
-//! Any thread may read key, token, owner, era and next at any time. It loads the state first. Afterwards it
-//! either changes that exact state by CAS, or finds the bucket's word unchanged. So values from two
-//! different lives are never used. That needs the orderings of a seqlock: these words are stored
-//! with release and
-//! loaded with acquire. A reader that sees one word of a later life then also sees, at its check, that the
-//! state or the bucket has changed.
+//! Any thread may read key, token, owner, era and next at any time. It loads the state first.
+//! Afterwards it either changes that exact state by CAS, or finds the bucket's word unchanged. So
+//! values from two different lives are never used. That needs the orderings of a seqlock: these
+//! words are stored with release and loaded with acquire. A reader that sees one word of a later
+//! life then also sees, at its check, that the state or the bucket has changed.
 
 use std::marker::PhantomData;
 
@@ -100,7 +99,8 @@ impl<L: Layout> State<L> {
     #[inline]
     pub(crate) fn next_life(self, stamp: &Stamp) -> Self {
         let life_shift = L::DEADLINE_BITS + DEADLINE_SHIFT;
-        // With all lower bits set, one more carries into the life. A life after the last is the first.
+        // With all lower bits set, one more carries into the life. A life after the last is the
+        // first.
         let next = (self.0 | stamp.below_life).wrapping_add(stamp.state_and_carry);
         Self(
             next & u64::MAX >> (u64::BITS - L::LIFE_BITS - life_shift),
@@ -232,16 +232,16 @@ pub(crate) const CELL_WORDS: usize = 8;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cell<'a>(pub(crate) &'a [AtomicU64; CELL_WORDS]);
 
-/// The permits of the key, as the lease sees them, the era of its deadline, and the chain behind it:
-/// `[permits : 6 | era : 26 | head : 32]`.
+/// The permits of the key, as the lease sees them, the era of its deadline, and the chain behind
+/// it: `[permits : 6 | era : 26 | head : 32]`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Link(pub(super) u64);
 
 const PERMIT_BITS: u32 = 6;
 pub(super) const PERMITS_SHIFT: u32 = u64::BITS - PERMIT_BITS;
 
-/// The table holds permits of keys that have at most this many. It has to fit into a cell's link, and into a
-/// handle beside the bits of the hash that choose a bucket.
+/// The table holds permits of keys that have at most this many. It has to fit into a cell's link,
+/// and into a handle beside the bits of the hash that choose a bucket.
 const MOST_PERMITS: u32 = (1 << PERMIT_BITS) - 1;
 
 /// Whether the table can hold a lease in that mode.
@@ -281,8 +281,8 @@ impl Link {
 
 /// A deadline as the words of a new cell. Grants of one TTL within one tick share it.
 ///
-/// The era is the deadline's own, so that any deadline fits, and one a whole era later still fits at
-/// a renewal. (A renewal never shortens.)
+/// The era is the deadline's own, so that any deadline fits, and one a whole era later still fits
+/// at a renewal. (A renewal never shortens.)
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stamp {
     /// In ticks.
@@ -291,7 +291,8 @@ pub(crate) struct Stamp {
     link: u64,
     /// A [`State`] of life 0, plus one: see [`State::next_life`].
     state_and_carry: u64,
-    /// The bits of a state below the life. As a constant, they would take an instruction of their own.
+    /// The bits of a state below the life. As a constant, they would take an instruction of their
+    /// own.
     below_life: u64,
 }
 
@@ -313,7 +314,8 @@ impl Stamp {
         }
     }
 
-    /// The same for a lease that lasts as long as its session. The deadline only records when it was granted.
+    /// The same for a lease that lasts as long as its session. The deadline only records when it
+    /// was granted.
     #[inline(always)]
     pub(crate) fn in_session(mut self) -> Self {
         self.state_and_carry += SESSION - HELD;
@@ -323,7 +325,8 @@ impl Stamp {
     /// The same for a lease in that mode.
     #[inline(always)]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
-        // Not `table_can_hold`: a slow thread may copy a cell that has been freed, and read 0 permits.
+        // Not `table_can_hold`: a slow thread may copy a cell that has been freed, and read 0
+        // permits.
         debug_assert!(!matches!(mode, Mode::Permit { of } if of > MOST_PERMITS));
         self.state_and_carry += mode.kind() << KIND_SHIFT;
         self.link |= permits(mode);
@@ -352,7 +355,8 @@ impl<'a> Cell<'a> {
         State(self.0[STATE].load(Ordering::Acquire), PhantomData)
     }
 
-    /// The state, in the total order of all sequentially consistent accesses; see "Orderings" in `table.rs`.
+    /// The state, in the total order of all sequentially consistent accesses; see "Orderings" in
+    /// `table.rs`.
     #[inline]
     pub(crate) fn state_in_order<L: Layout>(self) -> State<L> {
         #[cfg(tenure_loom)]
@@ -364,24 +368,25 @@ impl<'a> Cell<'a> {
     pub(crate) fn set_state<L: Layout>(self, state: State<L>) {
         #[cfg(not(tenure_loom))]
         self.0[STATE].store(state.0, Ordering::Release);
-        // Loom would let this thread read, afterwards, what another thread's CAS wrote before the store. The
-        // language does not: nothing comes between a CAS and the value that it replaces.
+        // Loom would let this thread read, afterwards, what another thread's CAS wrote before the
+        // store. The language does not: nothing comes between a CAS and the value that it replaces.
         #[cfg(tenure_loom)]
         self.0[STATE].swap(state.0, Ordering::AcqRel);
     }
 
-    /// Stores a state, and returns the one that it replaces. A CAS of another thread either shows in the result, or
-    /// fails.
+    /// Stores a state, and returns the one that it replaces. A CAS of another thread either shows
+    /// in the result, or fails.
     #[inline]
     pub(crate) fn replace_state<L: Layout>(self, state: State<L>) -> State<L> {
         State(self.0[STATE].swap(state.0, Ordering::AcqRel), PhantomData)
     }
 
-    /// One CAS on the exact state. The state has the life, so success proves that key, token and owner are still those
-    /// that the caller has read after `from`. It does not prove that the cell is linked.
+    /// One CAS on the exact state. The state has the life, so success proves that key, token and
+    /// owner are still those that the caller has read after `from`. It does not prove that the cell
+    /// is linked.
     ///
-    /// Partner: the acquire in [`state`](Self::state). Success is also sequentially consistent, for the pairs in
-    /// "Orderings" in `table.rs`.
+    /// Partner: the acquire in [`state`](Self::state). Success is also sequentially consistent, for
+    /// the pairs in "Orderings" in `table.rs`.
     #[inline]
     pub(crate) fn change<L: Layout>(self, from: State<L>, to: State<L>) -> bool {
         self.0[STATE]
@@ -449,18 +454,20 @@ impl<'a> Cell<'a> {
         let _: State<L> = self.start(0, || stamp);
     }
 
-    /// Sets a timer to another deadline. The caller holds the lock of the timer's owner, so the CAS can't fail.
+    /// Sets a timer to another deadline. The caller holds the lock of the timer's owner, so the CAS
+    /// can't fail.
     pub(crate) fn set_timer<L: Layout>(self, deadline: u64) {
         let stamp = Stamp::new::<L>(deadline);
-        // The wheel may visit the cell between the two stores. Then it reads the new era with the old deadline, and so
-        // a time that is too late. That does no harm: the caller loads the wheel's word afterwards, and
-        // registers the cell again if it has to.
+        // The wheel may visit the cell between the two stores. Then it reads the new era with the
+        // old deadline, and so a time that is too late. That does no harm: the caller loads the
+        // wheel's word afterwards, and registers the cell again if it has to.
         self.0[LINK].store(stamp.link, Ordering::Release);
         let state = self.state::<L>();
         let life = state.life();
         let offset = deadline & ((1 << L::ERA_SHIFT) - 1);
-        // Publishes the deadline. There is no rival: the wheel only reads timers. It is a CAS because `wheel_word`
-        // needs a read-modify-write before its fence. Partner: `Turn::revisit`.
+        // Publishes the deadline. There is no rival: the wheel only reads timers. It is a CAS
+        // because `wheel_word` needs a read-modify-write before its fence. Partner:
+        // `Turn::revisit`.
         let set = self.change(state, State::new(life, offset, TIMER));
         debug_assert!(set, "a timer has one owner");
     }
@@ -477,7 +484,8 @@ impl<'a> Cell<'a> {
         self.0[LINK].store(stamp.link | u64::from(behind), Ordering::Release);
     }
 
-    /// The second half: the token, then the state. From here on the wheel may treat the cell as a lease.
+    /// The second half: the token, then the state. From here on the wheel may treat the cell as a
+    /// lease.
     ///
     /// The stamp is read after the state, so that its words need no registers.
     #[inline(always)]
@@ -497,7 +505,8 @@ impl<'a> Cell<'a> {
             && self.key() == name.key
     }
 
-    /// The words of the cell. They are valid only once the caller's check has passed; see the head of this file.
+    /// The words of the cell. They are valid only once the caller's check has passed; see the head
+    /// of this file.
     #[inline(always)]
     pub(crate) fn contents<L: Layout>(self, state: State<L>) -> Contents {
         self.contents_of(self.key(), state)
@@ -521,11 +530,12 @@ impl<'a> Cell<'a> {
         &self.0[WHEEL]
     }
 
-    /// The cell's wheel word, loaded after the lease in the cell was published. If it does not cover the
-    /// deadline, the cell has to be registered.
+    /// The cell's wheel word, loaded after the lease in the cell was published. If it does not
+    /// cover the deadline, the cell has to be registered.
     ///
-    /// Partner: the wheel stores this word, fences, then loads the state (`Turn::revisit`). If our fence
-    /// comes first, the wheel sees the lease. If the wheel's does, we see the word that it has stored.
+    /// Partner: the wheel stores this word, fences, then loads the state (`Turn::revisit`). If our
+    /// fence comes first, the wheel sees the lease. If the wheel's does, we see the word that it
+    /// has stored.
     #[inline]
     pub(crate) fn wheel_word(self) -> u64 {
         fence_after_rmw();
@@ -537,7 +547,8 @@ impl<'a> Cell<'a> {
         &self.0[WHEEL_NEXT]
     }
 
-    /// Links a free cell to the next one of its batch; the first cell also names the batch below (`free.rs`).
+    /// Links a free cell to the next one of its batch; the first cell also names the batch below
+    /// (`free.rs`).
     #[inline]
     pub(crate) fn set_batch(self, next_in_batch: u32, next_batch: u64) {
         self.0[LINK].store(u64::from(next_in_batch), Ordering::Release);

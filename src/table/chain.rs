@@ -1,8 +1,8 @@
 //! Walks along the chain of a bucket, and the cells that one CAS has unlinked from it.
 //!
-//! A walk may follow a cell that has been freed and linked elsewhere, even into a cycle. So each walk loads
-//! the bucket again from time to time (rule 13), and its result is valid only if the word is
-//! unchanged.
+//! A walk may follow a cell that has been freed and linked elsewhere, even into a cycle. So each
+//! walk loads the bucket again from time to time (rule 13), and its result is valid only if the
+//! word is unchanged.
 
 use super::layout::Layout;
 use super::local::Local;
@@ -27,8 +27,9 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The chain that stays when the first cell of `word` is unlinked, with the dead cells behind it. It begins with
-    /// a lease or a mark, or is empty; a hint is trusted for that. `None` if the bucket has changed meanwhile.
+    /// The chain that stays when the first cell of `word` is unlinked, with the dead cells behind
+    /// it. It begins with a lease or a mark, or is empty; a hint is trusted for that. `None` if the
+    /// bucket has changed meanwhile.
     #[inline(always)]
     pub(super) fn first_kept(
         &self,
@@ -55,8 +56,8 @@ impl<L: Layout> Table<L> {
         Some(at)
     }
 
-    /// Rule M: makes the end of the first lease look for dead cells behind it. Returns the word that the bucket has
-    /// then; `None` if it has changed in another way.
+    /// Rule M: makes the end of the first lease look for dead cells behind it. Returns the word
+    /// that the bucket has then; `None` if it has changed in another way.
     #[inline]
     pub(super) fn drop_clear(
         bucket: super::array::Bucket<'_>,
@@ -66,9 +67,10 @@ impl<L: Layout> Table<L> {
             return Some(word);
         }
         let plain = word.with_head(word.head().without_clear());
-        // Publishes: a dead cell may be behind the first. Races with the end of the first lease, which trusts the hint.
-        // If this comes first, that CAS fails, and the end walks the chain. If any other change comes first, this
-        // fails, and the caller's cell may be in front by now.
+        // Publishes: a dead cell may be behind the first. Races with the end of the first lease,
+        // which trusts the hint. If this comes first, that CAS fails, and the end walks the chain.
+        // If any other change comes first, this fails, and the caller's cell may be in front by
+        // now.
         bucket.change(word, plain).then_some(plain)
     }
 
@@ -90,7 +92,8 @@ impl<L: Layout> Table<L> {
         assert_eq!(head, Head::EMPTY);
     }
 
-    /// Whether that cell is the second and last of the chain of `word`, behind a lease. Then the bucket has no mark.
+    /// Whether that cell is the second and last of the chain of `word`, behind a lease. Then the
+    /// bucket has no mark.
     #[inline(always)]
     pub(super) fn is_tail(
         &self,

@@ -14,21 +14,24 @@
 //!
 //! # A note against its grant
 //!
-//! A fast grant notes its key after it has loaded the bucket, and before its CAS. So nothing follows that CAS on the fast path.
-//! Only the last note of a ring can be of a CAS that is still to come. For that one, the collector raises the version of the bucket,
-//! *then* looks for the key. If the CAS comes first, it finds the lease, and notes the key itself. If the raise does, the grant
+//! A fast grant notes its key after it has loaded the bucket, and before its CAS. So nothing
+//! follows that CAS on the fast path. Only the last note of a ring can be of a CAS that is still to
+//! come. For that one, the collector raises the version of the bucket, *then* looks for the key. If
+//! the CAS comes first, it finds the lease, and notes the key itself. If the raise does, the grant
 //! fails, and notes its key again.
 //!
 //! # Why rule G needs no note
 //!
-//! A cut that has read a lease raises the version of its bucket, *then* looks for the lease again. If the release comes first,
-//! the cut misses the lease, and notes the key itself. If the raise comes first, rule G fails, and a slower release notes it.
+//! A cut that has read a lease raises the version of its bucket, *then* looks for the lease again.
+//! If the release comes first, the cut misses the lease, and notes the key itself. If the raise
+//! comes first, rule G fails, and a slower release notes it.
 //!
 //! # Orderings
 //!
-//! The thread stores a key in its ring, then `tail` with release. The collector acquires `tail`, reads the keys, and stores `head`
-//! with release. The thread acquires `head` before it reuses an entry. A caller that waits for a cut takes the mutex of its
-//! journal after its change, and the cut takes that mutex before the notes. So that cut finds them.
+//! The thread stores a key in its ring, then `tail` with release. The collector acquires `tail`,
+//! reads the keys, and stores `head` with release. The thread acquires `head` before it reuses an
+//! entry. A caller that waits for a cut takes the mutex of its journal after its change, and the
+//! cut takes that mutex before the notes. So that cut finds them.
 
 use super::layout::Layout;
 use super::local::{Local, Notes, RING};
@@ -63,8 +66,9 @@ impl<L: Layout> Table<L> {
         self.changes.is_on.store(true, Ordering::SeqCst);
     }
 
-    /// Notes the key of a fast grant, after it has loaded the bucket and before its CAS. If this returns false, the grant has to
-    /// take the slow path, which empties the ring and sets the alarm.
+    /// Notes the key of a fast grant, after it has loaded the bucket and before its CAS. If this
+    /// returns false, the grant has to take the slow path, which empties the ring and sets the
+    /// alarm.
     #[inline(always)]
     pub(super) fn note_grant(&self, local: &Local, ask: &Ask) -> bool {
         let Some(notes) = local.notes.as_deref() else {
@@ -82,7 +86,8 @@ impl<L: Layout> Table<L> {
         self.changes.is_watched.load(Ordering::Relaxed)
     }
 
-    /// Notes a key whose leases have changed, or that the thread has locked, unless its shard has no journal. May leave deferred work.
+    /// Notes a key whose leases have changed, or that the thread has locked, unless its shard has
+    /// no journal. May leave deferred work.
     #[inline(always)]
     pub(crate) fn note_change(&self, local: &mut Local, key: Key) {
         if self.has_journals() {
@@ -124,7 +129,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Moves the keys of a ring that have a lease to its locked list. Returns the last key of the ring.
+    /// Moves the keys of a ring that have a lease to its locked list. Returns the last key of the
+    /// ring.
     fn empty_ring(&self, local: &Local, notes: &Notes, list: &mut Vec<Key>) -> Option<Key> {
         let (head, tail) = (
             notes.head.load(Ordering::Relaxed),
@@ -147,7 +153,8 @@ impl<L: Layout> Table<L> {
         newest
     }
 
-    /// Passes the notes of all threads to `deliver`. No other call of this takes notes before that has returned. May leave deferred work.
+    /// Passes the notes of all threads to `deliver`. No other call of this takes notes before that
+    /// has returned. May leave deferred work.
     pub(crate) fn take_changes<R>(
         &self,
         local: &mut Local,

@@ -1,11 +1,14 @@
 //! Rules 9, 10 and 12: a chain is frozen, copied into fresh cells, and freed.
 //!
-//! A resize copies from one array to another; `growth.rs` has the order of the steps. A *rebuild* does the same within
-//! one bucket, with `REBUILD` in place of `FROZEN`.
+//! A resize copies from one array to another; `growth.rs` has the order of the steps. A *rebuild*
+//! does the same within one bucket, with `REBUILD` in place of `FROZEN`.
 //!
-//! - The word is frozen before the states. In the other order, a grant could link a cell that no thread freezes.
-//! - Any number of threads may freeze and copy one chain. Each has copies of its own, and one CAS picks the winner.
-//! - A slow thread may copy cells that have been freed. By then the word that its CAS expects is gone.
+//! - The word is frozen before the states. In the other order, a grant could link a cell that no
+//!   thread freezes.
+//! - Any number of threads may freeze and copy one chain. Each has copies of its own, and one CAS
+//!   picks the winner.
+//! - A slow thread may copy cells that have been freed. By then the word that its CAS expects is
+//!   gone.
 //! - Only the thread whose CAS retires the old chain frees it.
 
 use scopeguard::{ScopeGuard, guard};
@@ -29,9 +32,10 @@ impl<L: Layout> Table<L> {
                 break word;
             }
             let frozen = word.with_flag(FROZEN);
-            // Publishes: the chain is fixed. If a grant, a mark, a release or the end of a rebuild comes first, this
-            // fails, and the next round freezes the new chain. If another helper does, the next round finds its word.
-            // If this comes first, the others fail, and go on in the newest array.
+            // Publishes: the chain is fixed. If a grant, a mark, a release or the end of a rebuild
+            // comes first, this fails, and the next round freezes the new chain. If another helper
+            // does, the next round finds its word. If this comes first, the others fail, and go on
+            // in the newest array.
             if bucket.change(word, frozen) {
                 break frozen;
             }
@@ -42,16 +46,16 @@ impl<L: Layout> Table<L> {
         frozen
     }
 
-    /// `HELD -> FROZEN`, `MARK -> FROZEN_MARK` and `SESSION -> FROZEN_SESSION` along the chain of `word`, for as
-    /// long as the bucket has that word.
+    /// `HELD -> FROZEN`, `MARK -> FROZEN_MARK` and `SESSION -> FROZEN_SESSION` along the chain of
+    /// `word`, for as long as the bucket has that word.
     #[inline(always)]
     pub(super) fn freeze_states(&self, bucket: Bucket<'_>, word: BucketWord<L>) {
         let mut at = word.cell();
         while at != 0 {
             let cell = self.cell(at);
             let state = cell.state::<L>();
-            // Between the load of the state and its CAS: otherwise a cell that has been freed, and linked
-            // elsewhere, could be frozen there.
+            // Between the load of the state and its CAS: otherwise a cell that has been freed, and
+            // linked elsewhere, could be frozen there.
             if bucket.load_in_order::<L>() != word {
                 return;
             }
@@ -61,17 +65,18 @@ impl<L: Layout> Table<L> {
                 cell::SESSION => state.with_tag(cell::FROZEN_SESSION),
                 _ => state,
             };
-            // Publishes: deadline and mode are final, so all helpers make the same copy. If a renewal, a kill, another
-            // helper or any other change of the state comes first, this fails, and the same cell is read again. If this
-            // comes first, theirs fails, and they look for the copy.
+            // Publishes: deadline and mode are final, so all helpers make the same copy. If a
+            // renewal, a kill, another helper or any other change of the state comes first, this
+            // fails, and the same cell is read again. If this comes first, theirs fails, and they
+            // look for the copy.
             if frozen == state || cell.change(state, frozen) {
                 at = cell.next();
             }
         }
     }
 
-    /// Copies, in private, the frozen leases and marks of a chain. Those whose hash has the bit `split` go to the
-    /// second chain of copies. `change` may modify the copy of a lease.
+    /// Copies, in private, the frozen leases and marks of a chain. Those whose hash has the bit
+    /// `split` go to the second chain of copies. `change` may modify the copy of a lease.
     #[inline(always)]
     pub(super) fn copy_chain(
         &self,
@@ -86,7 +91,8 @@ impl<L: Layout> Table<L> {
         while at != 0 {
             let source = self.cell(at);
             let state = source.state::<L>();
-            // Killed cells are not copied: their ends are reported when the chain is freed (rule 6).
+            // Killed cells are not copied: their ends are reported when the chain is freed
+            // (rule 6).
             if state.is_frozen() || matches!(state.tag(), cell::FROZEN_MARK | cell::FROZEN_SESSION)
             {
                 let copy = self.cell_for_copy(local);
@@ -153,7 +159,8 @@ impl<L: Layout> Table<L> {
     #[cold]
     #[inline(never)]
     fn discard_copies(&self, local: &mut Local, chains: [Head; 2]) {
-        // Each chain has its leases in the opposite order of `moved`, so one pass from the end finds them.
+        // Each chain has its leases in the opposite order of `moved`, so one pass from the end
+        // finds them.
         for chain in chains {
             let (mut at, mut end) = (chain.cell(), local.moved.len());
             while at != 0 {
@@ -169,9 +176,9 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// A cell for a copy (rule J). Grants leave half of the cells to copies, and only a few buckets are
-    /// copied at a time. So this fails only if the allocator does, which ends the process, as it does for
-    /// every collection of `std`.
+    /// A cell for a copy (rule J). Grants leave half of the cells to copies, and only a few buckets
+    /// are copied at a time. So this fails only if the allocator does, which ends the process, as
+    /// it does for every collection of `std`.
     #[inline]
     fn cell_for_copy(&self, local: &mut Local) -> u32 {
         local
@@ -193,7 +200,8 @@ impl<L: Layout> Table<L> {
             let next = cell.next();
             let state = cell.state::<L>();
             if state.is_killed() {
-                // Rule 6. The killing thread stops at a bucket that has moved, or races with this: one of the two reports.
+                // Rule 6. The killing thread stops at a bucket that has moved, or races with this:
+                // one of the two reports.
                 self.report_once(local, self.cell(at), state);
             } else {
                 cell.set_state(state.with_tag(DEAD));
@@ -203,8 +211,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule 12: copies the leases of a bucket in place. That drops its dead cells, and moves each lease to
-    /// the era of its deadline. False if that can't be done.
+    /// Rule 12: copies the leases of a bucket in place. That drops its dead cells, and moves each
+    /// lease to the era of its deadline. False if that can't be done.
     #[cold]
     pub(crate) fn rebuild_bucket(&self, local: &mut Local, hash: u64) -> bool {
         let array = Arc::clone(&local.array);
@@ -214,9 +222,10 @@ impl<L: Layout> Table<L> {
             // Rule H. No version is left for it: the move to a new array does the same.
             return self.raise_base(local, array.base + word.version() + 1);
         }
-        // Publishes: the chain is fixed, as by a freeze. If this comes first, other changes of the bucket fail, and
-        // their threads help with the copy. If a grant, an end or a mark comes first, this fails, and nothing is
-        // rebuilt. If a freeze or another rebuild does, that one makes the copies.
+        // Publishes: the chain is fixed, as by a freeze. If this comes first, other changes of the
+        // bucket fail, and their threads help with the copy. If a grant, an end or a mark comes
+        // first, this fails, and nothing is rebuilt. If a freeze or another rebuild does, that one
+        // makes the copies.
         if word.is_normal() && bucket.change(word, word.with_flag(REBUILD)) {
             failpoint!("rebuild/begun");
             self.finish_rebuild(local, &array, array.index(hash));
@@ -224,8 +233,8 @@ impl<L: Layout> Table<L> {
         true
     }
 
-    /// Finishes a rebuild that has begun. Any number of threads may do it at once: the first one publishes
-    /// its copies and frees the old chain.
+    /// Finishes a rebuild that has begun. Any number of threads may do it at once: the first one
+    /// publishes its copies and frees the old chain.
     pub(super) fn finish_rebuild(&self, local: &mut Local, array: &Arc<Array>, index: usize) {
         let bucket = array.at(index);
         let word = bucket.load::<L>();
@@ -236,8 +245,9 @@ impl<L: Layout> Table<L> {
         let mut copies = self.copying(local);
         self.copy_chain(&mut copies, bucket, word, 0, |_| ());
         failpoint!("rebuild/copied");
-        // Publishes the new chain. Races with the other helpers, with an upgrade, and with a resize that freezes the
-        // bucket. A loser drops its copies, and leaves the old chain to the winner.
+        // Publishes the new chain. Races with the other helpers, with an upgrade, and with a resize
+        // that freezes the bucket. A loser drops its copies, and leaves the old chain to the
+        // winner.
         let published = copies.1.publish(0, bucket, word, word.version() + 1);
         drop(copies);
         if published {
@@ -256,8 +266,9 @@ fn out_of_memory() -> ! {
 /// The state of a thread while it makes copies.
 pub(super) type Copying<'l> = (&'l mut Local, Copies);
 
-/// Cells filled in private for one bucket or two. The copies of leases are at the end of `Local::moved` too. Marks and
-/// leases in sessions have no deadline, so they are not registered in the wheel.
+/// Cells filled in private for one bucket or two. The copies of leases are at the end of
+/// `Local::moved` too. Marks and leases in sessions have no deadline, so they are not registered in
+/// the wheel.
 #[derive(Debug)]
 pub(super) struct Copies {
     chains: [Head; 2],
@@ -270,7 +281,8 @@ impl Copies {
         self.chains[0].cell()
     }
 
-    /// Publishes one of the chains by one CAS from `from`. False if another thread has published its own.
+    /// Publishes one of the chains by one CAS from `from`. False if another thread has published
+    /// its own.
     #[inline(always)]
     pub(super) fn publish<L: Layout>(
         &mut self,
@@ -279,9 +291,9 @@ impl Copies {
         from: BucketWord<L>,
         version: u64,
     ) -> bool {
-        // Publishes: the bucket is `NORMAL`, with these copies. `from` never repeats, so of all threads that have
-        // copied the chain at most one wins, and each lease has one copy. The losers' chains stay in `chains`, and are
-        // discarded.
+        // Publishes: the bucket is `NORMAL`, with these copies. `from` never repeats, so of all
+        // threads that have copied the chain at most one wins, and each lease has one copy. The
+        // losers' chains stay in `chains`, and are discarded.
         let won = bucket.change(from, BucketWord::new(version, self.chains[chain]));
         if won {
             self.chains[chain] = Head::EMPTY;

@@ -1,8 +1,8 @@
 //! Rule C: how leases expire.
 //!
-//! Two kinds of threads end a lease after its deadline: the one that turns the wheel ([`Table::visit`]), and
-//! any that finds the lease by its key. Both do it by a kill (`kill.rs`), one CAS on the exact state, so
-//! a renewal that comes first saves the lease.
+//! Two kinds of threads end a lease after its deadline: the one that turns the wheel
+//! ([`Table::visit`]), and any that finds the lease by its key. Both do it by a kill (`kill.rs`),
+//! one CAS on the exact state, so a renewal that comes first saves the lease.
 
 use super::Table;
 use super::cell::{Cell, Contents, DEAD, KILLED_EXPIRED, TIMER};
@@ -15,8 +15,8 @@ use crate::Key;
 impl<L: Layout> Table<L> {
     /// A live lease of the key; if there are several, any of them.
     ///
-    /// A lease that is found to be over is ended at once. Otherwise a thread that read the clock earlier
-    /// could still renew it, after the caller has seen that it is over (I4).
+    /// A lease that is found to be over is ended at once. Otherwise a thread that read the clock
+    /// earlier could still renew it, after the caller has seen that it is over (I4).
     pub(crate) fn live(
         &self,
         local: &mut Local,
@@ -38,16 +38,17 @@ impl<L: Layout> Table<L> {
             if found.contents.deadline > local.now {
                 return Ok(found);
             }
-            // Races with a renewal by a thread that read the clock earlier, and with other ends. The next round shows
-            // the outcome, whichever thread has won.
+            // Races with a renewal by a thread that read the clock earlier, and with other ends.
+            // The next round shows the outcome, whichever thread has won.
             self.kill(local, hash, found.cell, found.state, KILLED_EXPIRED);
         }
     }
 
     /// The wheel's visit to a cell: ends the lease if its deadline has passed.
     ///
-    /// The wheel keeps a cell registered across its lives. So the cell may be private, free, or hold another
-    /// lease than the one that was registered. It is killed only once it has been found in its key's bucket.
+    /// The wheel keeps a cell registered across its lives. So the cell may be private, free, or
+    /// hold another lease than the one that was registered. It is killed only once it has been
+    /// found in its key's bucket.
     #[inline(always)]
     pub(crate) fn visit(&self, local: &mut Local, at: u32) -> Visit {
         let cell = self.cell(at);
@@ -93,16 +94,17 @@ impl<L: Layout> Table<L> {
                 self.help_bucket(local, hash);
             } else if self.links(bucket, word, at) == Some(true) {
                 if local.observed {
-                    // Observers get the ends in order, so this one is left to the thread that takes the
-                    // lock of the key's queue. The lease may be renewed before that.
+                    // Observers get the ends in order, so this one is left to the thread that takes
+                    // the lock of the key's queue. The lease may be renewed before that.
                     local.add_due(Due::KeyQueue {
                         key: contents.key,
                         hash,
                     });
                     return Visit::At(local.now + 1);
                 }
-                // Publishes the expiry. If a renewal, a freeze or another end comes first, this fails. The next round
-                // reads the state in either case, and returns the tick of the next visit.
+                // Publishes the expiry. If a renewal, a freeze or another end comes first, this
+                // fails. The next round reads the state in either case, and returns the tick of the
+                // next visit.
                 self.kill_seen(local, hash, (at, cell), state, &contents, KILLED_EXPIRED);
             } else if bucket.load::<L>() == word && cell.state::<L>() == state {
                 // Filled in, but not published yet; or unlinked, and about to be `DEAD`.

@@ -1,11 +1,13 @@
 //! Fetches memory ahead of many operations, so that their cache misses overlap.
 //!
-//! In a table that outgrows the caches an operation waits for memory: for its bucket, and then for a cell. The processor
-//! looks ahead by one or two operations only. Batches, resizes and the wheel know their next operations, and ask for
-//! those cache lines early. The values read here may be stale: they only select the lines to fetch.
+//! In a table that outgrows the caches an operation waits for memory: for its bucket, and then for
+//! a cell. The processor looks ahead by one or two operations only. Batches, resizes and the wheel
+//! know their next operations, and ask for those cache lines early. The values read here may be
+//! stale: they only select the lines to fetch.
 //!
-//! Lines are prefetched in short loops of their own. A prefetch that misses the TLB holds up the instructions behind it,
-//! and only those that follow each other closely have their page walks together.
+//! Lines are prefetched in short loops of their own. A prefetch that misses the TLB holds up the
+//! instructions behind it, and only those that follow each other closely have their page walks
+//! together.
 
 use super::array::Array;
 use super::layout::Layout;
@@ -13,8 +15,8 @@ use super::local::Local;
 use super::{Handle, Head, Table};
 use crate::sync::Arc;
 
-/// Operations that have their memory fetched together: more than a core has under way at once, few enough that
-/// the lines are still there when their turn comes.
+/// Operations that have their memory fetched together: more than a core has under way at once, few
+/// enough that the lines are still there when their turn comes.
 pub(crate) const CHUNK: usize = 32;
 
 /// A table of fewer buckets stays in a core's own cache, and its cells too.

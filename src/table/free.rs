@@ -1,13 +1,13 @@
 //! Free cells on their way between threads: a stack of batches in the table.
 //!
-//! A batch is a chain of free cells through their `next` words. Its first cell names the batch below it in
-//! its token word. The head of the stack is `[tag : 32 | first cell : 32]`, and the tag rises at each push
-//! and pop. So a pop fails its CAS if the stack has changed since it read the batch below, even if the same
-//! batch is on top again (a repeat needs 2^32 pushes and pops in between). R. K. Treiber, "Systems
-//! Programming: Coping with Parallelism", 1986.
+//! A batch is a chain of free cells through their `next` words. Its first cell names the batch
+//! below it in its token word. The head of the stack is `[tag : 32 | first cell : 32]`, and the tag
+//! rises at each push and pop. So a pop fails its CAS if the stack has changed since it read the
+//! batch below, even if the same batch is on top again (a repeat needs 2^32 pushes and pops in
+//! between). R. K. Treiber, "Systems Programming: Coping with Parallelism", 1986.
 //!
-//! Free cells are `DEAD`: the thread that gives one back has stored that before. A free cell may still be
-//! registered in the wheel; the next lease in it inherits that registration.
+//! Free cells are `DEAD`: the thread that gives one back has stored that before. A free cell may
+//! still be registered in the wheel; the next lease in it inherits that registration.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -22,8 +22,8 @@ use crate::sync::{MODELLED, Ordering};
 const FRESH: u32 = if MODELLED { 4 } else { 16 };
 
 impl<L: Layout> Table<L> {
-    /// A free cell for this thread alone, from the stack or from the slab; `None` if none is available. The
-    /// rest of the batch goes to the thread's own list.
+    /// A free cell for this thread alone, from the stack or from the slab; `None` if none is
+    /// available. The rest of the batch goes to the thread's own list.
     #[cold]
     pub(crate) fn refill(&self, local: &mut Local) -> Option<u32> {
         let Some(first) = self.pop_batch() else {
@@ -57,8 +57,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Called after a fast grant has failed, or may have panicked. The cell for the thread's next grant
-    /// may be filled in already, and must not be `HELD` when it is free (rule C).
+    /// Called after a fast grant has failed, or may have panicked. The cell for the thread's next
+    /// grant may be filled in already, and must not be `HELD` when it is free (rule C).
     #[cold]
     #[inline(never)]
     pub(crate) fn reset_next(&self, local: &Local) {
@@ -93,8 +93,9 @@ impl<L: Layout> Table<L> {
                 .cell(first)
                 .set_batch(next_in_batch, head & u64::from(u32::MAX));
             let new = Self::next_tag(head) | u64::from(first);
-            // Publishes: the batch is on top. If another push or pop comes first, this fails, and the batch is linked
-            // to the new top. Partner: the acquire in `pop_batch`, which then sees the links in these cells.
+            // Publishes: the batch is on top. If another push or pop comes first, this fails, and
+            // the batch is linked to the new top. Partner: the acquire in `pop_batch`, which then
+            // sees the links in these cells.
             match self
                 .free
                 .compare_exchange_weak(head, new, Ordering::AcqRel, Ordering::Acquire)
@@ -112,13 +113,13 @@ impl<L: Layout> Table<L> {
             if first == 0 {
                 return None;
             }
-            // If another thread has popped this batch, this is garbage; but then the tag has changed, and the
-            // CAS fails.
+            // If another thread has popped this batch, this is garbage; but then the tag has
+            // changed, and the CAS fails.
             let below = self.slab.cell(first).token() & u64::from(u32::MAX);
             let new = Self::next_tag(head) | below;
-            // Publishes: the batch is off the stack, and this thread's alone. If another pop or a push comes first, the
-            // tag differs, and the loop goes on from the new top. Acquire, on failure too: the partner is the release
-            // in `push_batch`.
+            // Publishes: the batch is off the stack, and this thread's alone. If another pop or a
+            // push comes first, the tag differs, and the loop goes on from the new top. Acquire, on
+            // failure too: the partner is the release in `push_batch`.
             match self
                 .free
                 .compare_exchange_weak(head, new, Ordering::AcqRel, Ordering::Acquire)

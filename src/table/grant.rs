@@ -9,9 +9,9 @@
 //!    exclusive, this is [`grant_beside`](Table::grant_beside) in `share.rs`.
 //! 3. [`grant`](Table::grant): everything else.
 //!
-//! In all of them the thread has the new cell *before* it loads the bucket. In the other order, a cell of the chain could
-//! be released, and come back as the thread's own free cell, while the bucket's word still names it: the cell
-//! would be linked to itself.
+//! In all of them the thread has the new cell *before* it loads the bucket. In the other order, a
+//! cell of the chain could be released, and come back as the thread's own free cell, while the
+//! bucket's word still names it: the cell would be linked to itself.
 //!
 //! The CAS on the bucket keeps a key from having two conflicting holders. Each grant raises the
 //! version, so of two grants that have seen the same word one fails. It walks the chain again, and
@@ -37,11 +37,12 @@ pub(super) const DEAD_ALLOWED: usize = 4;
 /// Leases that the fast paths read in a bucket, before they fall back to the general path.
 pub(crate) const FEW: usize = 4;
 
-/// Leases of one key that the table holds at most. Those beyond are held by the key's queue, since each grant
-/// walks past all leases of its bucket.
+/// Leases of one key that the table holds at most. Those beyond are held by the key's queue, since
+/// each grant walks past all leases of its bucket.
 pub(crate) const MOST_SHARERS: usize = 16;
 
-/// Cells that the short walks pass where a key has several leases: those, some of other keys, and some dead ones.
+/// Cells that the short walks pass where a key has several leases: those, some of other keys, and
+/// some dead ones.
 pub(super) const MOST_CELLS: usize = 2 * MOST_SHARERS;
 
 /// A grant.
@@ -90,7 +91,8 @@ pub(crate) enum Refused {
 pub(crate) enum ChainGrant<'t> {
     Held(Contents),
     Granted(Granted, Cell<'t>),
-    /// A slower path has to decide. Nothing has happened, but the thread may have to [settle](Table::settle).
+    /// A slower path has to decide. Nothing has happened, but the thread may have to
+    /// [settle](Table::settle).
     Neither,
 }
 
@@ -134,10 +136,12 @@ pub(super) enum Walk<L: Layout> {
 }
 
 impl<L: Layout> Table<L> {
-    /// Grants a lease in a bucket whose word rules out the key, if the thread has a free cell and no other thread interferes. Refuses an
-    /// exclusive one, if the first cell is the only lease of the key and its deadline `is_live`.
+    /// Grants a lease in a bucket whose word rules out the key, if the thread has a free cell and
+    /// no other thread interferes. Refuses an exclusive one, if the first cell is the only lease of
+    /// the key and its deadline `is_live`.
     ///
-    /// Both functions get the `Local`, so that the values that they read there take no register before it is needed.
+    /// Both functions get the `Local`, so that the values that they read there take no register
+    /// before it is needed.
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
@@ -154,7 +158,8 @@ impl<L: Layout> Table<L> {
             checks,
             #[inline(always)]
             |local, bucket, word| {
-                // On a node with many leases, a branch for the empty bucket would often be mispredicted.
+                // On a node with many leases, a branch for the empty bucket would often be
+                // mispredicted.
                 let is_plain = match checks {
                     Checks::Ungated => true,
                     Checks::Inlined => self.routes.is_none(),
@@ -163,11 +168,13 @@ impl<L: Layout> Table<L> {
                 if is_plain && word.is_empty() {
                     return Ok(Head::EMPTY);
                 }
-                // This costs every grant 8 instructions, so a plain `try_acquire` leaves it to a call.
+                // This costs every grant 8 instructions, so a plain `try_acquire` leaves it to a
+                // call.
                 if !matches!(checks, Checks::Ungated) && word.head().lacks(ask.hash) {
                     return Ok(word.head());
                 }
-                // The fingerprint is known a cache miss earlier than the key, and so is a branch misprediction.
+                // The fingerprint is known a cache miss earlier than the key, and so is a branch
+                // misprediction.
                 if ask.mode == Mode::Exclusive
                     && word.head().suggests(ask.hash)
                     && let Some(candidate) = self.find_fast_in(bucket, word, ask.key, 1)
@@ -181,7 +188,8 @@ impl<L: Layout> Table<L> {
         )
     }
 
-    /// The same in an empty bucket, and without the refusal. `None` if a slower path has to decide; then nothing has happened.
+    /// The same in an empty bucket, and without the refusal. `None` if a slower path has to decide;
+    /// then nothing has happened.
     #[inline(always)]
     pub(crate) fn grant_if_empty(
         &self,
@@ -199,7 +207,8 @@ impl<L: Layout> Table<L> {
         .granted()
     }
 
-    /// All fast grants: loads the bucket, lets `walk` decide, and links the thread's next free cell.
+    /// All fast grants: loads the bucket, lets `walk` decide, and links the thread's next free
+    /// cell.
     #[inline(always)]
     pub(super) fn grant_with(
         &self,
@@ -240,9 +249,10 @@ impl<L: Layout> Table<L> {
         let state = cell.start::<L>(token, || stamp(local));
         let head = Head::over(keep, new, ask.hash);
         failpoint!("grant/filled");
-        // Publishes: the lease, its token and its hint. Decides between two grants: if another grant, a mark, an end or
-        // a freeze comes first, the word differs and this fails, and the caller takes a slower path. If this comes
-        // first, theirs fails, and they find this lease. Partner: the wheel, by the fence in `Granted::new`.
+        // Publishes: the lease, its token and its hint. Decides between two grants: if another
+        // grant, a mark, an end or a freeze comes first, the word differs and this fails, and the
+        // caller takes a slower path. If this comes first, theirs fails, and they find this lease.
+        // Partner: the wheel, by the fence in `Granted::new`.
         if !bucket.change(word, BucketWord::new(version, head)) {
             self.withdraw(local);
             return ChainGrant::Neither;
@@ -256,8 +266,9 @@ impl<L: Layout> Table<L> {
         ChainGrant::Granted(Granted::new(cell, handle, token), cell)
     }
 
-    /// Grants an exclusive lease, where the bucket holds a few leases and no mark of the key. Refuses if one
-    /// of them is the key's and its deadline `is_live`; grants in front of them if none is the key's.
+    /// Grants an exclusive lease, where the bucket holds a few leases and no mark of the key.
+    /// Refuses if one of them is the key's and its deadline `is_live`; grants in front of them if
+    /// none is the key's.
     #[inline(always)]
     pub(crate) fn grant_chain(
         &self,
@@ -286,11 +297,12 @@ impl<L: Layout> Table<L> {
         )
     }
 
-    /// The walk of the fast grants. `on_lease` checks each lease of the key. The walk gives up at a cell that has to be
-    /// reported or moved first, or that only the key's queue can interpret.
+    /// The walk of the fast grants. `on_lease` checks each lease of the key. The walk gives up at a
+    /// cell that has to be reported or moved first, or that only the key's queue can interpret.
     ///
-    /// `BESIDE` is for keys with several leases. These end in any order and leave dead cells, so that walk goes further,
-    /// and drops the dead cells in front: its caller has to free them (rule 6).
+    /// `BESIDE` is for keys with several leases. These end in any order and leave dead cells, so
+    /// that walk goes further, and drops the dead cells in front: its caller has to free them
+    /// (rule 6).
     #[inline(always)]
     pub(super) fn walk_short<const BESIDE: bool>(
         &self,
@@ -377,9 +389,9 @@ impl<L: Layout> Table<L> {
             };
             let bucket = local.array.bucket(ask.hash);
             failpoint!("grant/filled");
-            // Publishes the lease, and unlinks the dead cells before `opening.keep`: the winner frees them. Races with all
-            // other changes of the bucket, as in `grant_with`. The loser keeps its cell and walks again, since the
-            // winner may have the key.
+            // Publishes the lease, and unlinks the dead cells before `opening.keep`: the winner
+            // frees them. Races with all other changes of the bucket, as in `grant_with`. The loser
+            // keeps its cell and walks again, since the winner may have the key.
             if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 local.counters.add_grant();
                 let handle = Handle::new(ask.hash, hinted, state).of_mode(ask.mode);
@@ -396,8 +408,9 @@ impl<L: Layout> Table<L> {
         Ok(granted)
     }
 
-    /// A `NORMAL` word of the key's bucket, under which no lease conflicts with `ask`. Ends the key's leases that are
-    /// over, and helps a bucket that is being copied. The result is valid only if a CAS on that word succeeds.
+    /// A `NORMAL` word of the key's bucket, under which no lease conflicts with `ask`. Ends the
+    /// key's leases that are over, and helps a bucket that is being copied. The result is valid
+    /// only if a CAS on that word succeeds.
     #[inline(always)]
     pub(super) fn find_opening(
         &self,
@@ -415,7 +428,8 @@ impl<L: Layout> Table<L> {
                 Walk::Held(held) => return Err(Refused::Held(held)),
                 Walk::InSession => return Err(Refused::InSession),
                 Walk::Expired(at, state) => {
-                    // Races with a late renewal, and with the wheel. The next walk finds the lease live or gone.
+                    // Races with a late renewal, and with the wheel. The next walk finds the lease
+                    // live or gone.
                     self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
                 }
                 Walk::Again => {}
@@ -423,8 +437,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The version for a change of `word` that gives `ask` a token (rule K). `None`: the limit has risen, perhaps in
-    /// another array, so the caller has to load the bucket again.
+    /// The version for a change of `word` that gives `ask` a token (rule K). `None`: the limit has
+    /// risen, perhaps in another array, so the caller has to load the bucket again.
     #[inline(always)]
     pub(super) fn version_with_token(
         &self,
@@ -554,7 +568,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Fails as [`grant`](Self::grant) would for the leases and the mark of the key, but grants nothing.
+    /// Fails as [`grant`](Self::grant) would for the leases and the mark of the key, but grants
+    /// nothing.
     pub(crate) fn check_admissible(&self, local: &mut Local, ask: &Ask) -> Result<(), Refused> {
         let (_, opening) = self.find_opening(local, ask)?;
         (!opening.marked || ask.admitted)
@@ -579,8 +594,8 @@ impl<L: Layout> Table<L> {
                 live += 1;
                 if cell.key() == ask.key {
                     let contents = cell.contents(state);
-                    // Rules 1 and 4: only in an unchanged bucket is this the key's lease, to refuse by or to
-                    // kill.
+                    // Rules 1 and 4: only in an unchanged bucket is this the key's lease, to refuse
+                    // by or to kill.
                     if bucket.load_in_order::<L>() != word {
                         return Walk::Again;
                     }
@@ -618,7 +633,8 @@ impl<L: Layout> Table<L> {
                 return Walk::Again;
             }
         }
-        // With a queue, other leases of the key may last longer: then the queue says which one conflicts.
+        // With a queue, other leases of the key may last longer: then the queue says which one
+        // conflicts.
         let knows_all = !marked || ask.admitted;
         if let Some(held) = conflicts
             .of(ask.is_one_too_many(sharers))

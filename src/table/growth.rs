@@ -1,7 +1,8 @@
 //! Growing and shrinking: rules 9 to 11.
 //!
-//! A resize makes a new array, all `UNINIT`, with the old one as its `parent`. Buckets move in *groups*. A
-//! group is the buckets of both arrays with indices that agree in the bits that both have:
+//! A resize makes a new array, all `UNINIT`, with the old one as its `parent`. Buckets move in
+//! *groups*. A group is the buckets of both arrays with indices that agree in the bits that both
+//! have:
 //!
 //! | the table | old buckets in a group | new buckets |
 //! |---|---|---|
@@ -11,16 +12,18 @@
 //!
 //! A group moves in four steps, each ended by a CAS:
 //!
-//! 1. Freeze the old bucket: its word, then the states of its cells. No grant, renewal or end succeeds there
-//!    any more.
+//! 1. Freeze the old bucket: its word, then the states of its cells. No grant, renewal or end
+//!    succeeds there any more.
 //! 2. Copy the leases and marks into fresh cells, in private: a chain for each new bucket.
 //! 3. Publish the copies: new bucket `UNINIT -> NORMAL`.
-//! 4. When all new buckets of the group are published: old bucket `FROZEN -> DONE`. The winner frees the old cells.
+//! 4. When all new buckets of the group are published: old bucket `FROZEN -> DONE`. The winner
+//!    frees the old cells.
 //!
-//! Any thread may do any step, several may do the same one, and none waits for another. `copy.rs` has the steps.
+//! Any thread may do any step, several may do the same one, and none waits for another. `copy.rs`
+//! has the steps.
 //!
-//! A slow thread may copy cells that have been freed. By then all new buckets of the group are published, and none is ever
-//! `UNINIT` again. So its copies are never published.
+//! A slow thread may copy cells that have been freed. By then all new buckets of the group are
+//! published, and none is ever `UNINIT` again. So its copies are never published.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -33,15 +36,17 @@ use super::{BucketWord, Table};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, Ordering};
 
-/// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a fraction of one that
-/// an operation has to move by itself, so a resize should be over soon.
+/// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a
+/// fraction of one that an operation has to move by itself, so a resize should be over soon.
 const HELP: usize = 512;
-/// An array of up to this many buckets (4 MiB) is kept sparse: short chains are worth more than its memory.
+/// An array of up to this many buckets (4 MiB) is kept sparse: short chains are worth more than its
+/// memory.
 const SPARSE: usize = 1 << 19;
 /// Shrink when there are more than this many buckets for each cell handed out.
 const SHRINK_ABOVE: usize = 16;
 
-/// The fewest buckets for that many cells: three for each in a small table, half as many in a large one.
+/// The fewest buckets for that many cells: three for each in a small table, half as many in a large
+/// one.
 pub(crate) fn buckets_for(cells: usize) -> usize {
     let sparse = cells.saturating_mul(3);
     sparse.min(SPARSE).max(sparse / 2)
@@ -52,8 +57,8 @@ fn groups(child: &Array, parent: &Array) -> usize {
 }
 
 impl<L: Layout> Table<L> {
-    /// Called when the bucket of `hash` in the thread's array is not `NORMAL`. Finishes what is under way
-    /// there, or switches the thread to the newest array. The caller then tries again.
+    /// Called when the bucket of `hash` in the thread's array is not `NORMAL`. Finishes what is
+    /// under way there, or switches the thread to the newest array. The caller then tries again.
     #[cold]
     pub(crate) fn help_bucket(&self, local: &mut Local, hash: u64) {
         let array = Arc::clone(&local.array);
@@ -103,8 +108,8 @@ impl<L: Layout> Table<L> {
         local.resized = started;
     }
 
-    /// Switches the thread to the newest array, and returns its number of buckets. A thread that seldom does
-    /// anything would otherwise keep an older one alive.
+    /// Switches the thread to the newest array, and returns its number of buckets. A thread that
+    /// seldom does anything would otherwise keep an older one alive.
     pub(crate) fn catch_up(&self, local: &mut Local) -> usize {
         local.see(self.newest());
         local.array.len()
@@ -130,8 +135,8 @@ impl<L: Layout> Table<L> {
         let newest = self.newest();
         let resizing = newest.parent.is_some();
         if resizing {
-            // After two rounds, the resize waits for a helper that has stalled before it could count its share. One pass
-            // over all groups ends it.
+            // After two rounds, the resize waits for a helper that has stalled before it could
+            // count its share. One pass over all groups ends it.
             let stalled = newest.cursor.load(Ordering::Relaxed) >= 2 * newest.len();
             let count = if stalled { usize::MAX } else { count };
             self.help(local, &newest, count);
@@ -150,8 +155,8 @@ impl<L: Layout> Table<L> {
                 && newest.len() > self.min_buckets)
     }
 
-    /// Starts a resize, unless one is under way (rule 11). False if that can't be done: no memory, no tokens,
-    /// or the table is shut.
+    /// Starts a resize, unless one is under way (rule 11). False if that can't be done: no memory,
+    /// no tokens, or the table is shut.
     pub(super) fn resize(&self, newest: &Arc<Array>, buckets: usize) -> bool {
         if newest.parent.is_some() {
             return true;
@@ -160,12 +165,13 @@ impl<L: Layout> Table<L> {
         !newest.is_shut() && self.replace_array(newest, buckets, false)
     }
 
-    /// Rule H: makes the thread's array one that can grant the token `wanted`. False if that can't be done:
-    /// no memory, or no tokens.
+    /// Rule H: makes the thread's array one that can grant the token `wanted`. False if that can't
+    /// be done: no memory, or no tokens.
     #[cold]
     pub(crate) fn raise_base(&self, local: &mut Local, wanted: u64) -> bool {
-        // Of several threads that need a higher base, the highest counts. Relaxed: if another thread makes the next
-        // array without seeing this, the loop finds its base too low, and replaces it again.
+        // Of several threads that need a higher base, the highest counts. Relaxed: if another
+        // thread makes the next array without seeing this, the loop finds its base too low, and
+        // replaces it again.
         self.need_base.fetch_max(wanted - 1, Ordering::Relaxed);
         loop {
             let newest = self.newest();
@@ -191,12 +197,13 @@ impl<L: Layout> Table<L> {
         };
         let groups = groups(child, &parent);
         let count = count.min(groups);
-        // The cursor goes round until the resize is over. So if a helper stalls, others move its share too.
+        // The cursor goes round until the resize is over. So if a helper stalls, others move its
+        // share too.
         let start = child.cursor.fetch_add(count, Ordering::Relaxed);
         self.move_groups(local, child, &parent, start, count);
         if count == groups {
-            // This thread has seen every parent bucket `DONE`. Another one may not have counted its last
-            // bucket yet.
+            // This thread has seen every parent bucket `DONE`. Another one may not have counted its
+            // last bucket yet.
             child.parent.clear();
         }
     }
@@ -212,9 +219,9 @@ impl<L: Layout> Table<L> {
     ) {
         let groups = groups(child, parent);
         debug_assert!(child.len().max(parent.len()) <= 2 * groups);
-        // Rule 11: each old bucket is counted once, by the winner of its `DONE`. So the subtraction picks one thread,
-        // the last, to end the resize. Partners: the subtractions of the other helpers; it acquires all that they have
-        // done.
+        // Rule 11: each old bucket is counted once, by the winner of its `DONE`. So the subtraction
+        // picks one thread, the last, to end the resize. Partners: the subtractions of the other
+        // helpers; it acquires all that they have done.
         let mut done = guard(0, |done| {
             if done > 0 && child.left.fetch_sub(done, Ordering::AcqRel) == done {
                 child.parent.clear();
@@ -240,7 +247,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule 10: the four steps, from those old buckets to those new ones. Counts the buckets that it turns `DONE`.
+    /// Rule 10: the four steps, from those old buckets to those new ones. Counts the buckets that
+    /// it turns `DONE`.
     #[inline(always)]
     fn move_group<const OLD: usize, const NEW: usize>(
         &self,
@@ -267,8 +275,9 @@ impl<L: Layout> Table<L> {
             }
             failpoint!("resize/copied");
             for (chain, index) in new.into_iter().enumerate() {
-                // Publishes the new bucket. Races with the other helpers only: any operation that meets `UNINIT`
-                // becomes one. A loser drops that chain and goes on, since the bucket is published either way.
+                // Publishes the new bucket. Races with the other helpers only: any operation that
+                // meets `UNINIT` becomes one. A loser drops that chain and goes on, since the
+                // bucket is published either way.
                 copies
                     .1
                     .publish(chain, child.at(index), BucketWord::<L>::UNINIT, version);
@@ -276,8 +285,9 @@ impl<L: Layout> Table<L> {
             }
         }
         for (bucket, frozen) in old {
-            // Publishes: all new buckets of the group are published. Races with the other helpers only. The winner counts the
-            // bucket and frees the old chain; a loser has nothing left to do.
+            // Publishes: all new buckets of the group are published. Races with the other helpers
+            // only. The winner counts the bucket and frees the old chain; a loser has nothing left
+            // to do.
             if frozen.flag() == FROZEN && bucket.change(frozen, frozen.with_flag(DONE)) {
                 *done += 1;
                 let unfreed = guard(&mut *local, |local| self.free_chain(local, frozen.cell()));

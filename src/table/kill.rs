@@ -1,7 +1,9 @@
-//! Rules 4, 5 and 6: logical deletion, for a lease that is not simply unlinked from the front of its bucket.
+//! Rules 4, 5 and 6: logical deletion, for a lease that is not simply unlinked from the front of
+//! its bucket.
 //!
-//! A *kill* has two steps. The first is one CAS on the state, `HELD -> KILLED_*`: from there on the lease is
-//! over, and the tag says why. The second unlinks the cell or turns it `DEAD`, and reports the end.
+//! A *kill* has two steps. The first is one CAS on the state, `HELD -> KILLED_*`: from there on the
+//! lease is over, and the tag says why. The second unlinks the cell or turns it `DEAD`, and reports
+//! the end.
 //!
 //! Each end is reported (counted) exactly once, by the thread that wins one of these:
 //!
@@ -27,7 +29,8 @@ use crate::types::Loss;
 impl<L: Layout> Table<L> {
     /// Ends the live lease of the key if it is exclusive, and so the only one. `None` if it is not.
     ///
-    /// `announce` is called with the owner before the lease ends, and its result is dropped afterwards.
+    /// `announce` is called with the owner before the lease ends, and its result is dropped
+    /// afterwards.
     pub(crate) fn revoke_exclusive<G>(
         &self,
         local: &mut Local,
@@ -40,8 +43,9 @@ impl<L: Layout> Table<L> {
                 return Ok(None);
             }
             let _announced = announce(found.contents.owner);
-            // Races with a renewal, a downgrade, a freeze and other ends; after a loss the lease is looked up again.
-            // The state has the mode, so a lease that has been downgraded since stays.
+            // Races with a renewal, a downgrade, a freeze and other ends; after a loss the lease is
+            // looked up again. The state has the mode, so a lease that has been downgraded since
+            // stays.
             if self.kill(local, hash, found.cell, found.state, KILLED_REVOKED) {
                 return Ok(Some(found));
             }
@@ -58,7 +62,8 @@ impl<L: Layout> Table<L> {
         loop {
             let meant = |lease: &Contents| token == 0 || lease.token == token;
             let found = self.live_of(local, (key, hash), meant)?;
-            // Races with a renewal, a freeze and other ends. After a loss the lease is looked up again: it may be gone.
+            // Races with a renewal, a freeze and other ends. After a loss the lease is looked up
+            // again: it may be gone.
             if self.kill(local, hash, found.cell, found.state, KILLED_REVOKED) {
                 return Ok(found);
             }
@@ -70,9 +75,9 @@ impl<L: Layout> Table<L> {
     pub(crate) fn take_out(&self, local: &mut Local, hash: u64, found: &Found<L>) -> bool {
         let lease_ends = local.lease_ends.len();
         let mut silent = guard(local, |local| local.lease_ends.truncate(lease_ends));
-        // Publishes: the queue has the lease. If a renewal or an end comes first, this fails, and the queue drops its
-        // record. A release that unlinks the cell at the same time finds `KILLED_TAKEN` (`retire`), and goes on in the
-        // queue.
+        // Publishes: the queue has the lease. If a renewal or an end comes first, this fails, and
+        // the queue drops its record. A release that unlinks the cell at the same time finds
+        // `KILLED_TAKEN` (`retire`), and goes on in the queue.
         self.kill(&mut silent, hash, found.cell, found.state, KILLED_TAKEN)
     }
 
@@ -108,11 +113,11 @@ impl<L: Layout> Table<L> {
             self.keep_name_of_lost(contents.key);
         }
         let (killed, granted) = (state.with_tag(reason), self.granted_for_report(at));
-        // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in the state differs
-        // and this fails; if this does, the renewal fails. The same holds for a downgrade, for a freeze, which would
-        // copy the lease, and for another kill. The loser has changed nothing, and its caller tries
-        // again. Partners: the loads of the state in `release` and `put_mark` (see "Orderings" in `table.rs`, and the
-        // head of `mark.rs`).
+        // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in
+        // the state differs and this fails; if this does, the renewal fails. The same holds for a
+        // downgrade, for a freeze, which would copy the lease, and for another kill. The loser has
+        // changed nothing, and its caller tries again. Partners: the loads of the state in
+        // `release` and `put_mark` (see "Orderings" in `table.rs`, and the head of `mark.rs`).
         let won = state.is_held() && cell.change(state, killed);
         if !won {
             return false;
@@ -146,9 +151,11 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule 5: unlinks a killed cell or turns it `DEAD`, and reports the end unless another thread has.
+    /// Rule 5: unlinks a killed cell or turns it `DEAD`, and reports the end unless another thread
+    /// has.
     ///
-    /// False if this call has done both, and knows that the key has no mark, and no queue to notify.
+    /// False if this call has done both, and knows that the key has no mark, and no queue to
+    /// notify.
     #[inline(always)]
     pub(super) fn finish_kill(
         &self,
@@ -162,7 +169,8 @@ impl<L: Layout> Table<L> {
             let bucket = local.array.bucket(hash);
             // Partner: a release loads the bucket, then the state; see "Orderings" in `table.rs`.
             let word = bucket.load_in_order::<L>();
-            // Another state: another thread has reported. `DONE`: the thread that frees the chain does.
+            // Another state: another thread has reported. `DONE`: the thread that frees the chain
+            // does.
             if cell.state::<L>() != killed
                 || !word.is_normal() && matches!(word.flag(), DONE | UNINIT)
             {
@@ -173,14 +181,15 @@ impl<L: Layout> Table<L> {
                     continue;
                 };
                 if self.unlink_killed(local, (hash, word), (cell, killed), keep, contents) {
-                    // A mark would have been kept, or there would be no hint. The thread that puts a later one does not
-                    // find this lease.
+                    // A mark would have been kept, or there would be no hint. The thread that puts
+                    // a later one does not find this lease.
                     return keep != Head::EMPTY && !word.head().has_hint();
                 }
                 continue;
             }
-            // Deeper in the chain, or in a bucket that is being copied: the cell stays linked, and dead. (Copies leave
-            // killed cells out.) If the end of the first lease beats `drop_clear`, the cell may be in front now.
+            // Deeper in the chain, or in a bucket that is being copied: the cell stays linked, and
+            // dead. (Copies leave killed cells out.) If the end of the first lease beats
+            // `drop_clear`, the cell may be in front now.
             let Some(word) = Self::drop_clear(bucket, word) else {
                 continue;
             };
@@ -190,8 +199,9 @@ impl<L: Layout> Table<L> {
                 .or_else(|| self.links(bucket, word, at))
             {
                 Some(true) => {
-                    // No release can unlink this cell any more with a word that it loaded while the lease was held. So
-                    // the only rivals are the threads that skip or free the cell (rule 6).
+                    // No release can unlink this cell any more with a word that it loaded while the
+                    // lease was held. So the only rivals are the threads that skip or free the cell
+                    // (rule 6).
                     self.report_once(local, cell, killed);
                     return !is_tail;
                 }
@@ -201,8 +211,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Unlinks the first cell of `word`, which this thread has killed, and those before `keep`. Then reports the end and
-    /// frees them. False if the bucket has changed.
+    /// Unlinks the first cell of `word`, which this thread has killed, and those before `keep`.
+    /// Then reports the end and frees them. False if the bucket has changed.
     #[inline(always)]
     fn unlink_killed(
         &self,
@@ -212,9 +222,10 @@ impl<L: Layout> Table<L> {
         keep: Head,
         contents: &Contents,
     ) -> bool {
-        // Publishes: the cells are unlinked. If another change of the bucket comes first, this fails, and the caller
-        // finds out whether it was a release, or a grant that skipped the cell: those report the end. If this comes
-        // first, theirs fails, and this thread alone reports the end and frees the cells.
+        // Publishes: the cells are unlinked. If another change of the bucket comes first, this
+        // fails, and the caller finds out whether it was a release, or a grant that skipped the
+        // cell: those report the end. If this comes first, theirs fails, and this thread alone
+        // reports the end and frees the cells.
         if !local.array.bucket(hash).change(word, word.with_head(keep)) {
             return false;
         }
@@ -256,8 +267,9 @@ impl<L: Layout> Table<L> {
     pub(super) fn report_once(&self, local: &mut Local, cell: Cell<'_>, killed: State<L>) {
         // These are read before the CAS: afterwards the cell may be in another life.
         let (deadline, key) = (killed.deadline(cell.era()), cell.key());
-        // Publishes: the end is reported. The killer, a thread that skips the cell and one that frees its chain may all
-        // try. The first one counts the end; the others fail, and count nothing.
+        // Publishes: the end is reported. The killer, a thread that skips the cell and one that
+        // frees its chain may all try. The first one counts the end; the others fail, and count
+        // nothing.
         if cell.change(killed, killed.with_tag(DEAD)) {
             self.count(local, killed, deadline, || key);
         }

@@ -1,8 +1,9 @@
-//! A thread's state for one table: free cells, the array that it last saw, and its share of the counters.
+//! A thread's state for one table: free cells, the array that it last saw, and its share of the
+//! counters.
 //!
-//! Only its own thread reads and writes a `Local`, except for the counters, which others may read. A `Local`
-//! starts at a cache line of its own: with the free lists of two threads on one line, a grant and release
-//! took a third longer.
+//! Only its own thread reads and writes a `Local`, except for the counters, which others may read.
+//! A `Local` starts at a cache line of its own: with the free lists of two threads on one line, a
+//! grant and release took a third longer.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -44,8 +45,8 @@ pub(crate) enum Due {
     Changes,
 }
 
-/// A small stack of free cells. It has an element for every value of a `u8`, which spares the bounds checks, and
-/// uses the lowest [`KEPT`].
+/// A small stack of free cells. It has an element for every value of a `u8`, which spares the
+/// bounds checks, and uses the lowest [`KEPT`].
 #[derive(Debug)]
 pub(crate) struct FreeCells {
     /// The top; cells are at 1 and above.
@@ -75,7 +76,8 @@ impl FreeCells {
         (cell != NO_CELL).then_some(cell)
     }
 
-    /// The same, or an index that the slab does not have: its check of the bounds then serves for both.
+    /// The same, or an index that the slab does not have: its check of the bounds then serves for
+    /// both.
     #[inline(always)]
     pub(super) fn top(&self) -> u32 {
         self.cells[usize::from(self.top)]
@@ -137,7 +139,8 @@ impl Vacancy<'_> {
     }
 }
 
-/// One thread's share of the table's counters. Only that thread writes it, but others may recall its loan.
+/// One thread's share of the table's counters. Only that thread writes it, but others may recall
+/// its loan.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Counters {
@@ -187,8 +190,8 @@ impl Counters {
     }
 }
 
-/// A thread's last conversion of a TTL to a deadline. Within a tick of a coarse clock, the next one is the
-/// same.
+/// A thread's last conversion of a TTL to a deadline. Within a tick of a coarse clock, the next one
+/// is the same.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastStamp {
     /// The reading of the clock.
@@ -309,7 +312,8 @@ pub(crate) struct Local {
     pub(crate) counters: Arc<Counters>,
     /// The bits in which a token equals base + version: all, except on a node.
     pub(super) counter_mask: u64,
-    /// The highest version of `array` that a fast grant may make without further checks (`admission.rs`).
+    /// The highest version of `array` that a fast grant may make without further checks
+    /// (`admission.rs`).
     pub(super) bound: Cell<u64>,
     /// There is a limit on the leases of the table, or on those of each shard.
     pub(crate) is_limited: bool,
@@ -329,7 +333,8 @@ pub(crate) struct Local {
     pub(super) last_pin: RefCell<Option<Pin>>,
     /// Cells that this operation has published, and that have to be registered in the wheel.
     pub(crate) moved: Vec<Moved>,
-    /// Leases that this operation has ended: of keys that have a queue, or of all keys if it is `observed`.
+    /// Leases that this operation has ended: of keys that have a queue, or of all keys if it is
+    /// `observed`.
     pub(crate) lease_ends: Vec<LeaseEnd>,
     /// Timers that this operation has seen to be due.
     pub(crate) due: Vec<Due>,
@@ -337,7 +342,8 @@ pub(crate) struct Local {
     pub(crate) observed: bool,
     /// The last lease whose end was reported to the observers.
     pub(crate) last_end: Option<Contents>,
-    /// How many leases of `counters` have been added to the manager's count, if it limits their number.
+    /// How many leases of `counters` have been added to the manager's count, if it limits their
+    /// number.
     pub(crate) accounted: Cell<i64>,
     /// How many leases this operation has counted in advance, under such a limit.
     pub(crate) reserved: i64,
@@ -355,8 +361,8 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    /// Uses the newest array from now on. Forgets the last deadline: if the table has been shut and opened
-    /// again in between, the latest deadline that a lease may have is another one.
+    /// Uses the newest array from now on. Forgets the last deadline: if the table has been shut and
+    /// opened again in between, the latest deadline that a lease may have is another one.
     pub(super) fn see(&mut self, newest: Arc<Array>) {
         self.array = newest;
         self.bound.set(0);

@@ -1,8 +1,9 @@
 //! Rule 7: a lease is looked up by its key; and the walk over all leases.
 //!
-//! A cell may be recycled while it is read. So a look-up loads the bucket again after it has read the cell,
-//! and the result is valid only if the word is the one that the walk began with. It may be out of date a moment
-//! later: callers that change the lease do so by a CAS on the exact state that was found.
+//! A cell may be recycled while it is read. So a look-up loads the bucket again after it has read
+//! the cell, and the result is valid only if the word is the one that the walk began with. It may
+//! be out of date a moment later: callers that change the lease do so by a CAS on the exact state
+//! that was found.
 
 use super::array::{Array, Bucket};
 use super::bucket::{DONE, FROZEN};
@@ -13,8 +14,8 @@ use super::release::Ended;
 use super::{BucketWord, Handle, Head, Name, Table, WALK_CHECK};
 use crate::Key;
 
-/// A lease found in its bucket. The bucket's word was the same before and after the walk. The deadline of the
-/// lease may have passed.
+/// A lease found in its bucket. The bucket's word was the same before and after the walk. The
+/// deadline of the lease may have passed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found<L: Layout> {
     hash: u64,
@@ -27,7 +28,8 @@ pub(crate) struct Found<L: Layout> {
     pub(super) word: BucketWord<L>,
 }
 
-/// No lease of the key with a deadline; the last token of its bucket, and whether the key's queue has to be asked.
+/// No lease of the key with a deadline; the last token of its bucket, and whether the key's queue
+/// has to be asked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NotFound {
     newest: u64,
@@ -44,9 +46,9 @@ impl<L: Layout> Found<L> {
 impl NotFound {
     /// The reason why the key has no live lease with that token.
     ///
-    /// The table keeps nothing of a lease that is over, only the last token of the bucket. So a token that
-    /// another key of the bucket was given reads as expired here. It names no live lease of this key in
-    /// either case.
+    /// The table keeps nothing of a lease that is over, only the last token of the bucket. So a
+    /// token that another key of the bucket was given reads as expired here. It names no live lease
+    /// of this key in either case.
     pub(crate) fn ended(self, token: u64) -> Ended {
         if self.marked {
             Ended::Queued
@@ -110,8 +112,8 @@ impl<L: Layout> Candidate<'_, '_, L> {
 }
 
 impl<L: Layout> Table<L> {
-    /// False only if the key has no lease and no mark. Changes nothing and takes no lock, so it gives up at a bucket that
-    /// is being copied.
+    /// False only if the key has no lease and no mark. Changes nothing and takes no lock, so it
+    /// gives up at a bucket that is being copied.
     #[inline]
     pub(crate) fn may_have(&self, local: &Local, key: Key) -> bool {
         let bucket = local.array.bucket(self.hash(key));
@@ -134,8 +136,8 @@ impl<L: Layout> Table<L> {
         true
     }
 
-    /// The newest lease of the key, if it is one of the first `few` cells of its bucket, and all before it are
-    /// leases. `None` says nothing: ask [`find`](Self::find).
+    /// The newest lease of the key, if it is one of the first `few` cells of its bucket, and all
+    /// before it are leases. `None` says nothing: ask [`find`](Self::find).
     #[inline(always)]
     pub(super) fn find_fast<'t, 'a>(
         &'t self,
@@ -181,7 +183,8 @@ impl<L: Layout> Table<L> {
         None
     }
 
-    /// The only lease of the key, if [`find_fast`](Self::find_fast) finds it and its deadline `is_live`.
+    /// The only lease of the key, if [`find_fast`](Self::find_fast) finds it and its deadline
+    /// `is_live`.
     #[inline(always)]
     pub(crate) fn live_fast(
         &self,
@@ -224,8 +227,8 @@ impl<L: Layout> Table<L> {
             .1
     }
 
-    /// All leases of the key, even if their deadlines have passed, in the order of their tokens; and whether
-    /// the key has a mark.
+    /// All leases of the key, even if their deadlines have passed, in the order of their tokens;
+    /// and whether the key has a mark.
     pub(crate) fn all_of(&self, local: &mut Local, key: Key, hash: u64) -> (Vec<Found<L>>, bool) {
         loop {
             let (mut all, end) = self.scan(local, (key, hash), |all: &mut Vec<Found<L>>, found| {
@@ -242,9 +245,10 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Whether a lease that was seen in a walk is still there, at the end of the walk. If that is so of all, they
-    /// were all there at that moment. Otherwise the first of them may have ended before the last one was
-    /// read: the end of a lease deep in the chain does not change the bucket.
+    /// Whether a lease that was seen in a walk is still there, at the end of the walk. If that is
+    /// so of all, they were all there at that moment. Otherwise the first of them may have ended
+    /// before the last one was read: the end of a lease deep in the chain does not change the
+    /// bucket.
     ///
     /// An exclusive lease is the only one of its key.
     fn is_still_held(&self, at: u32, seen: State<L>) -> bool {
@@ -291,8 +295,8 @@ impl<L: Layout> Table<L> {
                         link: cell.link(),
                         word,
                     };
-                    // Rule 7. Without this, the cell could be a private one: a grant or a copy that is not
-                    // published.
+                    // Rule 7. Without this, the cell could be a private one: a grant or a copy that
+                    // is not published.
                     if bucket.load_in_order::<L>() != word {
                         continue 'again;
                     }
@@ -312,10 +316,11 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Collects the leases with a hash that ends in the `bits` low bits of `class`, even if their deadline
-    /// has passed, and the keys that have a mark.
+    /// Collects the leases with a hash that ends in the `bits` low bits of `class`, even if their
+    /// deadline has passed, and the keys that have a mark.
     ///
-    /// A lease that lasts for the whole call is found exactly once, even if the array is resized meanwhile.
+    /// A lease that lasts for the whole call is found exactly once, even if the array is resized
+    /// meanwhile.
     pub(crate) fn collect(&self, local: &mut Local, class: usize, bits: u32, into: &mut Collected) {
         let class_mask = (1 << bits) - 1;
         'again: loop {

@@ -1,13 +1,13 @@
-//! Loom models of the rules: small enough to be run through every interleaving that a few preemptions
-//! allow, with the reorderings of weak memory.
+//! Loom models of the rules: small enough to be run through every interleaving that a few
+//! preemptions allow, with the reorderings of weak memory.
 //!
-//! Run with `RUSTFLAGS="--cfg tenure_loom -C overflow-checks" cargo test --release --lib loom_models`.
-//! Each model runs three times: with the fast paths of a guard tried first, as the engine does, with those
-//! by key, and with the full rules alone; and says how many executions that were. `TENURE_LOOM=full` lets it go on
-//! with more and more preemptions, for `TENURE_LOOM_SECONDS` (see `sync::exploring`). Each one's doc names broken
-//! steps with which it was seen to fail, or says that none was.
-//! (A spawned thread's writes are not tried before the first thread's earlier loads: the reader
-//! belongs into the spawned one.)
+//! Run with `RUSTFLAGS="--cfg tenure_loom -C overflow-checks" cargo test --release --lib
+//! loom_models`. Each model runs three times: with the fast paths of a guard tried first, as the
+//! engine does, with those by key, and with the full rules alone; and says how many executions that
+//! were. `TENURE_LOOM=full` lets it go on with more and more preemptions, for `TENURE_LOOM_SECONDS`
+//! (see `sync::exploring`). Each one's doc names broken steps with which it was seen to fail, or
+//! says that none was. (A spawned thread's writes are not tried before the first thread's earlier
+//! loads: the reader belongs into the spawned one.)
 //!
 //! Loom takes sequentially consistent accesses for acquire-release ones, so under it the fences of
 //! `load_in_order` and `state_in_order` stand in for them.
@@ -336,8 +336,8 @@ struct Totals {
     revoked: u64,
 }
 
-/// Checks the invariants once every thread is done: each end was reported once, every cell is either
-/// linked once or free once, and none is left in a passing state.
+/// Checks the invariants once every thread is done: each end was reported once, every cell is
+/// either linked once or free once, and none is left in a passing state.
 fn settle(workers: &mut [&mut Worker]) -> Totals {
     let table = Arc::clone(&workers[0].table);
     workers[0].help();

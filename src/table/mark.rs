@@ -1,12 +1,12 @@
 //! Rule 8: the mark of a queue.
 //!
 //! A key that has waiters, or leases that the table can't hold, has a *queue* beside the table
-//! (`src/queue`). As long as it has one, a *mark* is in its bucket: a cell with the tag `MARK`. A grant
-//! that finds the mark is refused. So no thread gets the key between the end of a lease and the first waiter,
-//! or beside leases that the queue holds.
+//! (`src/queue`). As long as it has one, a *mark* is in its bucket: a cell with the tag `MARK`. A
+//! grant that finds the mark is refused. So no thread gets the key between the end of a lease and
+//! the first waiter, or beside leases that the queue holds.
 //!
-//! A key has at most one mark. The thread that holds the lock of the queue puts it and takes it away. In a
-//! resize it moves with the leases of its bucket (`FROZEN_MARK`).
+//! A key has at most one mark. The thread that holds the lock of the queue puts it and takes it
+//! away. In a resize it moves with the leases of its bucket (`FROZEN_MARK`).
 //!
 //! - Without a mark, any request that is compatible with the key's leases in the table is granted,
 //!   by one CAS on the bucket.
@@ -14,27 +14,28 @@
 //!   queue and the leases in the table admit. The thread that ends a lease in the table finds the
 //!   mark and notifies the queue.
 //!
-//! The fast paths pay nothing for this. The CAS that puts the mark raises the bucket's version, so a release
-//! by the word of the grant fails from then on. And a bucket with a mark is not empty, and a lease in front of its
-//! key's mark has no hint.
+//! The fast paths pay nothing for this. The CAS that puts the mark raises the bucket's version, so
+//! a release by the word of the grant fails from then on. And a bucket with a mark is not empty,
+//! and a lease in front of its key's mark has no hint.
 //!
 //! So while a thread holds the queue's lock, no other thread grants the key, and the table and the
 //! queue together have all of its leases.
 //!
 //! # An end against a mark
 //!
-//! A thread that ends a lease changes the state or the bucket by CAS, *then* looks for a mark in the bucket. (Not if
-//! its CAS has emptied the bucket, or has replaced a word with a hint, or only one lease was beside its own: rule M.) A thread that puts a mark changes the
-//! bucket by CAS, *then* loads the state of the lease. Both sides are sequentially consistent. If the end comes first,
-//! the marking thread sees that the lease is over (a kill), or its CAS fails (a release that
+//! A thread that ends a lease changes the state or the bucket by CAS, *then* looks for a mark in
+//! the bucket. (Not if its CAS has emptied the bucket, or has replaced a word with a hint, or only
+//! one lease was beside its own: rule M.) A thread that puts a mark changes the bucket by CAS,
+//! *then* loads the state of the lease. Both sides are sequentially consistent. If the end comes
+//! first, the marking thread sees that the lease is over (a kill), or its CAS fails (a release that
 //! unlinks). If the mark comes first, the other thread sees it, and notifies the queue. A downgrade
 //! counts as an end here. If several leases share the key, any of them may have ended, so the
 //! marking thread makes the queue check all of them.
 //!
 //! # Leases of the queue
 //!
-//! A lease that the queue holds has no cell, but a token of the same counter: [`Table::issue`] raises the
-//! bucket's version without a grant.
+//! A lease that the queue holds has no cell, but a token of the same counter: [`Table::issue`]
+//! raises the bucket's version without a grant.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -69,8 +70,8 @@ pub(super) struct Mark<L: Layout> {
 }
 
 impl<L: Layout> Table<L> {
-    /// Puts the mark if the key has a live lease. The caller holds the queue's lock, and the key has no
-    /// mark.
+    /// Puts the mark if the key has a live lease. The caller holds the queue's lock, and the key
+    /// has no mark.
     pub(crate) fn put_mark(&self, local: &mut Local, key: Key, hash: u64) -> Marked {
         let Some(new) = local.free.pop().or_else(|| self.cell_for_grant(local)) else {
             return Marked::Full;
@@ -78,7 +79,8 @@ impl<L: Layout> Table<L> {
         loop {
             let found = match self.find(local, key, hash) {
                 Ok(found) if found.contents.deadline <= local.now => {
-                    // Races with a late renewal, and with the wheel. The next round finds the lease live or gone.
+                    // Races with a late renewal, and with the wheel. The next round finds the lease
+                    // live or gone.
                     self.kill(local, hash, found.cell, found.state, KILLED_EXPIRED);
                     continue;
                 }
@@ -88,8 +90,8 @@ impl<L: Layout> Table<L> {
                     return Marked::Free;
                 }
             };
-            // The exact word that the lease was found under. If a release has unlinked the lease since, the
-            // word differs and the CAS below fails.
+            // The exact word that the lease was found under. If a release has unlinked the lease
+            // since, the word differs and the CAS below fails.
             let word = found.word;
             let version = match self.version_without_token(local, word) {
                 Ok(Some(version)) => version,
@@ -99,7 +101,8 @@ impl<L: Layout> Table<L> {
                     return Marked::Full;
                 }
             };
-            // The lease may be killed before the CAS, and its key leave the index. Its label stays while it is linked.
+            // The lease may be killed before the CAS, and its key leave the index. Its label stays
+            // while it is linked.
             if !self.copy_label(key, found.cell, new) {
                 self.return_unused(local, new);
                 return Marked::Full;
@@ -107,12 +110,13 @@ impl<L: Layout> Table<L> {
             self.note_key(local, key, local.array.base + version);
             self.cell(new).prepare_mark::<L>(key, version, word.head());
             let bucket = local.array.bucket(hash);
-            // Publishes: the key has a queue. Races with a release that unlinks the lease, and with grants. If one of
-            // them comes first, this fails, and the lease is looked up again. If this comes first, theirs fails: the
-            // release then finds the mark, and a grant of the key is refused.
+            // Publishes: the key has a queue. Races with a release that unlinks the lease, and with
+            // grants. If one of them comes first, this fails, and the lease is looked up again. If
+            // this comes first, theirs fails: the release then finds the mark, and a grant of the
+            // key is refused.
             if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
-                // The mark is set. But the lease may have been killed before it, by a thread that has found
-                // no mark. Partner: `note_end`; see the head of this file.
+                // The mark is set. But the lease may have been killed before it, by a thread that
+                // has found no mark. Partner: `note_end`; see the head of this file.
                 let state = self.cell(found.cell).state_in_order::<L>();
                 let same = state.is_lease() && state.life() == found.state.life();
                 let is_held = same && state.kind() == EXCLUSIVE;
@@ -125,11 +129,11 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Puts the mark of a key that has no lease, for a waiter that waits for something other than the end of
-    /// one. The caller holds the queue's lock, and the key has no mark.
+    /// Puts the mark of a key that has no lease, for a waiter that waits for something other than
+    /// the end of one. The caller holds the queue's lock, and the key has no mark.
     ///
-    /// One CAS on the bucket, as by [`issue`](Self::issue), but no token. `Ended` if the mark is set: the
-    /// queue has to act. `Yes` if the key has a lease after all; then there is no mark.
+    /// One CAS on the bucket, as by [`issue`](Self::issue), but no token. `Ended` if the mark is
+    /// set: the queue has to act. `Yes` if the key has a lease after all; then there is no mark.
     pub(crate) fn put_lone_mark(&self, local: &mut Local, ask: &Ask) -> Marked {
         let Some(new) = local.free.pop().or_else(|| self.cell_for_grant(local)) else {
             return Marked::Full;
@@ -155,8 +159,9 @@ impl<L: Layout> Table<L> {
             self.cell(new)
                 .prepare_mark::<L>(ask.key, version, opening.keep);
             let bucket = local.array.bucket(ask.hash);
-            // Publishes the mark, and unlinks the dead cells before it. If a grant of the key comes first, this fails,
-            // and the next round finds the lease. If this comes first, the grant fails, and finds the mark.
+            // Publishes the mark, and unlinks the dead cells before it. If a grant of the key comes
+            // first, this fails, and the next round finds the lease. If this comes first, the grant
+            // fails, and finds the mark.
             if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
                 self.clean_up(local, ask.hash, word, &opening);
                 return Marked::Ended;
@@ -188,17 +193,19 @@ impl<L: Layout> Table<L> {
     pub(crate) fn take_mark(&self, local: &mut Local, key: Key, hash: u64) {
         while let Some(Mark { at, state, word }) = self.find_mark(local, key, hash) {
             let cell = self.cell(at);
-            // Publishes: the key has no queue. The queue's lock excludes all rivals but a freeze. If that comes first,
-            // this fails, and the next round finds the copy of the mark. If this comes first, the mark is not copied.
-            // Only the exact state will do, since the cell may be another key's mark by now.
+            // Publishes: the key has no queue. The queue's lock excludes all rivals but a freeze.
+            // If that comes first, this fails, and the next round finds the copy of the mark. If
+            // this comes first, the mark is not copied. Only the exact state will do, since the
+            // cell may be another key's mark by now.
             if state.tag() != MARK || !cell.change(state, state.with_tag(DEAD)) {
                 continue;
             }
             let bucket = local.array.bucket(hash);
             let next = cell.behind();
-            // Publishes: the dead mark is unlinked, if it is in front; the winner frees it. Races with all other
-            // changes of the bucket. There is no retry: a grant or a copy that came first may have freed the cell
-            // already. If not, it is left to the end of the lease before it.
+            // Publishes: the dead mark is unlinked, if it is in front; the winner frees it. Races
+            // with all other changes of the bucket. There is no retry: a grant or a copy that came
+            // first may have freed the cell already. If not, it is left to the end of the lease
+            // before it.
             if word.cell() == at
                 && let Some(keep) = self.first_kept(bucket, word, next)
                 && bucket.change(word, word.with_head(keep))
@@ -208,7 +215,8 @@ impl<L: Layout> Table<L> {
                     self.free_skipped(local, next.cell(), keep.cell());
                 }
             } else {
-                // Rule M. A loss is tolerated: the dead cell then stays until a grant or a copy drops it.
+                // Rule M. A loss is tolerated: the dead cell then stays until a grant or a copy
+                // drops it.
                 Self::drop_clear(bucket, bucket.load());
             }
             return;
@@ -226,8 +234,9 @@ impl<L: Layout> Table<L> {
         local.observed || self.has_journals()
     }
 
-    /// Called after a lease of the key has ended. If the key has a mark, or the manager has observers, the
-    /// end goes on the thread's list, and the queue is notified when the operation is over.
+    /// Called after a lease of the key has ended. If the key has a mark, or the manager has
+    /// observers, the end goes on the thread's list, and the queue is notified when the operation
+    /// is over.
     pub(super) fn note_end(&self, local: &mut Local, note: LeaseEnd) {
         self.note_change(local, note.key);
         if local.observed || self.find_mark(local, note.key, note.hash).is_some() {
@@ -242,8 +251,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The word of the key's bucket, if its chain is the key's mark and a few dead cells. The answer is only a hint, unless a CAS
-    /// on that word succeeds.
+    /// The word of the key's bucket, if its chain is the key's mark and a few dead cells. The
+    /// answer is only a hint, unless a CAS on that word succeeds.
     #[inline(always)]
     pub(crate) fn only_mark(&self, local: &Local, key: Key, hash: u64) -> Option<BucketWord<L>> {
         let word = local.array.bucket(hash).load::<L>();
@@ -265,7 +274,8 @@ impl<L: Layout> Table<L> {
         (at == 0).then_some(word)
     }
 
-    /// [`issue`](Self::issue) without a walk past leases, for a key that has a mark. `None` if a slower path has to decide.
+    /// [`issue`](Self::issue) without a walk past leases, for a key that has a mark. `None` if a
+    /// slower path has to decide.
     #[inline(always)]
     pub(crate) fn issue_fast(&self, local: &mut Local, ask: &Ask) -> Option<u64> {
         let word = self.only_mark(local, ask.key, ask.hash)?;
@@ -277,8 +287,8 @@ impl<L: Layout> Table<L> {
         bucket.change(word, raised).then_some(token)
     }
 
-    /// A token for a lease in a lane of the key's queue, which knows that no lease conflicts. `None` if the case is not that
-    /// simple. The table has no limit on leases.
+    /// A token for a lease in a lane of the key's queue, which knows that no lease conflicts.
+    /// `None` if the case is not that simple. The table has no limit on leases.
     #[inline(always)]
     pub(crate) fn issue_in_lane(
         &self,
@@ -293,15 +303,17 @@ impl<L: Layout> Table<L> {
             let version = word.version() + 1;
             // Rule N: after the load of the bucket.
             let token = self.admit(local, (ask, checks), (version, array.base + version))?;
-            // Publishes the token, as in `issue`. It races with the other lanes, and with a sweep that has closed the gate.
+            // Publishes the token, as in `issue`. It races with the other lanes, and with a sweep
+            // that has closed the gate.
             if bucket.change(word, BucketWord::<L>::new(version, word.head())) {
                 return Some(token);
             }
         }
     }
 
-    /// A token for a lease that the queue holds, greater than every one before. With `mark`, the same CAS
-    /// puts the mark. The caller holds the queue's lock, and knows whether the mark is set.
+    /// A token for a lease that the queue holds, greater than every one before. With `mark`, the
+    /// same CAS puts the mark. The caller holds the queue's lock, and knows whether the mark is
+    /// set.
     ///
     /// One CAS on the bucket, like a grant. Refused if the table has a conflicting live lease.
     pub(crate) fn issue(&self, local: &mut Local, ask: &Ask, mark: bool) -> Result<u64, Refused> {
@@ -331,9 +343,10 @@ impl<L: Layout> Table<L> {
                 return Err(self.unlabelled(ask.key));
             }
             let bucket = local.array.bucket(ask.hash);
-            // Publishes the version, and so the token: no later grant of the key gets it or a lower one. If any other
-            // change of the bucket comes first, this fails, and the chain is walked again: there may be a lease of the
-            // key by now. A grant that loses to this takes a higher token, or finds the key's mark.
+            // Publishes the version, and so the token: no later grant of the key gets it or a lower
+            // one. If any other change of the bucket comes first, this fails, and the chain is
+            // walked again: there may be a lease of the key by now. A grant that loses to this
+            // takes a higher token, or finds the key's mark.
             if bucket.change(word, BucketWord::<L>::new(version, top)) {
                 self.clean_up(ScopeGuard::into_inner(cleanup), ask.hash, word, &opening);
                 return Ok(token);
@@ -352,8 +365,8 @@ impl<L: Layout> Table<L> {
         self.find_for_queue(local, (key, hash), State::is_mark)
     }
 
-    /// The key's mark, or a session's lease of the key, whichever is `meant`. The bucket's word is the same before and
-    /// after the walk.
+    /// The key's mark, or a session's lease of the key, whichever is `meant`. The bucket's word is
+    /// the same before and after the walk.
     pub(super) fn find_for_queue(
         &self,
         local: &mut Local,

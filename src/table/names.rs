@@ -1,12 +1,15 @@
-//! Rule P: the names of keys, beside their leases. A [`Key`] has only a hash of a long name. A node that routes by ranges
-//! needs the bytes, and so do its exports and journals. Introspection shows names to people, with the age of each lease.
+//! Rule P: the names of keys, beside their leases. A [`Key`] has only a hash of a long name. A node
+//! that routes by ranges needs the bytes, and so do its exports and journals. Introspection shows
+//! names to people, with the age of each lease.
 //!
-//! Each cell of such a key has a *label* (`labels.rs`): the name, and the time of the grant. It is written while the cell is
-//! private, is copied with the cell, and ends with it. So the rules of a cell's own words hold for it too, and no release
-//! pays for it. A reader finds a linked cell of the key, reads its label, and then loads the bucket again (rule 7).
+//! Each cell of such a key has a *label* (`labels.rs`): the name, and the time of the grant. It is
+//! written while the cell is private, is copied with the cell, and ends with it. So the rules of a
+//! cell's own words hold for it too, and no release pays for it. A reader finds a linked cell of
+//! the key, reads its label, and then loads the bucket again (rule 7).
 //!
-//! A key without a cell has a name only while it is *pinned* (`pins.rs`). A guard or a transaction that has lost its lease still
-//! asks for the key's shard. So an expiry, a revocation, a transfer and an abort pin the name for a while.
+//! A key without a cell has a name only while it is *pinned* (`pins.rs`). A guard or a transaction
+//! that has lost its lease still asks for the key's shard. So an expiry, a revocation, a transfer
+//! and an abort pin the name for a while.
 //!
 //! A cell gets its name:
 //!
@@ -17,14 +20,15 @@
 //!
 //! # Races
 //!
-//! A reader reads the cells, *then* the pins. An export or a loss pins a name, *then* ends the lease. So its guard
-//! finds one of the two. A grant links its cell, *then* drops its pin: a reader that misses both has read the bucket before
-//! the lease began.
+//! A reader reads the cells, *then* the pins. An export or a loss pins a name, *then* ends the
+//! lease. So its guard finds one of the two. A grant links its cell, *then* drops its pin: a reader
+//! that misses both has read the bucket before the lease began.
 //!
 //! # Two names with one key
 //!
-//! They may be in different shards, and a lease needs the token and the export of its own shard. So all cells of a key
-//! have one name. A fast grant that shares a key compares the names. Any other grant is refused while a cell or a pin has another.
+//! They may be in different shards, and a lease needs the token and the export of its own shard. So
+//! all cells of a key have one name. A fast grant that shares a key compares the names. Any other
+//! grant is refused while a cell or a pin has another.
 
 mod labels;
 
@@ -43,7 +47,8 @@ use super::{Checks, Table, WALK_CHECK};
 use crate::routing::{KeyNames, Router, Routes};
 use crate::types::Key;
 
-/// Under introspection, each change of a lease is reported to a histogram, a recorder or a subscriber.
+/// Under introspection, each change of a lease is reported to a histogram, a recorder or a
+/// subscriber.
 pub(crate) const REPORTS_ENDS: bool = cfg!(any(
     feature = "histograms",
     feature = "metrics",
@@ -55,12 +60,14 @@ pub(crate) const REPORTS_ENDS: bool = cfg!(any(
 pub(super) struct Names<L: Layout> {
     labels: Labels<L>,
     pins: Pins,
-    /// Each cell has a label, for introspection. Otherwise only those of the keys that need a name to be routed have one.
+    /// Each cell has a label, for introspection. Otherwise only those of the keys that need a name
+    /// to be routed have one.
     is_for_all: bool,
 }
 
 impl<L: Layout> Table<L> {
-    /// Keeps the names that its routes need, and all names for `introspection`. No thread has seen the table yet.
+    /// Keeps the names that its routes need, and all names for `introspection`. No thread has seen
+    /// the table yet.
     pub(crate) fn with_names(mut self, introspection: bool) -> Self {
         let is_needed = introspection || self.routes.as_ref().is_some_and(Routes::has_ranges);
         self.names = is_needed.then(|| {
@@ -115,7 +122,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// When the lease in that cell was granted, if that is known. It is valid only if the lease is unchanged afterwards.
+    /// When the lease in that cell was granted, if that is known. It is valid only if the lease is
+    /// unchanged afterwards.
     #[inline(always)]
     pub(crate) fn granted_in(&self, cell: u32) -> Option<u64> {
         let names = self.names.as_deref().filter(|names| names.is_for_all)?;
@@ -134,7 +142,8 @@ impl<L: Layout> Table<L> {
         self.labels_all().then(|| self.read_cell(key, time))??
     }
 
-    /// Labels a private cell of the key. False if the key needs a name and has none, or the name can't be stored.
+    /// Labels a private cell of the key. False if the key needs a name and has none, or the name
+    /// can't be stored.
     #[inline(always)]
     pub(super) fn label(&self, local: &Local, at: u32, key: Key, given: Given<'_>) -> bool {
         let Some(names) = self.names_of(key) else {
@@ -174,7 +183,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Gives a private cell the label of another cell of the key. False if there is no memory for it.
+    /// Gives a private cell the label of another cell of the key. False if there is no memory for
+    /// it.
     #[inline(always)]
     pub(super) fn copy_label(&self, key: Key, from: u32, to: u32) -> bool {
         self.names_of(key)
@@ -194,14 +204,16 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Runs `read` on the linked cells of the key, until it has an answer. Changes nothing, and takes no lock.
+    /// Runs `read` on the linked cells of the key, until it has an answer. Changes nothing, and
+    /// takes no lock.
     fn read_cell<R>(&self, key: Key, mut read: impl FnMut(u32) -> Option<R>) -> Option<R> {
         let hash = self.hash(key);
         loop {
             let found = self.current.with(|newest| {
                 let newest = newest?;
                 match newest.bucket(hash).load::<L>().flag() {
-                    // A lease that lasts throughout this call is still in the parent, frozen or not.
+                    // A lease that lasts throughout this call is still in the parent, frozen or
+                    // not.
                     UNINIT => self.read_chain(&*newest.parent.load()?, (key, hash), &mut read),
                     // There is a newer array.
                     FROZEN => None,
@@ -269,7 +281,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Runs `f` on the name in that cell of a key that needs one. The result is valid only if the cell stays the key's meanwhile.
+    /// Runs `f` on the name in that cell of a key that needs one. The result is valid only if the
+    /// cell stays the key's meanwhile.
     pub(super) fn with_name_in<R>(
         &self,
         at: u32,
@@ -289,7 +302,8 @@ impl<L: Layout> Table<L> {
         self.labels_all().then(|| self.with_name(key, text))?
     }
 
-    /// Keeps the key's name as long as the result lives: these `bytes`, or else the name that it has now.
+    /// Keeps the key's name as long as the result lives: these `bytes`, or else the name that it
+    /// has now.
     pub(crate) fn pin(&self, key: Key, bytes: Option<&[u8]>) -> Option<Pin> {
         let names = self.names_of(key)?;
         let pin = |name: &[u8]| {
@@ -306,14 +320,16 @@ impl<L: Layout> Table<L> {
         self.read_cell(key, |_| Some(())).is_some()
     }
 
-    /// Keeps the key's name until that tick, also without a lease. True if [`names_due`](Self::names_due) has become earlier.
+    /// Keeps the key's name until that tick, also without a lease. True if
+    /// [`names_due`](Self::names_due) has become earlier.
     pub(crate) fn keep_name_until(&self, key: Key, tick: u64) -> bool {
         let _pin = self.pin(key, None);
         let names = self.names.as_deref();
         names.is_some_and(|names| names.pins.keep_until(key, tick))
     }
 
-    /// Lets the key be routed for a while without a lease. Called before a lease ends without its holder's call.
+    /// Lets the key be routed for a while without a lease. Called before a lease ends without its
+    /// holder's call.
     #[inline(always)]
     pub(crate) fn keep_name_of_lost(&self, key: Key) {
         if let Some(names) = &self.names {
@@ -338,7 +354,8 @@ impl<L: Layout> Table<L> {
         self.names.as_ref().map_or(0, |names| names.pins.len())
     }
 
-    /// Asks for a check of all pinned names, if most are not in use: the table has only `leases` leases.
+    /// Asks for a check of all pinned names, if most are not in use: the table has only `leases`
+    /// leases.
     pub(crate) fn begin_names_trim(&self, leases: usize) {
         if let Some(names) = &self.names {
             names.pins.begin_trim(leases);

@@ -11,8 +11,9 @@
 //! Instead, each new name of that kind triggers a check of the two oldest ones, so memory follows
 //! the keys in use (I9). If no new names come, [`Pins::trim`] makes the same checks.
 //!
-//! A check holds the lock of the name's stripe, so no pin is taken or dropped meanwhile. A grant links its cell, *then* drops its
-//! pin. So a check that finds no pin finds the cell. No other lock is taken inside that of a stripe.
+//! A check holds the lock of the name's stripe, so no pin is taken or dropped meanwhile. A grant
+//! links its cell, *then* drops its pin. So a check that finds no pin finds the cell. No other lock
+//! is taken inside that of a stripe.
 
 use std::any::Any;
 use std::cmp::Reverse;
@@ -39,8 +40,8 @@ type Shared = Arc<CachePadded<Mutex<Stripe>>>;
 #[derive(Debug)]
 pub(super) struct Pins {
     stripes: Box<[Shared]>,
-    /// No tick in any `kept` is earlier, except while [`Pins::trim`] goes through the stripes. It is lowered under the
-    /// lock of the stripe that has the tick.
+    /// No tick in any `kept` is earlier, except while [`Pins::trim`] goes through the stripes. It
+    /// is lowered under the lock of the stripe that has the tick.
     first_kept: AtomicU64,
     trimming: Round,
 }
@@ -48,7 +49,8 @@ pub(super) struct Pins {
 #[derive(Debug, Default)]
 struct Stripe {
     by_key: HashMap<Key, Name, RandomState>,
-    /// The keys of the names that are too long for a label, in the order in which they are checked. Some may have gone.
+    /// The keys of the names that are too long for a label, in the order in which they are checked.
+    /// Some may have gone.
     long: VecDeque<Key>,
     /// The names that stay until a tick, each with that tick or an earlier one.
     kept: BinaryHeap<Reverse<(u64, Key)>>,
@@ -119,7 +121,8 @@ impl Pins {
         Some((Arc::clone(&name.bytes), name.collisions > 0))
     }
 
-    /// Pins the key's name, which is `bytes` if it has none yet. One that `is_long` also stays while its key `has_cell`.
+    /// Pins the key's name, which is `bytes` if it has none yet. One that `is_long` also stays
+    /// while its key `has_cell`.
     pub(super) fn pin(
         &self,
         key: Key,
@@ -144,7 +147,8 @@ impl Pins {
         }))
     }
 
-    /// Keeps the name of a lease that is being lost, in place of the oldest such name. It fits into a label.
+    /// Keeps the name of a lease that is being lost, in place of the oldest such name. It fits into
+    /// a label.
     pub(super) fn keep_lost(&self, key: Key, bytes: &[u8]) {
         let stripe = &mut *self.stripe(key).lock();
         // The ends of many sharers of one key displace no others.
@@ -160,7 +164,8 @@ impl Pins {
         stripe.lost.push_back(key);
     }
 
-    /// Keeps a pinned name until that tick. True if [`next_due`](Self::next_due) has become earlier.
+    /// Keeps a pinned name until that tick. True if [`next_due`](Self::next_due) has become
+    /// earlier.
     pub(super) fn keep_until(&self, key: Key, tick: u64) -> bool {
         let (stripe, tick) = (&mut *self.stripe(key).lock(), tick.max(1));
         let Some(name) = stripe.by_key.get_mut(&key) else {
@@ -172,7 +177,8 @@ impl Pins {
         is_new && self.first_kept.fetch_min(tick, Ordering::Relaxed) > tick
     }
 
-    /// Asks for a check of all long names, if most are not in use: the table has only `leases` leases.
+    /// Asks for a check of all long names, if most are not in use: the table has only `leases`
+    /// leases.
     pub(super) fn begin_trim(&self, leases: usize) {
         let long: usize = self
             .stripes
@@ -193,7 +199,8 @@ impl Pins {
     /// Does a share of the checks that are due at the tick `now`.
     pub(super) fn trim(&self, now: u64, has_cell: impl Fn(Key) -> bool) {
         if self.first_kept.load(Ordering::Relaxed) <= now {
-            // Races with `keep_until`. If that has a stripe first, its tick is read there. If not, it comes after this.
+            // Races with `keep_until`. If that has a stripe first, its tick is read there. If not,
+            // it comes after this.
             self.first_kept.store(u64::MAX, Ordering::Relaxed);
             for stripe in &self.stripes {
                 let mut stripe = stripe.lock();

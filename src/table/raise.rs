@@ -1,10 +1,11 @@
 //! Rule L: raises the token counter of a live lease's key, for quorums (`recipes/quorum`).
 //!
-//! One CAS on the bucket raises its version, and leaves the chain as it is. So the lease keeps its token, and every
-//! later grant of the key gets a higher one than was asked for. A grant, a release or a mark that has loaded the word
-//! before fails its own CAS, and retries.
+//! One CAS on the bucket raises its version, and leaves the chain as it is. So the lease keeps its
+//! token, and every later grant of the key gets a higher one than was asked for. A grant, a release
+//! or a mark that has loaded the word before fails its own CAS, and retries.
 //!
-//! The caller renews the lease *after* this. If that succeeds, no other lease of the key was granted before the raise.
+//! The caller renews the lease *after* this. If that succeeds, no other lease of the key was
+//! granted before the raise.
 
 use super::layout::Layout;
 use super::local::Local;
@@ -15,7 +16,8 @@ use super::{Ask, BucketWord, MAX_TOKEN, Refused, Table};
 pub(crate) enum RaiseFailure {
     /// That is more than the caller allows.
     TooFar,
-    /// The token is not reserved yet, or the table is shut. The next block is asked to reach that far.
+    /// The token is not reserved yet, or the table is shut. The next block is asked to reach that
+    /// far.
     NotReserved,
 }
 
@@ -38,7 +40,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Makes `to` the last token of the key's bucket, unless that is higher already. It may be higher by `most`.
+    /// Makes `to` the last token of the key's bucket, unless that is higher already. It may be
+    /// higher by `most`.
     pub(crate) fn raise(
         &self,
         local: &mut Local,
@@ -69,8 +72,9 @@ impl<L: Layout> Table<L> {
                 local.wants_block = true;
                 return Err(RaiseFailure::NotReserved);
             }
-            // Publishes the counter. Decides against a grant: if that comes first, this fails, and the next round
-            // starts from its token; if this comes first, the grant fails, and gets a token above this one.
+            // Publishes the counter. Decides against a grant: if that comes first, this fails, and
+            // the next round starts from its token; if this comes first, the grant fails, and gets
+            // a token above this one.
             if bucket.change(word, BucketWord::<L>::new(version, word.head())) {
                 return Ok(());
             }

@@ -2,13 +2,15 @@
 //!
 //! There are three paths, tried in this order:
 //!
-//! 1. [`release_fast`](Table::release_fast): nothing has changed in the bucket since the grant, and the key has no
-//!    mark. One CAS on the bucket, which is not even loaded before.
-//! 2. [`release_in_place`](Table::release_in_place): the bucket has changed, but the cell is as its handle saw it.
+//! 1. [`release_fast`](Table::release_fast): nothing has changed in the bucket since the grant, and
+//!    the key has no mark. One CAS on the bucket, which is not even loaded before.
+//! 2. [`release_in_place`](Table::release_in_place): the bucket has changed, but the cell is as its
+//!    handle saw it.
 //! 3. [`release`](Table::release): everything else.
 //!
 //! A caller that has the token but no handle begins with
-//! [`release_by_key_fast`](Table::release_by_key_fast), then takes [`release_by_key`](Table::release_by_key).
+//! [`release_by_key_fast`](Table::release_by_key_fast), then takes
+//! [`release_by_key`](Table::release_by_key).
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -31,30 +33,34 @@ pub(crate) enum Ended {
 }
 
 impl<L: Layout> Table<L> {
-    /// Releases a lease that is the first of its bucket, by the word of its grant (rule G). False if the case is
-    /// not that simple; then nothing has happened. The caller has seen that the deadline is not over.
+    /// Releases a lease that is the first of its bucket, by the word of its grant (rule G). False
+    /// if the case is not that simple; then nothing has happened. The caller has seen that the
+    /// deadline is not over.
     ///
-    /// The bucket is not read before it is changed. The word that the grant published follows from the token
-    /// and the handle, and the CAS replaces that exact word only. If the CAS succeeds, the lease was still held:
+    /// The bucket is not read before it is changed. The word that the grant published follows from
+    /// the token and the handle, and the CAS replaces that exact word only. If the CAS succeeds,
+    /// the lease was still held:
     ///
     /// - In the array of the grant, no bucket word ever repeats.
     /// - In a newer array, the versions of the bucket began above that of this token.
     /// - In an older array, the bucket was frozen before the grant, and is never `NORMAL` again.
     ///
-    /// So the CAS does the work of a comparison of key, token and life. The state is still read first: a
-    /// lease that another thread is ending already is left to [`release`](Self::release).
+    /// So the CAS does the work of a comparison of key, token and life. The state is still read
+    /// first: a lease that another thread is ending already is left to [`release`](Self::release).
     ///
-    /// The head of a handle always has a hint. So if the CAS succeeds, no mark of the key is behind the cell (rule M).
+    /// The head of a handle always has a hint. So if the CAS succeeds, no mark of the key is behind
+    /// the cell (rule M).
     #[inline(always)]
     pub(crate) fn release_fast(&self, local: &mut Local, handle: Handle, token: u64) -> bool {
         let cell = self.cell(handle.cell());
         Self::release_by_grant_word(local, handle, token, cell)
     }
 
-    /// Releases by key and token, if the lease is the first of its bucket and its deadline `is_live`. May leave deferred work.
+    /// Releases by key and token, if the lease is the first of its bucket and its deadline
+    /// `is_live`. May leave deferred work.
     ///
-    /// This is a kill (rule 4), not rule G. The lease's guard may still exist, and renews by the state alone: the state
-    /// has to change before the key is free.
+    /// This is a kill (rule 4), not rule G. The lease's guard may still exist, and renews by the
+    /// state alone: the state has to change before the key is free.
     #[inline(always)]
     pub(crate) fn release_by_key_fast(
         &self,
@@ -67,17 +73,19 @@ impl<L: Layout> Table<L> {
         };
         let (found, state) = ((candidate.word.cell(), candidate.cell), candidate.state);
         let lease = candidate.cell.contents(state);
-        // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and `release_by_key` decides.
+        // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and
+        // `release_by_key` decides.
         lease.token == name.token
             && candidate.is_current()
             && is_live(lease.deadline)
             && self.kill_seen(local, name.hash, found, state, &lease, KILLED_RELEASED)
     }
 
-    /// One CAS from the word that the grant published to the same version with the chain behind the cell.
+    /// One CAS from the word that the grant published to the same version with the chain behind the
+    /// cell.
     ///
-    /// `cell` is the handle's, or the one that the lease was granted in. If these differ, the lease has moved: the
-    /// word of its grant is gone, and the CAS fails.
+    /// `cell` is the handle's, or the one that the lease was granted in. If these differ, the lease
+    /// has moved: the word of its grant is gone, and the CAS fails.
     #[inline(always)]
     pub(crate) fn release_by_grant_word(
         local: &mut Local,
@@ -100,16 +108,17 @@ impl<L: Layout> Table<L> {
         let granted = BucketWord::<L>::new(version, handle.head());
         let bucket = array.bucket(handle.hash());
         failpoint!("release/before");
-        // Publishes: the key is free. Decides against all other changes of the bucket. If a grant, a mark, a
-        // freeze or the CAS of `finish_kill` comes first, the word differs and this fails. If this comes
-        // first, theirs fails, and they start again. A thread that has killed the cell since the state was
-        // read, but has not unlinked it, finds it gone and reports nothing: this release has ended the lease.
+        // Publishes: the key is free. Decides against all other changes of the bucket. If a grant,
+        // a mark, a freeze or the CAS of `finish_kill` comes first, the word differs and this
+        // fails. If this comes first, theirs fails, and they start again. A thread that has killed
+        // the cell since the state was read, but has not unlinked it, finds it gone and reports
+        // nothing: this release has ended the lease.
         if !bucket.change(granted, granted.with_head(cell.behind())) {
             return false;
         }
         let unlinked = guard(vacancy, |vacancy| {
-            // As in `retire`. A plain store will do: a lease that its queue takes over has a mark in its
-            // bucket, so the CAS above has failed.
+            // As in `retire`. A plain store will do: a lease that its queue takes over has a mark
+            // in its bucket, so the CAS above has failed.
             cell.set_state(state.with_tag(DEAD));
             local.counters.add_end();
             vacancy.fill(handle.cell());
@@ -119,8 +128,9 @@ impl<L: Layout> Table<L> {
         true
     }
 
-    /// Rule 2 for a lease whose cell is as the handle saw it, wherever that is in its chain, if its deadline `is_live`. If
-    /// this returns false, [`release`](Self::release) decides. May leave deferred work.
+    /// Rule 2 for a lease whose cell is as the handle saw it, wherever that is in its chain, if its
+    /// deadline `is_live`. If this returns false, [`release`](Self::release) decides. May leave
+    /// deferred work.
     #[inline(always)]
     pub(crate) fn release_in_place(
         &self,
@@ -134,8 +144,8 @@ impl<L: Layout> Table<L> {
         let word = local.array.bucket(handle.hash()).load_in_order::<L>();
         let lease = cell.contents(state);
         let hash = self.hash(lease.key);
-        // Rule D. The two words of a handle may be of different copies, so the state alone does not name the lease. No
-        // two leases of a bucket have one token.
+        // Rule D. The two words of a handle may be of different copies, so the state alone does not
+        // name the lease. No two leases of a bucket have one token.
         word.is_normal()
             && cell.state_in_order::<L>() == state
             && lease.token == token
@@ -155,14 +165,14 @@ impl<L: Layout> Table<L> {
     ) -> Result<(), Ended> {
         let cell = self.cell(handle.cell());
         loop {
-            // The bucket, *then* the state: if the state is still `HELD`, the lease was linked under `word`,
-            // and a CAS on `word` unlinks this lease and no later one. Partner: the kill, which changes the
-            // state, then loads the bucket; see "Orderings" in `table.rs`.
+            // The bucket, *then* the state: if the state is still `HELD`, the lease was linked
+            // under `word`, and a CAS on `word` unlinks this lease and no later one. Partner: the
+            // kill, which changes the state, then loads the bucket; see "Orderings" in `table.rs`.
             let bucket = local.array.bucket(name.hash);
             let word = bucket.load_in_order::<L>();
             let state = cell.state_in_order::<L>();
-            // Rule D: if this is not the very lease, held and live, look it up by key. It may live on as a
-            // copy.
+            // Rule D: if this is not the very lease, held and live, look it up by key. It may live
+            // on as a copy.
             if !word.is_normal()
                 || !cell.is_named(state, handle, name)
                 || state.deadline(cell.era()) <= local.now
@@ -177,8 +187,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Ends a lease that was held, in that state, after its bucket had the `NORMAL` word. `None` if either has changed;
-    /// then nothing has happened.
+    /// Ends a lease that was held, in that state, after its bucket had the `NORMAL` word. `None` if
+    /// either has changed; then nothing has happened.
     #[inline(always)]
     fn release_seen(
         &self,
@@ -189,18 +199,19 @@ impl<L: Layout> Table<L> {
         lease: &Contents,
     ) -> Option<Result<(), Ended>> {
         if word.cell() != at {
-            // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as released. Races with a
-            // renewal, a freeze and other ends.
+            // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as
+            // released. Races with a renewal, a freeze and other ends.
             let killed = self.kill_seen(local, hash, (at, cell), state, lease, KILLED_RELEASED);
             return killed.then_some(Ok(()));
         }
         let (bucket, next) = (local.array.bucket(hash), cell.behind());
         let keep = self.first_kept(bucket, word, next)?;
         failpoint!("release/before");
-        // Publishes: the cell, and the dead cells behind it, are unlinked. If a grant, a mark, a freeze or a
-        // killing thread's CAS on the bucket comes first, this fails, and both words are loaded again. If this comes first,
-        // the release counts, even if the state says killed by now: that thread finds the cell gone, and reports
-        // nothing. Partner: the CAS in `put_mark`; see the head of `mark.rs`.
+        // Publishes: the cell, and the dead cells behind it, are unlinked. If a grant, a mark, a
+        // freeze or a killing thread's CAS on the bucket comes first, this fails, and both words
+        // are loaded again. If this comes first, the release counts, even if the state says killed
+        // by now: that thread finds the cell gone, and reports nothing. Partner: the CAS in
+        // `put_mark`; see the head of `mark.rs`.
         if !bucket.change(word, word.with_head(keep)) {
             return None;
         }
@@ -226,8 +237,9 @@ impl<L: Layout> Table<L> {
             return Some(Err(Ended::Queued));
         }
         if keep != Head::EMPTY && !word.head().has_hint() || self.notes_all_ends(local) {
-            // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that comes
-            // later is put by a thread that does not find this lease, so its queue waits for no such end.
+            // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that
+            // comes later is put by a thread that does not find this lease, so its queue waits for
+            // no such end.
             let mut unnoted = guard(local, |local| local.lease_ends.push(note()));
             self.note_end(&mut unnoted, note());
             ScopeGuard::into_inner(unnoted);
@@ -235,15 +247,16 @@ impl<L: Layout> Table<L> {
         Some(Ok(()))
     }
 
-    /// Reports and frees a cell that this thread's release has unlinked, even if another thread has killed it
-    /// meanwhile: the CAS on the bucket has decided.
+    /// Reports and frees a cell that this thread's release has unlinked, even if another thread has
+    /// killed it meanwhile: the CAS on the bucket has decided.
     ///
-    /// True if that kill took the lease over for its queue (`KILLED_TAKEN`): then it has not ended, and is not
-    /// counted.
+    /// True if that kill took the lease over for its queue (`KILLED_TAKEN`): then it has not ended,
+    /// and is not counted.
     #[inline]
     fn retire(&self, local: &mut Local, (at, cell): (u32, Cell<'_>), state: State<L>) -> bool {
-        // Publishes: the cell is dead. A swap, because it races with `take_out`. If that comes first, its tag shows
-        // here, and the caller releases the lease in the queue. If this comes first, `take_out` fails.
+        // Publishes: the cell is dead. A swap, because it races with `take_out`. If that comes
+        // first, its tag shows here, and the caller releases the lease in the queue. If this comes
+        // first, `take_out` fails.
         let before = cell.replace_state(state.with_tag(DEAD));
         let taken = before.tag() == KILLED_TAKEN;
         if !taken {
@@ -268,8 +281,8 @@ impl<L: Layout> Table<L> {
             } else {
                 KILLED_RELEASED
             };
-            // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and the lease is looked
-            // up again.
+            // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and
+            // the lease is looked up again.
             if self.kill(local, name.hash, found.cell, found.state, reason) {
                 return if expired { Err(Ended::Expired) } else { Ok(()) };
             }

@@ -1,19 +1,21 @@
 //! Rule 3: a renewal, one CAS on the exact state of the cell.
 //!
 //! A caller with a handle tries [`renew_unchanged`](Table::renew_unchanged), then
-//! [`renew_fast`](Table::renew_fast); one with a token only, [`renew_by_key_fast`](Table::renew_by_key_fast).
-//! All fall back to [`renew_by_key`](Table::renew_by_key).
+//! [`renew_fast`](Table::renew_fast); one with a token only,
+//! [`renew_by_key_fast`](Table::renew_by_key_fast). All fall back to
+//! [`renew_by_key`](Table::renew_by_key).
 //!
-//! The CAS decides between a renewal and the end of the lease. If the renewal comes first, a kill fails on
-//! the old state, and finds the new deadline. If the kill comes first, the renewal fails, and finds the lease
-//! over. A freeze is like a kill here: the renewal then finds the copy by key.
+//! The CAS decides between a renewal and the end of the lease. If the renewal comes first, a kill
+//! fails on the old state, and finds the new deadline. If the kill comes first, the renewal fails,
+//! and finds the lease over. A freeze is like a kill here: the renewal then finds the copy by key.
 //!
-//! The CAS does not exclude a release that unlinks the cell: the state says `HELD` until that thread stores `DEAD`.
-//! A renewal by key finds the cell gone. One by handle does not load the bucket, so it succeeds in between, although the
-//! key may have been granted again. So only the guard releases in that way, and gives up its handle by it. Every other
-//! end is a kill.
+//! The CAS does not exclude a release that unlinks the cell: the state says `HELD` until that
+//! thread stores `DEAD`. A renewal by key finds the cell gone. One by handle does not load the
+//! bucket, so it succeeds in between, although the key may have been granted again. So only the
+//! guard releases in that way, and gives up its handle by it. Every other end is a kill.
 //!
-//! A renewal needs no ordering against the wheel: the deadline only moves later, and the wheel reads it at its visit.
+//! A renewal needs no ordering against the wheel: the deadline only moves later, and the wheel
+//! reads it at its visit.
 
 use super::cell::{Cell, Contents, KILLED_EXPIRED, State};
 use super::grant::FEW;
@@ -66,13 +68,13 @@ impl Wanted for (u64, u64) {
 }
 
 impl<L: Layout> Table<L> {
-    /// Moves the lease's deadline to that of `wanted`, never back, and returns the resulting deadline.
-    /// `None` if the lease is over, has moved, or has to move: then the caller has to look it up by key.
+    /// Moves the lease's deadline to that of `wanted`, never back, and returns the resulting
+    /// deadline. `None` if the lease is over, has moved, or has to move: then the caller has to
+    /// look it up by key.
     ///
     /// One CAS on the cell's state, or none if the current deadline is late enough: that is so for
-    /// all
-    /// renewals of one TTL within one tick but the first. (The lease was live when the state was loaded, and
-    /// no thread ends it before that deadline.)
+    /// all renewals of one TTL within one tick but the first. (The lease was live when the state
+    /// was loaded, and no thread ends it before that deadline.)
     #[inline]
     pub(crate) fn renew_fast(
         &self,
@@ -103,8 +105,9 @@ impl<L: Layout> Table<L> {
                 return None;
             }
             failpoint!("renew/before");
-            // Publishes the new deadline. If another renewal, a downgrade, a kill or a freeze comes first, this fails,
-            // and the next round finds out which. If this comes first, an expiry fails, and finds the lease live.
+            // Publishes the new deadline. If another renewal, a downgrade, a kill or a freeze comes
+            // first, this fails, and the next round finds out which. If this comes first, an expiry
+            // fails, and finds the lease live.
             if cell.change(state, renewed) {
                 failpoint!("renew/after");
                 return Some((deadline.max(old), seen(renewed)));
@@ -143,12 +146,13 @@ impl<L: Layout> Table<L> {
             return None;
         }
         let old = state.deadline(era);
-        // A deadline that is late enough is written again: among many leases, a mispredicted branch costs more.
+        // A deadline that is late enough is written again: among many leases, a mispredicted branch
+        // costs more.
         let deadline = wanted.at_least(old)?;
         let renewed = state.with_deadline(era, deadline)?;
         failpoint!("renew/before");
-        // Publishes the new deadline. Races with a kill, a freeze and any other change of the state. There is no retry:
-        // after a loss, the caller goes on with `renew_by_key`.
+        // Publishes the new deadline. Races with a kill, a freeze and any other change of the
+        // state. There is no retry: after a loss, the caller goes on with `renew_by_key`.
         let done = cell.change(state, renewed).then_some(deadline);
         failpoint!("renew/after");
         done
@@ -171,8 +175,9 @@ impl<L: Layout> Table<L> {
             };
             let old = found.contents.deadline;
             if old <= local.now {
-                // `Expired` is returned only for a lease that is dead: no later renewal may succeed. If a renewal with an
-                // earlier reading of the clock wins, or another end, the next round finds that.
+                // `Expired` is returned only for a lease that is dead: no later renewal may
+                // succeed. If a renewal with an earlier reading of the clock wins, or another end,
+                // the next round finds that.
                 if self.kill(local, name.hash, found.cell, found.state, KILLED_EXPIRED) {
                     return Err(RenewalFailure::Ended(Ended::Expired));
                 }
@@ -186,8 +191,9 @@ impl<L: Layout> Table<L> {
             {
                 Some(renewed) if found.state.is_held() => {
                     failpoint!("renew/before");
-                    // Publishes the new deadline. If a kill, a freeze or another renewal comes first, this fails, and
-                    // the lease is looked up again: it may be over, or a copy by now.
+                    // Publishes the new deadline. If a kill, a freeze or another renewal comes
+                    // first, this fails, and the lease is looked up again: it may be over, or a
+                    // copy by now.
                     if cell.change(found.state, renewed) {
                         self.note_change(local, name.key);
                         failpoint!("renew/after");
@@ -199,9 +205,10 @@ impl<L: Layout> Table<L> {
                     }
                 }
                 Some(_) => {}
-                // Rule H. The deadline is beyond the cell's era. A rebuild copies the lease to a cell of a
-                // later one. A rebuild may lose to another change of the bucket, so it is repeated until the lease has
-                // moved. If that is not enough, the deadline is out of all bounds.
+                // Rule H. The deadline is beyond the cell's era. A rebuild copies the lease to a
+                // cell of a later one. A rebuild may lose to another change of the bucket, so it is
+                // repeated until the lease has moved. If that is not enough, the deadline is out of
+                // all bounds.
                 None => {
                     let here = (found.cell, found.state.life());
                     if *asked_in.get_or_insert(here) != here
@@ -214,8 +221,9 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Whether the lease is in exactly the state that the handle saw it in, and lasts until that tick at least. Token and key
-    /// are compared too, so a later lease in the same state is not mistaken for it.
+    /// Whether the lease is in exactly the state that the handle saw it in, and lasts until that
+    /// tick at least. Token and key are compared too, so a later lease in the same state is not
+    /// mistaken for it.
     #[inline(always)]
     pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: u64, until: u64) -> bool {
         self.unchanged(handle, key, token)
@@ -238,8 +246,8 @@ impl<L: Layout> Table<L> {
         same.then_some(cell)
     }
 
-    /// Renews a lease to a later deadline, if it is live and in exactly the state that the handle saw it in.
-    /// `None` if a slower path has to decide; then nothing has happened.
+    /// Renews a lease to a later deadline, if it is live and in exactly the state that the handle
+    /// saw it in. `None` if a slower path has to decide; then nothing has happened.
     #[inline(always)]
     pub(crate) fn renew_unchanged(
         &self,
@@ -253,8 +261,8 @@ impl<L: Layout> Table<L> {
         let deadline = wanted.later_than(state.deadline(era))?;
         let renewed = state.with_deadline(era, deadline)?;
         failpoint!("renew/before");
-        // Publishes the new deadline. It expects the handle's state, so it loses to any kill, freeze or renewal since
-        // the handle saw the lease. The caller then takes a slower path.
+        // Publishes the new deadline. It expects the handle's state, so it loses to any kill,
+        // freeze or renewal since the handle saw the lease. The caller then takes a slower path.
         let done = cell.change(state, renewed).then_some((
             deadline,
             Handle {
@@ -266,8 +274,8 @@ impl<L: Layout> Table<L> {
         done
     }
 
-    /// The deadline of the handle's lease, if it is where the handle points. `None` if only a look-up by
-    /// key can find it.
+    /// The deadline of the handle's lease, if it is where the handle points. `None` if only a
+    /// look-up by key can find it.
     #[inline]
     pub(crate) fn deadline_by_handle(&self, handle: Handle, name: &Name) -> Option<(u64, Handle)> {
         let cell = self.cell(handle.cell());

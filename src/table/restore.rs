@@ -1,13 +1,14 @@
-//! A table that continues where another one stopped: leases keep their tokens, and new tokens start above all
-//! of them.
+//! A table that continues where another one stopped: leases keep their tokens, and new tokens start
+//! above all of them.
 //!
-//! A restored lease has a token that is no version of its bucket: it is at most the base of the first array.
-//! So a release by the word of the grant (`release.rs`) finds no version for that token, and the lease is
-//! released by key.
+//! A restored lease has a token that is no version of its bucket: it is at most the base of the
+//! first array. So a release by the word of the grant (`release.rs`) finds no version for that
+//! token, and the lease is released by key.
 //!
-//! In an *exact* table, as replicas have it, each grant gets exactly the token that it asks for. Versions rise
-//! at each grant all the same, and are raised to the token. So the last version of a bucket is never below a
-//! token that was granted in it. It may be above, since rebuilds, marks and resizes raise versions too.
+//! In an *exact* table, as replicas have it, each grant gets exactly the token that it asks for.
+//! Versions rise at each grant all the same, and are raised to the token. So the last version of a
+//! bucket is never below a token that was granted in it. It may be above, since rebuilds, marks and
+//! resizes raise versions too.
 
 use super::array::Array;
 use super::bucket::{DONE, FROZEN, Head};
@@ -39,8 +40,9 @@ impl<L: Layout> Table<L> {
         Some(self)
     }
 
-    /// Puts a lease with its token into the table. The caller knows that the key has no lease and no queue,
-    /// and that later tokens are higher: by the floor, by the epoch, or because the table is exact.
+    /// Puts a lease with its token into the table. The caller knows that the key has no lease and
+    /// no queue, and that later tokens are higher: by the floor, by the epoch, or because the table
+    /// is exact.
     ///
     /// One CAS on the bucket, like a grant.
     pub(crate) fn put(
@@ -57,9 +59,9 @@ impl<L: Layout> Table<L> {
         Ok(Granted::new(self.cell(new), handle, contents.token))
     }
 
-    /// Puts the mark of a queue into the table. The caller knows that the key has no lease here, and that no
-    /// other thread can be granted one. So no token has to come with the mark, as it does from
-    /// [`issue`](Self::issue).
+    /// Puts the mark of a queue into the table. The caller knows that the key has no lease here,
+    /// and that no other thread can be granted one. So no token has to come with the mark, as it
+    /// does from [`issue`](Self::issue).
     pub(crate) fn put_first_mark(
         &self,
         local: &mut Local,
@@ -104,16 +106,17 @@ impl<L: Layout> Table<L> {
             // The chain has not been searched for a mark.
             let head = Head::over(word.head(), new, hash).without_clear();
             let bucket = local.array.bucket(hash);
-            // Publishes the cell. The caller rules out a rival for this key, so the race is with other keys of the
-            // bucket, and with a freeze. The loser fills the cell in again, for the new chain.
+            // Publishes the cell. The caller rules out a rival for this key, so the race is with
+            // other keys of the bucket, and with a freeze. The loser fills the cell in again, for
+            // the new chain.
             if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 return Ok((new, prepared));
             }
         }
     }
 
-    /// The last token of the buckets with hashes that end in the `bits` low bits of `class`: all tokens that
-    /// were granted there before the call are at most this one. 0 if there can be none.
+    /// The last token of the buckets with hashes that end in the `bits` low bits of `class`: all
+    /// tokens that were granted there before the call are at most this one. 0 if there can be none.
     ///
     /// Like [`collect`](Self::collect), it allows for a resize meanwhile.
     pub(crate) fn newest_token(&self, local: &mut Local, class: usize, bits: u32) -> u64 {

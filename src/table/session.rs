@@ -1,10 +1,10 @@
 //! Leases that last as long as a session.
 //!
-//! Such a lease has no deadline of its own, and only the engine knows the session. So the table treats its cell as it
-//! treats the mark of a queue (rule 8): it refuses all grants of the key, and sends every caller to
-//! the key's queue. That queue is created lazily: the first thread that takes its lock creates it,
-//! moves the lease there, and turns the cell into the queue's mark. Most leases end before that, by
-//! two compare-and-swaps and without that lock.
+//! Such a lease has no deadline of its own, and only the engine knows the session. So the table
+//! treats its cell as it treats the mark of a queue (rule 8): it refuses all grants of the key, and
+//! sends every caller to the key's queue. That queue is created lazily: the first thread that takes
+//! its lock creates it, moves the lease there, and turns the cell into the queue's mark. Most
+//! leases end before that, by two compare-and-swaps and without that lock.
 //!
 //! One compare-and-swap on the state of the cell decides what becomes of it:
 //!
@@ -14,8 +14,9 @@
 //! | `MARK` | a thread that holds the lock of the queue |
 //! | `FROZEN_SESSION` | any thread that moves the bucket; the copy is `SESSION` |
 //!
-//! A session's lease is granted like one that may be shared ([`grant_beside`](Table::grant_beside)), but only if the key
-//! has no other. It is not registered in the wheel: the session has a timer.
+//! A session's lease is granted like one that may be shared
+//! ([`grant_beside`](Table::grant_beside)), but only if the key has no other. It is not registered
+//! in the wheel: the session has a timer.
 
 use super::ask::Ask;
 use super::cell::{
@@ -83,8 +84,8 @@ impl Handle {
         Self { location, state }
     }
 
-    /// Whether the table may hold the lease for a session. (A guard stores its two words one after the other, so this is
-    /// a hint too.)
+    /// Whether the table may hold the lease for a session. (A guard stores its two words one after
+    /// the other, so this is a hint too.)
     #[inline(always)]
     pub(crate) fn is_in_session(self) -> bool {
         self.state & GUARDED_SESSION == GUARDED_SESSION && self.cell() != 0
@@ -96,9 +97,9 @@ impl Handle {
 }
 
 impl<L: Layout> Table<L> {
-    /// Grants a lease to a session, if the key has no other lease and no mark. `stamp` is that of a lease with the TTL of
-    /// the session.
-    /// `None` if a slower path has to decide; then nothing has happened.
+    /// Grants a lease to a session, if the key has no other lease and no mark. `stamp` is that of a
+    /// lease with the TTL of the session. `None` if a slower path has to decide; then nothing has
+    /// happened.
     #[inline(always)]
     pub(crate) fn grant_in_session(
         &self,
@@ -111,7 +112,8 @@ impl<L: Layout> Table<L> {
 
         let alone = Ask {
             owner: holder.word(ask.mode),
-            // Whatever its own mode is: only the queue knows which leases a session's lease is compatible with.
+            // Whatever its own mode is: only the queue knows which leases a session's lease is
+            // compatible with.
             mode: Mode::Exclusive,
             ..*ask
         };
@@ -152,8 +154,8 @@ impl<L: Layout> Table<L> {
         named.then(|| InSession::of_word(cell.owner()))
     }
 
-    /// Ends a lease that [`session_of`](Self::session_of) has found by its handle. False if it is not there any
-    /// more.
+    /// Ends a lease that [`session_of`](Self::session_of) has found by its handle. False if it is
+    /// not there any more.
     #[inline(always)]
     pub(crate) fn end_by_handle(
         &self,
@@ -162,8 +164,8 @@ impl<L: Layout> Table<L> {
         key: Key,
         hash: u64,
     ) -> bool {
-        // Rule 4: the lease has to be linked in this bucket, and the thread may have an old array. If the lease moves after
-        // this, its state changes.
+        // Rule 4: the lease has to be linked in this bucket, and the thread may have an old array.
+        // If the lease moves after this, its state changes.
         let mut word = local.array.bucket(hash).load_in_order::<L>();
         if !word.is_normal() {
             word = self.find_bucket(local, hash);
@@ -240,19 +242,21 @@ impl<L: Layout> Table<L> {
     ) -> bool {
         let cell = self.cell(at);
         let killed = state.with_tag(KILLED_RELEASED);
-        // Publishes: the lease is over. Decides between its guard, the end of its session, the queue that takes it over
-        // (`mark_session_lease`) and a freeze. The loser has changed nothing, and its caller looks the lease up again.
+        // Publishes: the lease is over. Decides between its guard, the end of its session, the
+        // queue that takes it over (`mark_session_lease`) and a freeze. The loser has changed
+        // nothing, and its caller looks the lease up again.
         if state.tag() != SESSION || !cell.change(state, killed) {
             return false;
         }
 
         let bucket = local.array.bucket(hash);
-        // The simple case of `finish_kill`: the cell is alone in its bucket. Unlike there, the word was loaded before the
-        // state was changed. That is good enough here: if the bucket has changed since, this CAS fails, and `finish_end`
-        // loads it anew.
+        // The simple case of `finish_kill`: the cell is alone in its bucket. Unlike there, the word
+        // was loaded before the state was changed. That is good enough here: if the bucket has
+        // changed since, this CAS fails, and `finish_end` loads it anew.
         let alone = word.head().is_alone() && word.cell() == at;
-        // Publishes: the bucket is empty; the winner reports the end and frees the cell. If any other change of the
-        // bucket comes first, such as a grant that skips the killed cell, this fails, and rule 5 decides which thread reports.
+        // Publishes: the bucket is empty; the winner reports the end and frees the cell. If any
+        // other change of the bucket comes first, such as a grant that skips the killed cell, this
+        // fails, and rule 5 decides which thread reports.
         if alone
             && !local.is_limited
             && cell.state::<L>() == killed
@@ -289,11 +293,12 @@ impl<L: Layout> Table<L> {
         self.finish_kill(local, hash, found, killed, &contents);
     }
 
-    /// Turns that lease into the mark of the key's queue, which holds the lease from now on. False if the lease is no
-    /// longer as it was found. The caller holds the lock of the queue.
+    /// Turns that lease into the mark of the key's queue, which holds the lease from now on. False
+    /// if the lease is no longer as it was found. The caller holds the lock of the queue.
     pub(crate) fn mark_session_lease(&self, lease: &SessionLease<L>) -> bool {
-        // Publishes: the key has a queue. If the end of the lease (`end_at`) or a freeze comes first, this fails, and
-        // the caller retries. If this comes first, that end fails, and finds the lease in the queue.
+        // Publishes: the key has a queue. If the end of the lease (`end_at`) or a freeze comes
+        // first, this fails, and the caller retries. If this comes first, that end fails, and finds
+        // the lease in the queue.
         lease.state.tag() == SESSION
             && self
                 .cell(lease.at)

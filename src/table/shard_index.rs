@@ -1,11 +1,14 @@
-//! Rule N with an index: the keys of a node in the order of their shards, so that a freeze reads only its own.
+//! Rule N with an index: the keys of a node in the order of their shards, so that a freeze reads
+//! only its own.
 //!
-//! The index is an option, since each grant takes a mutex for it. It is ordered by the *position* of a key: its slot, or
-//! its bytes. So it knows nothing of shards, and a split or a merge does not touch it.
+//! The index is an option, since each grant takes a mutex for it. It is ordered by the *position*
+//! of a key: its slot, or its bytes. So it knows nothing of shards, and a split or a merge does not
+//! touch it.
 //!
-//! A thread that links a cell first *notes* the key: after it has loaded the bucket, and before it reads the gate. The
-//! note has the counter that its CAS would give the bucket. No end of a lease touches the index. Notes are *settled* in
-//! batches instead, and most short leases are over by then. All of this happens under the mutex of the key's stripe.
+//! A thread that links a cell first *notes* the key: after it has loaded the bucket, and before it
+//! reads the gate. The note has the counter that its CAS would give the bucket. No end of a lease
+//! touches the index. Notes are *settled* in batches instead, and most short leases are over by
+//! then. All of this happens under the mutex of the key's stripe.
 //!
 //! A key is in one of two states:
 //!
@@ -14,25 +17,28 @@
 //! - *Sorted*: the key has had a lease or a mark since it was last checked. A check that finds
 //!   neither removes it.
 //!
-//! So a key is in the index while it has a lease or a mark, and while a CAS that would give it one can succeed.
+//! So a key is in the index while it has a lease or a mark, and while a CAS that would give it one
+//! can succeed.
 //!
 //! # Settling against a grant
 //!
-//! A note must not be dropped while its CAS can succeed. So the thread that settles it raises the bucket to the note's counter,
-//! if it is lower. Only *then* does it look for the key. If the grant's CAS comes first, the search finds the lease. If the
-//! raise comes first, the grant fails, and notes its key again. The check of a sorted key needs no raise: each grant under
-//! way has a note of its own.
+//! A note must not be dropped while its CAS can succeed. So the thread that settles it raises the
+//! bucket to the note's counter, if it is lower. Only *then* does it look for the key. If the
+//! grant's CAS comes first, the search finds the lease. If the raise comes first, the grant fails,
+//! and notes its key again. The check of a sorted key needs no raise: each grant under way has a
+//! note of its own.
 //!
 //! # A freeze against a grant
 //!
-//! A freeze closes the gate, *then* reads each stripe, and *then* raises the bucket of each key that it has found. If the
-//! grant has the mutex first, its key is found, and the argument in `sweep.rs` applies. If the freeze has it first, the grant
-//! reads the closed gate.
+//! A freeze closes the gate, *then* reads each stripe, and *then* raises the bucket of each key
+//! that it has found. If the grant has the mutex first, its key is found, and the argument in
+//! `sweep.rs` applies. If the freeze has it first, the grant reads the closed gate.
 //!
 //! # Locks
 //!
-//! A stripe may be locked under the lock of a queue. Only the lock of a name is taken inside it. The thread that holds it
-//! helps no resize, because that may end leases. A note in a bucket that is being copied waits for a later batch.
+//! A stripe may be locked under the lock of a queue. Only the lock of a name is taken inside it.
+//! The thread that holds it helps no resize, because that may end leases. A note in a bucket that
+//! is being copied waits for a later batch.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -51,7 +57,8 @@ use crate::types::{Interval, Key, Point};
 const STRIPES: usize = if MODELLED { 1 } else { 32 };
 /// The notes of a stripe that are settled together.
 const BATCH: usize = if MODELLED { 2 } else { 32 };
-/// For each key that is sorted in, this many others are checked. So memory follows the keys in use (I9).
+/// For each key that is sorted in, this many others are checked. So memory follows the keys in use
+/// (I9).
 const CHECKED: usize = 2;
 
 /// See the head of this file.
@@ -155,13 +162,14 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Makes sure that the CAS of a note has succeeded, or never will. False if that can't be done now.
+    /// Makes sure that the CAS of a note has succeeded, or never will. False if that can't be done
+    /// now.
     #[inline]
     fn decide(&self, local: &Local, Note { key, counter }: Note) -> bool {
         let (array, hash) = (&*local.array, self.hash(key));
         let word = array.bucket(hash).load::<L>();
-        // If the note is of an older array, its bucket there was frozen before this one became `NORMAL`. If it is of a
-        // newer one, this bucket is frozen.
+        // If the note is of an older array, its bucket there was frozen before this one became
+        // `NORMAL`. If it is of a newer one, this bucket is frozen.
         word.is_normal() && array.base + word.version() >= counter
             || Self::sweep_bucket(array, array.index(hash))
     }
@@ -185,8 +193,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The keys of these spans that have a lease or a mark, or that a grant under way may give one. Some may come several
-    /// times, or have none, or be of other spans. Empty without an index.
+    /// The keys of these spans that have a lease or a mark, or that a grant under way may give one.
+    /// Some may come several times, or have none, or be of other spans. Empty without an index.
     pub(crate) fn indexed_keys(&self, local: &Local, spans: &[Span]) -> Vec<Key> {
         let (mut keys, mut unused) = (vec![], vec![]);
         let Some((index, routes)) = self.indexed() else {

@@ -1,11 +1,12 @@
 //! Rule 1 for leases that can share a key: shared ones, permits, and those in an intention mode.
 //!
-//! All leases of a key are cells in the chain of its bucket, whatever their modes. A grant walks past all of
-//! them. If none conflicts, it puts its own cell in front, by one CAS on the word under which it has
-//! walked. If that succeeds, no lease and no mark has come since. Leases may have ended, which does no harm.
+//! All leases of a key are cells in the chain of its bucket, whatever their modes. A grant walks
+//! past all of them. If none conflicts, it puts its own cell in front, by one CAS on the word under
+//! which it has walked. If that succeeds, no lease and no mark has come since. Leases may have
+//! ended, which does no harm.
 //!
-//! [`grant_beside`](Table::grant_beside) is the fast path. It leaves to [`grant`](Table::grant) whatever has to
-//! be ended, moved or unmarked first.
+//! [`grant_beside`](Table::grant_beside) is the fast path. It leaves to [`grant`](Table::grant)
+//! whatever has to be ended, moved or unmarked first.
 
 use scopeguard::ScopeGuard;
 
@@ -98,8 +99,8 @@ impl<L: Layout> Table<L> {
             .filter(|held| at == 0 && bucket.load_in_order::<L>() == word && is_live(held.deadline))
     }
 
-    /// All live leases of the key, in the order of their tokens, and whether it has a mark. Ends those that are
-    /// over.
+    /// All live leases of the key, in the order of their tokens, and whether it has a mark. Ends
+    /// those that are over.
     pub(crate) fn all_live(&self, local: &mut Local, key: Key, hash: u64) -> (Vec<Found<L>>, bool) {
         loop {
             let (found, marked) = self.all_of(local, key, hash);
@@ -107,7 +108,8 @@ impl<L: Layout> Table<L> {
                 .iter()
                 .find(|lease| lease.contents.deadline <= local.now)
             {
-                // Races with a late renewal, and with the wheel. The next round finds the lease live or gone.
+                // Races with a late renewal, and with the wheel. The next round finds the lease
+                // live or gone.
                 Some(over) => _ = self.kill(local, hash, over.cell, over.state, KILLED_EXPIRED),
                 None => return (found, marked),
             }
@@ -119,8 +121,8 @@ impl<L: Layout> Table<L> {
         self.all_live(local, key, hash).0.len() >= MOST_SHARERS
     }
 
-    /// Gives a lease a weaker mode, which is no permit. Its token and its deadline stay. Returns the lease, and
-    /// false if its mode does not cover that one: then it stays as it was.
+    /// Gives a lease a weaker mode, which is no permit. Its token and its deadline stay. Returns
+    /// the lease, and false if its mode does not cover that one: then it stays as it was.
     ///
     /// One CAS on the state.
     pub(crate) fn weaken(
@@ -137,9 +139,10 @@ impl<L: Layout> Table<L> {
                 return Ok((found, false));
             }
             let weaker = found.state.with_kind(mode.kind());
-            // Publishes the mode: others may be granted the key beside this lease. If a renewal, a kill or a freeze
-            // comes first, this fails, and the next round finds out which. Partner: the CAS in `put_mark`. If ours
-            // comes first, the queue sees the weaker mode. If that one does, `note_weaker` finds the mark.
+            // Publishes the mode: others may be granted the key beside this lease. If a renewal, a
+            // kill or a freeze comes first, this fails, and the next round finds out which.
+            // Partner: the CAS in `put_mark`. If ours comes first, the queue sees the weaker mode.
+            // If that one does, `note_weaker` finds the mark.
             if found.state.is_held() && self.cell(found.cell).change(found.state, weaker) {
                 self.note_change(local, name.key);
                 self.note_weaker(local, name.key, name.hash);

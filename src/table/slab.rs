@@ -1,38 +1,43 @@
 //! The slab: cells at addresses that never change, in chunks that double.
 //!
-//! The first chunk holds the cells below `FIRST`. Beyond it, chunk `k` holds those whose index has `k` for its highest
-//! bit. The allocator returns large blocks as zero pages that the system makes when they are written: so a chunk costs
-//! only its used pages. Cells start at cache lines because the chunk is cut there. Asking the allocator for
-//! that alignment would make it write the zeros. Only the first chunk does ask: it is small, and most programs need no
-//! other.
+//! The first chunk holds the cells below `FIRST`. Beyond it, chunk `k` holds those whose index has
+//! `k` for its highest bit. The allocator returns large blocks as zero pages that the system makes
+//! when they are written: so a chunk costs only its used pages. Cells start at cache lines because
+//! the chunk is cut there. Asking the allocator for that alignment would make it write the zeros.
+//! Only the first chunk does ask: it is small, and most programs need no other.
 //!
 //! # Why no cell is given back
 //!
-//! After ten million leases at once, 610 MiB of free cells stay. To drop chunks, or to give their pages back
-//! to the system while the addresses stay, no thread may use a free cell. But threads do:
+//! After ten million leases at once, 610 MiB of free cells stay. To drop chunks, or to give their
+//! pages back to the system while the addresses stay, no thread may use a free cell. But threads
+//! do:
 //!
-//! - *Reads.* Walks, and the copies of a resize, follow `next` out of a chain that has changed. Handles lead
-//!   to the cell of a lease that is over. A pop from the stack of free cells reads the batch below one that
-//!   another thread has popped. All of these find out afterwards, by a word or a tag that has changed. In a
-//!   dropped chunk they would read freed memory. In a page that was given back they would read zeros: a dead
-//!   cell at the end of its chain, which is as harmless as the stale values today.
-//! - *The wheel.* A thread that registers a lease late writes to its cell, by CAS, in whatever life that is
-//!   by then. A free cell stays on its list of the wheel until its tick, at most 35 minutes. If its page were
-//!   given back, the rest of that list would be lost: leases that would not expire in time.
-//! - *A CAS on a state* that was loaded long ago fails because the cell has had other lives. A page of zeros
-//!   has had none: the same life, and within a tick the same deadline, would come back after one grant
-//!   instead of 2^23, and a late renewal would change another lease.
+//! - *Reads.* Walks, and the copies of a resize, follow `next` out of a chain that has changed.
+//!   Handles lead to the cell of a lease that is over. A pop from the stack of free cells reads the
+//!   batch below one that another thread has popped. All of these find out afterwards, by a word or
+//!   a tag that has changed. In a dropped chunk they would read freed memory. In a page that was
+//!   given back they would read zeros: a dead cell at the end of its chain, which is as harmless as
+//!   the stale values today.
+//! - *The wheel.* A thread that registers a lease late writes to its cell, by CAS, in whatever life
+//!   that is by then. A free cell stays on its list of the wheel until its tick, at most 35
+//!   minutes. If its page were given back, the rest of that list would be lost: leases that would
+//!   not expire in time.
+//! - *A CAS on a state* that was loaded long ago fails because the cell has had other lives. A page
+//!   of zeros has had none: the same life, and within a tick the same deadline, would come back
+//!   after one grant instead of 2^23, and a late renewal would change another lease.
 //!
-//! So before a page goes, no thread may be in the middle of an operation. The cheapest known way to make sure
-//! is an asymmetric barrier. Each thread says by plain stores that an operation begins and ends. The other
-//! side makes a barrier run on all processors (`membarrier(2)`, 0.5 to 6 µs), then waits for all operations
-//! that have begun. The plain stores alone cost 8 instructions for a grant and release;
-//! and a renewal through its guard, which uses no word of its thread today, would need them too.
+//! So before a page goes, no thread may be in the middle of an operation. The cheapest known way to
+//! make sure is an asymmetric barrier. Each thread says by plain stores that an operation begins
+//! and ends. The other side makes a barrier run on all processors (`membarrier(2)`, 0.5 to 6 µs),
+//! then waits for all operations that have begun. The plain stores alone cost 8 instructions for a
+//! grant and release; and a renewal through its guard, which uses no word of its thread today,
+//! would need them too.
 //!
-//! Then there would have to be pages without a cell that is leased, in a thread's list, in the table's stack
-//! or in the wheel. But free cells are in the order of their last use, all over the slab, and one lease keeps
-//! a page of 64 cells. And both ways of giving memory back are `unsafe`, of which this crate has none. That
-//! is too much for memory that becomes free only after a spike, and is needed again at the next.
+//! Then there would have to be pages without a cell that is leased, in a thread's list, in the
+//! table's stack or in the wheel. But free cells are in the order of their last use, all over the
+//! slab, and one lease keeps a page of 64 cells. And both ways of giving memory back are `unsafe`,
+//! of which this crate has none. That is too much for memory that becomes free only after a spike,
+//! and is needed again at the next.
 
 use std::array;
 use std::sync::OnceLock;
@@ -85,7 +90,8 @@ impl Chunk {
 
     #[inline(always)]
     fn cell(&self, index: u32) -> Option<Cell<'_>> {
-        // In 32 bits, so that the end of the range can't overflow: one comparison checks the bounds.
+        // In 32 bits, so that the end of the range can't overflow: one comparison checks the
+        // bounds.
         let start = self.origin.wrapping_add(index * CELL_WORDS as u32) as usize;
         self.words
             .get(start..start + CELL_WORDS)?
@@ -96,9 +102,9 @@ impl Chunk {
 
 /// The index of a cell's chunk: one for each highest bit that an index may have.
 ///
-/// The exponent of a float gives that bit. `ilog2` is `bsr` on x86-64, which waits for the old value of its result's
-/// register. If that came from the bucket, the next operation can't begin its cache miss during this one's, and grants
-/// in a large table take twice as long.
+/// The exponent of a float gives that bit. `ilog2` is `bsr` on x86-64, which waits for the old
+/// value of its result's register. If that came from the bucket, the next operation can't begin its
+/// cache miss during this one's, and grants in a large table take twice as long.
 #[inline(always)]
 fn chunk_of(index: u32) -> usize {
     (f64::from(index).to_bits() >> (f64::MANTISSA_DIGITS - 1)) as usize % MAX_CHUNKS
@@ -139,8 +145,8 @@ impl<L: Layout> Slab<L> {
         self.chunks[chunk_of(index)].get()?.cell(index)
     }
 
-    /// Up to `count` cells that were never used, as a range. Empty if the table is full or memory can't be
-    /// had.
+    /// Up to `count` cells that were never used, as a range. Empty if the table is full or memory
+    /// can't be had.
     pub(crate) fn take_fresh(&self, count: u32) -> std::ops::Range<u32> {
         // A plain fetch_add would run past the end when many callers find the table full.
         let mut first = self.fresh.load(Ordering::Relaxed);
@@ -149,8 +155,9 @@ impl<L: Layout> Slab<L> {
             if end <= first || !self.ensure(end - 1) {
                 return 0..0;
             }
-            // Publishes: the range is this thread's. If another thread takes one first, this fails, and the next round
-            // starts behind it. Relaxed, without a partner: the `OnceLock` of a chunk publishes its memory.
+            // Publishes: the range is this thread's. If another thread takes one first, this fails,
+            // and the next round starts behind it. Relaxed, without a partner: the `OnceLock` of a
+            // chunk publishes its memory.
             match self
                 .fresh
                 .compare_exchange_weak(first, end, Ordering::Relaxed, Ordering::Relaxed)
@@ -168,8 +175,8 @@ impl<L: Layout> Slab<L> {
             let slot = &self.chunks[chunk_of(1 << level)];
             1 << level < FIRST || slot.get().is_some() || {
                 let chunk = Chunk::new(1 << level);
-                // Publishes the chunk; the partner is `OnceLock::get`. If another thread has been faster, its chunk stays,
-                // and this one, still untouched, is dropped.
+                // Publishes the chunk; the partner is `OnceLock::get`. If another thread has been
+                // faster, its chunk stays, and this one, still untouched, is dropped.
                 chunk.is_some_and(|chunk| {
                     let _ = slot.set(chunk);
                     true

@@ -1,9 +1,9 @@
 //! Rule N: gates, and the sweep that stops the grants of a shard.
 //!
-//! On a node, a grant reads the gate of its key (`routing/gate.rs`) *after* it has loaded the bucket, and *before* its
-//! CAS. The gate gives it its token, or refuses. A closed gate alone is not enough to stop a shard: a thread may have
-//! read it long ago. So the thread that closes it then *sweeps* the table. It raises the version of each bucket by one
-//! CAS.
+//! On a node, a grant reads the gate of its key (`routing/gate.rs`) *after* it has loaded the
+//! bucket, and *before* its CAS. The gate gives it its token, or refuses. A closed gate alone is
+//! not enough to stop a shard: a thread may have read it long ago. So the thread that closes it
+//! then *sweeps* the table. It raises the version of each bucket by one CAS.
 //!
 //! For each bucket, one of three things happens:
 //!
@@ -18,22 +18,26 @@
 //! that bucket, or of its
 //! copies, is published by a thread that has read one of them.
 //!
-//! An open gate may be replaced by one of a higher epoch without a sweep. A grant that has read the old one succeeds only
-//! if no other grant has come to its bucket since. So the tokens of a key still rise.
+//! An open gate may be replaced by one of a higher epoch without a sweep. A grant that has read the
+//! old one succeeds only if no other grant has come to its bucket since. So the tokens of a key
+//! still rise.
 //!
-//! With an index by shard, only the buckets of the shard's keys are swept, and no cells are read (`shard_index.rs`).
+//! With an index by shard, only the buckets of the shard's keys are swept, and no cells are read
+//! (`shard_index.rs`).
 //!
 //! # Finding the keys
 //!
-//! After the sweep, a *scan* reads all cells in the order of their memory. That is three times as fast as to follow
-//! the chains. But a resize or a rebuild may copy a lease from a cell ahead of the scan to one behind it. So from before
-//! the sweep until after the scan, each copy *notes* its key, before it is published.
+//! After the sweep, a *scan* reads all cells in the order of their memory. That is three times as
+//! fast as to follow the chains. But a resize or a rebuild may copy a lease from a cell ahead of
+//! the scan to one behind it. So from before the sweep until after the scan, each copy *notes* its
+//! key, before it is published.
 //!
 //! - If the copy began before the sweep of its bucket, the sweep has finished it. So the scan finds
 //!   the new cell.
 //! - If it began later, it has acquired the sweep's word, and so sees that it has to note the key.
 //!
-//! The original is freed after the note. So the scan finds the original, or the note is there when the scan ends.
+//! The original is freed after the note. So the scan finds the original, or the note is there when
+//! the scan ends.
 
 use std::ops::Range;
 
@@ -133,7 +137,8 @@ impl<L: Layout> Table<L> {
         Ok(())
     }
 
-    /// Removes the reason for which the sweep of a bucket has failed. The thread may have another array afterwards.
+    /// Removes the reason for which the sweep of a bucket has failed. The thread may have another
+    /// array afterwards.
     #[cold]
     fn prepare_retry(&self, local: &mut Local, hash: u64) -> Result<(), Refused> {
         let word = local.array.bucket(hash).load::<L>();
@@ -150,8 +155,8 @@ impl<L: Layout> Table<L> {
     pub(super) fn sweep_bucket(array: &Array, index: usize) -> bool {
         let bucket = array.at(index);
         let word = bucket.load::<L>();
-        // Publishes the closed gate to every later grant in this bucket, and makes those under way fail. If any change
-        // of the bucket comes first, this fails, and is repeated.
+        // Publishes the closed gate to every later grant in this bucket, and makes those under way
+        // fail. If any change of the bucket comes first, this fails, and is repeated.
         word.is_normal()
             && word.version() < array.version_limit
             && bucket.change(word, BucketWord::<L>::new(word.version() + 1, word.head()))
@@ -188,7 +193,8 @@ impl<L: Layout> Table<L> {
         });
         sweep()?;
         let mut keys = vec![];
-        // Capacity that is never written takes no memory. A list that doubles would leave its old copies to the allocator.
+        // Capacity that is never written takes no memory. A list that doubles would leave its old
+        // copies to the allocator.
         _ = keys.try_reserve_exact(self.cells());
         self.slab.for_each(
             #[inline(always)]

@@ -1,8 +1,9 @@
-//! Timers: cells in no bucket, by which the wheel notifies a queue, a session, a transaction or a space of a deadline.
+//! Timers: cells in no bucket, by which the wheel notifies a queue, a session, a transaction or a
+//! space of a deadline.
 //!
-//! The lock of a timer's owner is held while it is set. When it is set to
-//! another deadline, it is registered like a lease that was renewed: the caller stores the state, then loads
-//! the wheel's word, and the wheel does the opposite (see `Cell::wheel_word`). A resize does not move timers.
+//! The lock of a timer's owner is held while it is set. When it is set to another deadline, it is
+//! registered like a lease that was renewed: the caller stores the state, then loads the wheel's
+//! word, and the wheel does the opposite (see `Cell::wheel_word`). A resize does not move timers.
 
 use super::Table;
 use super::cell::{DEAD, TIMER};

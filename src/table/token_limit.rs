@@ -1,22 +1,22 @@
 //! Rule K: the highest token that may be granted. A table can also be *shut*: then it grants none.
 //!
-//! A manager with a reservation may grant tokens up to the last one of its block. The fast paths compare with
-//! their array's [`grant_limit`](Array::grant_limit) only, and know nothing of blocks. A grant that reaches
-//! that limit comes here. The array's limit is first set to the block's *watermark*: the first grant above it
-//! requests the next block, and raises the limit to the block's last token. If the next block follows on
-//! this one, only the limits rise.
+//! A manager with a reservation may grant tokens up to the last one of its block. The fast paths
+//! compare with their array's [`grant_limit`](Array::grant_limit) only, and know nothing of blocks.
+//! A grant that reaches that limit comes here. The array's limit is first set to the block's
+//! *watermark*: the first grant above it requests the next block, and raises the limit to the
+//! block's last token. If the next block follows on this one, only the limits rise.
 //!
 //! # Shutting
 //!
-//! A lower limit is not enough to shut a table: a thread may have read the old one long ago. So all buckets
-//! move to an array that is shut from its creation. When [`Table::shut`] returns, every bucket of the old arrays
-//! is `DONE`. A grant that is still under way there fails its compare-and-swap, and is refused by the shut
-//! array. Renewals and releases go on.
+//! A lower limit is not enough to shut a table: a thread may have read the old one long ago. So all
+//! buckets move to an array that is shut from its creation. When [`Table::shut`] returns, every
+//! bucket of the old arrays is `DONE`. A grant that is still under way there fails its
+//! compare-and-swap, and is refused by the shut array. Renewals and releases go on.
 //!
-//! To open the table, all buckets move once more, to an array with a base not below the token before the new
-//! block. So every token that is granted there is above all earlier ones. A thread may still set that array's
-//! limit by the old token limit. That is harmless: less the new base, the old limit allows no version at all,
-//! and the next grant checks the token limit again.
+//! To open the table, all buckets move once more, to an array with a base not below the token
+//! before the new block. So every token that is granted there is above all earlier ones. A thread
+//! may still set that array's limit by the old token limit. That is harmless: less the new base,
+//! the old limit allows no version at all, and the next grant checks the token limit again.
 //!
 //! | array | token limit | tokens granted |
 //! |---|---|---|
@@ -32,8 +32,8 @@ use super::local::Local;
 use super::{MAX_TOKEN, Table};
 use crate::sync::{Arc, AtomicU64, Ordering};
 
-/// Groups of buckets that one step of a move takes: less than a tick of work for a thread that has other
-/// things to do.
+/// Groups of buckets that one step of a move takes: less than a tick of work for a thread that has
+/// other things to do.
 pub(crate) const GROUPS_A_STEP: usize = 2048;
 
 /// The progress of a move of all buckets.
@@ -48,7 +48,8 @@ pub(super) struct TokenLimit {
     last: AtomicU64,
     /// A grant of a greater token than this requests the next block.
     watermark: AtomicU64,
-    /// The greatest token that a counter could not be raised to, since no block has it yet (`raise.rs`).
+    /// The greatest token that a counter could not be raised to, since no block has it yet
+    /// (`raise.rs`).
     wanted: AtomicU64,
 }
 
@@ -64,7 +65,8 @@ impl TokenLimit {
 
     /// Notes that the next block should reach this token.
     pub(super) fn want(&self, token: u64) {
-        // Of several raises the highest counts, in any order. Partner: the acquire in `wanted_beyond`.
+        // Of several raises the highest counts, in any order. Partner: the acquire in
+        // `wanted_beyond`.
         self.wanted.fetch_max(token, Ordering::AcqRel);
     }
 
@@ -81,11 +83,11 @@ impl TokenLimit {
 }
 
 impl<L: Layout> Table<L> {
-    /// Makes the thread's array one that may grant the token `wanted`. False if that can't be done: the token
-    /// is not reserved, the table is shut, or there is no memory.
+    /// Makes the thread's array one that may grant the token `wanted`. False if that can't be done:
+    /// the token is not reserved, the table is shut, or there is no memory.
     ///
-    /// `next` is the token that would be granted if no particular one were wanted. Only this one uses up a
-    /// block: a request for a token beyond the block does not request the next block.
+    /// `next` is the token that would be granted if no particular one were wanted. Only this one
+    /// uses up a block: a request for a token beyond the block does not request the next block.
     #[cold]
     pub(super) fn allow(&self, local: &mut Local, wanted: u64, next: u64) -> bool {
         let last = self.token_limit.last.load(Ordering::Acquire);
@@ -93,9 +95,10 @@ impl<L: Layout> Table<L> {
         let within = if wanted > last { next } else { wanted };
         if within > watermark.load(Ordering::Acquire) {
             local.wants_block = true;
-            // Publishes: the next block has been asked for, so grants may use the rest of this one. Races with `set`
-            // for that block: a plain store could put the older `last` over its higher watermark. Two threads may both
-            // ask, which is harmless. Partner: the acquire in `fast_limit`.
+            // Publishes: the next block has been asked for, so grants may use the rest of this one.
+            // Races with `set` for that block: a plain store could put the older `last` over its
+            // higher watermark. Two threads may both ask, which is harmless. Partner: the acquire
+            // in `fast_limit`.
             watermark.fetch_max(last, Ordering::AcqRel);
         }
         if wanted > last || local.array.is_shut() {
@@ -119,7 +122,8 @@ impl<L: Layout> Table<L> {
         self.token_limit.last.load(Ordering::Acquire)
     }
 
-    /// How far the next block should reach beyond the last one, to have all tokens that counters are to be raised to.
+    /// How far the next block should reach beyond the last one, to have all tokens that counters
+    /// are to be raised to.
     pub(crate) fn wanted_beyond(&self) -> u64 {
         let wanted = self.token_limit.wanted.load(Ordering::Acquire);
         wanted.saturating_sub(self.last_allowed())
@@ -139,8 +143,8 @@ impl<L: Layout> Table<L> {
         shut.is_some_and(|array| self.current.replace(&newest, Arc::new(array)))
     }
 
-    /// Shuts the table, a step at a time. `None`: call it again. True: from now on nothing is granted. False:
-    /// there is no memory for it.
+    /// Shuts the table, a step at a time. `None`: call it again. True: from now on nothing is
+    /// granted. False: there is no memory for it.
     pub(crate) fn shut(&self, local: &mut Local, steps: &mut Steps) -> Option<bool> {
         self.token_limit.set(0, 0);
         self.move_some(local, steps, Array::is_shut, true)
@@ -152,8 +156,8 @@ impl<L: Layout> Table<L> {
         newest.is_shut() && !newest.parent.is_some()
     }
 
-    /// Opens a table that is shut, a step at a time like [`shut`](Self::shut): then tokens from `first` to
-    /// `last` may be granted.
+    /// Opens a table that is shut, a step at a time like [`shut`](Self::shut): then tokens from
+    /// `first` to `last` may be granted.
     pub(crate) fn open(
         &self,
         local: &mut Local,
@@ -161,8 +165,8 @@ impl<L: Layout> Table<L> {
         (first, last): (u64, u64),
         watermark: u64,
     ) -> Option<bool> {
-        // Relaxed: only this thread replaces a shut array, since `resize` refuses to. A maximum, because `raise_base`
-        // may have asked for more.
+        // Relaxed: only this thread replaces a shut array, since `resize` refuses to. A maximum,
+        // because `raise_base` may have asked for more.
         self.need_base.fetch_max(first - 1, Ordering::Relaxed);
         let opened = self.move_some(local, steps, |newest| !newest.is_shut(), false)?;
         if opened {
@@ -171,8 +175,8 @@ impl<L: Layout> Table<L> {
         Some(opened)
     }
 
-    /// Moves some of the buckets to an array that `is_right`. True if all are in one; false if none can be
-    /// made.
+    /// Moves some of the buckets to an array that `is_right`. True if all are in one; false if none
+    /// can be made.
     fn move_some(
         &self,
         local: &mut Local,
@@ -182,8 +186,8 @@ impl<L: Layout> Table<L> {
     ) -> Option<bool> {
         let newest = self.newest();
         if newest.parent.is_some() {
-            // After a whole round, the rest is being moved by other threads, which may have stalled. So this
-            // thread moves everything that is left, without waiting for them.
+            // After a whole round, the rest is being moved by other threads, which may have
+            // stalled. So this thread moves everything that is left, without waiting for them.
             let is_round = steps.moved >= newest.len();
             let groups = if is_round { usize::MAX } else { GROUPS_A_STEP };
             self.help_resize(local, groups);
@@ -214,9 +218,10 @@ impl<L: Layout> Table<L> {
         };
         let parent = Some(Arc::clone(newest));
         Array::new::<L>(buckets, base, parent, (allowed, shut)).is_some_and(|array| {
-            // Rule A: publishes the array, and so starts the move. Races with other threads that resize, raise the base
-            // or shut the table. The loser drops its array, which no thread has seen. A caller that needs a certain
-            // base, or a shut array, checks the winner's and tries again. Partner: the load in `newest`.
+            // Rule A: publishes the array, and so starts the move. Races with other threads that
+            // resize, raise the base or shut the table. The loser drops its array, which no thread
+            // has seen. A caller that needs a certain base, or a shut array, checks the winner's
+            // and tries again. Partner: the load in `newest`.
             self.current.replace(newest, Arc::new(array));
             true
         })

@@ -1,18 +1,20 @@
-//! Changes of a lease that one compare-and-swap on its state can't make: a stronger mode with a new token, another owner,
-//! an earlier deadline.
+//! Changes of a lease that one compare-and-swap on its state can't make: a stronger mode with a new
+//! token, another owner, an earlier deadline.
 //!
-//! An upgrade ends one lease and grants another, atomically. Other threads may renew or end the old lease
-//! until then, and may acquire the key in a compatible mode. So the bucket is copied in place, as for rule 12 (`copy.rs`),
-//! and the copy of the lease is the new one:
+//! An upgrade ends one lease and grants another, atomically. Other threads may renew or end the old
+//! lease until then, and may acquire the key in a compatible mode. So the bucket is copied in
+//! place, as for rule 12 (`copy.rs`), and the copy of the lease is the new one:
 //!
-//! 1. Bucket `NORMAL -> REBUILD`, and the states of its cells are frozen. From now on nothing comes to the bucket
-//!    and nothing in it changes, until one thread has published its copies.
-//! 2. If another lease conflicts, or the key has a mark, or the lease has ended, this becomes an ordinary
-//!    rebuild.
-//! 3. The copies are published, by the same CAS as those of a rebuild. Threads that have met the bucket
-//!    meanwhile make copies too, without the upgrade. If one of them is faster, the upgrade begins anew.
+//! 1. Bucket `NORMAL -> REBUILD`, and the states of its cells are frozen. From now on nothing comes
+//!    to the bucket and nothing in it changes, until one thread has published its copies.
+//! 2. If another lease conflicts, or the key has a mark, or the lease has ended, this becomes an
+//!    ordinary rebuild.
+//! 3. The copies are published, by the same CAS as those of a rebuild. Threads that have met the
+//!    bucket meanwhile make copies too, without the upgrade. If one of them is faster, the upgrade
+//!    begins anew.
 //!
-//! The other changes are made in the same way, but the lease keeps its token, and nothing conflicts with them.
+//! The other changes are made in the same way, but the lease keeps its token, and nothing conflicts
+//! with them.
 
 use scopeguard::guard;
 
@@ -30,11 +32,12 @@ use crate::types::Mode;
 const ATTEMPTS: usize = 4;
 
 impl<L: Layout> Table<L> {
-    /// Gives a lease the mode that covers its own and `mode`, a new token, and a deadline that is not before its old
-    /// one. `None` if a slower path has to decide; then the lease stays as it was.
+    /// Gives a lease the mode that covers its own and `mode`, a new token, and a deadline that is
+    /// not before its old one. `None` if a slower path has to decide; then the lease stays as it
+    /// was.
     ///
-    /// `tick` reads the clock. A conflicting lease may have expired after the caller's reading, and this one
-    /// with it.
+    /// `tick` reads the clock. A conflicting lease may have expired after the caller's reading, and
+    /// this one with it.
     pub(crate) fn upgrade(
         &self,
         local: &mut Local,
@@ -49,8 +52,8 @@ impl<L: Layout> Table<L> {
         self.rewrite(local, name, tick, true, new)
     }
 
-    /// Gives a live lease another deadline, which may be earlier. `None` if a slower path has to decide; then the lease
-    /// stays as it was.
+    /// Gives a live lease another deadline, which may be earlier. `None` if a slower path has to
+    /// decide; then the lease stays as it was.
     pub(crate) fn set_deadline(
         &self,
         local: &mut Local,
@@ -64,8 +67,8 @@ impl<L: Layout> Table<L> {
         })
     }
 
-    /// Replaces a lease by the one that `new` makes of it in the chain of a bucket's word, together with its deadline
-    /// before that. With `grants`, the lease gets a new token.
+    /// Replaces a lease by the one that `new` makes of it in the chain of a bucket's word, together
+    /// with its deadline before that. With `grants`, the lease gets a new token.
     fn rewrite(
         &self,
         local: &mut Local,
@@ -100,9 +103,9 @@ impl<L: Layout> Table<L> {
                 name.token
             };
             let fixed = word.with_flag(REBUILD);
-            // Publishes: the chain is fixed, as by a freeze. If a grant, a mark, a release or another copy comes first,
-            // this fails, and the next attempt checks the new chain. If this comes first, theirs fails, and they help
-            // with the rebuild.
+            // Publishes: the chain is fixed, as by a freeze. If a grant, a mark, a release or
+            // another copy comes first, this fails, and the next attempt checks the new chain. If
+            // this comes first, theirs fails, and they help with the rebuild.
             if !bucket.change(word, fixed) {
                 continue;
             }
@@ -139,12 +142,13 @@ impl<L: Layout> Table<L> {
                 let head = Head::over(cell.behind(), at, name.hash);
                 Handle::new(name.hash, head, cell.state::<L>()).of_mode(changed.mode.get())
             });
-            // Rule G: the word of a grant is in the bucket from that grant on, or never. A deeper copy could come to the front
-            // after another thread has reported its end, and its release would report it again.
+            // Rule G: the word of a grant is in the bucket from that grant on, or never. A deeper
+            // copy could come to the front after another thread has reported its end, and its
+            // release would report it again.
             let is_deep = grants && copy != Some(copies.1.first());
-            // Publishes the changed lease, and ends the old one in the same step. Races with helpers, whose copies lack
-            // the change, and with a resize. If one of them wins, the lease is as it was: these copies are dropped, and
-            // the next attempt begins.
+            // Publishes the changed lease, and ends the old one in the same step. Races with
+            // helpers, whose copies lack the change, and with a resize. If one of them wins, the
+            // lease is as it was: these copies are dropped, and the next attempt begins.
             let published = copies
                 .1
                 .publish(0, bucket, fixed, version + u64::from(is_deep));
@@ -180,8 +184,9 @@ impl<L: Layout> Table<L> {
         None
     }
 
-    /// The lease as it would be after an upgrade, except for its token, and its deadline before that. `None` if the chain
-    /// does not have it, has a mark of its key, or has another lease that conflicts.
+    /// The lease as it would be after an upgrade, except for its token, and its deadline before
+    /// that. `None` if the chain does not have it, has a mark of its key, or has another lease that
+    /// conflicts.
     fn upgraded(
         &self,
         word: BucketWord<L>,

@@ -4,10 +4,12 @@ use std::fmt;
 
 use super::OwnerId;
 
-/// Names a transaction or a session on all nodes of a cluster: an owner, and a number that this owner uses only once.
+/// Names a transaction or a session on all nodes of a cluster: an owner, and a number that this
+/// owner uses only once.
 ///
-/// A coordinator on another machine makes one up, and sends it with each call:
-/// see [`Node::transaction_by_id`](crate::Node::transaction_by_id). A retry of a transaction needs a new number.
+/// A coordinator on another machine makes one up, and sends it with each call: see
+/// [`Node::transaction_by_id`](crate::Node::transaction_by_id). A retry of a transaction needs a
+/// new number.
 ///
 /// ```
 /// use tenure::{HolderId, OwnerId};

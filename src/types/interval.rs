@@ -1,7 +1,8 @@
 //! Intervals of byte strings: the extent of a lock in a space.
 //!
-//! Every interval is half-open. The string right behind `b` is `b` with a zero byte added, so each kind of bound has an
-//! exact form, and two intervals overlap only if a string is in both. A number counts as its 8 bytes, big-endian.
+//! Every interval is half-open. The string right behind `b` is `b` with a zero byte added, so each
+//! kind of bound has an exact form, and two intervals overlap only if a string is in both. A number
+//! counts as its 8 bytes, big-endian.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -87,8 +88,8 @@ impl Interval {
         Self { start, end }
     }
 
-    /// From the first number to the last one. So `..6` and `Excluded(5)..` do not meet, although there are strings between
-    /// 5 and 6.
+    /// From the first number to the last one. So `..6` and `Excluded(5)..` do not meet, although
+    /// there are strings between 5 and 6.
     pub(crate) fn of_numbers(start: Bound<u64>, end: Bound<u64>) -> Self {
         let first = match start {
             Bound::Included(first) => Some(first),

@@ -18,11 +18,10 @@
 //! | `0x40 + n` | the bytes, first byte lowest | a byte string of n ≤ 15 bytes |
 //! | `0x80` to `0xff` | with the lower 7 bits of the top byte: a hash | a longer byte string |
 //!
-//! Unused bits are zero. So integers, rows and short byte strings are exact: two of them are equal only if they are the same. Longer ones
-//! are kept as a 127-bit hash under the manager's seed (`hash.rs`).
-//! Among a billion long names at once, the chance that any two coincide is below 10⁻²⁰.
-//! If two names did coincide they would share one lock; a key never has
-//! two holders.
+//! Unused bits are zero. So integers, rows and short byte strings are exact: two of them are equal
+//! only if they are the same. Longer ones are kept as a 127-bit hash under the manager's seed
+//! (`hash.rs`). Among a billion long names at once, the chance that any two coincide is below
+//! 10⁻²⁰. If two names did coincide they would share one lock; a key never has two holders.
 
 mod hash;
 mod row;

@@ -16,10 +16,10 @@ pub enum Loss {
     MaxHold,
     /// Every handle of the manager was dropped.
     Closed,
-    /// It may not be lost at all: the table is so full that it has no capacity to watch it. Ask the lease
-    /// itself.
+    /// It may not be lost at all: the table is so full that it has no capacity to watch it. Ask the
+    /// lease itself.
     Unwatched,
-    /// Its shard has left this [`Node`](crate::Node). If the shard was exported, the lease goes on where it was
-    /// imported, by its token.
+    /// Its shard has left this [`Node`](crate::Node). If the shard was exported, the lease goes on
+    /// where it was imported, by its token.
     Moved,
 }

@@ -41,8 +41,8 @@ pub enum Mode {
     /// Leases in the modes `IntentionShared` and `IntentionExclusive`. For an owner that will lease
     /// parts of this key exclusively.
     IntentionExclusive,
-    /// Leases in the mode `IntentionShared`. For an owner that reads all of this key, and will lease
-    /// parts of it exclusively.
+    /// Leases in the mode `IntentionShared`. For an owner that reads all of this key, and will
+    /// lease parts of it exclusively.
     SharedIntentionExclusive,
     // New variants go at the end: logs and checkpoints store modes by their position in this enum.
 }
@@ -88,8 +88,8 @@ const fn row(kind: u64, others: &[u64]) -> u64 {
     bits
 }
 
-/// Whether different owners may hold a key in these kinds at the same time. The number of permits is
-/// ignored.
+/// Whether different owners may hold a key in these kinds at the same time. The number of permits
+/// is ignored.
 #[inline(always)]
 pub(crate) const fn are_compatible(kind: u64, other: u64) -> bool {
     COMPATIBLE >> (kind * 8 + other) & 1 == 1
@@ -146,8 +146,8 @@ impl Mode {
         }
     }
 
-    /// Whether different owners may hold a key in these modes at the same time, as long as there are
-    /// permits.
+    /// Whether different owners may hold a key in these modes at the same time, as long as there
+    /// are permits.
     #[inline]
     pub(crate) const fn is_compatible(self, other: Self) -> bool {
         are_compatible(self.kind(), other.kind())

@@ -159,7 +159,8 @@ impl FromStr for FencingToken {
             Err(error) if *error.kind() == IntErrorKind::PosOverflow => {
                 Err(TokenError::TooLarge { value: u64::MAX })
             }
-            // Distinguishes `-5` from `five`: a signed column that was misread deserves its own advice.
+            // Distinguishes `-5` from `five`: a signed column that was misread deserves its own
+            // advice.
             Err(_) => match text.parse::<i64>() {
                 Ok(value) => Self::try_from(value),
                 Err(_) => Err(TokenError::NotANumber),

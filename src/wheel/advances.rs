@@ -26,13 +26,14 @@ impl Advances {
         self.ended.fetch_add(1, Ordering::Release);
     }
 
-    /// The result of `visit`; `None` if an advance may have held cells meanwhile, which `visit` can't
-    /// see.
+    /// The result of `visit`; `None` if an advance may have held cells meanwhile, which `visit`
+    /// can't see.
     pub(crate) fn unless_under_way<R>(&self, visit: impl FnOnce() -> R) -> Option<R> {
         let ended = self.ended.load(Ordering::Acquire);
         let seen = visit();
-        // Partner: the fence in `Wheel::advance_to`. If ours comes first, that advance had taken no cells out
-        // of their slots when we read them. If the advance's does, we see that it has begun.
+        // Partner: the fence in `Wheel::advance_to`. If ours comes first, that advance had taken no
+        // cells out of their slots when we read them. If the advance's does, we see that it has
+        // begun.
         fence(Ordering::SeqCst);
         (self.begun.load(Ordering::Relaxed) == ended).then_some(seen)
     }

@@ -1,7 +1,8 @@
 //! Visits that are wanted before the tick of a cell's slot. Only the thread that advances has them.
 //!
-//! An entry is valid only while the cell's word still has its tick. A resize makes many entries: the copy of a lease takes over
-//! the registration of another cell, which is often for a later tick.
+//! An entry is valid only while the cell's word still has its tick. A resize makes many entries:
+//! the copy of a lease takes over the registration of another cell, which is often for a later
+//! tick.
 
 use std::collections::BTreeMap;
 

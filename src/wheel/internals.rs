@@ -1,8 +1,8 @@
 //! The wheel on its own, for benchmarks: timers that do to it what leases do.
 //!
-//! A timer is a cell of a cache line, as a lease is: the wheel's two words, and one that says its deadline.
-//! Setting a timer has the wheel's cost of a grant, clearing it that of a release, and a visit that
-//! of an expiry. The table is left out: keys, buckets and tokens.
+//! A timer is a cell of a cache line, as a lease is: the wheel's two words, and one that says its
+//! deadline. Setting a timer has the wheel's cost of a grant, clearing it that of a release, and a
+//! visit that of an expiry. The table is left out: keys, buckets and tokens.
 
 use super::{Cells, Wheel};
 use crate::sync::{AtomicU64, Ordering, fence_after_rmw};
@@ -75,8 +75,8 @@ impl Timers {
         Some(timer)
     }
 
-    /// Clears a timer and gives it back; says whether it was still to fire. (One that has fired is given
-    /// back already.)
+    /// Clears a timer and gives it back; says whether it was still to fire. (One that has fired is
+    /// given back already.)
     #[inline]
     pub fn cancel(&mut self, timer: u32) -> bool {
         let cleared = self.clear(timer);
@@ -96,8 +96,8 @@ impl Timers {
     #[inline]
     pub fn set(&mut self, timer: u32, tick: u64) {
         let deadline = &self.memory.0[timer as usize].deadline;
-        // Publishes the deadline. There is no rival: the read-modify-write stands for the CAS of a grant, which the
-        // fence below relies on.
+        // Publishes the deadline. There is no rival: the read-modify-write stands for the CAS of a
+        // grant, which the fence below relies on.
         deadline.swap(tick + 1, Ordering::AcqRel);
         // Partner: the fence in `Turn::revisit`.
         fence_after_rmw();
@@ -114,14 +114,14 @@ impl Timers {
             !self.wheel.covers(word, tick) && self.wheel.register(&self.memory, timer, tick);
     }
 
-    /// Clears a timer that stays the caller's: as a release does. The wheel is not notified. Returns whether
-    /// it was still to fire.
+    /// Clears a timer that stays the caller's: as a release does. The wheel is not notified.
+    /// Returns whether it was still to fire.
     #[inline]
     pub fn clear(&mut self, timer: u32) -> bool {
         let deadline = &self.memory.0[timer as usize].deadline;
         let set = deadline.load(Ordering::Acquire);
-        // Publishes: the timer is not set. It stands for the CAS of a release, which races with expiry. `&mut self`
-        // rules that race out here, but the cost is to be the same.
+        // Publishes: the timer is not set. It stands for the CAS of a release, which races with
+        // expiry. `&mut self` rules that race out here, but the cost is to be the same.
         set != NONE
             && deadline
                 .compare_exchange(set, NONE, Ordering::AcqRel, Ordering::Relaxed)
@@ -144,8 +144,8 @@ impl Timers {
                 if tick > now {
                     return Some(tick);
                 }
-                // Publishes: the timer has fired. It stands for the CAS of an expiry, which races with a release or a
-                // renewal; the loser reads the deadline again.
+                // Publishes: the timer has fired. It stands for the CAS of an expiry, which races
+                // with a release or a renewal; the loser reads the deadline again.
                 let fires =
                     deadline.compare_exchange(set, NONE, Ordering::AcqRel, Ordering::Relaxed);
                 if fires.is_ok() {

@@ -9,8 +9,8 @@ use super::shard::{
 use super::turn::MOVES_PER_TICK;
 use super::*;
 
-/// The ticks of a range of the second level and of the third, what the first two levels span, and all
-/// three.
+/// The ticks of a range of the second level and of the third, what the first two levels span, and
+/// all three.
 pub(super) const RANGE: u64 = 128;
 pub(super) const FAR_RANGE: u64 = RANGE * RANGE;
 pub(super) const NEAR_SPAN: u64 = 2 * RANGE;
@@ -220,8 +220,9 @@ fn the_cells_of_a_shard_are_on_all_lists_of_a_slot() {
     }
 }
 
-/// I8: a turn that is cut off has stored its position, and has taken no slot of the later levels yet, nor the
-/// rest of this one's. Those would have been passed, and not been taken until the wheel comes round.
+/// I8: a turn that is cut off has stored its position, and has taken no slot of the later levels
+/// yet, nor the rest of this one's. Those would have been passed, and not been taken until the
+/// wheel comes round.
 #[test]
 fn a_visit_that_panics_leaves_no_slot_behind() {
     let ticks = [5, 6, 9, RANGE - 1, 3 * RANGE, FAR_RANGE - 1, 3 * FAR_RANGE];

@@ -1,8 +1,8 @@
-//! Loom models of the wheel's races. Time is an explicit tick; the wheel has two levels of four slots
-//! here, of one and of two ticks, and moves one cell a tick.
+//! Loom models of the wheel's races. Time is an explicit tick; the wheel has two levels of four
+//! slots here, of one and of two ticks, and moves one cell a tick.
 //!
-//! Each says which step, taken away, makes it fail; all of these were tried. `TENURE_LOOM=full` runs them
-//! with more preemptions (see `sync::exploring`).
+//! Each says which step, taken away, makes it fail; all of these were tried. `TENURE_LOOM=full`
+//! runs them with more preemptions (see `sync::exploring`).
 
 use loom::thread;
 
@@ -103,11 +103,11 @@ fn check(model: impl Fn() + Copy + Sync + Send + 'static) {
     explore(3, "", model);
 }
 
-/// A registrar may sleep between its load of the position and its flag: by then the slot has been taken for
-/// another range, and its cell is among those that move in batches.
+/// A registrar may sleep between its load of the position and its flag: by then the slot has been
+/// taken for another range, and its cell is among those that move in batches.
 ///
-/// Fails if an advance that takes a flagged slot leaves alone what has come out of it and is still to be
-/// moved.
+/// Fails if an advance that takes a flagged slot leaves alone what has come out of it and is still
+/// to be moved.
 #[test]
 fn a_cell_that_moves_in_batches_is_flagged_too_late() {
     explore(4, "", || {
@@ -190,11 +190,12 @@ fn a_push_on_a_range_that_is_being_entered_is_not_left_behind() {
     });
 }
 
-/// A registrar that sleeps while the wheel turns by all ranges of a level pushes its cell on a slot that
-/// is another range's by then. It is visited although the cells of that range are still moving.
+/// A registrar that sleeps while the wheel turns by all ranges of a level pushes its cell on a slot
+/// that is another range's by then. It is visited although the cells of that range are still
+/// moving.
 ///
-/// Fails if an advance that takes a flagged slot leaves alone what has come out of it and is still to be
-/// moved.
+/// Fails if an advance that takes a flagged slot leaves alone what has come out of it and is still
+/// to be moved.
 #[test]
 fn a_push_on_a_slot_of_a_later_revolution_is_not_left_behind() {
     check(|| {
@@ -227,7 +228,8 @@ fn an_early_registration_against_the_linked_tick() {
     });
 }
 
-/// The deadline of a cell is shortened again while its early visit is under way: it is visited in time.
+/// The deadline of a cell is shortened again while its early visit is under way: it is visited in
+/// time.
 ///
 /// Fails without the visit in `Turn::revisit` after an early visit.
 #[test]
@@ -265,8 +267,8 @@ fn a_cell_is_on_the_early_stack_once() {
 
 /// Two threads shorten one deadline while an advance takes the early stack: the shorter one counts.
 ///
-/// Fails if `Shard::register_early` publishes the tick of its own mark instead of reading the word again
-/// after its push, and if an advance takes the early stack before `early_due`.
+/// Fails if `Shard::register_early` publishes the tick of its own mark instead of reading the word
+/// again after its push, and if an advance takes the early stack before `early_due`.
 #[test]
 fn two_early_registrations_against_the_advance_that_takes_them() {
     check(|| {
@@ -296,7 +298,8 @@ fn two_early_registrations_against_the_advance_that_takes_them() {
     });
 }
 
-/// A driver that falls asleep is woken for a registration that comes before its wake-up, or sees it.
+/// A driver that falls asleep is woken for a registration that comes before its wake-up, or sees
+/// it.
 ///
 /// Fails without the fence in `Wheel::prepare_sleep`, without its second check, and without the
 /// fences of `Shard::link` (for the first deadline) and `Shard::register_early` (for the second).
@@ -338,11 +341,11 @@ fn a_driver_does_not_sleep_through_a_registration_that_came_too_late() {
     });
 }
 
-/// An advance by another thread wakes a driver that fell asleep while that advance held the cell: to
-/// be moved to the first level, visited and linked again, or wanted early again.
+/// An advance by another thread wakes a driver that fell asleep while that advance held the cell:
+/// to be moved to the first level, visited and linked again, or wanted early again.
 ///
-/// Fails without the fence at the end of `Wheel::turn_to` (the first), and if it does not report what
-/// it put back (all).
+/// Fails without the fence at the end of `Wheel::turn_to` (the first), and if it does not report
+/// what it put back (all).
 #[test]
 fn a_driver_does_not_sleep_through_what_another_advance_puts_back() {
     for (registered, deadline, now) in [(&[4][..], 4, 2), (&[1], 2, 1), (&[3, 1], 2, 1)] {
@@ -361,12 +364,12 @@ fn a_driver_does_not_sleep_through_what_another_advance_puts_back() {
     }
 }
 
-/// A thread that asks from outside what is due next, while another holds the only cell, does not get the answer
-/// that nothing is, nor a later tick.
+/// A thread that asks from outside what is due next, while another holds the only cell, does not
+/// get the answer that nothing is, nor a later tick.
 ///
-/// Fails without the fence in [`Advances::unless_under_way`], without both that an advance begins with (the
-/// first in `advance_to`, and that in `Turn::run`: either is enough), if the advance does not count itself,
-/// and if it counts itself as ended before it has put the cell back.
+/// Fails without the fence in [`Advances::unless_under_way`], without both that an advance begins
+/// with (the first in `advance_to`, and that in `Turn::run`: either is enough), if the advance does
+/// not count itself, and if it counts itself as ended before it has put the cell back.
 #[test]
 fn a_reader_misses_no_cell_that_an_advance_holds() {
     for (registered, deadline, now) in [(4, 4, 2), (1, 3, 1)] {

@@ -1,9 +1,11 @@
-//! One shard: the slots, the early stack, and the words that say when an advance has to come for them.
+//! One shard: the slots, the early stack, and the words that say when an advance has to come for
+//! them.
 //!
 //! - Any thread may push a cell whose link it owns, flag a slot, and lower `early_due`.
-//! - Only the thread that advances stores the position, takes lists and flags, and resets `early_due`.
-//! - A registrar may push on a slot that has just been passed. That race is tolerated: it loads the position again
-//!   afterwards, and flags the slot.
+//! - Only the thread that advances stores the position, takes lists and flags, and resets
+//!   `early_due`.
+//! - A registrar may push on a slot that has just been passed. That race is tolerated: it loads the
+//!   position again afterwards, and flags the slot.
 
 use std::array;
 
@@ -163,8 +165,8 @@ impl Link {
 
     /// Pushes `cell`. Its link of this kind belongs to the caller.
     ///
-    /// Lists are only pushed to, and taken whole. So a head that is seen twice is as good as one that has
-    /// never changed: there is no ABA problem.
+    /// Lists are only pushed to, and taken whole. So a head that is seen twice is as good as one
+    /// that has never changed: there is no ABA problem.
     #[inline(always)]
     pub(super) fn push(self, head: &AtomicU32, cells: &impl Cells, cell: u32) {
         debug_assert!(cell < u32::MAX, "cell numbers end before u32::MAX");
@@ -173,15 +175,15 @@ impl Link {
         let mut first = head.load(Ordering::Relaxed);
         loop {
             let link = u64::from(first) << self.shift();
-            // Sets this half of the links. Races with a push that sets the other half: the loser tries again, so both
-            // take effect. Relaxed: the CAS below publishes the link.
+            // Sets this half of the links. Races with a push that sets the other half: the loser
+            // tries again, so both take effect. Relaxed: the CAS below publishes the link.
             next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
                 Some(word & mask | link)
             })
             .expect("the update is unconditional");
-            // Publishes: the cell is on the list. If another push or a take comes first, this fails, and the cell is
-            // linked to the new head. Partners: the swaps in `Shard::take` and `Turn::take_early`, which then see the
-            // link and the registration word.
+            // Publishes: the cell is on the list. If another push or a take comes first, this
+            // fails, and the cell is linked to the new head. Partners: the swaps in `Shard::take`
+            // and `Turn::take_early`, which then see the link and the registration word.
             match head.compare_exchange_weak(first, cell + 1, Ordering::Release, Ordering::Relaxed)
             {
                 Ok(_) => return,
@@ -196,8 +198,8 @@ impl Link {
 pub(super) struct Shard {
     /// The tick that the wheel has been turned to; stored by the advance alone, only ever forward.
     pub(super) position: AtomicU64,
-    /// The least tick for which the early stack or the advance's `Early` may hold an entry, or at which
-    /// the advance wants to go on moving cells.
+    /// The least tick for which the early stack or the advance's `Early` may hold an entry, or at
+    /// which the advance wants to go on moving cells.
     pub(super) early_due: AtomicU64,
     /// Head of the stack of cells that are wanted before their linked tick.
     pub(super) early: AtomicU32,
@@ -218,18 +220,19 @@ impl Shard {
             early: AtomicU32::new(0),
             overdue: array::from_fn(|_| AtomicU64::new(0)),
             slots: array::from_fn(|_| Heads(array::from_fn(|_| AtomicU32::new(0)))),
-            // Two blocks that are neighbours here share a list: the processor fetches them ahead by itself.
+            // Two blocks that are neighbours here share a list: the processor fetches them ahead by
+            // itself.
             list_shift: BLOCK_BITS + shift + 1,
         }
     }
 
-    /// Pushes a cell that the caller has just registered at `tick` on its slot. Returns the tick at which an
-    /// advance has to come for it.
+    /// Pushes a cell that the caller has just registered at `tick` on its slot. Returns the tick at
+    /// which an advance has to come for it.
     #[inline(always)]
     pub(super) fn link(&self, cells: &impl Cells, cell: u32, tick: u64) -> u64 {
         let destination = locate(tick, self.position.load(Ordering::Acquire));
-        // The cell's word says that it is linked, so no other thread will link it. If a panic comes now, the
-        // guard does.
+        // The cell's word says that it is linked, so no other thread will link it. If a panic comes
+        // now, the guard does.
         let unlinked = guard(self, |shard| {
             shard.push(destination.slot, cells, cell);
             shard.flag(destination.slot);
@@ -237,9 +240,9 @@ impl Shard {
         failpoint!("wheel/registering");
         ScopeGuard::into_inner(unlinked);
         self.push(destination.slot, cells, cell);
-        // Partner: the fence between the position and the slots in `Turn::run`. If ours comes first, that
-        // advance finds the cell in its slot. If the advance's does, we read its position. Then the slot may
-        // have been taken before the cell was in it, so we flag it.
+        // Partner: the fence between the position and the slots in `Turn::run`. If ours comes
+        // first, that advance finds the cell in its slot. If the advance's does, we read its
+        // position. Then the slot may have been taken before the cell was in it, so we flag it.
         fence_after_rmw();
         let position = self.position.load(Ordering::Relaxed);
         if destination.visit <= position {
@@ -253,15 +256,15 @@ impl Shard {
 
     /// Makes the next advance take `slot`, and the cells from it that are still to be moved.
     pub(super) fn flag(&self, slot: usize) {
-        // Publishes: the slot has a cell that may have missed its turn. Races with the swap in `Turn::take_overdue`,
-        // its partner. If this comes first, that turn finds the cells that were pushed before. If not, the flag stays for the
-        // next.
+        // Publishes: the slot has a cell that may have missed its turn. Races with the swap in
+        // `Turn::take_overdue`, its partner. If this comes first, that turn finds the cells that
+        // were pushed before. If not, the flag stays for the next.
         self.overdue[slot / 64].fetch_or(1 << (slot % 64), Ordering::Release);
     }
 
     /// Records that a linked cell is wanted before the tick of its slot, as its word says by now.
-    /// `push` if the caller has set the flag `queued`: then the cell goes on the early stack. Returns the
-    /// tick of the visit.
+    /// `push` if the caller has set the flag `queued`: then the cell goes on the early stack.
+    /// Returns the tick of the visit.
     pub(super) fn register_early(
         &self,
         cells: &impl Cells,
@@ -272,24 +275,26 @@ impl Shard {
         let mut tick = tick;
         if push {
             Link::Early.push(&self.early, cells, cell);
-            // Between setting `queued` and our push, another registrar may have wanted the cell even earlier. It
-            // relied on our push, and only lowered `early_due`, which an advance may have reset since. But
-            // that advance took the stack after the reset, and our push has read the head that it left. So
-            // with this fence we see the word with the earlier tick.
+            // Between setting `queued` and our push, another registrar may have wanted the cell
+            // even earlier. It relied on our push, and only lowered `early_due`, which an advance
+            // may have reset since. But that advance took the stack after the reset, and our push
+            // has read the head that it left. So with this fence we see the word with the earlier
+            // tick.
             fence(Ordering::Acquire);
             let word = Word(cells.wheel(cell).load(Ordering::Acquire));
             tick = tick.min(word.first_visit());
         }
-        // Publishes the tick; of several registrars the earliest counts. Races with the reset in `Turn::take_early`,
-        // its partner. If this comes first, that turn takes the stack with our push in it. If not, the tick stays.
+        // Publishes the tick; of several registrars the earliest counts. Races with the reset in
+        // `Turn::take_early`, its partner. If this comes first, that turn takes the stack with our
+        // push in it. If not, the tick stays.
         self.early_due.fetch_min(tick, Ordering::AcqRel);
         // Partner: the fence in `Wheel::prepare_sleep`.
         fence(Ordering::SeqCst);
         tick
     }
 
-    /// Makes the next advance take all slots: a panic has stopped one that had stored the position, but had not
-    /// taken all slots up to it.
+    /// Makes the next advance take all slots: a panic has stopped one that had stored the position,
+    /// but had not taken all slots up to it.
     #[cold]
     pub(super) fn flag_all(&self) {
         (0..ALL_SLOTS).for_each(|slot| self.flag(slot));
@@ -313,8 +318,9 @@ impl Shard {
             if head.load(Ordering::Relaxed) == 0 {
                 return 0;
             }
-            // Takes the whole list. A push that comes first is in it. A later one starts a new list, and `link` flags
-            // the slot if it has been passed. Partner: the CAS in `Link::push`; all pushes form one release sequence.
+            // Takes the whole list. A push that comes first is in it. A later one starts a new
+            // list, and `link` flags the slot if it has been passed. Partner: the CAS in
+            // `Link::push`; all pushes form one release sequence.
             head.swap(0, Ordering::Acquire)
         })
     }

@@ -308,7 +308,8 @@ fn a_driver_is_woken_for_what_is_due_before_it_wakes_and_for_nothing_else() {
     assert_eq!(advanced.map(|advanced| advanced.wake), Some(true));
 }
 
-/// An advance of two passes, each of which leaves something to wake for, in its first visit and in its second.
+/// An advance of two passes, each of which leaves something to wake for, in its first visit and in
+/// its second.
 #[test]
 fn more_than_one_reason_to_wake_the_driver_is_one() {
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(2));
@@ -397,7 +398,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    // `.ci/stale` runs 256 in a debug build too.
+    // `.ci/long` runs 256 in a debug build too.
     #![proptest_config(ProptestConfig::with_cases(if cfg!(debug_assertions) { 64 } else { 256 }))]
 
     /// I3, I8, I9.

@@ -1,14 +1,14 @@
 //! One shard's part of an advance, for the one thread that advances.
 //!
-//! A turn stores the new position, then takes the slots that it has passed, level by level; then the slots
-//! that are flagged `overdue`; then the early stack. Each cell that it finds is either visited, if it is
-//! due, or put in the slot where it belongs by now.
+//! A turn stores the new position, then takes the slots that it has passed, level by level; then
+//! the slots that are flagged `overdue`; then the early stack. Each cell that it finds is either
+//! visited, if it is due, or put in the slot where it belongs by now.
 //!
-//! - The thread holds the lock of `Backlog`, so its only rivals are registrars. They push, flag, link an unlinked cell and
-//!   request earlier visits. They never take a cell off a list.
+//! - The thread holds the lock of `Backlog`, so its only rivals are registrars. They push, flag,
+//!   link an unlinked cell and request earlier visits. They never take a cell off a list.
 //! - The link of a cell is read before its word lets registrars have the cell again.
-//! - After a registration has become later, or been dropped, the cell gets another visit: a grant may have relied on the
-//!   old word.
+//! - After a registration has become later, or been dropped, the cell gets another visit: a grant
+//!   may have relied on the old word.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -23,9 +23,9 @@ use crate::sync::failpoint::failpoint;
 use crate::sync::hint::prefetch;
 use crate::sync::{AtomicU64, MODELLED, Ordering, fence, fence_after_rmw};
 
-/// How many cells a wheel moves from each level to the one below in a tick, if they can wait: some 50
-/// microseconds of work. At that rate 8 million cells move in a range of the last level. (Tests move fewer,
-/// to see this with few cells.)
+/// How many cells a wheel moves from each level to the one below in a tick, if they can wait: some
+/// 50 microseconds of work. At that rate 8 million cells move in a range of the last level. (Tests
+/// move fewer, to see this with few cells.)
 pub(super) const MOVES_PER_TICK: u64 = match () {
     () if MODELLED => 1,
     () if cfg!(any(test, fuzzing)) => 4,
@@ -66,8 +66,8 @@ pub(super) struct Tally {
     pub(super) wake: bool,
 }
 
-/// The state of an advance in one shard. When it is dropped, at the end or by a panic of `visit`, it puts back
-/// all cells that it still holds.
+/// The state of an advance in one shard. When it is dropped, at the end or by a panic of `visit`,
+/// it puts back all cells that it still holds.
 pub(super) struct Turn<'a, C: Cells, L: FnMut(u32, u64) -> Option<u64>> {
     pub(super) wheel: &'a Wheel,
     pub(super) shard: &'a Shard,
@@ -89,8 +89,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         debug_assert!(from <= self.now, "the wheel turns forward only");
         // Release: a registrar that loads the position sees the words that were linked under it.
         self.shard.position.store(self.now, Ordering::Release);
-        // Partner: the fence in `Shard::link`. If ours comes first, the registrar sees the new position, and
-        // flags its slot. If the registrar's does, we find the cell in its slot.
+        // Partner: the fence in `Shard::link`. If ours comes first, the registrar sees the new
+        // position, and flags its slot. If the registrar's does, we find the cell in its slot.
         fence(Ordering::SeqCst);
         failpoint!("wheel/turning");
         for level in 0..LEVELS {
@@ -115,8 +115,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             }
             self.backlog.moving[level] = self.shard.take(slot(level, last + ahead(level)));
         }
-        // The cells that were taken last belong to the next range, unless the wheel has jumped over it. They
-        // can wait, so one batch is moved for each tick of this range that has passed.
+        // The cells that were taken last belong to the next range, unless the wheel has jumped over
+        // it. They can wait, so one batch is moved for each tick of this range that has passed.
         let most = if level == 0 || to - from + 1 >= slots(level) {
             u64::MAX
         } else {
@@ -139,14 +139,14 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             if flags.load(Ordering::Relaxed) == 0 {
                 continue;
             }
-            // Takes the flags. Races with `Shard::flag`, its partner: a flag that comes first is taken here, with the
-            // push before it in sight. A later one stays for the next turn.
+            // Takes the flags. Races with `Shard::flag`, its partner: a flag that comes first is
+            // taken here, with the push before it in sight. A later one stays for the next turn.
             let mut taken = flags.swap(0, Ordering::AcqRel);
             while taken != 0 {
                 let flagged = index * 64 + taken.trailing_zeros() as usize;
                 self.take_slot(flagged);
-                // The registrar may have been slow between its push and the flag. Then the slot may have been
-                // taken meanwhile, for another range, and its cells wait in `moving`.
+                // The registrar may have been slow between its push and the flag. Then the slot may
+                // have been taken meanwhile, for another range, and its cells wait in `moving`.
                 let level = level(flagged);
                 if flagged == slot(level, range(level, self.now) + ahead(level)) {
                     let lists = std::mem::take(&mut self.backlog.moving[level]);
@@ -180,8 +180,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
                 }
                 most -= 1;
                 let (word, links) = self.cells.words(cell);
-                // Read before the cell is linked again: by us, or by any registrar once its word says that it is
-                // unlinked.
+                // Read before the cell is linked again: by us, or by any registrar once its word
+                // says that it is unlinked.
                 let next = Link::Slot.next_in(links);
                 let tick = Word(word.load(Ordering::Acquire)).tick();
                 if tick > self.now {
@@ -224,8 +224,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         self.drain(lists, u64::MAX);
     }
 
-    /// Pushes a cell on the slot of `tick`. Its link belongs to this thread, which alone moves the position:
-    /// so the slot can't be passed meanwhile.
+    /// Pushes a cell on the slot of `tick`. Its link belongs to this thread, which alone moves the
+    /// position: so the slot can't be passed meanwhile.
     #[inline(always)]
     fn put(&mut self, cell: u32, tick: u64) {
         let destination = locate(tick, self.now);
@@ -244,10 +244,11 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         self.lists[list_index] = next;
         let tick = wanted.map(|tick| clamp(tick, self.now, cell));
         let new = tick.map_or(Word::UNLINKED, Word::linked_at);
-        // Publishes: the cell is linked at the new tick, or unlinked. Races with a registrar that asks for an early
-        // visit. If that comes first, its flag `queued` is kept and its tick dropped: `revisit` sees the deadline
-        // that it was wanted for. If this comes first, the registrar's CAS fails, and it checks the new word. Partner:
-        // the acquire in `Wheel::register_at`, so the old link has been read before a registrar overwrites it.
+        // Publishes: the cell is linked at the new tick, or unlinked. Races with a registrar that
+        // asks for an early visit. If that comes first, its flag `queued` is kept and its tick
+        // dropped: `revisit` sees the deadline that it was wanted for. If this comes first, the
+        // registrar's CAS fails, and it checks the new word. Partner: the acquire in
+        // `Wheel::register_at`, so the old link has been read before a registrar overwrites it.
         word.fetch_update(Ordering::AcqRel, Ordering::Acquire, |word| {
             Some(new.in_place_of(Word(word)).0)
         })
@@ -264,21 +265,24 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         if !self.has_early() {
             return;
         }
-        // Publishes: no early visit is known to be due. Races with the `fetch_min` in `Shard::register_early`, its partner. If
-        // that comes first, its tick is wiped out, but the swap below finds the cell that it has pushed. If this comes
-        // first, its tick stays. So both swaps are always made, and in this order.
+        // Publishes: no early visit is known to be due. Races with the `fetch_min` in
+        // `Shard::register_early`, its partner. If that comes first, its tick is wiped out, but the
+        // swap below finds the cell that it has pushed. If this comes first, its tick stays. So
+        // both swaps are always made, and in this order.
         self.shard.early_due.swap(u64::MAX, Ordering::AcqRel);
-        // Takes the whole stack. A push that comes first is in it; a later one starts a new stack. Partner: the CAS in
-        // `Link::push`. Release too, for the acquire fence in `Shard::register_early`.
+        // Takes the whole stack. A push that comes first is in it; a later one starts a new stack.
+        // Partner: the CAS in `Link::push`. Release too, for the acquire fence in
+        // `Shard::register_early`.
         let mut head = self.shard.early.swap(0, Ordering::AcqRel);
         while head != 0 {
             let cell = head - 1;
             // Read before `queued` is cleared: from then on the cell may be pushed again.
             head = Link::Early.next(self.cells, cell);
             let word = self.cells.wheel(cell);
-            // Publishes: the cell is off the stack. Races with the CAS in `Wheel::register_at`, its partner. A
-            // registrar that comes first finds `queued` set and does not push, and its tick is in the word that we get. One
-            // that comes later finds it clear, and pushes the cell again.
+            // Publishes: the cell is off the stack. Races with the CAS in `Wheel::register_at`, its
+            // partner. A registrar that comes first finds `queued` set and does not push, and its
+            // tick is in the word that we get. One that comes later finds it clear, and pushes the
+            // cell again.
             let word = Word(word.fetch_and(Word::NOT_QUEUED, Ordering::AcqRel));
             debug_assert!(word.is_queued(), "a cell on the early stack is marked");
             if let Some(tick) = word.early() {
@@ -313,9 +317,10 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         let linked = word.tick();
         let wanted = wanted.filter(|&tick| tick < linked);
         let new = word.with_early(wanted.unwrap_or(linked));
-        // Publishes: the next early visit, or none. If a registrar comes first, which wants the cell even earlier, this
-        // fails and nothing is left to do: that registration is on the early stack, and is due as well. If this comes
-        // first, the registrar checks the new word. Partner: the fence in `table::Cell::wheel_word`, by `revisit`.
+        // Publishes: the next early visit, or none. If a registrar comes first, which wants the
+        // cell even earlier, this fails and nothing is left to do: that registration is on the
+        // early stack, and is due as well. If this comes first, the registrar checks the new word.
+        // Partner: the fence in `table::Cell::wheel_word`, by `revisit`.
         let taken = self.cells.wheel(cell).compare_exchange(
             word.0,
             new.0,
@@ -334,7 +339,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
     #[inline(always)]
     fn visit_cell(&mut self, cell: u32) -> Option<u64> {
         self.tally.visits += 1;
-        // A tick in the past would keep this advance busy for ever. The next advance is soon enough.
+        // A tick in the past would keep this advance busy for ever. The next advance is soon
+        // enough.
         (self.visit)(cell, self.now).map(|tick| tick.max(self.now + 1))
     }
 
@@ -342,9 +348,9 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
     /// read-modify-write.
     #[inline(always)]
     fn revisit(&mut self, cell: u32) {
-        // Partner: the fence in `table::Cell::wheel_word`, between the publication of a deadline and the load
-        // of this word. If ours comes first, the grant or renewal sees our word, and registers the cell again
-        // if it must. If the other one does, we see the new deadline here.
+        // Partner: the fence in `table::Cell::wheel_word`, between the publication of a deadline
+        // and the load of this word. If ours comes first, the grant or renewal sees our word, and
+        // registers the cell again if it must. If the other one does, we see the new deadline here.
         fence_after_rmw();
         let mut unseen = guard(&mut *self, |turn| {
             _ = turn.wheel.register_at(turn.cells, cell, turn.now + 1);
@@ -378,8 +384,9 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
         let moving = self.backlog.moving != [EMPTY; LEVELS];
         let moving = moving.then_some(self.now + 1);
         if let Some(tick) = early.into_iter().chain(moving).min() {
-            // Publishes when this shard needs its next turn. A minimum, so that an earlier tick from `Shard::register_early`
-            // stays. The driver reads it after the fences in `Wheel::turn_to` and `Wheel::prepare_sleep`.
+            // Publishes when this shard needs its next turn. A minimum, so that an earlier tick
+            // from `Shard::register_early` stays. The driver reads it after the fences in
+            // `Wheel::turn_to` and `Wheel::prepare_sleep`.
             self.shard.early_due.fetch_min(tick, Ordering::AcqRel);
             self.tally.earliest = self.tally.earliest.min(tick);
         }

@@ -11,13 +11,16 @@
 //! | t + 1 | 1 | d | linked at `t`, wanted at `t - d` already, and on the early stack |
 //! | t + 1 | 0 | d | the same, and the advancing thread has it in `Early` |
 //!
-//! There is never a delta without a tick. The registrar that pushes the cell on the early stack sets
-//! `queued`, and the advance that takes it off clears it. All other changes of the word keep it.
+//! There is never a delta without a tick. The registrar that pushes the cell on the early stack
+//! sets `queued`, and the advance that takes it off clears it. All other changes of the word keep
+//! it.
 //!
-//! A registrar may link an unlinked cell, and make the delta of a linked one larger. Only the thread that
-//! advances changes anything else. So for all other threads the tick of a linked cell is stable.
+//! A registrar may link an unlinked cell, and make the delta of a linked one larger. Only the
+//! thread that advances changes anything else. So for all other threads the tick of a linked cell
+//! is stable.
 
-/// A cell is linked within the horizon, so a delta of as many bits can express any tick before that.
+/// A cell is linked within the horizon, so a delta of as many bits can express any tick before
+/// that.
 pub(super) const EARLY_BITS: u32 = 21;
 const EARLY: u64 = (1 << EARLY_BITS) - 1;
 const QUEUED: u64 = 1 << EARLY_BITS;

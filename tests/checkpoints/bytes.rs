@@ -127,8 +127,8 @@ fn the_binary_form_is_fixed() {
     hold(&locks, 7, 9, ms(1));
     let bytes = locks.checkpoint().to_bytes();
     let mut content = b"tenureCP\x01\0\0\0".to_vec();
-    // Format, seed, the tick of a million in three bytes, now, floor, no log; one lease: key, owner, token,
-    // exclusive, entered once, a million nanoseconds, no options; no lock-delay.
+    // Format, seed, the tick of a million in three bytes, now, floor, no log; one lease: key,
+    // owner, token, exclusive, entered once, a million nanoseconds, no options; no lock-delay.
     content.extend([1, 5, 0xc0, 0x84, 0x3d, 0, 1, 0]);
     content.extend([1, 7, 9, 1, 0, 1, 0xc0, 0x84, 0x3d, 0, 0]);
     assert_eq!(bytes, sealed(content));
@@ -219,7 +219,8 @@ fn contents_that_no_manager_can_have_are_refused() {
     assert!(error.to_string().contains("exclude"), "{error}");
 }
 
-/// Of a lease that was entered again there is a row for each entry, and then the format is the second.
+/// Of a lease that was entered again there is a row for each entry, and then the format is the
+/// second.
 #[test]
 fn entries_that_no_lease_can_have_are_refused() {
     let (locks, _) = manual();

@@ -49,8 +49,8 @@ impl Told {
     }
 }
 
-/// Holds a key throughout an epoch, from before a checkpoint until after it, while the lease moves about: a
-/// plain one at first, then shared, and then exclusive and shared in turns.
+/// Holds a key throughout an epoch, from before a checkpoint until after it, while the lease moves
+/// about: a plain one at first, then shared, and then exclusive and shared in turns.
 fn flap(locks: &LockManager, told: &Told, number: u64) {
     let (key, mut round) = (1000 + number, 0_u64);
     let epoch = &told.epochs[number as usize];
@@ -207,7 +207,8 @@ fn a_manager_at_work_is_stored_whole() {
     );
 }
 
-/// A lease whose deadline is so near that only its renewals keep it is held throughout all the same.
+/// A lease whose deadline is so near that only its renewals keep it is held throughout all the
+/// same.
 #[test]
 fn a_lease_that_is_kept_by_renewals_is_in_every_checkpoint() {
     let clock = tenure::ManualClock::new();

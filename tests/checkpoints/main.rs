@@ -177,8 +177,8 @@ fn lease_options_hold_after_a_restart() {
     assert_eq!((delay("delay"), delay("hold")), (None, None));
 }
 
-/// The guard for which the manager has renewed a lease is gone with its process. So the lease ends after its TTL, unless
-/// its holder renews it by token; and then at the limit that it was given.
+/// The guard for which the manager has renewed a lease is gone with its process. So the lease ends
+/// after its TTL, unless its holder renews it by token; and then at the limit that it was given.
 #[test]
 fn after_a_restart_the_holder_has_to_renew_a_lease_with_auto_renew() {
     for renews in [false, true] {
@@ -196,7 +196,8 @@ fn after_a_restart_the_holder_has_to_renew_a_lease_with_auto_renew() {
             after.advance();
             lasted += 1;
         }
-        // It was renewed within the last third, and the limit is counted from the tick after the grant.
+        // It was renewed within the last third, and the limit is counted from the tick after the
+        // grant.
         assert!(
             if renews {
                 lasted == 31
@@ -226,7 +227,8 @@ fn entries_are_kept_apart() {
 #[test]
 fn lock_delays_outlast_a_restart() {
     let (locks, clock) = manual();
-    // A lease that is revoked, one that expires and is swept, one that is not swept, and one beside another sharer.
+    // A lease that is revoked, one that expires and is swept, one that is not swept, and one beside
+    // another sharer.
     let acquire = |key: &'static str, ttl| locks.acquire(key, 1, ttl).lock_delay(ms(40));
     acquire("revoked", ms(10)).try_now().unwrap().detach();
     locks.revoke("revoked").unwrap();

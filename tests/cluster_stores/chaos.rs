@@ -1,7 +1,8 @@
-//! Members whose calls of the store fail at random, while shards move, split and merge. In real time.
+//! Members whose calls of the store fail at random, while shards move, split and merge. In real
+//! time.
 //!
-//! The seed fixes the operations and each member's sequence of faults, but not the order of the threads. Set
-//! `TENURE_SEED` to run one seed.
+//! The seed fixes the operations and each member's sequence of faults, but not the order of the
+//! threads. Set `TENURE_SEED` to run one seed.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};

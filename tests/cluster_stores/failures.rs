@@ -27,7 +27,8 @@ fn state(member: &Cluster) -> Option<ShardState> {
     member.node().shards().first().map(|shard| shard.state)
 }
 
-/// Waits until the successor grants key 0. The former owner must have no term left by then (I1), and a lower token (I2).
+/// Waits until the successor grants key 0. The former owner must have no term left by then (I1),
+/// and a lower token (I2).
 fn assert_succession(former: &Cluster, token: FencingToken, successor: &Cluster) {
     let later = take(&[successor], 1)[0];
     assert_eq!(former.node().term_left(), Some(Duration::ZERO));

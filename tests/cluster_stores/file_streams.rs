@@ -1,4 +1,5 @@
-//! The streams of the store in a directory: torn writes, damage, and a writer in another process. In real time.
+//! The streams of the store in a directory: torn writes, damage, and a writer in another process.
+//! In real time.
 
 #[cfg(unix)]
 use std::collections::BTreeSet;

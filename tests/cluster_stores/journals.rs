@@ -1,4 +1,5 @@
-//! Members with a journal on a store that fails in one chosen way, and members that don't fit. In real time.
+//! Members with a journal on a store that fails in one chosen way, and members that don't fit. In
+//! real time.
 
 use std::cmp;
 use std::pin::pin;
@@ -87,7 +88,8 @@ fn no_lock_is_durable_before_the_store_has_confirmed_its_record() {
     }
 }
 
-/// A successor whose writes fail after the first `writes`. The answer to the last one is lost. Returns its lock, if that became durable.
+/// A successor whose writes fail after the first `writes`. The answer to the last one is lost.
+/// Returns its lock, if that became durable.
 fn short_lived_successor(store: &Memory, writes: usize, key: u64) -> Option<FencingToken> {
     let (relay, count) = (Relay::new(store), Arc::new(AtomicUsize::new(0)));
     let counted = Arc::clone(&count);

@@ -1,4 +1,5 @@
-//! Members that share shards through a store, in real time. `store_tests!` runs on every store. `file`, `file_streams` and `kills` use `File`, and the other files `Memory`.
+//! Members that share shards through a store, in real time. `store_tests!` runs on every store.
+//! `file`, `file_streams` and `kills` use `File`, and the other files `Memory`.
 
 mod chaos;
 mod failures;

@@ -154,7 +154,8 @@ fn leases_keep_their_modes_and_options() {
         .detach();
 }
 
-/// The manager does not renew it any more, since its guard has gone: its holder may, by token, up to its limit.
+/// The manager does not renew it any more, since its guard has gone: its holder may, by token, up
+/// to its limit.
 #[test]
 fn a_lease_that_the_manager_has_renewed_lasts_to_its_limit_if_its_holder_renews_it() {
     let (locks, clock) = restored();

@@ -1,4 +1,5 @@
-//! Checkpoints of format 2 (a row for each entry of a lease) and format 3 (intention modes), as e1a60a7 wrote them.
+//! Checkpoints of format 2 (a row for each entry of a lease) and format 3 (intention modes), as
+//! e1a60a7 wrote them.
 
 use std::time::Duration;
 

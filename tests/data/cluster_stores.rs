@@ -1,4 +1,5 @@
-//! The records that two members of a `node::cluster` of 475c954 left in each store when they crashed. Real time.
+//! The records that two members of a `node::cluster` of 475c954 left in each store when they
+//! crashed. Real time.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,7 +10,8 @@ use tenure::node::{Node, Routing, Span};
 
 use crate::{json, path, token};
 
-/// A new member finds the shards as the old ones had split and merged them, and serves them with higher tokens.
+/// A new member finds the shards as the old ones had split and merged them, and serves them with
+/// higher tokens.
 fn takes_over<S: Store>(name: &str, store: impl Fn(&str) -> S) {
     // The cluster, a key, the last epoch of its shard, and its last token.
     let grants: Vec<(String, String, u64, u64)> =

@@ -1,6 +1,8 @@
-//! Exports of formats 1 and 2 under each routing, and a checkpoint of format 4, as 475c954 wrote them.
+//! Exports of formats 1 and 2 under each routing, and a checkpoint of format 4, as 475c954 wrote
+//! them.
 //!
-//! All have the same leases, granted for 60 s and stored 10 s later. Formats 2 and 4 also have the locks of a space.
+//! All have the same leases, granted for 60 s and stored 10 s later. Formats 2 and 4 also have the
+//! locks of a space.
 
 use std::time::Duration;
 
@@ -55,7 +57,8 @@ impl Listed {
     }
 }
 
-/// Each name still has its key, and so its holders. `key` puts a name into the shard; `others` are the keys that are no text.
+/// Each name still has its key, and so its holders. `key` puts a name into the shard; `others` are
+/// the keys that are no text.
 fn assert_names_are_held<K: ToKey>(
     locks: &LockManager,
     key: impl Fn(&'static str) -> K,

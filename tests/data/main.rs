@@ -1,8 +1,9 @@
 //! This version opens the stored data of each release, and continues from there.
 //!
-//! The files are in `format-1` (commit 80aec5f), `e1a60a7` and `475c954`, each beside the program that wrote them with
-//! that release. They are never rewritten: the files of users don't change either. A later version may write other
-//! bytes, so no test compares them. `tests/serve` opens the files of the lock server.
+//! The files are in `format-1` (commit 80aec5f), `e1a60a7` and `475c954`, each beside the program
+//! that wrote them with that release. They are never rewritten: the files of users don't change
+//! either. A later version may write other bytes, so no test compares them. `tests/serve` opens the
+//! files of the lock server.
 
 mod checkpoint;
 mod checkpoint_formats;

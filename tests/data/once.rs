@@ -1,4 +1,5 @@
-//! The tables of `Once`, as e1a60a7 left them. No test runs `CREATE_TABLE`: users may have run it once, as a migration.
+//! The tables of `Once`, as e1a60a7 left them. No test runs `CREATE_TABLE`: users may have run it
+//! once, as a migration.
 
 use std::time::Duration;
 

@@ -71,7 +71,8 @@ fn fenced_rows_of_postgresql_are_read_and_their_triggers_hold() {
                 .await
                 .unwrap();
             assert_eq!(value.as_deref(), Some("125"));
-            // A writer without a token, and one that presents a stale one in a statement of its own.
+            // A writer without a token, and one that presents a stale one in a statement of its
+            // own.
             let plain = "UPDATE fenced_values SET value = '110'";
             let refused = client.execute(plain, &[]).await.unwrap_err();
             assert_eq!(refused.code().unwrap().code(), NO_TOKEN);

@@ -46,7 +46,8 @@ fn from_postcard<T: DeserializeOwned>(hexadecimal: &str) -> T {
     postcard::from_bytes(&bytes).unwrap_or_else(|error| panic!("{hexadecimal}: {error}"))
 }
 
-/// Applies the entries from one index on, and compares the outcomes with the old ones: otherwise old and new replicas would diverge.
+/// Applies the entries from one index on, and compares the outcomes with the old ones: otherwise
+/// old and new replicas would diverge.
 fn apply(replica: &mut Replica, log: &[Entry], after: u64) {
     for entry in log.iter().filter(|entry| entry.index > after) {
         let outcome = replica

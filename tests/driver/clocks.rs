@@ -1,5 +1,5 @@
-//! Real-time tests: the clocks, the driver thread, and what they do to leases. These are the tests that
-//! sleep, one at a time, so that they have the processor to themselves.
+//! Real-time tests: the clocks, the driver thread, and what they do to leases. These are the tests
+//! that sleep, one at a time, so that they have the processor to themselves.
 
 use std::sync::{Arc, Barrier, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -20,8 +20,8 @@ fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// I3, I8: the driver ends leases after their TTL and not before. No other thread touches their keys. Several
-/// threads grant the leases, with TTLs from one tick to a third of a second.
+/// I3, I8: the driver ends leases after their TTL and not before. No other thread touches their
+/// keys. Several threads grant the leases, with TTLs from one tick to a third of a second.
 fn expires_on_time(clock: &(impl Clock + Clone)) {
     let lag = clock.resolution();
     let manager = LockManager::builder()
@@ -34,7 +34,8 @@ fn expires_on_time(clock: &(impl Clock + Clone)) {
         let mut out = Vec::new();
         for step in 0..60 {
             let ttl = Duration::from_millis(1 + (step * 37 + number * 11) % 330);
-            // A precise reading, since a coarse clock lags by more than `lag` while its thread is descheduled.
+            // A precise reading, since a coarse clock lags by more than `lag` while its thread is
+            // descheduled.
             let (asked, before) = (Instant::now(), clock.precise_now());
             let lease = manager.try_acquire(number << 32 | step, number, ttl);
             let lease = lease.expect("the key is free");
@@ -94,7 +95,8 @@ fn a_lease_after_an_idle_while_is_not_born_expired() {
     drop(manager.try_acquire("warm", 1, HOUR));
     for ttl in [20, 50, 5].map(Duration::from_millis) {
         let mut before = Instant::now();
-        // The clock's thread may not have been scheduled often enough to fall asleep. Until then, readings lag.
+        // The clock's thread may not have been scheduled often enough to fall asleep. Until then,
+        // readings lag.
         eventually("a true reading after an idle while", || {
             thread::sleep(Duration::from_millis(200));
             before = Instant::now();
@@ -144,8 +146,8 @@ fn an_idle_driver_sleeps() {
     assert!(used <= 10, "{used} clock ticks of processor time in 60");
 }
 
-/// A thread that works with many managers keeps none of them alive, and a manager's driver ends with
-/// its last handle, as the number of threads shows.
+/// A thread that works with many managers keeps none of them alive, and a manager's driver ends
+/// with its last handle, as the number of threads shows.
 #[test]
 fn many_managers_come_and_go() {
     let _alone = alone();
@@ -171,9 +173,9 @@ fn many_managers_come_and_go() {
     });
 }
 
-/// A wall-clock jump must neither expire locks nor make them immortal. The clocks
-/// that the crate offers never go back and keep pace with `Instant`, which no change of the wall clock
-/// moves. A coarse clock may lag by its resolution, and by what the scheduler adds to it.
+/// A wall-clock jump must neither expire locks nor make them immortal. The clocks that the crate
+/// offers never go back and keep pace with `Instant`, which no change of the wall clock moves. A
+/// coarse clock may lag by its resolution, and by what the scheduler adds to it.
 #[test]
 fn the_clocks_keep_pace_with_the_monotonic_clock() {
     let _alone = alone();
@@ -217,8 +219,8 @@ fn keeps_pace(clock: &dyn Clock) -> bool {
     median < clock.resolution() + Duration::from_millis(25) && steps >= 5
 }
 
-/// The processor time of this process's threads of that name, in clock ticks (10 ms); `None` if there
-/// is no such thread, or the system does not tell.
+/// The processor time of this process's threads of that name, in clock ticks (10 ms); `None` if
+/// there is no such thread, or the system does not tell.
 fn cpu_time_of_threads(name: &str) -> Option<u64> {
     let mut total = None;
     for task in std::fs::read_dir("/proc/self/task").ok()?.flatten() {

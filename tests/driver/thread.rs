@@ -11,7 +11,8 @@ use tenure_test_support::setup::HOUR;
 
 const NAME: &str = "a-driver";
 
-/// Real time, with a count of how often a driver has read it, and with panics if they are asked for.
+/// Real time, with a count of how often a driver has read it, and with panics if they are asked
+/// for.
 #[derive(Clone, Debug)]
 struct Watched {
     start: Instant,

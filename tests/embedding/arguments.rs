@@ -1,5 +1,6 @@
-//! Arguments at the ends of their ranges (I11): no panic, an error that names what is wrong, and the right
-//! answer where there is one. All in a table: each verb with each value of each of its arguments.
+//! Arguments at the ends of their ranges (I11): no panic, an error that names what is wrong, and
+//! the right answer where there is one. All in a table: each verb with each value of each of its
+//! arguments.
 
 use super::*;
 use std::num::NonZeroU64;
@@ -401,8 +402,8 @@ fn every_option_of_time_is_taken_or_named() {
     }
 }
 
-/// A log whose indices, times and terms are at the ends of their ranges: what a replica answers, and that two
-/// agree.
+/// A log whose indices, times and terms are at the ends of their ranges: what a replica answers,
+/// and that two agree.
 #[test]
 fn a_replica_takes_any_log() {
     let seed = HashSeed::new(3);

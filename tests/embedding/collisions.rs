@@ -1,6 +1,6 @@
-//! Keys that an attacker has chosen with knowledge of the seed. All of them fall into one bucket, whatever the
-//! size of the table. The manager is slow then, but correct. Under a seed that the attacker does not know, they
-//! are ordinary keys.
+//! Keys that an attacker has chosen with knowledge of the seed. All of them fall into one bucket,
+//! whatever the size of the table. The manager is slow then, but correct. Under a seed that the
+//! attacker does not know, they are ordinary keys.
 
 use super::*;
 use std::hash::Hasher;
@@ -11,7 +11,8 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use tenure::node::{Node, Routing};
 use tenure::{HashSeed, Key, ToKey};
 
-/// Computes from the seed where the manager's table puts keys. It repeats what `src/types/key/seed.rs` does.
+/// Computes from the seed where the manager's table puts keys. It repeats what
+/// `src/types/key/seed.rs` does.
 struct Placing {
     own: u64,
     shared: SharedSeed,
@@ -35,8 +36,9 @@ impl Placing {
         hasher.finish()
     }
 
-    /// Keys that all have the same hash. Their upper half is the number that the hash multiplies by, so the
-    /// exclusive or of the two is 0. The library prints that secret number in its `Debug` output.
+    /// Keys that all have the same hash. Their upper half is the number that the hash multiplies
+    /// by, so the exclusive or of the two is 0. The library prints that secret number in its
+    /// `Debug` output.
     fn colliding(&self, count: u64) -> Vec<Key> {
         let printed = format!("{:?}", self.shared);
         let digits = printed.split(|c: char| !c.is_ascii_digit());
@@ -131,8 +133,8 @@ fn keys_that_all_collide_are_leased_like_any() {
     );
 }
 
-/// The same keys, and others that come to mind, under a random seed: no chain is longer than chance has it. That
-/// the chains are the table's is seen by its walk, which goes bucket by bucket.
+/// The same keys, and others that come to mind, under a random seed: no chain is longer than chance
+/// has it. That the chains are the table's is seen by its walk, which goes bucket by bucket.
 #[test]
 fn no_keys_collide_under_a_random_seed() {
     let known = Placing::of(HashSeed::new(1));
@@ -161,7 +163,8 @@ fn no_keys_collide_under_a_random_seed() {
         assert!(walk.is_sorted(), "where the table has them");
         let longest = placing.longest_chain(&keys, buckets);
         println!("{count} keys in {buckets} buckets: {longest} at the most in one");
-        // Of a hundred thousand in a quarter of a million buckets, ten are in one with a chance of 1e-5.
+        // Of a hundred thousand in a quarter of a million buckets, ten are in one with a chance of
+        // 1e-5.
         assert!(
             longest <= 12,
             "{longest} of {count} keys in one of {buckets} buckets"
@@ -169,8 +172,8 @@ fn no_keys_collide_under_a_random_seed() {
     }
 }
 
-/// Names of more than 15 bytes that collide in the first table, found by trying: a table that grows tells
-/// them apart.
+/// Names of more than 15 bytes that collide in the first table, found by trying: a table that grows
+/// tells them apart.
 #[test]
 fn names_that_collide_in_a_small_table_part_as_it_grows() {
     let seed = HashSeed::new(7);
@@ -223,7 +226,8 @@ fn the_seed_of_a_node_places_no_keys_there_or_after_a_restore() {
     assert_eq!(restored.key(name), node.key(name));
 }
 
-/// Tokens depend on the buckets. Simulations and the managers of a quorum set a seed to get the same ones.
+/// Tokens depend on the buckets. Simulations and the managers of a quorum set a seed to get the
+/// same ones.
 #[test]
 fn a_seed_that_is_set_places_keys_also_after_a_restore() {
     let seed = HashSeed::new(7);

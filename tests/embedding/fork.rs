@@ -1,11 +1,13 @@
 //! A process that has managers forks.
 //!
-//! Promised: the parent's managers go on. The child may drop its copies without harm, and make managers of its own.
+//! Promised: the parent's managers go on. The child may drop its copies without harm, and make
+//! managers of its own.
 //!
-//! True, but not promised: the child's copy of a manager without threads works. It grants the same tokens as
-//! the parent's, so only one of the two may be used.
+//! True, but not promised: the child's copy of a manager without threads works. It grants the same
+//! tokens as the parent's, so only one of the two may be used.
 //!
-//! Each test forks in a process of its own, which runs nothing else: this program again, with that test alone.
+//! Each test forks in a process of its own, which runs nothing else: this program again, with that
+//! test alone.
 
 use super::*;
 use std::io::{Read, Write};
@@ -121,8 +123,8 @@ fn a_manager_that_is_made_in_the_child_is_as_good_as_any() {
     );
 }
 
-/// No promise, and the reason why there is none: both grant the same tokens for the same key, and say that
-/// they are the only ones.
+/// No promise, and the reason why there is none: both grant the same tokens for the same key, and
+/// say that they are the only ones.
 #[test]
 fn a_copy_without_threads_works_and_grants_the_parents_tokens() {
     in_own_process(
@@ -155,8 +157,8 @@ fn a_copy_without_threads_works_and_grants_the_parents_tokens() {
     );
 }
 
-/// What the child drops, with a driver or without, gives nothing up, neither authority nor lock; what the parent
-/// drops does, though the child has a copy of the open file.
+/// What the child drops, with a driver or without, gives nothing up, neither authority nor lock;
+/// what the parent drops does, though the child has a copy of the open file.
 #[test]
 fn a_files_lock_is_the_parents() {
     in_own_process("fork::a_files_lock_is_the_parents", || {

@@ -1,5 +1,6 @@
-//! Managers, guards and futures that go at the wrong moment and in the wrong place: while others are at work
-//! with them, while a table grows and leases expire, as a thread ends, as a stack unwinds, in a waker.
+//! Managers, guards and futures that go at the wrong moment and in the wrong place: while others
+//! are at work with them, while a table grows and leases expire, as a thread ends, as a stack
+//! unwinds, in a waker.
 
 use super::*;
 use std::cell::RefCell;
@@ -59,9 +60,9 @@ fn drop_in_some_order(mut kept: Vec<Kept>, random: &mut fastrand::Rng) {
     }
 }
 
-/// Runs in real time. Several threads use handles, guards and futures of one manager. Its table grows and
-/// shrinks, leases expire, and the driver turns the wheel. Each thread drops what it has at any time. The last
-/// drop ends the manager, and no waiter is left behind.
+/// Runs in real time. Several threads use handles, guards and futures of one manager. Its table
+/// grows and shrinks, leases expire, and the driver turns the wheel. Each thread drops what it has
+/// at any time. The last drop ends the manager, and no waiter is left behind.
 #[test]
 fn a_manager_goes_in_the_midst_of_everything() {
     in_time(|| {
@@ -105,8 +106,8 @@ fn a_manager_goes_in_the_midst_of_everything() {
     });
 }
 
-/// One thread drops the values that another has made; in a thread's last moments, whichever of its locals go first; and
-/// when the manager has gone before. Nothing is held afterwards.
+/// One thread drops the values that another has made; in a thread's last moments, whichever of its
+/// locals go first; and when the manager has gone before. Nothing is held afterwards.
 #[test]
 fn anything_may_be_dropped_by_any_thread_at_any_time() {
     thread_local! {
@@ -183,8 +184,8 @@ fn all_is_given_back_as_a_stack_unwinds() {
     }
 }
 
-/// A waker that owns guards, futures and the last handle: they go as it is woken, or as it is dropped unwoken,
-/// within an operation of their own manager.
+/// A waker that owns guards, futures and the last handle: they go as it is woken, or as it is
+/// dropped unwoken, within an operation of their own manager.
 #[test]
 fn a_waker_may_own_all_there_is() {
     in_time(|| {

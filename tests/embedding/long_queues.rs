@@ -1,5 +1,5 @@
-//! A million acquisitions wait for one key (I7, I9): all of them are answered, in order, one a release, and
-//! what a hand-over costs does not grow with the queue.
+//! A million acquisitions wait for one key (I7, I9): all of them are answered, in order, one a
+//! release, and what a hand-over costs does not grow with the queue.
 
 use super::*;
 use std::ops::Range;
@@ -15,7 +15,8 @@ fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A slab of acquisitions that wait for "a" in the order of their owners, from 1, all with the same waker.
+/// A slab of acquisitions that wait for "a" in the order of their owners, from 1, all with the same
+/// waker.
 fn queue(locks: &LockManager, count: u64, wakes: &Arc<Wakes>) -> Vec<Option<Acquire<'static>>> {
     let waker = Waker::from(Arc::clone(wakes));
     let mut slab = Vec::with_capacity(count as usize);
@@ -47,7 +48,8 @@ fn a_million_are_served_in_order_by_releases() {
     assert_eq!(locks.waiting(), slab.len());
     if let (Some(before), Some(after)) = (before, resident()) {
         let each = after.saturating_sub(before) / count;
-        // Other tests of this process allocate as well, and what they have freed is used again: alone, it is most.
+        // Other tests of this process allocate as well, and what they have freed is used again:
+        // alone, it is most.
         println!("{count} waiters: {each} bytes more of resident memory each");
         assert!(count < MILLION || each < 1024, "{each} bytes a waiter");
     }
@@ -65,8 +67,8 @@ fn a_million_are_served_in_order_by_releases() {
     assert_idle(&locks, ["a"]);
 }
 
-/// Half of them leave, in no order, from anywhere in the queue and while it is served; the others are served
-/// in the order in which they came.
+/// Half of them leave, in no order, from anywhere in the queue and while it is served; the others
+/// are served in the order in which they came.
 #[test]
 fn a_million_of_which_some_leave_lose_nobody() {
     let _alone = alone();
@@ -93,7 +95,8 @@ fn a_million_of_which_some_leave_lose_nobody() {
             at += 1;
             continue;
         }
-        // The head has been granted the key: sometimes it leaves without having looked, and passes it on.
+        // The head has been granted the key: sometimes it leaves without having looked, and passes
+        // it on.
         if served % 7 == 3 {
             slab[at] = None;
         } else {
@@ -174,8 +177,9 @@ fn hand_over(
     held
 }
 
-/// Makes `count` hand-overs at the head of a queue of that length. With `reentrant`, the last waiter may enter
-/// a lease of its own owner. Returns how often the clock was read, and how many wakers were woken.
+/// Makes `count` hand-overs at the head of a queue of that length. With `reentrant`, the last
+/// waiter may enter a lease of its own owner. Returns how often the clock was read, and how many
+/// wakers were woken.
 fn hand_overs(length: u64, count: usize, reentrant: bool) -> (usize, usize) {
     let clock = ProbedClock::default();
     let builder = LockManager::builder().clock(clock.clone()).driver(false);
@@ -231,8 +235,9 @@ fn entries(sharers: u64, count: u64) {
     assert_eq!(locks.len() as u64, sharers, "no new lease");
 }
 
-/// Runs what `.ci/hand-over` counts: `TENURE_TEST_QUEUE` is the length of the queue, with `r` behind it if
-/// one of them is reentrant, or how many share a key, with `s` behind it. Without it, a short one.
+/// Runs what `.ci/hand-over` counts: `TENURE_TEST_QUEUE` is the length of the queue, with `r`
+/// behind it if one of them is reentrant, or how many share a key, with `s` behind it. Without it,
+/// a short one.
 #[test]
 fn the_hand_overs_that_are_counted() {
     let queue = std::env::var("TENURE_TEST_QUEUE").unwrap_or_else(|_| "1000".to_owned());

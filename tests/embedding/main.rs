@@ -1,14 +1,15 @@
-//! The program that a manager is embedded in: wakers, keys, clocks and backends of the user's that panic, block or call
-//! the manager; guards that are dropped at any time by any thread; processes that fork; queues of a million, keys that
-//! were chosen to collide, and arguments at the ends of their ranges.
+//! The program that a manager is embedded in: wakers, keys, clocks and backends of the user's that
+//! panic, block or call the manager; guards that are dropped at any time by any thread; processes
+//! that fork; queues of a million, keys that were chosen to collide, and arguments at the ends of
+//! their ranges.
 //!
-//! No call may hang, lose a lease, give a wrong answer, or panic unless the user's own code does. Full sizes in
-//! release; a hundredth of them in debug. `TENURE_TEST_SCALE=100` has any build do it at full size, and other numbers
-//! at as many hundredths.
+//! No call may hang, lose a lease, give a wrong answer, or panic unless the user's own code does.
+//! Full sizes in release; a hundredth of them in debug. `TENURE_TEST_SCALE=100` has any build do it
+//! at full size, and other numbers at as many hundredths.
 //!
 //! ```console
 //! $ cargo test --test embedding                            # a few seconds
-//! $ cargo test --release --test embedding -- --nocapture   # a minute or two, with what it has measured
+//! $ cargo test --release --test embedding -- --nocapture   # a minute or two, with measurements
 //! $ bash .ci/leaks                                         # no memory leaks
 //! ```
 
@@ -57,7 +58,8 @@ fn in_time(body: impl FnOnce() + Send + 'static) {
     within(10 * PATIENCE, body);
 }
 
-/// Has an acquisition wait for a lease that expires after `ttl`. The TTL begins when it waits, however late that is.
+/// Has an acquisition wait for a lease that expires after `ttl`. The TTL begins when it waits,
+/// however late that is.
 fn waiting_for_expiry(
     locks: &LockManager,
     (key, ttl): (&str, Duration),

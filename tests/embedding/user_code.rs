@@ -1,6 +1,6 @@
-//! The rest of the user's code that a manager calls (I10): keys and their names, owners, iterators, clocks
-//! and reservations. It may come back into the manager, and panic; what was granted stays right, and nothing
-//! is stuck or lost.
+//! The rest of the user's code that a manager calls (I10): keys and their names, owners, iterators,
+//! clocks and reservations. It may come back into the manager, and panic; what was granted stays
+//! right, and nothing is stuck or lost.
 
 use super::*;
 use std::num::NonZeroU64;
@@ -169,9 +169,9 @@ fn a_name_an_owner_or_an_iterator_that_panics_leaves_nothing_behind() {
     }
 }
 
-/// A panic of the clock propagates from the operation that has read it, and leaves no lock behind. Other
-/// callers go on, and waiters are served once the clock works again. (A lease that was being granted may be
-/// lost to its caller and to the counts. It may then last until its deadline.)
+/// A panic of the clock propagates from the operation that has read it, and leaves no lock behind.
+/// Other callers go on, and waiters are served once the clock works again. (A lease that was being
+/// granted may be lost to its caller and to the counts. It may then last until its deadline.)
 #[test]
 fn a_clock_that_panics_leaves_no_lock_behind() {
     in_time(|| {
@@ -201,7 +201,8 @@ fn a_clock_that_panics_leaves_no_lock_behind() {
                 }));
                 panics += usize::from(used.is_err());
                 period.store(0, Ordering::SeqCst);
-                // Another owner comes and waits. It is served when the leases that were left have expired.
+                // Another owner comes and waits. It is served when the leases that were left have
+                // expired.
 
                 let mut after = locks.acquire("a", 5, SECOND);
                 let mut answer = poll(&mut after);
@@ -245,7 +246,8 @@ fn take_away(handle: &Handle) {
     drop(last);
 }
 
-/// A backend that uses the manager it serves, in every call, and panics or drops a handle if told to.
+/// A backend that uses the manager it serves, in every call, and panics or drops a handle if told
+/// to.
 #[derive(Clone)]
 struct Backend {
     locks: Handle,
@@ -309,7 +311,8 @@ impl Reservation for Backend {
     }
 }
 
-/// Real time: the reservation's thread calls the backend, which calls the manager; then it panics for a while.
+/// Real time: the reservation's thread calls the backend, which calls the manager; then it panics
+/// for a while.
 #[test]
 fn a_backend_may_use_its_manager_and_may_panic() {
     in_time(|| {
@@ -366,8 +369,8 @@ fn a_backend_may_use_its_manager_and_may_panic() {
     });
 }
 
-/// While a caller maintains a reservation by hand, the backend may do so again from within. The inner call changes
-/// nothing, and does not hang.
+/// While a caller maintains a reservation by hand, the backend may do so again from within. The
+/// inner call changes nothing, and does not hang.
 #[test]
 fn a_backend_that_maintains_its_own_reservation_is_not_stuck() {
     #[derive(Clone)]

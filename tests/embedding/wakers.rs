@@ -1,5 +1,5 @@
-//! Wakers are the user's code (I10): waking one, and dropping one, may panic, block, come back into the
-//! manager, and end it.
+//! Wakers are the user's code (I10): waking one, and dropping one, may panic, block, come back into
+//! the manager, and end it.
 
 use super::*;
 use std::cell::RefCell;
@@ -71,7 +71,8 @@ fn use_everything(locks: &LockManager) {
     let _ = events.try_next();
 }
 
-/// Wakes of acquisitions, of signals and of streams, and the drops of their wakers, use everything there is.
+/// Wakes of acquisitions, of signals and of streams, and the drops of their wakers, use everything
+/// there is.
 #[test]
 fn a_waker_may_use_everything_when_woken_and_when_dropped() {
     in_time(|| {
@@ -140,8 +141,8 @@ fn a_waker_may_use_everything_when_woken_and_when_dropped() {
     });
 }
 
-/// The drop of a waker that was replaced panics: into the poll that has replaced it, whose acquisition waits
-/// on with the new one.
+/// The drop of a waker that was replaced panics: into the poll that has replaced it, whose
+/// acquisition waits on with the new one.
 #[test]
 fn a_waker_that_panics_as_it_is_replaced_harms_nobody_else() {
     let (locks, _clock) = manual();
@@ -164,8 +165,8 @@ fn a_waker_that_panics_as_it_is_replaced_harms_nobody_else() {
     assert_idle(&locks, ["a"]);
 }
 
-/// An operation that writes to a stream may drop the last reference to it, and a waker with it. If the drop of
-/// that waker panics, the operation, here a grant, succeeds all the same.
+/// An operation that writes to a stream may drop the last reference to it, and a waker with it. If
+/// the drop of that waker panics, the operation, here a grant, succeeds all the same.
 #[test]
 fn a_streams_waker_that_panics_is_not_the_fault_of_a_grant() {
     let (locks, _clock) = manual();
@@ -212,7 +213,8 @@ fn a_streams_waker_that_panics_is_not_the_fault_of_a_grant() {
     assert_idle(&locks, ["a"]);
 }
 
-/// Tasks that run in their wakers. Each runs on the thread that ends the lease before it, and ends its own at once.
+/// Tasks that run in their wakers. Each runs on the thread that ends the lease before it, and ends
+/// its own at once.
 fn inline_chain(locks: &LockManager, length: u64) -> (Lease<'static>, Arc<AtomicUsize>) {
     type Slot = Mutex<Option<Acquire<'static>>>;
     let held = locks.try_acquire("a", 0, HOUR).expect("free").into_owned();
@@ -234,7 +236,8 @@ fn inline_chain(locks: &LockManager, length: u64) -> (Lease<'static>, Arc<Atomic
     (held, done)
 }
 
-/// Wherever the first lease ends, in a thread's last moments too, a chain of any length takes no stack.
+/// Wherever the first lease ends, in a thread's last moments too, a chain of any length takes no
+/// stack.
 #[test]
 fn a_chain_of_tasks_that_run_in_their_wakers_takes_no_stack_at_a_threads_end() {
     thread_local! {
@@ -263,8 +266,8 @@ fn a_chain_of_tasks_that_run_in_their_wakers_takes_no_stack_at_a_threads_end() {
     }
 }
 
-/// A waker ends a lease, for which a thread waits, and then waits for what that thread does: the thread must
-/// have been woken by then.
+/// A waker ends a lease, for which a thread waits, and then waits for what that thread does: the
+/// thread must have been woken by then.
 #[test]
 fn a_waker_may_wait_for_another_that_it_has_woken() {
     in_time(|| {
@@ -299,8 +302,8 @@ fn a_waker_may_wait_for_another_that_it_has_woken() {
     });
 }
 
-/// Runs in real time. A waker that the driver has called does not return. All other threads go on. A thread
-/// that turns the wheel in the driver's place handles everything that is due.
+/// Runs in real time. A waker that the driver has called does not return. All other threads go on.
+/// A thread that turns the wheel in the driver's place handles everything that is due.
 #[test]
 fn a_waker_that_blocks_the_driver_blocks_nobody_else() {
     in_time(|| {
@@ -332,7 +335,8 @@ fn a_waker_that_blocks_the_driver_blocks_nobody_else() {
     });
 }
 
-/// Runs in real time. The driver has called the waker, and has to end the lease that the waker waits for.
+/// Runs in real time. The driver has called the waker, and has to end the lease that the waker
+/// waits for.
 #[test]
 fn a_waker_may_wait_for_an_expiry_on_the_drivers_thread() {
     in_time(|| {
@@ -361,9 +365,9 @@ fn a_waker_may_wait_for_an_expiry_on_the_drivers_thread() {
     });
 }
 
-/// Acquisitions are dropped in one thread while their session ends in another. Either thread may drop the last
-/// reference to one of them, and so its waker. Whatever that waker does, and even if it panics, the thread that
-/// closes the session and the session's leases are not affected.
+/// Acquisitions are dropped in one thread while their session ends in another. Either thread may
+/// drop the last reference to one of them, and so its waker. Whatever that waker does, and even if
+/// it panics, the thread that closes the session and the session's leases are not affected.
 #[test]
 fn a_session_that_ends_while_its_acquisitions_are_dropped_frees_all_its_keys() {
     in_time(|| {

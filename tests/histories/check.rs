@@ -1,4 +1,5 @@
-//! From what was recorded to what the checker takes, and to the least of a history that still fails.
+//! From what was recorded to what the checker takes, and to the least of a history that still
+//! fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,8 @@ pub(crate) enum Spec {
 impl Spec {
     /// Whether the history of one key is linearizable.
     ///
-    /// One that takes too many steps to tell counts as if it were; see [`was_cut_short`](crate::spec::was_cut_short).
+    /// One that takes too many steps to tell counts as if it were; see
+    /// [`was_cut_short`](crate::spec::was_cut_short).
     pub(crate) fn accepts(self, ops: &[Op]) -> bool {
         begin_search();
         match self {
@@ -66,8 +68,8 @@ impl Spec {
         ))
     }
 
-    /// As little of a history that is not linearizable as still shows it. See [`Unit`] for why that is
-    /// sound.
+    /// As little of a history that is not linearizable as still shows it. See [`Unit`] for why that
+    /// is sound.
     pub(crate) fn minimised(self, ops: &[Op]) -> Vec<Op> {
         let mut core = self.shortest_prefix(ops);
         loop {
@@ -88,8 +90,8 @@ impl Spec {
         }
     }
 
-    /// A prefix of a linearizable history is linearizable, if what is under way at its end may have happened
-    /// or not. So the prefixes that fail are all from some length on.
+    /// A prefix of a linearizable history is linearizable, if what is under way at its end may have
+    /// happened or not. So the prefixes that fail are all from some length on.
     fn shortest_prefix(self, ops: &[Op]) -> Vec<Op> {
         let mut returns: Vec<u64> = ops.iter().map(|op| op.ret).collect();
         returns.sort_unstable();
@@ -114,27 +116,31 @@ pub(crate) fn prefix(ops: &[Op], end: u64) -> Vec<Op> {
         .collect()
 }
 
-/// What may be left out of a history together, so that what remains is linearizable if the whole is.
+/// What may be left out of a history together, so that what remains is linearizable if the whole
+/// is.
 ///
-/// - An operation that only looks. It leaves the key as it was, so the order of the others does not need it.
-/// - A lease, with all operations that name its token, from the grant to the end. Without it the key is as free
-///   as it was or freer, the tokens before are as low or lower, and the clock need not have gone as far.
-///   Nothing that is granted, renewed, ended or found to be over needs more than that. Only a refusal does,
-///   which may name another lease: a permit is refused since all are out. So there is an order. Refusals must
-///   be left out first, unless each lease of the key is exclusive. Answers that report a deadlock must be left
-///   out before an upgrade. Answers that the key is delayed, and lists of its holders and waiters, must be
-///   left out before any lease. An upgrade ties two leases to each other. A revocation that ends several leases
-///   can't be left out with one of them.
-/// - An acquisition that has come to nothing, or whose end is not known. Before it, all operations must be left
-///   out that may have seen a lease of it, or may have been refused since it was waiting.
+/// - An operation that only looks. It leaves the key as it was, so the order of the others does not
+///   need it.
+/// - A lease, with all operations that name its token, from the grant to the end. Without it the
+///   key is as free as it was or freer, the tokens before are as low or lower, and the clock need
+///   not have gone as far. Nothing that is granted, renewed, ended or found to be over needs more
+///   than that. Only a refusal does, which may name another lease: a permit is refused since all
+///   are out. So there is an order. Refusals must be left out first, unless each lease of the key
+///   is exclusive. Answers that report a deadlock must be left out before an upgrade. Answers that
+///   the key is delayed, and lists of its holders and waiters, must be left out before any lease.
+///   An upgrade ties two leases to each other. A revocation that ends several leases can't be left
+///   out with one of them.
+/// - An acquisition that has come to nothing, or whose end is not known. Before it, all operations
+///   must be left out that may have seen a lease of it, or may have been refused since it was
+///   waiting.
 /// - A session, when nothing is left that happens in it.
 ///
 /// A renewal, release or keep-alive alone can't be left out: later operations may depend on it.
 #[derive(Debug)]
 pub(crate) struct Unit {
     ops: BTreeSet<u32>,
-    /// What must be left out before: refusals; look-ups that found a lease; answers that report a deadlock;
-    /// what happens in a session.
+    /// What must be left out before: refusals; look-ups that found a lease; answers that report a
+    /// deadlock; what happens in a session.
     after_refusals: bool,
     after_sightings: bool,
     after_deadlocks: bool,
@@ -285,14 +291,15 @@ fn is_linearizable<S: Specification<Operation = Step>>(ops: &[Op]) -> bool {
 
 /// Grants that their own callers were not told of, as far as other operations have seen them.
 ///
-/// A grant that no other operation has seen either makes no difference. Without it the key is as free or freer.
-/// The waiter leaves the queue when that lease ends by time (or when it begins, if others share it), or when
-/// the waiter goes away itself. A refusal names a lease, and if there is only this one, it names this one. So
-/// the checker need not try such grants, of which there would be many. Permits are different: one is refused
-/// since *all* are out, and the refusal names one of them.
+/// A grant that no other operation has seen either makes no difference. Without it the key is as
+/// free or freer. The waiter leaves the queue when that lease ends by time (or when it begins, if
+/// others share it), or when the waiter goes away itself. A refusal names a lease, and if there is
+/// only this one, it names this one. So the checker need not try such grants, of which there would
+/// be many. Permits are different: one is refused since *all* are out, and the refusal names one of
+/// them.
 ///
-/// A waiter that was granted such a lease, and looks when that is over, joins the queue once more. If no
-/// operation has seen the lease, that is as if the waiter came then.
+/// A waiter that was granted such a lease, and looks when that is over, joins the queue once more.
+/// If no operation has seen the lease, that is as if the waiter came then.
 #[derive(Debug)]
 struct Unheard {
     permits: bool,
@@ -307,7 +314,8 @@ struct Unheard {
     refused: Vec<(u64, u64)>,
     /// Where leases were revoked, if more than the one that was told may have been.
     revoked: Vec<(u64, u64)>,
-    /// Where an entry was given back by token, and whose: it may be that of a waiter which has not looked yet.
+    /// Where an entry was given back by token, and whose: it may be that of a waiter which has not
+    /// looked yet.
     given_back: Vec<(u64, (u64, u64))>,
     /// The return of the last operation that was told that the key is delayed.
     delayed: Option<u64>,
@@ -377,7 +385,8 @@ impl Unheard {
         others.any(|&(call, ret)| op.call < ret && (op.cut || call < op.ret))
     }
 
-    /// Whether a lease that its caller never heard of may be the reason why the key was reported as delayed.
+    /// Whether a lease that its caller never heard of may be the reason why the key was reported as
+    /// delayed.
     fn keeps(&self, op: &Op, acquire: &Acquire) -> bool {
         let has_options = acquire.lock_delay > 0 || acquire.min_hold > 0;
         has_options && is_long(op, acquire) && self.delayed.is_some_and(|ret| op.call < ret)
@@ -411,14 +420,16 @@ impl Unheard {
         }
     }
 
-    /// Whether a waiter may have lost a lease before it looked, without any operation having seen that.
+    /// Whether a waiter may have lost a lease before it looked, without any operation having seen
+    /// that.
     fn may_lose(&self, op: &Op, acquire: &Acquire) -> bool {
         is_long(op, acquire)
             || Self::is_beside(op, &self.revoked)
             || self.may_be_given_back(op, acquire)
     }
 
-    /// Whether a waiter may have entered its owner's lease, and another have given back that entry before it looked.
+    /// Whether a waiter may have entered its owner's lease, and another have given back that entry
+    /// before it looked.
     fn may_be_given_back(&self, op: &Op, acquire: &Acquire) -> bool {
         let mut own = self
             .given_back
@@ -427,8 +438,8 @@ impl Unheard {
         acquire.reentrant && own.any(|&(_, time)| Self::is_beside(op, &[time]))
     }
 
-    /// How many leases of which it matters a waiter may have been granted, and have lost before it looked, beside that
-    /// of its answer.
+    /// How many leases of which it matters a waiter may have been granted, and have lost before it
+    /// looked, beside that of its answer.
     fn lost(&self, op: &Op, acquire: &Acquire) -> usize {
         let seen = self.seen(op, acquire);
         let refuses = Self::is_beside(op, &self.refused);
@@ -458,7 +469,8 @@ fn is_long(op: &Op, acquire: &Acquire) -> bool {
     op.hi.saturating_sub(op.lo) >= shortest(acquire)
 }
 
-/// How long its lease lasts at least. One that the manager renews ends at its limit, also if its TTL is longer.
+/// How long its lease lasts at least. One that the manager renews ends at its limit, also if its
+/// TTL is longer.
 fn shortest(acquire: &Acquire) -> u64 {
     match acquire.limit {
         0 => acquire.ttl,
@@ -737,7 +749,8 @@ fn acquisition(
     };
     let rounds = others.lost(op, acquire);
     let again = Event::Again(op.id, acquire.owner);
-    // Which permit is over before it must be is a choice; and a key may be delayed after a lease that is over.
+    // Which permit is over before it must be is a choice; and a key may be delayed after a lease
+    // that is over.
     let permit = matches!(acquire.mode, Mode::Permit { .. });
     let expires = is_long(op, acquire) && (permit || others.keeps(op, acquire));
     let expire = |times| (0..times).map(|_| may(Event::Expire(op.id)));
@@ -772,8 +785,8 @@ fn acquisition(
                 }
             }
             if !matters && rounds == 0 {
-                // It is not known when it was in the queue, and it need not have been there at any one point:
-                // if no lease is shared, a refusal is always due to a lease.
+                // It is not known when it was in the queue, and it need not have been there at any
+                // one point: if no lease is shared, a refusal is always due to a lease.
                 let seen = others.sharing || others.sees_waiter(op);
                 let nowhere = op.queued.is_none() && !seen;
                 if nowhere {
@@ -792,7 +805,8 @@ fn acquisition(
         Answer::Deadlock => vec![arrive, step(Event::Barred(op.id, request))],
         Answer::SessionOver => {
             let fail = step(fail.expect("it was told of its session's end"));
-            // It may have had a lease that ended with the session. Unless that excluded others, they went on meanwhile.
+            // It may have had a lease that ended with the session. Unless that excluded others,
+            // they went on meanwhile.
             let granted = shares.then(|| may(Event::Grant(vain)));
             let steps = [arrive, fail].into_iter();
             steps.chain(granted).chain(before).collect()

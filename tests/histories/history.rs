@@ -1,5 +1,5 @@
-//! The history of a run: which process asked for what, what the answer was, and between which points of the run
-//! and of the manager's clock that happened.
+//! The history of a run: which process asked for what, what the answer was, and between which
+//! points of the run and of the manager's clock that happened.
 
 use std::fmt;
 
@@ -98,7 +98,8 @@ pub(crate) struct Seen {
     pub(crate) till: u64,
 }
 
-/// The holders and waiters of a key at one moment, and how long it is delayed, as far as the view tells.
+/// The holders and waiters of a key at one moment, and how long it is delayed, as far as the view
+/// tells.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Everyone {
     pub(crate) holders: Vec<Seen>,
@@ -110,8 +111,8 @@ pub(crate) struct Everyone {
     pub(crate) floor: Option<u64>,
 }
 
-/// How a lease is named: by its token alone, or by a guard, which speaks for one entry of it: that of the operation
-/// with this number.
+/// How a lease is named: by its token alone, or by a guard, which speaks for one entry of it: that
+/// of the operation with this number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum By {
     Guard(u32),
@@ -121,8 +122,8 @@ pub(crate) enum By {
 /// What the manager says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The deadline is the one that was read right afterwards, and at least so much (which is less only if
-    /// others could have renewed the lease by then).
+    /// The deadline is the one that was read right afterwards, and at least so much (which is less
+    /// only if others could have renewed the lease by then).
     Granted {
         token: u64,
         least: u64,
@@ -416,8 +417,8 @@ impl fmt::Display for Answer {
     }
 }
 
-/// One lane for each process, one line for each call and return, in order. A bar says that an operation is
-/// under way.
+/// One lane for each process, one line for each call and return, in order. A bar says that an
+/// operation is under way.
 pub(crate) fn timeline(ops: &[Op]) -> String {
     const WIDTH: usize = 34;
     let mut lanes: Vec<usize> = ops.iter().map(|op| op.process).collect();

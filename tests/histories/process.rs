@@ -137,8 +137,8 @@ pub(crate) struct Process<'m> {
     ops: Vec<Op>,
 }
 
-/// A key that it takes time to tell. Operations by token read the clock before that, and act after it: so what
-/// they have read is old by then, as if the thread had been interrupted.
+/// A key that it takes time to tell. Operations by token read the clock before that, and act after
+/// it: so what they have read is old by then, as if the thread had been interrupted.
 struct Slow(u64);
 
 impl ToKey for Slow {
@@ -453,8 +453,8 @@ impl<'m> Process<'m> {
         call: Call,
         result: Result<Lease<'m>, AcquireError>,
     ) -> &mut Op {
-        // Read before the end is noted: another process may know the token and renew the lease, which moves the
-        // deadline.
+        // Read before the end is noted: another process may know the token and renew the lease,
+        // which moves the deadline.
         let told = result.as_ref().map(|lease| lease.deadline().as_nanos());
         let end = (self.shared.ahead(), self.shared.point());
         let (Ok(lease), Ok(deadline)) = (&result, told) else {
@@ -470,7 +470,8 @@ impl<'m> Process<'m> {
             (from, till) = (0, u64::MAX);
         } else if request.reentrant || request.limit > 0 || self.shared.menu.processes_per_owner > 1
         {
-            // Others may know the lease already, and have prolonged it since. Or it has a longer entry.
+            // Others may know the lease already, and have prolonged it since. Or it has a longer
+            // entry.
             from = call.lo.saturating_add(request.ttl);
         }
         self.board(key).store(token, Ordering::Release);
@@ -552,7 +553,8 @@ impl<'m> Process<'m> {
         op.queued = Some(queued);
     }
 
-    /// All keys of the round at once; with a lease on all of them, rests or renews, and gives them back.
+    /// All keys of the round at once; with a lease on all of them, rests or renews, and gives them
+    /// back.
     fn acquire_all(&mut self) {
         let (shared, keys) = (self.shared, self.keys());
         let ttl = self.between(shared.pace.ttl);
@@ -983,7 +985,8 @@ impl<'m> Process<'m> {
                 let waiters = waiters.iter().filter(|waiter| !waiter.upgrades);
                 Everyone {
                     holders: holders.collect(),
-                    // That there are none is not checked: they may have come and gone while the table was read.
+                    // That there are none is not checked: they may have come and gone while the
+                    // table was read.
                     waiters: Some(waiters.map(|waiter| waiter.owner.0).collect())
                         .filter(|waiters: &Vec<u64>| !waiters.is_empty()),
                     kept: Some(found.and_then(|entry| entry.delayed).map_or((0, 0), within)),

@@ -1,8 +1,10 @@
-//! Histories of transactions that lock positions and ranges of one space, unlock early, and abort each other.
+//! Histories of transactions that lock positions and ranges of one space, unlock early, and abort
+//! each other.
 //!
-//! The whole space is one object, and the clock stands still. A commit or an abort is several steps within its call: the
-//! transaction changes its phase, and then each lock ends by itself. A request that fails may have been granted for a
-//! moment. That grant is no step, so a refusal may name it only while such a request is under way.
+//! The whole space is one object, and the clock stands still. A commit or an abort is several steps
+//! within its call: the transaction changes its phase, and then each lock ends by itself. A request
+//! that fails may have been granted for a moment. That grant is no step, so a refusal may name it
+//! only while such a request is under way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -360,7 +360,8 @@ fn on_threads(world: &World) -> Vec<Op> {
                             world.clear_board();
                         }
                         together.wait();
-                        // One that has panicked still comes to the barrier, so that the others don't wait for ever.
+                        // One that has panicked still comes to the barrier, so that the others
+                        // don't wait for ever.
                         if panicked.is_none() {
                             let run = AssertUnwindSafe(|| process.round_on_thread(round));
                             panicked = catch_unwind(run).err();
@@ -413,7 +414,8 @@ fn as_tasks(world: World) -> Vec<Op> {
     })
 }
 
-/// Moves the clock on, by no tick, a part of one, or several, and the wheel after it, if not always.
+/// Moves the clock on, by no tick, a part of one, or several, and the wheel after it, if not
+/// always.
 fn turn(manager: &LockManager, clock: &ManualClock, seed: u64, over: &AtomicBool) {
     let mut rng = fastrand::Rng::with_seed(!seed);
     while !over.load(Ordering::Acquire) {

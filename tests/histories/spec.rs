@@ -1,7 +1,7 @@
 //! What a lock manager does with one key, as a sequence of steps: the specifications.
 //!
-//! There is one machine, and three rules that may be switched on: tokens rise, owners may enter again,
-//! leases may be shared. See `main.rs` for how time and unknown outcomes are treated.
+//! There is one machine, and three rules that may be switched on: tokens rise, owners may enter
+//! again, leases may be shared. See `main.rs` for how time and unknown outcomes are treated.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -42,8 +42,8 @@ pub(crate) enum Event {
     Leave(u32),
     /// A waiter was granted a lease that was over before it looked, and joins the queue once more.
     Again(u32, u64),
-    /// An acquisition of many keys was held up for a TTL, so that it lost its place in the queue, and joins it once
-    /// more.
+    /// An acquisition of many keys was held up for a TTL, so that it lost its place in the queue,
+    /// and joins it once more.
     Rejoin(u32, u64),
     /// The lease that a waiter may have been granted expires before it goes away.
     Expire(u32),
@@ -80,7 +80,8 @@ pub(crate) enum Event {
         token: u64,
         guard: Option<u32>,
     },
-    /// The lease is over, or the guard's entry of it, or that entry can't be made to last any longer.
+    /// The lease is over, or the guard's entry of it, or that entry can't be made to last any
+    /// longer.
     Outgrown {
         token: u64,
         guard: u32,
@@ -159,8 +160,8 @@ pub(crate) struct Grant {
     pub(crate) hold: (u64, u64),
     /// The manager renews it until some time between these, or not at all if they are [`NEVER`].
     pub(crate) cap: (u64, u64),
-    /// When it ends at the earliest, and at the latest, if its TTL counts from where it may first, and last, have
-    /// been granted.
+    /// When it ends at the earliest, and at the latest, if its TTL counts from where it may first,
+    /// and last, have been granted.
     pub(crate) end: u64,
     pub(crate) latest: u64,
     /// If it is known.
@@ -211,7 +212,8 @@ struct Entry {
     delay: u64,
     hold: (u64, u64),
     unsure: bool,
-    /// The caller had it by that point, and by that time. If it was over before, it has left nothing.
+    /// The caller had it by that point, and by that time. If it was over before, it has left
+    /// nothing.
     heard: (u64, u64),
     /// A release by token gives it back before others.
     unguarded: bool,
@@ -221,7 +223,8 @@ struct Entry {
     former: Option<u64>,
 }
 
-/// A lease that has not been ended, over or not: the sum of its entries, in the order in which they came.
+/// A lease that has not been ended, over or not: the sum of its entries, in the order in which they
+/// came.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Held {
     token: Token,
@@ -242,8 +245,8 @@ struct Session {
     expired: bool,
 }
 
-/// One key, as it may be: several states if the answers so far don't tell which entry was given back, or whether one
-/// had lapsed.
+/// One key, as it may be: several states if the answers so far don't tell which entry was given
+/// back, or whether one had lapsed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct States(Vec<State>);
 
@@ -322,8 +325,8 @@ impl<const FENCED: bool, const REENTRANT: bool, const SHARING: bool> Specificati
     }
 }
 
-/// The most steps that are tried for a history. Most histories take a few hundred. The number grows with the
-/// number of answers that were not heard, and a few histories would take minutes.
+/// The most steps that are tried for a history. Most histories take a few hundred. The number grows
+/// with the number of answers that were not heard, and a few histories would take minutes.
 const MOST_STEPS: u64 = 200_000;
 
 thread_local! {
@@ -340,14 +343,15 @@ pub(crate) fn was_cut_short() -> bool {
     STEPS.get() > MOST_STEPS
 }
 
-/// Counts a step. Once there were too many, each one that is left is taken as it comes, so that the search ends.
+/// Counts a step. Once there were too many, each one that is left is taken as it comes, so that the
+/// search ends.
 fn may_go_on() -> bool {
     STEPS.set(STEPS.get() + 1);
     !was_cut_short()
 }
 
-/// By how much a key may be delayed, or a lease last, longer than was asked for: two ticks, of a millisecond at
-/// the most.
+/// By how much a key may be delayed, or a lease last, longer than was asked for: two ticks, of a
+/// millisecond at the most.
 const ROUNDING: u64 = 2_000_000;
 
 /// From the one to the other after some time between these.
@@ -371,7 +375,8 @@ fn that(condition: bool) -> Option<()> {
     condition.then_some(())
 }
 
-/// Whether an entry in the one mode may be part of a lease in the other. (Intention modes are not entered again here.)
+/// Whether an entry in the one mode may be part of a lease in the other. (Intention modes are not
+/// entered again here.)
 fn is_alike(mode: Mode, other: Mode) -> bool {
     mode == other || matches!((mode, other), (Mode::Permit { .. }, Mode::Permit { .. }))
 }
@@ -694,8 +699,8 @@ impl State {
         leases.position(|held| held.token == Token::Known(token) || held.had(token))
     }
 
-    /// Where the lease of that token stands, if it is in force. A grant whose answer was not heard may turn out
-    /// to be it.
+    /// Where the lease of that token stands, if it is in force. A grant whose answer was not heard
+    /// may turn out to be it.
     fn live(&mut self, step: &Step, token: u64) -> Option<usize> {
         self.live_of(step, token, None)
     }
@@ -790,8 +795,8 @@ impl State {
         self.keep(&held, unclean);
     }
 
-    /// Keeps the key free after a lease, whose unclean end, if it was one, was between these. The time of an entry that
-    /// has lapsed before counts from there.
+    /// Keeps the key free after a lease, whose unclean end, if it was one, was between these. The
+    /// time of an entry that has lapsed before counts from there.
     fn keep(&mut self, held: &Held, unclean: Option<(u64, u64)>) {
         let mut kept = vec![held.left];
         for entry in &held.entries {
@@ -996,7 +1001,8 @@ impl State {
         leases.position(|held| held.entry(id).is_some())
     }
 
-    /// A waiter goes away. If it was granted the key and has not heard of that yet, the key passes on.
+    /// A waiter goes away. If it was granted the key and has not heard of that yet, the key passes
+    /// on.
     fn leave(&mut self, id: u32) {
         self.queue.retain(|other| other.0 != id);
         self.unheard.remove(&id);
@@ -1049,7 +1055,8 @@ impl State {
         if held.session.is_some() {
             return Some(());
         }
-        // The longest of its entries lasts until then. One that the manager renews may last longer later.
+        // The longest of its entries lasts until then. One that the manager renews may last longer
+        // later.
         for entry in held.entries.iter_mut().filter(|entry| entry.cap == NEVER) {
             entry.till = entry.till.min(till).max(entry.from);
         }
@@ -1127,8 +1134,8 @@ impl State {
         }
     }
 
-    /// A guard gives back its own entry. By token, the latest entry without a guard is given back, or else the latest:
-    /// if some may have lapsed before, it may be one of several.
+    /// A guard gives back its own entry. By token, the latest entry without a guard is given back,
+    /// or else the latest: if some may have lapsed before, it may be one of several.
     fn after_release(&self, step: &Step, token: u64, guard: Option<u32>) -> Vec<Self> {
         let mut live = self.clone();
         let Some(at) = live.live(step, token) else {
@@ -1298,7 +1305,8 @@ impl State {
             let at = self.live_of(step, seen.token, Some(seen.owner))?;
             that(self.leases[at].owner == seen.owner)?;
             self.be_in(step, at, seen.mode)?;
-            // A session may be kept alive after its lease was found, and before its deadline is read.
+            // A session may be kept alive after its lease was found, and before its deadline is
+            // read.
             let in_session = self.leases[at].session.is_some();
             let from = if in_session { 0 } else { seen.from };
             if whole {
@@ -1325,8 +1333,9 @@ impl State {
         Some(())
     }
 
-    /// Whether the lease was in force at the call, and others may have been beside it. A revocation ends them one after
-    /// the other, so the first may be over by time before the last one is ended.
+    /// Whether the lease was in force at the call, and others may have been beside it. A revocation
+    /// ends them one after the other, so the first may be over by time before the last one is
+    /// ended.
     fn was_shared(&self, step: &Step, token: u64, owner: u64) -> bool {
         self.known(token).is_some_and(|at| {
             let held = &self.leases[at];
@@ -1361,8 +1370,8 @@ impl State {
         Some(())
     }
 
-    /// The other entries keep their token through an upgrade. Those that the lease no longer covers end, and leave
-    /// their minimum holds and lock-delays.
+    /// The other entries keep their token through an upgrade. Those that the lease no longer covers
+    /// end, and leave their minimum holds and lock-delays.
     fn upgrade(
         &mut self,
         step: &Step,

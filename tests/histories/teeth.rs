@@ -1,8 +1,8 @@
-//! The checker itself: histories made by hand that each specification must refuse or accept, and what the
-//! minimiser makes of bad ones.
+//! The checker itself: histories made by hand that each specification must refuse or accept, and
+//! what the minimiser makes of bad ones.
 //!
-//! A point of a run is also a reading of the clock here: an operation from 3 to 5 was called when 3 ms had
-//! passed, and had returned when 5 ms had. TTLs are 10 ms if not said otherwise.
+//! A point of a run is also a reading of the clock here: an operation from 3 to 5 was called when 3
+//! ms had passed, and had returned when 5 ms had. TTLs are 10 ms if not said otherwise.
 
 use tenure::Mode;
 
@@ -279,7 +279,8 @@ fn a_resurrection_is_refused() {
     let late = |from, to| renew(1, from, to, 5, until(22));
     refused(&ALL, &[first.clone(), over(2, 11, 12, 5), late(13, 14)]);
     refused(&ALL, &[first.clone(), late(11, 12)]);
-    // The renewal read the clock in time, but was held up. Meanwhile another process was told that the lease was over.
+    // The renewal read the clock in time, but was held up. Meanwhile another process was told that
+    // the lease was over.
     refused(&ALL, &[first.clone(), late(10, 13), over(2, 11, 12, 5)]);
     accepted(&ALL, &[first.clone(), late(10, 13)]);
     refused(&ALL, &[first.clone(), live(2, 11, 12, (1, 5, 11))]);
@@ -340,8 +341,8 @@ fn a_refusal_names_the_lease_in_the_way() {
     );
 }
 
-/// A waiter may have been granted a lease that was over before it looked, so that others came meanwhile. One that the
-/// manager renews is over at its limit.
+/// A waiter may have been granted a lease that was over before it looked, so that others came
+/// meanwhile. One that the manager renews is over at its limit.
 #[test]
 fn a_waiter_may_have_lost_a_lease_that_was_over_at_its_limit() {
     for (limit, good) in [(0, false), (2, true), (12, false)] {
@@ -401,8 +402,8 @@ fn more_permits_than_there_are_are_refused() {
     accepted(modes, &then(vec![permit(3, 11, 7, 21)]));
     accepted(modes, &then(vec![release(2, 5, 6, 6), permit(3, 7, 7, 17)]));
     refused(modes, &then(vec![grant(3, 11, 12, 7, 21)]));
-    // The acquisition that gave up had a permit, as the refusal shows. That permit is over when the acquisition
-    // ends, at the latest.
+    // The acquisition that gave up had a permit, as the refusal shows. That permit is over when the
+    // acquisition ends, at the latest.
     let mut gave_up = waited(6, permit(4, 5, 0, 0));
     (gave_up.answer, gave_up.ret, gave_up.hi) = (Answer::GaveUp, 30, 30 * MS);
     let seen = Op {
@@ -724,7 +725,8 @@ fn in_session(mut acquisition: Op) -> [Op; 2] {
     [open, acquisition]
 }
 
-/// I4: the call began in time, but its token shows that it was granted after the session's deadline.
+/// I4: the call began in time, but its token shows that it was granted after the session's
+/// deadline.
 #[test]
 fn a_session_is_granted_nothing_after_its_deadline() {
     let ops = |token| {
@@ -772,7 +774,8 @@ fn of_two_that_end_a_lease_at_the_same_time_both_may_say_so() {
     refused(&ALL, &[first, revoked, revoke(3, 4, 7, 1, 5)]);
 }
 
-/// A long history in which all is well: leases, renewals, refusals and look-ups of four owners in turn.
+/// A long history in which all is well: leases, renewals, refusals and look-ups of four owners in
+/// turn.
 fn long() -> Vec<Op> {
     let mut ops = vec![];
     for turn in 0..20_u64 {
@@ -849,7 +852,8 @@ fn the_timeline_shows_the_fault() {
 fn nothing_that_may_be_left_out_makes_a_good_history_bad() {
     let mut rng = fastrand::Rng::with_seed(5);
     let (mut histories, mut reduced) = (0, 0);
-    // Waiters are not covered: their leases that were never heard of tie other operations to each other.
+    // Waiters are not covered: their leases that were never heard of tie other operations to each
+    // other.
     let waits = |workload: &Workload| {
         workload
             .menu
@@ -1001,7 +1005,8 @@ fn a_checkpoint_has_all_that_there_is() {
     let first = grant(1, 1, 2, 5, 11);
     let then = |op: Op| [first.clone(), op];
     accepted(&ALL, &then(checkpoint(3, 4, &[(1, 5, 11)], 0, 5)));
-    // It lacks the lease, has another's, another deadline, or one too many; or a token is above its floor.
+    // It lacks the lease, has another's, another deadline, or one too many; or a token is above its
+    // floor.
     refused(&ALL, &then(checkpoint(3, 4, &[], 0, 5)));
     refused(&ALL, &then(checkpoint(3, 4, &[(2, 5, 11)], 0, 5)));
     refused(&ALL, &then(checkpoint(3, 4, &[(1, 5, 12)], 0, 5)));
@@ -1078,7 +1083,8 @@ fn a_waiter_that_is_held_up_is_overtaken_twice() {
     refused(&[Spec::FencedMutex, Spec::Modes], &ops(29));
 }
 
-/// One that enters, or may be entered, with a TTL and a limit of its own. The lease lasts until then.
+/// One that enters, or may be entered, with a TTL and a limit of its own. The lease lasts until
+/// then.
 fn entry(from: u64, (ttl, limit): (u64, u64), until: u64) -> Op {
     let mut op = enter(1, from, from + 1, 5, until);
     if let Ask::Acquire(request) = &mut op.ask {
@@ -1212,7 +1218,8 @@ fn a_release_by_token_gives_back_the_entry_without_a_guard() {
     refused(&REENTRANT, &all(told(3, Answer::Over)));
     accepted(&REENTRANT, &all(told(3, until(23))));
     refused(&REENTRANT, &all(told(1, until(17))));
-    // The outer one has a guard as far as the manager knows, and the inner one is the latest; unless it is detached.
+    // The outer one has a guard as far as the manager knows, and the inner one is the latest;
+    // unless it is detached.
     let outer = with_options(1, 0, outer);
     let all = |then| [outer.clone(), inner.clone(), by_token.clone(), then];
     accepted(&REENTRANT, &all(told(3, Answer::Over)));

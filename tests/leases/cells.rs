@@ -54,7 +54,8 @@ fn watching_a_lease_that_is_over_leaves_no_cell_behind() {
     assert!(cells < 500, "{cells} cells");
 }
 
-/// A call that changes nothing leaves a plain lease plain, whether it is the caller's own or another owner's.
+/// A call that changes nothing leaves a plain lease plain, whether it is the caller's own or
+/// another owner's.
 #[test]
 fn a_refusal_takes_no_cell() {
     let (manager, _) = manual();

@@ -82,7 +82,8 @@ fn an_acquire_says_why_not_and_what_to_do_next() {
     advises(&error, &["2", "max_keys"]);
 }
 
-/// I9: a full table evicts no lease, and takes a new one as soon as an old one has ended in whatever way.
+/// I9: a full table evicts no lease, and takes a new one as soon as an old one has ended in
+/// whatever way.
 #[test]
 fn a_full_table_leaves_held_leases_alone_and_recovers() {
     let (manager, clock) = limited(100);
@@ -316,8 +317,8 @@ fn a_guard_that_outlives_its_manager_says_closed() {
     drop(dropped);
 }
 
-/// I2, I11: a jump to the last tokens is refused, since it would leave none for later grants. The greatest jump
-/// that is allowed leaves enough tokens for this key and all others.
+/// I2, I11: a jump to the last tokens is refused, since it would leave none for later grants. The
+/// greatest jump that is allowed leaves enough tokens for this key and all others.
 #[test]
 fn no_jump_uses_the_tokens_up() {
     let (manager, _clock) = manual();

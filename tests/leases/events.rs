@@ -186,9 +186,9 @@ fn every_kind_of_event_has_a_name_of_its_own_in_one_word() {
     assert_eq!(kinds.map(EventKind::name), names);
 }
 
-/// With a subscriber, each turn of the wheel takes time in proportion to the number of leases that are due, and
-/// not to its square. The best of many tries counts, and only this thread's own time, so a busy machine does
-/// not matter.
+/// With a subscriber, each turn of the wheel takes time in proportion to the number of leases that
+/// are due, and not to its square. The best of many tries counts, and only this thread's own time,
+/// so a busy machine does not matter.
 #[cfg(unix)]
 #[test]
 fn the_ends_of_many_leases_at_once_are_told_one_by_one() {
@@ -215,7 +215,8 @@ fn the_ends_of_many_leases_at_once_are_told_one_by_one() {
         took
     };
     let mut best = [Duration::MAX; 2];
-    // Eight times as many: 64 times as long in the one case, and 8 times or little more in the other.
+    // Eight times as many: 64 times as long in the one case, and 8 times or little more in the
+    // other.
     let linear = (0..20).any(|_| {
         best = [best[0].min(turn(3_000)), best[1].min(turn(24_000))];
         best[1] < 24 * best[0]

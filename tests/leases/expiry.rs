@@ -7,8 +7,8 @@ use std::time::Duration;
 use tenure::{Clock, Key, LockManager, ManualClock, Timestamp};
 use tenure_test_support::setup::{hold, just_under, manual, ms};
 
-/// TTLs at every power of two of ticks, and at multiples of it, one tick less and one more: whatever
-/// the spans of the wheel are, they are among them.
+/// TTLs at every power of two of ticks, and at multiples of it, one tick less and one more:
+/// whatever the spans of the wheel are, they are among them.
 fn around_every_span() -> Vec<u64> {
     let mut ticks: Vec<u64> = (0..=31)
         .flat_map(|power| [1, 2, 3, 5, 7].map(|times| times << power))
@@ -122,9 +122,10 @@ fn a_lease_renewed_through_many_revolutions_ends_at_its_last_deadline() {
     }
 }
 
-/// An embedder that sleeps until `next_wakeup` says so ends every lease within a tick (I8), and is not
-/// woken for nothing: for each lease at its deadline, twice before to move it to a finer level of the
-/// wheel, and the same again for each million ticks, when what lies beyond all levels is looked at.
+/// An embedder that sleeps until `next_wakeup` says so ends every lease within a tick (I8), and is
+/// not woken for nothing: for each lease at its deadline, twice before to move it to a finer level
+/// of the wheel, and the same again for each million ticks, when what lies beyond all levels is
+/// looked at.
 #[test]
 fn driven_by_its_wake_ups_alone_the_wheel_is_on_time() {
     const LONGEST: u64 = 1 << 23;

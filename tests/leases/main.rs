@@ -1,5 +1,5 @@
-//! Plain leases: acquire, renew, release and expire; tokens and TTLs; batches; memory; what the manager shows of all
-//! this.
+//! Plain leases: acquire, renew, release and expire; tokens and TTLs; batches; memory; what the
+//! manager shows of all this.
 
 mod batches;
 mod cells;

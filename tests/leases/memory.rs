@@ -12,9 +12,9 @@ use tenure_test_support::threads::on_threads;
 
 const IDLE_KEYS: &str = "memory::idle_keys_cost_nothing_and_their_tokens_still_rise";
 
-/// Idle keys and their queues must not leak. Ten million distinct keys are leased one after the other,
-/// some released and some left to expire; in the end nothing is out, memory is where it was when the
-/// first tenth was through, and each key's next token is above its last (I2, I9).
+/// Idle keys and their queues must not leak. Ten million distinct keys are leased one after the
+/// other, some released and some left to expire; in the end nothing is out, memory is where it was
+/// when the first tenth was through, and each key's next token is above its last (I2, I9).
 ///
 /// It runs in a process of its own, so that resident memory is this test's alone.
 #[test]
@@ -91,9 +91,9 @@ fn lease_each(
     }
 }
 
-/// A pooled entry must not be reused while another thread holds it. Threads flap one key, with other
-/// keys in between so that entries move from key to key: no two ever hold it together, and each
-/// finds itself as the holder (I1, I6).
+/// A pooled entry must not be reused while another thread holds it. Threads flap one key, with
+/// other keys in between so that entries move from key to key: no two ever hold it together, and
+/// each finds itself as the holder (I1, I6).
 #[test]
 fn a_flapping_key_never_has_two_holders() {
     const THREADS: u64 = 4;
@@ -138,9 +138,10 @@ fn a_flapping_key_never_has_two_holders() {
     assert_eq!((manager.len(), manager.stats().expired), (0, 0));
 }
 
-/// The same, with leases that are forgotten and expire while other threads acquire, renew and sweep. A token is
-/// above every token that was known before its grant began (I2). After a successful renewal, no other owner is
-/// granted the key before the new deadline (I5). Each grant ends exactly once.
+/// The same, with leases that are forgotten and expire while other threads acquire, renew and
+/// sweep. A token is above every token that was known before its grant began (I2). After a
+/// successful renewal, no other owner is granted the key before the new deadline (I5). Each grant
+/// ends exactly once.
 #[test]
 fn a_flapping_key_with_expiry_keeps_its_tokens_rising() {
     const THREADS: u64 = 3;

@@ -1,4 +1,5 @@
-//! What servers change about leases of remote clients: deadlines that come earlier, owners, holders.
+//! What servers change about leases of remote clients: deadlines that come earlier, owners,
+//! holders.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -140,7 +141,8 @@ fn automatic_renewal_ends_with_a_ttl_that_is_set() {
     assert!(!lease.is_live());
 }
 
-/// A full manager has capacity for it, since the old lease ends. Another key's waiter stands in line for a slot.
+/// A full manager has capacity for it, since the old lease ends. Another key's waiter stands in
+/// line for a slot.
 #[test]
 fn a_holder_is_replaced_in_a_full_manager() {
     let (manager, _clock) = limited(2);
@@ -396,7 +398,8 @@ fn an_owner_enters_a_lease_that_it_has_got_by_a_replacement() {
     assert_eq!(entry.token(), new.token());
 }
 
-/// The other owner may have written under the same token, whether the transaction has looked meanwhile or not.
+/// The other owner may have written under the same token, whether the transaction has looked
+/// meanwhile or not.
 #[test]
 fn a_lock_that_is_transferred_and_given_back_stays_lost() {
     for looks in [false, true] {

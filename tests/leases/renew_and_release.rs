@@ -113,8 +113,8 @@ fn late_renewal(late: u64, events: [Before; 3], by_guard: bool) {
     assert_eq!(manager.len(), usize::from(successor.is_some()));
 }
 
-/// Lets threads start a step together, closer than a blocking barrier can. A thread that waits for a
-/// minute panics, so that the failure of another one is no hang.
+/// Lets threads start a step together, closer than a blocking barrier can. A thread that waits for
+/// a minute panics, so that the failure of another one is no hang.
 #[derive(Debug)]
 struct Gate {
     threads: usize,

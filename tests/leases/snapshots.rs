@@ -14,7 +14,8 @@ fn a_lease_at_its_deadline_is_on_no_list() {
     let _shared = shared(1).try_now().expect("free");
     let _waited_for = manager.try_acquire("waited for", 1, ms(10)).expect("free");
     let _waits = Task::pending(manager.acquire("waited for", 2, ms(10)));
-    // The next in the queue has a lease of its own as soon as an operation has found the first one over.
+    // The next in the queue has a lease of its own as soon as an operation has found the first one
+    // over.
     let first = |owner: tenure::OwnerId| owner.0 == 1;
     let listed = || manager.iter().filter(|holder| first(holder.owner)).count();
     let in_snapshot = || {
@@ -171,7 +172,8 @@ fn names_are_kept_of_keys_that_are_in_use_only() {
     assert_eq!(names(), 2);
 }
 
-/// A plain lease that moves to a queue later. Its age is known if introspection is on, and is not invented otherwise.
+/// A plain lease that moves to a queue later. Its age is known if introspection is on, and is not
+/// invented otherwise.
 #[test]
 fn the_age_of_a_lease_that_was_a_plain_one_is_known_under_introspection_only() {
     for introspection in [false, true] {

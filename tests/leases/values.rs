@@ -80,7 +80,8 @@ fn every_kind_of_key_can_be_leased_and_no_two_share_a_lock() {
     assert_eq!(walked, keys.into_iter().zip(0..).collect());
 }
 
-/// Replicas with the same seed agree on every key. The key of a long name can't be predicted without the seed.
+/// Replicas with the same seed agree on every key. The key of a long name can't be predicted
+/// without the seed.
 #[test]
 fn long_names_depend_on_the_seed_and_short_ones_do_not() {
     let seeded = |seed| {

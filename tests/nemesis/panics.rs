@@ -1,16 +1,17 @@
 //! Threads that panic at each failpoint, one after the other.
 //!
-//! Meanwhile other threads acquire, renew, release, wait for and forget leases of common keys. One more thread
-//! waits for the key that the panicking threads use, and no other thread uses that key. The panicking threads
-//! are busy with leases, waiters, sessions, and a table that grows and shrinks. After each point, at rest:
+//! Meanwhile other threads acquire, renew, release, wait for and forget leases of common keys. One
+//! more thread waits for the key that the panicking threads use, and no other thread uses that key.
+//! The panicking threads are busy with leases, waiters, sessions, and a table that grows and
+//! shrinks. After each point, at rest:
 //!
 //! - no key had two holders, and tokens rose (`checker.rs`);
 //! - every wait was served, with no help but from the thread that turns the wheel;
 //! - every key can be granted again, and is handed over from a holder to a waiter;
 //! - no lease and no waiter is counted any more;
 //! - the wheel does not wake up in every tick;
-//! - no cell is lost: as many leases as cells were ever used can be out at once. With a limit on the number
-//!   of leases, as many as that.
+//! - no cell is lost: as many leases as cells were ever used can be out at once. With a limit on
+//!   the number of leases, as many as that.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -280,8 +281,8 @@ impl Workload {
         }
     }
 
-    /// Leases that are entered again, which moves them to queues; and some that others may share, of which one is
-    /// upgraded.
+    /// Leases that are entered again, which moves them to queues; and some that others may share,
+    /// of which one is upgraded.
     fn share(&self) {
         for key in [DOOMED_KEY, PRIVATE_KEYS + 2] {
             let again = |ttl| {
@@ -322,8 +323,8 @@ impl Workload {
         }
     }
 
-    /// Many leases in buckets that have others, so that dead cells pile up; then so many that the table grows,
-    /// and none, so that it shrinks.
+    /// Many leases in buckets that have others, so that dead cells pile up; then so many that the
+    /// table grows, and none, so that it shrinks.
     fn grow_and_shrink(&self) {
         let grant = |key| self.locks.try_acquire(name(key), 99, 20 * TTL).ok();
         let mut leases: Vec<_> = (2_000..2_300).map(grant).collect();
@@ -561,7 +562,8 @@ fn a_driver_that_panics_goes_on() {
     die_at_each(&DRIVER_POINTS, Options::Plain, true);
 }
 
-/// A thread that panicked in a queue leaves no waiter that would hold up others, and no lease that lasts an hour.
+/// A thread that panicked in a queue leaves no waiter that would hold up others, and no lease that
+/// lasts an hour.
 #[test]
 fn the_waiter_of_a_thread_that_died_in_a_queue_is_skipped() {
     let _scenario = FailScenario::setup();
@@ -586,7 +588,8 @@ fn the_waiter_of_a_thread_that_died_in_a_queue_is_skipped() {
     }
 }
 
-/// The holder panics in its release. The key is handed over although no other thread touches it and no time passes.
+/// The holder panics in its release. The key is handed over although no other thread touches it and
+/// no time passes.
 #[test]
 fn a_key_is_handed_on_though_its_release_is_cut_off() {
     let _scenario = FailScenario::setup();

@@ -9,7 +9,8 @@
 //! proved nothing.
 //!
 //! Whatever the nemesis, tokens rise and no two workers hold a key at once by the manager's clock
-//! (`checker.rs`): a manager clamps a clock that goes back, so that its own never does. After the nemesis has stopped, every key is granted again, and no lease and no waiter is left.
+//! (`checker.rs`): a manager clamps a clock that goes back, so that its own never does. After the
+//! nemesis has stopped, every key is granted again, and no lease and no waiter is left.
 
 use std::collections::BTreeSet;
 use std::future::Future;

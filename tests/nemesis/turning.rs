@@ -62,7 +62,8 @@ fn the_next_wakeup_is_not_late_while_another_thread_turns_the_wheel() {
     assert_eq!(locks.next_wakeup(), Some(at(150)));
 }
 
-/// A lease that was moved ends at its deadline, although the thread that moves leases has many more to move.
+/// A lease that was moved ends at its deadline, although the thread that moves leases has many more
+/// to move.
 #[test]
 fn leases_end_in_time_while_the_table_is_being_shut() {
     const LEASES: u64 = 20_000;

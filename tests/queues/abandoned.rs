@@ -8,7 +8,8 @@ use tenure_test_support::patience::{eventually, with_enough_time};
 use tenure_test_support::setup::{HOUR, SECOND, manual, ms, two_keys};
 use tenure_test_support::task::Task;
 
-/// As long as the second key is held by another, and also if it is granted and the future woken in vain.
+/// As long as the second key is held by another, and also if it is granted and the future woken in
+/// vain.
 #[test]
 fn the_keys_of_an_abandoned_acquisition_are_free_after_a_ttl() {
     for granted in [false, true] {
@@ -61,7 +62,8 @@ fn a_grant_is_left_for_a_whole_ttl() {
     assert_eq!(keys.map(|key| all.token(key)), tokens.map(Some));
 }
 
-/// A task is polled when it is woken, and only then: it keeps its keys, and its place, for many times the TTL.
+/// A task is polled when it is woken, and only then: it keeps its keys, and its place, for many
+/// times the TTL.
 #[test]
 fn a_task_waits_for_far_longer_than_its_ttl() {
     let (locks, clock) = manual();

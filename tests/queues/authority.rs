@@ -107,7 +107,8 @@ fn a_manager_that_resigns_or_closes_keeps_nobody_waiting() {
     }
 }
 
-/// The authority is taken away while a lease is live. An acquisition of that key waits behind the lease.
+/// The authority is taken away while a lease is live. An acquisition of that key waits behind the
+/// lease.
 #[test]
 fn a_key_that_is_held_can_be_waited_for_without_an_authority() {
     let (ledger, locks) = Ledger::with_manager();
@@ -143,8 +144,8 @@ fn an_acquisition_of_many_keys_goes_on_when_the_authority_is_back() {
     }
 }
 
-/// Another manager has the shard. An acquisition is refused, so that its caller can go there. A candidate waits
-/// all the same.
+/// Another manager has the shard. An acquisition is refused, so that its caller can go there. A
+/// candidate waits all the same.
 #[test]
 fn a_standby_answers_at_once_and_takes_candidates() {
     let (ledger, active) = Ledger::with_manager();

@@ -61,8 +61,8 @@ fn empty_queues_leave_nothing() {
     );
 }
 
-/// Waits that are given up by turns, while the leases stay: what one leaves in a bucket lies under the
-/// mark of the other, and no grant comes by to clear it away (I9).
+/// Waits that are given up by turns, while the leases stay: what one leaves in a bucket lies under
+/// the mark of the other, and no grant comes by to clear it away (I9).
 #[test]
 fn waits_that_are_given_up_leave_nothing() {
     let (locks, _clock) = manual();

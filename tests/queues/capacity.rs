@@ -18,7 +18,8 @@ fn line<'m, const N: usize>(locks: &'m LockManager, keys: [&str; N]) -> [Task<Ac
     keys.map(|key| Task::pending(locks.acquire(key, 7, HOUR)))
 }
 
-/// Two readers follow on a writer, and the writer leaves one slot. Others give a key back and take a new one.
+/// Two readers follow on a writer, and the writer leaves one slot. Others give a key back and take
+/// a new one.
 #[test]
 fn a_waiter_that_needs_a_slot_is_not_overtaken() {
     const ROUNDS: u64 = 10_000;
@@ -219,7 +220,8 @@ fn acquisitions_of_many_keys_do_not_wait_for_each_others_slots() {
     assert_eq!((locks.waiting(), locks.len()), (0, 0), "nothing is held");
 }
 
-/// Real threads come, wait, give up and go. No slot is lost, and no thread waits while there is one.
+/// Real threads come, wait, give up and go. No slot is lost, and no thread waits while there is
+/// one.
 #[test]
 fn no_slot_is_lost_among_threads() {
     const MAX: usize = 3;
@@ -410,7 +412,8 @@ fn there_are_never_more_leases_than_may_be() {
     assert_eq!((locks.len(), locks.waiting()), (0, 0));
 }
 
-/// If a key's queue has a holder or keeps the key free, a refusal says so, even if the manager is full.
+/// If a key's queue has a holder or keeps the key free, a refusal says so, even if the manager is
+/// full.
 #[test]
 fn a_full_manager_names_a_keys_holder_or_its_lock_delay() {
     let (manager, _) = limited(1);

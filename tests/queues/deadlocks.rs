@@ -173,8 +173,8 @@ fn each_wait_of_an_owner_counts() {
     }
 }
 
-/// The search comes to the queue twice: to the place of one waiter, and then to a waiter further behind, which
-/// waits for one in between.
+/// The search comes to the queue twice: to the place of one waiter, and then to a waiter further
+/// behind, which waits for one in between.
 #[test]
 fn a_cycle_through_a_place_further_behind_in_a_queue_is_seen() {
     let manager = detecting(8);
@@ -229,8 +229,8 @@ fn a_cycle_through_a_lease_that_is_over_is_none() {
     }
 }
 
-/// A shared acquisition waits for the exclusive holder, also if that lease has options of its own and is not in
-/// the table.
+/// A shared acquisition waits for the exclusive holder, also if that lease has options of its own
+/// and is not in the table.
 #[test]
 fn a_shared_acquisition_waits_for_the_exclusive_holder() {
     let manager = detecting(8);
@@ -265,8 +265,8 @@ fn a_long_chain_of_owners_overflows_no_stack() {
     waiting.clear();
 }
 
-/// The search comes to the queue of `a` by a waiter that the holder does not keep out, and goes on with one ahead of it
-/// that the holder does keep out.
+/// The search comes to the queue of `a` by a waiter that the holder does not keep out, and goes on
+/// with one ahead of it that the holder does keep out.
 #[test]
 fn a_cycle_through_a_waiter_in_another_mode_is_seen() {
     let manager = detecting(8);

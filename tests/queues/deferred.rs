@@ -1,5 +1,5 @@
-//! Leases whose queue or session is made only when something needs it, and leases that a queue holds in a few words. They
-//! behave like all others.
+//! Leases whose queue or session is made only when something needs it, and leases that a queue
+//! holds in a few words. They behave like all others.
 
 use tenure::{AcquireError, Lease, Loss, Mode};
 use tenure_test_support::setup::{HOUR, assert_idle, manual, ms, pass};

@@ -1,5 +1,5 @@
-//! Managers without a driver thread: a thread that waits turns the wheel itself. In real time, unless said
-//! otherwise.
+//! Managers without a driver thread: a thread that waits turns the wheel itself. In real time,
+//! unless said otherwise.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -149,8 +149,8 @@ fn a_candidate_that_won_and_lost_unawares_does_not_lead() {
     assert!(second.is_leader());
 }
 
-/// Real time, with leases that are shorter than it may take a thread to wake up: each call ends in time, with a
-/// lease or without.
+/// Real time, with leases that are shorter than it may take a thread to wake up: each call ends in
+/// time, with a lease or without.
 #[test]
 fn leases_too_short_to_be_noticed_hold_up_no_thread() {
     let builder: Builder = LockManager::builder().tick(Duration::from_micros(100));

@@ -1,4 +1,5 @@
-//! `lock_delay`: a key is not granted for a time after a lease; `lift_delay`: an operator ends that time.
+//! `lock_delay`: a key is not granted for a time after a lease; `lift_delay`: an operator ends that
+//! time.
 
 use std::time::Duration;
 

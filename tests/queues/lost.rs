@@ -23,8 +23,8 @@ fn all_watchers_of_a_session_or_a_set_are_woken() {
     }
 }
 
-/// A caller that asks for the signal of a lease that has just ended drops the earlier watches. They are
-/// answered all the same.
+/// A caller that asks for the signal of a lease that has just ended drops the earlier watches. They
+/// are answered all the same.
 #[test]
 fn a_late_watcher_takes_nothing_from_an_early_one() {
     let (manager, clock) = manual();

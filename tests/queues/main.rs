@@ -1,5 +1,5 @@
-//! Leases that are waited for, or are more than plain exclusive ones: shared, permits, reentrant, in sessions, on many
-//! keys at once, and kept. On the manual clock, unless said otherwise.
+//! Leases that are waited for, or are more than plain exclusive ones: shared, permits, reentrant,
+//! in sessions, on many keys at once, and kept. On the manual clock, unless said otherwise.
 
 mod abandoned;
 mod acquire_all;

@@ -74,7 +74,8 @@ fn the_lease_of_a_holder_who_dies_passes_on_within_a_tick() {
     );
 }
 
-/// Other keys' leases come and go in the same buckets, and the table grows and shrinks under a queue.
+/// Other keys' leases come and go in the same buckets, and the table grows and shrinks under a
+/// queue.
 #[test]
 fn a_queue_outlives_growing_and_shrinking() {
     let (locks, _clock) = manual();
@@ -202,8 +203,8 @@ fn a_waiter_waits_for_a_day() {
     }
 }
 
-/// Wakers are the user's code: one that panics keeps nothing from happening, one that uses the manager
-/// finds it at its service (I10).
+/// Wakers are the user's code: one that panics keeps nothing from happening, one that uses the
+/// manager finds it at its service (I10).
 #[test]
 fn a_waker_may_panic_or_use_the_manager() {
     let (locks, _clock) = manual();

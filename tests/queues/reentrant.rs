@@ -213,8 +213,8 @@ fn the_age_of_an_upgraded_lease_counts_from_the_upgrade() {
     assert_eq!(manager.snapshot()[0].holders[0].age, Some(ms(10_000)));
 }
 
-/// A lease that was granted to a waiter which never took notice of it has protected nothing: it has no lock-delay, and
-/// is not renewed.
+/// A lease that was granted to a waiter which never took notice of it has protected nothing: it has
+/// no lock-delay, and is not renewed.
 #[test]
 fn a_lease_that_no_caller_has_had_leaves_no_trace() {
     for polls in [false, true] {
@@ -367,8 +367,8 @@ fn a_guard_whose_entry_is_forgotten_is_told() {
     assert_idle(&manager);
 }
 
-/// An owner is granted the key while a second reentrant acquisition of the same owner waits. The second one
-/// enters at once.
+/// An owner is granted the key while a second reentrant acquisition of the same owner waits. The
+/// second one enters at once.
 #[test]
 fn a_reentrant_acquisition_that_waits_enters_when_its_owner_is_granted() {
     let (manager, _) = manual();

@@ -1,4 +1,5 @@
-//! Leases of sessions that no other caller has asked for yet, and what becomes of them when one does.
+//! Leases of sessions that no other caller has asked for yet, and what becomes of them when one
+//! does.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
@@ -14,7 +15,8 @@ use tenure_test_support::threads::on_threads;
 /// Who has the key, and for how long.
 type Ask = fn(&LockManager) -> Option<(OwnerId, Duration)>;
 
-/// Whatever asks about the key is told the same as if the lease had a deadline of its own: that of the session.
+/// Whatever asks about the key is told the same as if the lease had a deadline of its own: that of
+/// the session.
 #[test]
 fn a_lease_of_a_session_is_told_like_any_other() {
     let (manager, clock) = manual();
@@ -222,7 +224,8 @@ fn sessions_and_others_never_hold_a_key_at_once() {
     assert_idle(&manager);
 }
 
-/// One thread acquires the leases, and another releases them, which has not looked at the table since it was small.
+/// One thread acquires the leases, and another releases them, which has not looked at the table
+/// since it was small.
 #[test]
 fn a_thread_that_has_not_seen_the_table_grow_ends_leases_of_a_session() {
     let (manager, _clock) = manual();

@@ -165,8 +165,8 @@ fn a_keep_alive_and_the_death_of_a_session_agree() {
     }
 }
 
-/// A lock-delay is for unclean ends. While a session is being closed, a thread that looks at one of its keys
-/// must not turn that key's clean end into an unclean one.
+/// A lock-delay is for unclean ends. While a session is being closed, a thread that looks at one of
+/// its keys must not turn that key's clean end into an unclean one.
 #[test]
 fn a_lookup_while_a_session_is_closed_causes_no_lock_delay() {
     const KEYS: u64 = 8;
@@ -285,7 +285,8 @@ fn of_several_sessions_that_share_a_key_the_longest_is_told() {
     assert_eq!((holder.token, holder.remaining), (token, ms(100)));
 }
 
-/// The thread that first finds the session over answers its waiters. Each of them counts as one that has waited.
+/// The thread that first finds the session over answers its waiters. Each of them counts as one
+/// that has waited.
 #[test]
 fn the_waiters_of_a_closed_session_are_counted() {
     let (manager, _) = manual();
@@ -301,8 +302,8 @@ fn the_waiters_of_a_closed_session_are_counted() {
     assert_eq!(manager.stats().waited, 1);
 }
 
-/// `close` is a clean end. A thread that sweeps the key before `close` has got to it would take it for an
-/// unclean one. Here `close` itself sweeps the key, when it refuses the session's waiter.
+/// `close` is a clean end. A thread that sweeps the key before `close` has got to it would take it
+/// for an unclean one. Here `close` itself sweeps the key, when it refuses the session's waiter.
 #[test]
 fn a_closed_session_leaves_no_lock_delay() {
     let (manager, _) = manual();

@@ -62,7 +62,8 @@ fn a_plain_lease_keeps_sharers_out_and_they_it() {
     assert_idle(&manager);
 }
 
-/// Writers aren't starved by a stream of readers, and readers that wait behind one come in together.
+/// Writers aren't starved by a stream of readers, and readers that wait behind one come in
+/// together.
 #[test]
 fn nobody_overtakes_a_waiting_writer() {
     let (manager, _) = manual();

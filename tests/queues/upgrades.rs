@@ -143,7 +143,8 @@ fn an_upgrade_may_be_dropped_at_any_time() {
     assert_idle(&manager);
 }
 
-/// There is no gap: no other owner is granted the key exclusively in between, and it is the same lease.
+/// There is no gap: no other owner is granted the key exclusively in between, and it is the same
+/// lease.
 #[test]
 fn a_downgraded_lease_lets_sharers_in_and_nobody_else() {
     for plain in [true, false] {

@@ -200,7 +200,8 @@ fn a_change_that_bypasses_the_election_is_seen_within_a_second() {
     assert_eq!(leader.map(|leader| leader.owner), Some(OwnerId(7)));
 }
 
-/// An observer's next call tells a change that is not told yet, however often it is given up in between.
+/// An observer's next call tells a change that is not told yet, however often it is given up in
+/// between.
 #[test]
 fn an_observer_may_be_given_up_at_any_time() {
     let (locks, _) = manual();
@@ -284,8 +285,8 @@ fn elections_of_other_names_are_others() {
     assert!(b.campaign(1, ms(10)).try_now().is_ok());
 }
 
-/// The clock stands still, so no watch ever ends by itself: an announcement that is missed is waited for
-/// in vain.
+/// The clock stands still, so no watch ever ends by itself: an announcement that is missed is
+/// waited for in vain.
 #[test]
 fn observers_miss_no_last_change_in_a_storm_of_campaigns() {
     const THREADS: u64 = 3;

@@ -94,7 +94,8 @@ fn a_failure_or_a_panic_lets_the_next_caller_run_with_a_higher_token() {
     assert!(tokens[0] < tokens[1]);
 }
 
-/// The first operation takes longer than its lease. The second one begins meanwhile, so its outcome counts for both.
+/// The first operation takes longer than its lease. The second one begins meanwhile, so its outcome
+/// counts for both.
 #[test]
 fn an_operation_that_is_overtaken_gets_the_outcome_of_the_later_one() {
     for succeeds in [true, false] {

@@ -1,4 +1,5 @@
-//! Several runs of one key that are under way at the same time, since they take longer than their TTL of 10 ticks.
+//! Several runs of one key that are under way at the same time, since they take longer than their
+//! TTL of 10 ticks.
 
 use tenure::LockManager;
 use tenure::recipes::{Once, OnceError};

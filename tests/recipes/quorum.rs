@@ -158,7 +158,8 @@ type Attempt<'q> = (
     Option<FencingToken>,
 );
 
-/// Lets clients compete in a random order of steps. Returns how many locks were granted; or what was wrong.
+/// Lets clients compete in a random order of steps. Returns how many locks were granted; or what
+/// was wrong.
 fn compete(seed: u64, nodes: usize, raises: bool, steps: usize) -> Result<usize, String> {
     let mut random = Rng::with_seed(seed);
     let locks = managers(nodes);

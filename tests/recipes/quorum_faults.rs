@@ -1,4 +1,5 @@
-//! Quorums whose nodes fail, hang, or lose leases. The nodes have manual clocks; the client goes by real time.
+//! Quorums whose nodes fail, hang, or lose leases. The nodes have manual clocks; the client goes by
+//! real time.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -328,7 +328,8 @@ fn workers_in_threads_never_use_a_shard_at_the_same_time() {
     assert_even(&pool, &members);
 }
 
-/// A worker is told of all its shards, whenever its membership ends: by the answer, or as those that it still has.
+/// A worker is told of all its shards, whenever its membership ends: by the answer, or as those
+/// that it still has.
 #[test]
 fn a_membership_that_ends_during_a_rebalance_forgets_no_shard() {
     const SHARDS: usize = 5;

@@ -154,8 +154,8 @@ impl World {
         assert!(worker.member.shards().eq(uses));
     }
 
-    /// I1: of those that believe to own a shard, one at most is right. So a resource that checks tokens
-    /// takes the writes of that one only.
+    /// I1: of those that believe to own a shard, one at most is right. So a resource that checks
+    /// tokens takes the writes of that one only.
     fn check(&self) {
         let mut owned = BTreeMap::new();
         for worker in &self.workers {

@@ -69,7 +69,8 @@ fn counts(owners: impl IntoIterator<Item = u64>) -> BTreeMap<u64, usize> {
     counts
 }
 
-/// Each of so many workers has its part of `all`, but for a quarter of what a single pool can't divide.
+/// Each of so many workers has its part of `all`, but for a quarter of what a single pool can't
+/// divide.
 fn assert_fair(counts: &BTreeMap<u64, usize>, workers: usize, all: usize, indivisible: usize) {
     let (fair, slack) = (all / workers, indivisible / workers / 4 + 1);
     let is_fair = |count: &usize| count.abs_diff(fair) <= slack;
@@ -106,7 +107,8 @@ fn the_shards_of_many_pools_of_uneven_sizes_fall_to_all_workers() {
     assert_fair(&counts, 5, sizes().sum(), indivisible);
 }
 
-/// The first shard is often the busiest: what has no key goes there, or what was there before the others.
+/// The first shard is often the busiest: what has no key goes there, or what was there before the
+/// others.
 #[test]
 fn the_first_shards_of_many_pools_fall_to_all_workers() {
     let (locks, _) = manual();

@@ -1,4 +1,5 @@
-//! The command line takes all that it took in any release, and its JSON has the same keys. Real time.
+//! The command line takes all that it took in any release, and its JSON has the same keys. Real
+//! time.
 
 use std::process::{Command, Output};
 
@@ -12,8 +13,8 @@ fn tenure(arguments: &str) -> Output {
     output.expect("the binary was built for this test")
 }
 
-/// Runs each line, which must not be refused with exit code 2. Its verdict is for other tests: 1 says that leases ended
-/// late, and a busy machine is enough for that.
+/// Runs each line, which must not be refused with exit code 2. Its verdict is for other tests: 1
+/// says that leases ended late, and a busy machine is enough for that.
 fn accepts(lines: &str) {
     for line in lines.lines().map(str::trim) {
         let output = tenure(line);

@@ -8,7 +8,8 @@ use crate::serve::{ask, serve};
 
 const SECRET: &str = "Zk3vQ8nT1xLw7RbY5cHs";
 
-/// A free address. Where the system has many loopback hosts, it is on one of its own, so no other test takes its port.
+/// A free address. Where the system has many loopback hosts, it is on one of its own, so no other
+/// test takes its port.
 fn free_address() -> String {
     let host = format!("127.{}.{}.1", fastrand::u8(1..), fastrand::u8(..));
     let listener = TcpListener::bind((&*host, 0)).or_else(|_| TcpListener::bind("127.0.0.1:0"));

@@ -1,5 +1,5 @@
-//! `tenure run` and `tenure locks` take the flags and variables that they took in 475c954, and keep their exit codes and
-//! their output. Real time.
+//! `tenure run` and `tenure locks` take the flags and variables that they took in 475c954, and keep
+//! their exit codes and their output. Real time.
 
 use std::fs;
 use std::path::Path;

@@ -145,7 +145,8 @@ fn a_key_in_a_lock_delay_says_how_long_it_lasts() {
     granted(&outcome);
 }
 
-/// Replicas of one cluster may be of several versions while they are brought up to date, and refuse the same.
+/// Replicas of one cluster may be of several versions while they are brought up to date, and refuse
+/// the same.
 #[test]
 fn the_end_of_time_is_the_same_in_every_version() {
     for (tick, end) in [
@@ -513,7 +514,8 @@ fn every_refusal_says_what_to_do_next() {
     }
 }
 
-/// A command that can't be done is refused by all replicas alike: an error would stop them all, for good.
+/// A command that can't be done is refused by all replicas alike: an error would stop them all, for
+/// good.
 #[test]
 fn entries_that_cannot_be_counted_are_refused() {
     let mut replica = replica();
@@ -584,8 +586,8 @@ fn a_retry_is_recognised_only_for_an_exclusive_lease() {
     assert_eq!((again, holders[0].token), (Outcome::NotHeld, token(2)));
 }
 
-/// Nothing waits in a replica. An upgrade beside other holders is refused, and the refusal names another
-/// holder: the one whose lease lasts longest, if there are several.
+/// Nothing waits in a replica. An upgrade beside other holders is refused, and the refusal names
+/// another holder: the one whose lease lasts longest, if there are several.
 #[test]
 fn an_upgrade_beside_others_says_who_they_are() {
     let mut replica = replica();

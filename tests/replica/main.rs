@@ -1,5 +1,5 @@
-//! Replicas: the same log gives the same answers, tokens and checkpoints, whatever a replica has been
-//! through. `tests/simulation` checks that the answers are right.
+//! Replicas: the same log gives the same answers, tokens and checkpoints, whatever a replica has
+//! been through. `tests/simulation` checks that the answers are right.
 
 #![cfg(feature = "serde")]
 
@@ -24,8 +24,8 @@ const MAX_TTL: Duration = Duration::from_secs(366 * 24 * 3600);
 enum Step {
     /// A command, so many nanoseconds after the last, or before it.
     Command(Asked, i32),
-    /// So many leases on keys of their own, and then their ends: tables grow and shrink, and the tokens
-    /// that they would count by themselves run ahead of the log.
+    /// So many leases on keys of their own, and then their ends: tables grow and shrink, and the
+    /// tokens that they would count by themselves run ahead of the log.
     Burst(u16),
     /// Replica 1 is lost and made anew from the bytes of its last checkpoint.
     Crash,
@@ -120,7 +120,8 @@ impl Cluster {
     }
 
     fn pick(&self, at: u8) -> (Key, FencingToken) {
-        // Counts back from the latest grant. Among fewer than twelve grants, it may pick a token that was not granted.
+        // Counts back from the latest grant. Among fewer than twelve grants, it may pick a token
+        // that was not granted.
         let at = usize::from(at) % (self.granted.len() + 1).min(12);
         let picked = self.granted.iter().rev().nth(at).copied();
         picked.unwrap_or((key(u64::from(at as u8 % 5)), FencingToken::MIN))

@@ -50,7 +50,8 @@ fn every_grant_is_within_what_is_reserved() {
             }
             locks.tend_reservation(Duration::ZERO);
         }
-        // The next block comes when half of the last is used up, so only a manager with small blocks runs dry.
+        // The next block comes when half of the last is used up, so only a manager with small
+        // blocks runs dry.
         assert!(refused == 0 || block <= 4, "{refused} of blocks of {block}");
         assert!(refused <= 6_002, "{refused}");
         assert!(ledger.shard().blocks.len() >= 3);
@@ -245,7 +246,8 @@ fn a_manager_whose_first_block_cannot_be_had_is_not_built() {
     assert!(ledger.builder(None, 5).build().is_ok());
 }
 
-/// A token that no block to come will reach is refused when the turn comes, and holds no other waiter up.
+/// A token that no block to come will reach is refused when the turn comes, and holds no other
+/// waiter up.
 #[test]
 fn a_waiter_for_a_token_beyond_the_block_is_told_so_when_its_turn_comes() {
     let ledger = Ledger::new();

@@ -1,5 +1,5 @@
-//! Several managers of one shard, in random order, with crashes and failures: never two live leases of one key,
-//! and every token of a key above all before it, whichever manager granted it (I1, I2).
+//! Several managers of one shard, in random order, with crashes and failures: never two live leases
+//! of one key, and every token of a key above all before it, whichever manager granted it (I1, I2).
 
 use std::collections::HashMap;
 use std::time::Duration;

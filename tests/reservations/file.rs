@@ -1,6 +1,6 @@
 //! The reservation in a file, on a real file system: bad content, other processes, and a full disk.
-//! Real time. (Its crash points are in the crate, on a disk that can be stopped anywhere; kills are in
-//! `tests/cli_crash.rs`.)
+//! Real time. (Its crash points are in the crate, on a disk that can be stopped anywhere; kills are
+//! in `tests/cli_crash.rs`.)
 
 mod opening;
 mod processes;

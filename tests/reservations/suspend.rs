@@ -1,7 +1,8 @@
-//! A machine that is suspended: the system's monotonic clock stands still, and the authority's term does not.
+//! A machine that is suspended: the system's monotonic clock stands still, and the authority's term
+//! does not.
 //!
-//! Real time. No test can suspend its machine, so the manager's clock is one that stands still when it is told to,
-//! as the system's does.
+//! Real time. No test can suspend its machine, so the manager's clock is one that stands still when
+//! it is told to, as the system's does.
 
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

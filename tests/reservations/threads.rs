@@ -105,7 +105,8 @@ fn a_manager_whose_backend_stalls_is_succeeded_and_comes_back() {
     with_enough_time(TERM, stall_and_come_back);
 }
 
-/// Fails if a manager has lost an authority that it should keep, as it does when its reservation's thread is descheduled for a term.
+/// Fails if a manager has lost an authority that it should keep, as it does when its reservation's
+/// thread is descheduled for a term.
 fn stall_and_come_back(term: Duration) -> Result<(), String> {
     let shared = Shared::new(term);
     let client = Client::new(&shared, 1);
@@ -165,7 +166,8 @@ fn a_backend_that_panics_stops_nothing_for_good() {
     }
 }
 
-/// The thread that has lost the authority calls the waker, and has to win the authority again meanwhile.
+/// The thread that has lost the authority calls the waker, and has to win the authority again
+/// meanwhile.
 #[test]
 fn a_waker_may_wait_for_the_authority_on_the_thread_that_gets_it() {
     let shared = Shared::new(TERM);

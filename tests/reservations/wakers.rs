@@ -12,7 +12,8 @@ use tenure_test_support::task::{on_wake, waiting};
 /// Real time, reached only by a test that fails.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Loses the authority under a live lease. The step that wins it again ends the lease, and so has a waker to call.
+/// Loses the authority under a live lease. The step that wins it again ends the lease, and so has a
+/// waker to call.
 fn end_a_lease_by_a_step(
     ledger: &Ledger,
     locks: &LockManager,
@@ -27,7 +28,8 @@ fn end_a_lease_by_a_step(
     assert!(!lease.is_live());
 }
 
-/// The waker waits for what other threads do with the manager. None of them may have to wait for the step.
+/// The waker waits for what other threads do with the manager. None of them may have to wait for
+/// the step.
 #[test]
 fn a_waker_may_wait_for_another_step_of_the_reservation() {
     type Use = fn(&LockManager);

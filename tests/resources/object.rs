@@ -261,7 +261,8 @@ fn local_files_have_no_conditional_put_and_their_helpers_are_not_listed() {
     });
 }
 
-/// Many writes under one token at once: none may undo another's comparison, and the last lower one is refused.
+/// Many writes under one token at once: none may undo another's comparison, and the last lower one
+/// is refused.
 #[test]
 fn writers_of_one_token_wait_for_each_other_and_never_for_ever() {
     let store = Store::memory();

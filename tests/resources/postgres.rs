@@ -152,8 +152,8 @@ fn the_statements_say_by_their_rows_what_their_documentation_says() {
     });
 }
 
-/// A transaction that has raised the fence of one row blocks other writers of that row until it ends;
-/// at the higher levels the other one has to begin again.
+/// A transaction that has raised the fence of one row blocks other writers of that row until it
+/// ends; at the higher levels the other one has to begin again.
 #[test]
 fn a_transaction_holds_the_row_that_it_presented_its_token_to() {
     for level in [

@@ -63,7 +63,8 @@ fn an_update_that_a_rule_drops_is_an_error() {
     });
 }
 
-/// Tables that were partitioned by hand have such triggers: the row is written, and none is counted.
+/// Tables that were partitioned by hand have such triggers: the row is written, and none is
+/// counted.
 #[test]
 fn a_trigger_that_writes_the_row_elsewhere_does_so_once() {
     let partitions = "

@@ -169,7 +169,8 @@ fn the_triggers_fit_any_table_with_the_column() {
     });
 }
 
-/// PostgreSQL moves a row by a `DELETE` and an `INSERT`, which must not look like a row that is deleted.
+/// PostgreSQL moves a row by a `DELETE` and an `INSERT`, which must not look like a row that is
+/// deleted.
 #[test]
 fn a_row_may_move_to_another_partition_under_its_token() {
     let partitioned = "

@@ -1,6 +1,7 @@
 //! Clients whose buffers would take more memory than the server's process may have. Real time.
 //!
-//! Each server has 512 MiB of address space, and the limits that it derives from that. Large commands are `encoded`, since a debug build takes long to parse them inline.
+//! Each server has 512 MiB of address space, and the limits that it derives from that. Large
+//! commands are `encoded`, since a debug build takes long to parse them inline.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -44,7 +44,8 @@ fn presents(launch: &Launch, server: &Server, pair: &str) -> bool {
     output.expect("it starts").status.success()
 }
 
-/// As Kubernetes updates a secret: the files stay links into a directory, and the link to that is replaced.
+/// As Kubernetes updates a secret: the files stay links into a directory, and the link to that is
+/// replaced.
 #[test]
 fn a_swap_of_a_symbolic_link_is_followed() {
     let mut launch = launch();

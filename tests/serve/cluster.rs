@@ -1,4 +1,5 @@
-//! Nodes of a cluster that coordinate through a real store: locks go with their shards, and survive their nodes.
+//! Nodes of a cluster that coordinate through a real store: locks go with their shards, and survive
+//! their nodes.
 
 use std::thread;
 use std::time::{Duration, Instant};

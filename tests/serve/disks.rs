@@ -1,4 +1,5 @@
-//! Servers on small volumes, which their own locks fill. Real time. It needs root, or user namespaces.
+//! Servers on small volumes, which their own locks fill. Real time. It needs root, or user
+//! namespaces.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -296,7 +297,8 @@ fn group_on(sizes: [u64; 3]) -> (Group, Vec<Volume>) {
     (group.found(), volumes)
 }
 
-/// Takes that many locks with large values, or fewer if the disks fill. A leader may hand over meanwhile.
+/// Takes that many locks with large values, or fewer if the disks fill. A leader may hand over
+/// meanwhile.
 fn lock_in_group(group: &Group, count: usize) -> usize {
     let value = "v".repeat(60_000);
     let lock = |number: &usize| group.ask(0, &format!("SET lock{number} {value}"));

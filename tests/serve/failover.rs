@@ -1,4 +1,5 @@
-//! A cluster on a `PostgreSQL` primary that shows commits which its synchronous standby lacks. Real time.
+//! A cluster on a `PostgreSQL` primary that shows commits which its synchronous standby lacks. Real
+//! time.
 
 use tenure_test_support::servers::{Bypass, Postgres, Replicated};
 
@@ -68,7 +69,8 @@ fn a_node_does_not_rely_on_settings_that_the_standby_lacks() {
         .exits(1, "has the token suffix");
 }
 
-/// The last owner's final commit is unanswered. The next one reads its head, and can't commit until a failover undoes it.
+/// The last owner's final commit is unanswered. The next one reads its head, and can't commit until
+/// a failover undoes it.
 #[test]
 fn the_loss_of_a_head_that_was_only_read_does_not_stop_a_node() {
     let server = Postgres::start();

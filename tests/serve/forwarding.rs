@@ -9,7 +9,8 @@ use super::group::Group;
 use super::transactions::transact;
 use super::{Array, Client, Nil, Number, Reply, eventually, http_get, is_error, metric, text};
 
-/// Counts to the next number in each of these ways, with reads between. Every reply shows how often the command has run.
+/// Counts to the next number in each of these ways, with reads between. Every reply shows how often
+/// the command has run.
 fn count(client: &mut Client, name: &str, way: usize, last: i64) -> Option<i64> {
     let (next, incr, get) = (last + 1, format!("INCR {name}"), format!("GET {name}"));
     let (replies, expected): (Vec<Reply>, _) = match way {
@@ -73,7 +74,8 @@ fn commands_under_way_run_once_and_their_clients_stay_connected_when_leaders_are
     }
 }
 
-/// The leader can't commit the grant. The followers find it in their sockets, and the next leader commits it.
+/// The leader can't commit the grant. The followers find it in their sockets, and the next leader
+/// commits it.
 #[test]
 fn a_waiter_gets_the_item_that_a_killed_leader_has_given_it() {
     let mut group = Group::founded();

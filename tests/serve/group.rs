@@ -1,4 +1,5 @@
-//! A replicated group, as clients and operators use it. Real time. `tests/cluster` has the faults of networks and disks.
+//! A replicated group, as clients and operators use it. Real time. `tests/cluster` has the faults
+//! of networks and disks.
 
 use std::fs;
 use std::io::BufRead;
@@ -627,7 +628,8 @@ fn a_subscriber_is_disconnected_if_its_node_has_missed_messages() {
             client.pipeline((0..20).map(|number| format!("SET large {number}{value}")));
         }
     };
-    // The leader keeps the entries until its call to the follower has timed out. After a shorter pause, nothing is missed.
+    // The leader keeps the entries until its call to the follower has timed out. After a shorter
+    // pause, nothing is missed.
     for pause in [6, 12, 24] {
         paused.signal(Signal::STOP);
         compact(&mut client, 1.0);

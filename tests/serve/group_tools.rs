@@ -172,7 +172,8 @@ fn a_new_group_of_one_is_founded_as_its_error_advises() {
         "another node"
     ));
 
-    // The first node loses its disk after the group has grown. It has heard of the group, so it founds no other.
+    // The first node loses its disk after the group has grown. It has heard of the group, so it
+    // founds no other.
     assert_eq!(
         group.ask(0, &format!("TENURE.GROUP ADD {}", group.addresses[1])),
         text("OK")

@@ -1,5 +1,5 @@
-//! The server is killed at any moment, and started again in the same directory: tokens never go back, and no lock is
-//! granted to a second client while the first one may rely on it.
+//! The server is killed at any moment, and started again in the same directory: tokens never go
+//! back, and no lock is granted to a second client while the first one may rely on it.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,6 +1,7 @@
 //! The recipe of `docs/server/kubernetes.md`, with a process for each pod. Real time.
 //!
-//! A loopback address stands for a pod's name and port, and a directory for its mounts. All else is as the page has it.
+//! A loopback address stands for a pod's name and port, and a directory for its mounts. All else is
+//! as the page has it.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Requests as large as libraries make them, the memory that they may take, and the reports of refusals. Real time.
+//! Requests as large as libraries make them, the memory that they may take, and the reports of
+//! refusals. Real time.
 
 use std::io::Write;
 use std::thread;
@@ -20,7 +21,8 @@ fn holders(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("{number:040}")).collect()
 }
 
-/// Gives each reader a key with a TTL of ten minutes, and renews all of them for an hour, in one script.
+/// Gives each reader a key with a TTL of ten minutes, and renews all of them for an hour, in one
+/// script.
 fn take_and_renew(client: &mut Client, readers: usize) {
     let readers = holders(readers);
     let taken = client.pipeline(
@@ -71,7 +73,8 @@ fn a_follower_forwards_large_renewals_commands_and_transactions() {
     assert_eq!(client.ask("EXEC"), Array(vec![Number(1)]));
 }
 
-/// The script keeps the leader busy for longer than a follower waits for a heartbeat, and a new client for an election.
+/// The script keeps the leader busy for longer than a follower waits for a heartbeat, and a new
+/// client for an election.
 #[test]
 fn a_long_script_causes_no_election_and_fails_no_client() {
     for threads in ["1", "2"] {

@@ -1,7 +1,7 @@
 //! The same commands to a Redis 7.0 and to this server, and the same bytes in reply.
 //!
-//! `reply.rs` has the only tolerances: orders that Redis leaves open, and the time that has passed. No test depends on how
-//! fast the servers answer.
+//! `reply.rs` has the only tolerances: orders that Redis leaves open, and the time that has passed.
+//! No test depends on how fast the servers answer.
 
 mod blocking;
 mod cases;
@@ -25,7 +25,8 @@ use crate::{Server, eventually};
 
 const READ_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 
-/// Both servers. Redis listens on a Unix socket, since another test could take a port that was free.
+/// Both servers. Redis listens on a Unix socket, since another test could take a port that was
+/// free.
 struct Servers {
     redis: Child,
     server: Server,

@@ -1,4 +1,5 @@
-//! A server at its limits: memory, descriptors, and clients that send more than they read. Real time.
+//! A server at its limits: memory, descriptors, and clients that send more than they read. Real
+//! time.
 
 use std::io::Write;
 

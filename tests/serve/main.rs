@@ -238,7 +238,8 @@ impl Drop for Server {
     }
 }
 
-/// An address for a server that has to come back at the same one. Its host is of this test alone, so no other can take it.
+/// An address for a server that has to come back at the same one. Its host is of this test alone,
+/// so no other can take it.
 fn own_address() -> String {
     let host = format!(
         "127.{}.{}.{}",
@@ -359,7 +360,8 @@ fn the_body_of_an_http_request_is_not_executed() {
     });
 }
 
-/// A waiting client gets the lock when it is released, when its holder shortens it, and when it expires.
+/// A waiting client gets the lock when it is released, when its holder shortens it, and when it
+/// expires.
 #[test]
 fn waiting_clients_are_granted_in_order() {
     with_server(&["--in-memory"], |server| {

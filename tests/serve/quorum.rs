@@ -64,7 +64,8 @@ fn three_servers_agree_on_a_token_and_one_may_be_lost() {
 /// Longer than any test.
 const LONG: Duration = Duration::from_secs(600);
 
-/// Three servers, on sockets that keep their names over a restart, and the runtime of their clients.
+/// Three servers, on sockets that keep their names over a restart, and the runtime of their
+/// clients.
 struct Three {
     servers: Vec<Server>,
     runtime: Runtime,

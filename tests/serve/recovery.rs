@@ -268,7 +268,8 @@ fn one_bad_bit_stops_the_start_with_its_offset_and_the_repair_keeps_the_other_lo
         let ((data, token), mut bit) = (used_directory(stop), 0);
         let file = data.path().join(name);
         flip(&file, |bytes| {
-            // The log has the record in each later frame too. The database may have a stale copy before it.
+            // The log has the record in each later frame too. The database may have a stale copy
+            // before it.
             let mut copies = bytes
                 .windows(6)
                 .enumerate()

@@ -1,6 +1,8 @@
-//! A node takes over the records that a node of e1a60a7 left in etcd or PostgreSQL after SIGTERM. Real time.
+//! A node takes over the records that a node of e1a60a7 left in etcd or PostgreSQL after SIGTERM.
+//! Real time.
 //!
-//! `tests/data/e1a60a7/write.rs` wrote them. They have the remaining time of each lock, so they do not age.
+//! `tests/data/e1a60a7/write.rs` wrote them. They have the remaining time of each lock, so they do
+//! not age.
 
 use std::thread;
 use std::time::{Duration, Instant};

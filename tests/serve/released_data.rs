@@ -1,7 +1,8 @@
-//! A single server, a group and a cluster go on from what servers of 475c954 left after `kill -9`. Real time.
+//! A single server, a group and a cluster go on from what servers of 475c954 left after `kill -9`.
+//! Real time.
 //!
-//! `tests/data/475c954/write.rs` wrote it: locks of each kind, then a compaction or a graceful hand-over, then changes of
-//! each kind.
+//! `tests/data/475c954/write.rs` wrote it: locks of each kind, then a compaction or a graceful
+//! hand-over, then changes of each kind.
 
 use std::fs;
 use std::net::TcpListener;
@@ -117,7 +118,8 @@ impl Locks {
         assert_eq!(client.ask("INCR counter"), Number(501));
     }
 
-    /// The locks that had ended go first: their tokens are the highest, and no stored lock has them.
+    /// The locks that had ended go first: their tokens are the highest, and no stored lock has
+    /// them.
     fn assert_tokens_rise(client: &mut Client, locks: &[(String, String, i64)]) {
         for (name, _, old) in locks.iter().rev() {
             let token = client.token(&format!("TENURE.LOCK {name} next PX 600000"));
@@ -158,7 +160,8 @@ fn a_server_has_the_locks_and_tokens_of_a_released_one_that_was_killed() {
     locks.assert_served(&mut second.client());
 }
 
-/// The log has these addresses. They are below the ports that other tests and outgoing connections take.
+/// The log has these addresses. They are below the ports that other tests and outgoing connections
+/// take.
 const PEERS: [&str; 3] = ["127.0.0.1:14751", "127.0.0.1:14752", "127.0.0.1:14753"];
 
 /// Keeps other runs of this test on the machine from [`PEERS`], until it is dropped.
@@ -215,7 +218,8 @@ fn a_node_serves_the_locks(name: &str, store: &str) {
     let options = format!("--cluster orders --store {store} --shards 4 --term 10");
     let node = Server::start(directory.path(), &options.split(' ').collect::<Vec<_>>());
     let mut client = node.client();
-    // These names are in all four shards. `CLUSTER INFO` would count the old node until its term has passed.
+    // These names are in all four shards. `CLUSTER INFO` would count the old node until its term
+    // has passed.
     for name in 0..32 {
         eventually(|| (client.ask(&format!("EXISTS {name}")) == Number(0)).then_some(()));
     }

@@ -128,7 +128,8 @@ fn nodes_that_are_wiped_in_turn_found_no_second_group() {
     assert!(next > token.max(5_000_000_000_000), "I2");
 }
 
-/// Only the leader and the restored node have had the lock. `between` runs after the backup, and stops the third node.
+/// Only the leader and the restored node have had the lock. `between` runs after the backup, and
+/// stops the third node.
 fn a_restored_and_a_lagging_node_elect_no_leader(
     mut group: Group,
     [leader, restored, lagging]: [usize; 3],

@@ -1,4 +1,5 @@
-//! Scripts where they differ from those of Redis: limits, the undo, and loaded scripts that last. Real time.
+//! Scripts where they differ from those of Redis: limits, the undo, and loaded scripts that last.
+//! Real time.
 
 use super::transactions::transact;
 use super::{Array, Client, Nil, Number, Reply, Server, Text, is_error, text, with_server};

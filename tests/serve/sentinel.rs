@@ -1,4 +1,5 @@
-//! A group as the clients of Redis Sentinel see it, and the roles of its nodes. Real time. `tests/clients` has real clients.
+//! A group as the clients of Redis Sentinel see it, and the roles of its nodes. Real time.
+//! `tests/clients` has real clients.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

@@ -1,4 +1,5 @@
-//! `tenure run` and `tenure locks`, as a script uses them. Real time, but no assertion is an upper bound on a duration.
+//! `tenure run` and `tenure locks`, as a script uses them. Real time, but no assertion is an upper
+//! bound on a duration.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -23,7 +24,8 @@ const BUSY: i32 = 75;
 const LOST: i32 = 76;
 /// A script that prints its token, and runs until its standard input is closed.
 const HOLD: &str = "echo $TENURE_TOKEN; cat";
-/// A script that prints the ID of a grandchild. That one has a session of its own, no parent, and ignores `SIGTERM`.
+/// A script that prints the ID of a grandchild. That one has a session of its own, no parent, and
+/// ignores `SIGTERM`.
 const STUBBORN: &str = r#"(setsid sh -c 'trap "" TERM; echo $$; exec sleep 100' &); sleep 100"#;
 
 fn tenure(server: &impl ToString, words: &str) -> Command {
@@ -324,7 +326,8 @@ fn a_signal_that_nohup_ignores_stays_ignored() {
     });
 }
 
-/// The command leaves the process group of the terminal, so any `SIGINT` that it got would be a forwarded one.
+/// The command leaves the process group of the terminal, so any `SIGINT` that it got would be a
+/// forwarded one.
 #[test]
 fn the_command_reads_the_terminal_and_ctrl_c_is_not_forwarded() {
     in_memory(|server, _| {

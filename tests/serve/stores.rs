@@ -1,4 +1,5 @@
-//! A cluster on stores as they are run: with servers that are down, with standbys and roles, and with lost data.
+//! A cluster on stores as they are run: with servers that are down, with standbys and roles, and
+//! with lost data.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -134,7 +135,8 @@ fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections
     eventually(|| (primary.psql(&[connections]) == "3").then_some(()));
 }
 
-/// A node with that many shards, when all of them are served. Its term outlasts the pauses of a busy machine.
+/// A node with that many shards, when all of them are served. Its term outlasts the pauses of a
+/// busy machine.
 fn serving(store: &str, shards: &str) -> (Launch, Server) {
     let mut launch = flags(&["--cluster", "test", "--store", store, "--shards", shards])
         .flags(&["--term", "30"]);

@@ -1,4 +1,5 @@
-//! `MULTI`, `EXEC` and `WATCH` with threads, waiters and expiry, in real time. `like_redis/` compares their replies.
+//! `MULTI`, `EXEC` and `WATCH` with threads, waiters and expiry, in real time. `like_redis/`
+//! compares their replies.
 
 use std::thread;
 

@@ -1,4 +1,5 @@
-//! Nodes and directories of the last release beside those of this version, with that release's own program. Real time.
+//! Nodes and directories of the last release beside those of this version, with that release's own
+//! program. Real time.
 
 use std::env;
 use std::process::Command;

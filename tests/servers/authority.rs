@@ -233,7 +233,8 @@ fn hand_over<R: Reservation>(holder: &mut R, contender: &mut R) -> Duration {
     won.saturating_duration_since(resigned)
 }
 
-/// A client that waits for the shard is notified when the holder's term ends. It does not ask again and again.
+/// A client that waits for the shard is notified when the holder's term ends. It does not ask again
+/// and again.
 ///
 /// `open` opens a client that reaches the server through that port.
 pub(crate) fn a_waiting_candidate_sends_few_requests<R: Reservation + Debug>(
@@ -369,9 +370,9 @@ pub(crate) fn it_works_from_inside_a_runtime<B: Backend>(backend: &B) {
     }
 }
 
-/// Runs candidates that resign, crash and fall silent at random, for at least that time. Meanwhile the server
-/// is killed, restarted and paused. Blocks are disjoint and rise (I2). No candidate gets a block while another
-/// holds a confirmed term.
+/// Runs candidates that resign, crash and fall silent at random, for at least that time. Meanwhile
+/// the server is killed, restarted and paused. Blocks are disjoint and rise (I2). No candidate gets
+/// a block while another holds a confirmed term.
 pub(crate) fn stress<B: Backend>(backend: &B, time: Duration) {
     let checker = Checker::default();
     let end = Instant::now() + time;

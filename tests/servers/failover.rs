@@ -1,4 +1,5 @@
-//! A commit that the primary shows and its synchronous standby lacks: no call acts on it, so a failover loses nothing.
+//! A commit that the primary shows and its synchronous standby lacks: no call acts on it, so a
+//! failover loses nothing.
 
 use std::thread;
 use std::time::Duration;
@@ -117,7 +118,8 @@ fn a_read_returns_no_entry_that_the_standby_lacks() {
     assert_eq!((changes.last, changes.entries), (1, vec![]));
 }
 
-/// A split raises the epoch. If the store forgot that, the next owner would grant the same tokens (I2).
+/// A split raises the epoch. If the store forgot that, the next owner would grant the same tokens
+/// (I2).
 fn a_member_keeps_its_epochs(bypass: Bypass) {
     let servers = Replicated::start();
     let member = done(member(store(&servers), "a").shards(1).term(TERM).join());
@@ -204,7 +206,8 @@ fn an_outcome_is_kept_if_synchronous_commit_is_lowered() {
     an_outcome_is_kept(Bypass::Reload);
 }
 
-/// The call presents the token 34 to a row that has seen 33, on a connection that `retry` drives (I6).
+/// The call presents the token 34 to a row that has seen 33, on a connection that `retry` drives
+/// (I6).
 fn a_fence_is_kept(bypass: Bypass, call: impl AsyncFn(&Client, FencingToken) -> bool + Sync) {
     let servers = Replicated::start();
     let row = "INSERT INTO fenced_values VALUES ('key', '1', 33)";

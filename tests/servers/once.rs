@@ -12,7 +12,8 @@ use crate::connect;
 const ORDERS: i64 = 30;
 const TTL: Duration = Duration::from_secs(60);
 
-/// Two processes, each with a lock manager of its own, whose sessions are at the highest level of isolation.
+/// Two processes, each with a lock manager of its own, whose sessions are at the highest level of
+/// isolation.
 #[test]
 fn two_processes_run_each_operation_once() {
     let server = Postgres::shared();

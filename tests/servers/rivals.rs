@@ -1,8 +1,9 @@
 //! Two processes want one shard, and the one that has it is stopped past its authority.
 //!
-//! Both print readings of the system's monotonic clock, which all processes share. A thread may be stopped between any two
-//! instructions, so a lease is only claimed for what the readings around its calls imply: it lived from when its
-//! grant had returned until its deadline at the earliest, or until its release began.
+//! Both print readings of the system's monotonic clock, which all processes share. A thread may be
+//! stopped between any two instructions, so a lease is only claimed for what the readings around
+//! its calls imply: it lived from when its grant had returned until its deadline at the earliest,
+//! or until its release began.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -143,7 +144,8 @@ fn contend(locks: &LockManager, key: u64, fence: &Path) {
     }
 }
 
-/// A resource that checks: a log of the tokens of all accepted writes, which refuses a token that is below the last.
+/// A resource that checks: a log of the tokens of all accepted writes, which refuses a token that
+/// is below the last.
 fn write_fenced(path: &Path, token: u64) -> io::Result<bool> {
     const LINE: i64 = 21;
     let mut file = fs::OpenOptions::new()
@@ -263,7 +265,8 @@ impl Reports {
     }
 }
 
-/// Stops the process that has the shard until the other one has it, and then resumes it. Repeats that `turns` times.
+/// Stops the process that has the shard until the other one has it, and then resumes it. Repeats
+/// that `turns` times.
 fn stop_in_turns(server: &str, turns: usize) {
     let directory = tempfile::tempdir().unwrap();
     let fences = directory.path();

@@ -48,7 +48,8 @@ fn a_transaction_is_told_which_lock_has_moved_and_goes_on_by_token() {
     assert_eq!(to.release(key, token), Ok(()));
 }
 
-/// The old node can't know what is done to the lock on the new one. Above 128 locks, a transaction validates by key.
+/// The old node can't know what is done to the lock on the new one. Above 128 locks, a transaction
+/// validates by key.
 #[test]
 fn a_transaction_gets_no_further_lock_while_one_is_exported() {
     for others in [0, 200] {

@@ -1,4 +1,5 @@
-//! Guards in tasks, whose calls the same thread has to carry. A call that blocked would never get its answer.
+//! Guards in tasks, whose calls the same thread has to carry. A call that blocked would never get
+//! its answer.
 
 use std::sync::mpsc::{self, Receiver};
 
@@ -290,7 +291,8 @@ fn a_batch_of_releases_shares_one_round_trip() {
     assert!(link.home.is_empty() && link.next.is_empty());
 }
 
-/// Otherwise an older transaction would wait for it on one node, and it would wait for that one on another.
+/// Otherwise an older transaction would wait for it on one node, and it would wait for that one on
+/// another.
 #[test]
 fn a_transaction_whose_prepare_was_cancelled_can_be_wounded_or_waits_nowhere() {
     for round_trips in 0..2 {

@@ -195,7 +195,8 @@ fn a_waiter_that_is_polled_after_the_move_gets_the_token_of_its_lease() {
     assert_eq!(to.shard(0).release("a", lease.token()), Ok(()));
 }
 
-/// I1: after an export the new node may grant the key to another owner, also before the old one has closed the shard.
+/// I1: after an export the new node may grant the key to another owner, also before the old one has
+/// closed the shard.
 #[test]
 fn no_guard_is_live_while_its_shard_is_exported() {
     let slots = (Routing::Hashed { slots: 1 }, Span::from(0));

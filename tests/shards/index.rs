@@ -62,7 +62,8 @@ fn index_bytes(node: &Node) -> usize {
     stats.memory_bytes - 8 * stats.buckets - (64 << u32::from(has_names)) * stats.cells
 }
 
-/// A sweep of a bucket uses up one token of its keys. So the tokens show which buckets it has touched.
+/// A sweep of a bucket uses up one token of its keys. So the tokens show which buckets it has
+/// touched.
 #[test]
 fn a_freeze_leaves_the_buckets_of_other_shards_alone() {
     for routing in ROUTINGS {

@@ -11,7 +11,8 @@ fn hashing(hash: KeyHash, routing: Routing) -> Node {
     node.build().expect("valid options")
 }
 
-/// Exports and checkpoints store them. But for its top bit, the first is what the reference implementation of XXH3 computes.
+/// Exports and checkpoints store them. But for its top bit, the first is what the reference
+/// implementation of XXH3 computes.
 #[test]
 fn its_keys_never_change() {
     let seed = HashSeed::new(7).with_key_hash(KeyHash::Xxh3);

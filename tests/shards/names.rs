@@ -1,4 +1,5 @@
-//! The names of keys: under `Ranges` they go when they are no longer needed (I9), and they move with their leases.
+//! The names of keys: under `Ranges` they go when they are no longer needed (I9), and they move
+//! with their leases.
 
 use tenure::{HashSeed, Key, Lease, Remedy, ToKey, TransactionError};
 
@@ -193,7 +194,8 @@ impl ToKey for Colliding {
     }
 }
 
-/// I1: a lease of the second name would get its token from the first one's shard, and leave with that.
+/// I1: a lease of the second name would get its token from the first one's shard, and leave with
+/// that.
 #[test]
 fn a_name_is_not_granted_beside_another_with_the_same_key() {
     const FIRST: Colliding = Colliding("a name in the lower shard");

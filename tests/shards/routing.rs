@@ -181,7 +181,8 @@ fn options_out_of_range_are_refused() {
 fn a_grant_sees_each_change_of_the_ranges_at_once() {
     let node = node(Routing::Ranges, &ManualClock::new());
     let span = |start: u64, end: u64| Span::keys(start.to_be_bytes(), end.to_be_bytes());
-    // Often enough for the thread to have a copy of the ranges. The epoch of the grant, or the state of its shard.
+    // Often enough for the thread to have a copy of the ranges. The epoch of the grant, or the
+    // state of its shard.
     let ask = |key: u64| {
         let answers = [(); 4].map(|()| match node.try_acquire(key, 1, TTL) {
             Ok(lease) => Ok(lease.token().get() >> 43),

@@ -19,8 +19,8 @@ fn lock<'n>(node: &'n Node, space: impl tenure::ToKey, positions: &[u64]) -> Tra
     transaction
 }
 
-/// Checks that ten times the shards take about ten times the readings of the clock to hand over. `fill` gives a node so
-/// many shards with locks.
+/// Checks that ten times the shards take about ten times the readings of the clock to hand over.
+/// `fill` gives a node so many shards with locks.
 fn assert_linear(routing: Routing, fill: impl Fn(&Node, u64) -> Vec<(Span, Transaction<'_>)>) {
     let readings = |shards| {
         let clock = ProbedClock::default();

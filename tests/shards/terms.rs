@@ -6,7 +6,8 @@ use super::*;
 
 const TERM: Duration = Duration::from_secs(10);
 
-/// A node with the shards 0 and 1, and a function that renews the term of shard 0 or of the whole node.
+/// A node with the shards 0 and 1, and a function that renews the term of shard 0 or of the whole
+/// node.
 fn under_a_term(is_per_shard: bool) -> (Node, ManualClock, impl Fn(&Node)) {
     let clock = ManualClock::new();
     let builder = builder(BY_CALLER, &clock);

@@ -1,4 +1,5 @@
-//! Changes that their caller has not seen: a grant whose task has not run before the export, and a call without an answer.
+//! Changes that their caller has not seen: a grant whose task has not run before the export, and a
+//! call without an answer.
 
 use tenure::{HolderId, Remedy};
 

@@ -1,5 +1,5 @@
-//! Threads that meet: leases, waiters and all modes under fire, and races that were lost once. `.ci/stale` has them optimised
-//! too. On manual clocks, unless said otherwise.
+//! Threads that meet: leases, waiters and all modes under fire, and races that were lost once.
+//! `.ci/long` has them optimised too. On manual clocks, unless said otherwise.
 
 mod races;
 mod ranges;
@@ -28,8 +28,8 @@ fn scaled(optimised: u64) -> u64 {
     }
 }
 
-/// I1, I2: a plain read and write under a lease loses no update, and tokens rise in the order of the
-/// grants. Few keys, so that the threads meet.
+/// I1, I2: a plain read and write under a lease loses no update, and tokens rise in the order of
+/// the grants. Few keys, so that the threads meet.
 #[test]
 fn a_lease_excludes_and_its_tokens_rise() {
     const KEYS: usize = 3;
@@ -224,8 +224,8 @@ fn an_owned_lease_travels_between_threads() {
     assert_eq!(manager.len(), 0);
 }
 
-/// A renewal by token looks the lease up; meanwhile its cell may go to a lease of another era, a year
-/// and more later (I6).
+/// A renewal by token looks the lease up; meanwhile its cell may go to a lease of another era, a
+/// year and more later (I6).
 #[test]
 fn a_renewal_by_token_may_meet_a_cell_that_has_gone_on_to_another_era() {
     let (manager, clock) = manual();
@@ -278,8 +278,9 @@ fn threads_that_end_give_their_cells_back() {
     for round in 0..if cfg!(debug_assertions) { 200 } else { 2_000 } {
         generation(round * THREADS);
     }
-    // A generation may start before the last one has given everything back, whose threads are joined
-    // before their thread-locals go. One cell that each thread kept would be several times as much.
+    // A generation may start before the last one has given everything back, whose threads are
+    // joined before their thread-locals go. One cell that each thread kept would be several times
+    // as much.
     let most = 2 * THREADS * (200 + 64) * 128;
     let memory = manager.stats().memory_bytes as u64;
     assert!(memory <= most, "I9: {memory} bytes, not {most} at most");
@@ -315,8 +316,8 @@ fn a_lease_may_end_while_its_thread_does() {
     }
 }
 
-/// Handles can be dropped while other threads are at work with leases of their own. They are told, and
-/// once told nothing else (I4).
+/// Handles can be dropped while other threads are at work with leases of their own. They are told,
+/// and once told nothing else (I4).
 #[test]
 fn leases_in_use_are_told_when_their_manager_goes() {
     for round in 0..scaled(1_000) {

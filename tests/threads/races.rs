@@ -16,9 +16,10 @@ use tenure_test_support::threads::{spin, while_repeating};
 
 use crate::scaled;
 
-/// A plain lease that stands before its mark (it was granted to a waiter, and another waits) is released
-/// through its guard while its owner enters it again. If the release unlinked it after `take_out` has killed
-/// it, both would succeed, and the queue would hold a lease that was given back.
+/// A plain lease that stands before its mark (it was granted to a waiter, and another waits) is
+/// released through its guard while its owner enters it again. If the release unlinked it after
+/// `take_out` has killed it, both would succeed, and the queue would hold a lease that was given
+/// back.
 #[test]
 fn a_release_that_races_with_an_entry_frees_the_key() {
     let (manager, _clock) = manual();
@@ -72,8 +73,9 @@ fn a_release_that_races_with_an_entry_frees_the_key() {
     );
 }
 
-/// A lease of a manager with a limit ends. Before its thread has the lock of the key's queue, another thread
-/// serves the queue. The lease's slot is not given back yet, and can't be before that lock is released.
+/// A lease of a manager with a limit ends. Before its thread has the lock of the key's queue,
+/// another thread serves the queue. The lease's slot is not given back yet, and can't be before
+/// that lock is released.
 #[test]
 fn a_waiter_of_a_full_manager_takes_over_its_keys_own_slot() {
     let (manager, _) = limited(1);
@@ -127,8 +129,8 @@ impl Drop for Drops {
     }
 }
 
-/// The detector looks at a waiter that is dropped meanwhile: the last reference to it, and its waker, go
-/// under the detector's lock.
+/// The detector looks at a waiter that is dropped meanwhile: the last reference to it, and its
+/// waker, go under the detector's lock.
 #[test]
 fn a_waker_is_not_dropped_under_the_detectors_lock() {
     let manager = Arc::new(
@@ -201,7 +203,8 @@ fn a_snapshot_never_shows_a_shared_and_an_exclusive_holder() {
     assert_eq!(mixed, 0, "snapshots with a shared and an exclusive holder");
 }
 
-/// Another thread that asks for the key while its session is being closed makes the close an unclean one.
+/// Another thread that asks for the key while its session is being closed makes the close an
+/// unclean one.
 #[test]
 fn closing_a_session_under_fire_leaves_no_lock_delay() {
     let (manager, _clock) = manual();

@@ -12,8 +12,9 @@ use crate::{THREADS, scaled};
 
 const ROWS: u64 = 12;
 
-/// Under an exclusive lock, rows are read and written in two steps. Under a shared one, the rows are the same at two looks.
-/// Each is an update that is lost, or a phantom, if two locks meet that exclude each other.
+/// Under an exclusive lock, rows are read and written in two steps. Under a shared one, the rows
+/// are the same at two looks. Each is an update that is lost, or a phantom, if two locks meet that
+/// exclude each other.
 #[test]
 fn locks_on_ranges_and_positions_lose_no_update_and_see_no_phantom() {
     let (manager, _clock) = manual();

@@ -24,7 +24,8 @@ struct Storm {
 impl Storm {
     /// Some leases, one after the other or a crowd at once, each used in a random way.
     ///
-    /// Any thread may revoke the leases of the even keys. Those of the odd keys end by their holder or by time alone.
+    /// Any thread may revoke the leases of the even keys. Those of the odd keys end by their holder
+    /// or by time alone.
     fn turn(&self, number: u64, draw: &mut impl FnMut(u64) -> u64) {
         let key = draw(8);
         let known = &self.known[key as usize];
@@ -146,8 +147,8 @@ impl Storm {
     }
 }
 
-/// I1 to I5 and I9 in a storm of every operation, with expiry, revocation, growth and shrinking, and
-/// with clocks and wheels turned by all threads: in the end each grant has ended exactly once.
+/// I1 to I5 and I9 in a storm of every operation, with expiry, revocation, growth and shrinking,
+/// and with clocks and wheels turned by all threads: in the end each grant has ended exactly once.
 #[test]
 fn in_a_storm_of_all_operations_every_grant_ends_once() {
     let (manager, clock) = manual();

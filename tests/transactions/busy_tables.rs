@@ -1,4 +1,5 @@
-//! Intention locks on a key that many transactions share. Most are then held in lanes, which must not show.
+//! Intention locks on a key that many transactions share. Most are then held in lanes, which must
+//! not show.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -68,7 +69,8 @@ fn a_stronger_lock_waits_for_all_and_comes_before_later_ones() {
     }
 }
 
-/// I1: readers of the whole table and writers of its rows take turns beside the same `IntentionShared`.
+/// I1: readers of the whole table and writers of its rows take turns beside the same
+/// `IntentionShared`.
 #[test]
 fn a_table_that_is_busy_with_one_mode_refuses_the_other() {
     let (locks, _) = manual();

@@ -1,5 +1,5 @@
-//! One more lock or waiter among very many. If it looked at all the others, each of these tests would take hours. The
-//! operations `crowd_…` of `benches/instructions.txt` have the exact cost.
+//! One more lock or waiter among very many. If it looked at all the others, each of these tests
+//! would take hours. The operations `crowd_…` of `benches/instructions.txt` have the exact cost.
 
 use tenure_test_support::setup::hold;
 

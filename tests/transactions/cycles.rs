@@ -58,7 +58,8 @@ fn two_transactions_of_one_owner_that_hold_nothing_both_wait() {
     }
 }
 
-/// At each step, a small transaction has the next key and waits for the last one. So the large one closes every cycle.
+/// At each step, a small transaction has the next key and waits for the last one. So the large one
+/// closes every cycle.
 #[test]
 fn a_large_transaction_that_keeps_its_age_gets_through_among_small_ones() {
     for victim in [Victim::Requester, Victim::FewestLocks, Victim::Youngest] {

@@ -1,4 +1,5 @@
-//! Transactions in which two features meet: renewal and waits, aborts and restarts, slices and other locks.
+//! Transactions in which two features meet: renewal and waits, aborts and restarts, slices and
+//! other locks.
 
 use tenure::Mode::{Exclusive, Shared};
 use tenure_test_support::setup::{HOUR, manual, ms, pass};
@@ -47,7 +48,8 @@ fn a_lock_between_two_slices_does_not_cost_the_wait_its_place() {
     assert_eq!(later.poll(), None);
 }
 
-/// The holder that the returning wait depends on has begun to wait between the slices, directly or further behind it.
+/// The holder that the returning wait depends on has begun to wait between the slices, directly or
+/// further behind it.
 #[test]
 fn a_wait_that_returns_to_its_place_makes_no_deadlock() {
     for is_direct in [true, false] {
@@ -73,7 +75,8 @@ fn a_wait_that_returns_to_its_place_makes_no_deadlock() {
     }
 }
 
-/// Only the order of arrival closes the cycle: the scan waits for the first, that for the second, and that behind the scan.
+/// Only the order of arrival closes the cycle: the scan waits for the first, that for the second,
+/// and that behind the scan.
 #[test]
 fn transactions_that_lock_in_ascending_order_meet_no_deadlock() {
     let (locks, _clock) = manual();

@@ -13,7 +13,8 @@ fn the_only_holder_writes_in_its_range_while_a_writer_and_a_reader_wait() {
     holder.try_lock_range(&space, 0..10, Shared).unwrap();
     let mut inserts = Task::pending(writer.lock_at(&space, 5, Exclusive));
     let mut reads = Task::pending(reader.lock_range(&space, 0..10, Shared));
-    // The writer is in the way of the first. Only the reader is in that of the second, and it waits behind the writer.
+    // The writer is in the way of the first. Only the reader is in that of the second, and it waits
+    // behind the writer.
     for position in [5, 6] {
         Task::new(holder.lock_at(&space, position, Exclusive)).granted();
     }

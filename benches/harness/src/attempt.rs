@@ -1,8 +1,8 @@
 //! An attempt at a transaction of TPC-C, with a counter for each row to check that the locks
 //! exclude each other.
 //!
-//! A transaction reads a counter when it gets the lock, and writes the next value just before its commit. So two
-//! exclusive holders lose an update, and a shared holder sees a writer beside it.
+//! A transaction reads a counter when it gets the lock, and writes the next value just before its
+//! commit. So two exclusive holders lose an update, and a shared holder sees a writer beside it.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +18,8 @@ pub struct Step {
     key: [u8; KEY_BYTES],
     length: u8,
     mode: Mode,
-    /// The number of the row's counter. Tables, items and new rows have none: no two transactions conflict on them.
+    /// The number of the row's counter. Tables, items and new rows have none: no two transactions
+    /// conflict on them.
     pub(crate) counter: Option<u32>,
     /// Whether the terminal lets others run once it has this lock, as if it waited for I/O.
     pub(crate) yields: bool,
@@ -93,7 +94,8 @@ impl<'r> Attempt<'r> {
         self.steps
     }
 
-    /// Reads the row of a step whose lock was granted. After some steps, it lets other terminals run.
+    /// Reads the row of a step whose lock was granted. After some steps, it lets other terminals
+    /// run.
     #[inline]
     pub async fn work(&mut self, step: &Step) {
         self.worked += 1;

@@ -3,7 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-/// The CPU time of all live threads of this process. That of a running thread may lag by a few milliseconds.
+/// The CPU time of all live threads of this process. That of a running thread may lag by a few
+/// milliseconds.
 pub fn of_process() -> Duration {
     sum(|_| true)
 }

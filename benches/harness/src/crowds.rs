@@ -1,7 +1,8 @@
 //! The crowds, and the operation that is measured in each.
 //!
-//! Every member of a crowd has an owner and a transaction of its own. A space is divided into slots of 16 positions:
-//! a member locks in the first half of its slot, and the operation in the second half of a random slot.
+//! Every member of a crowd has an owner and a transaction of its own. A space is divided into slots
+//! of 16 positions: a member locks in the first half of its slot, and the operation in the second
+//! half of a random slot.
 
 use std::future::Future;
 use std::ops::Range;
@@ -13,7 +14,8 @@ use tenure::{LockManager, Space, Transaction};
 
 use crate::nodes::TTL;
 
-/// Does one more and undoes it, and says whether that succeeded. Takes a random number below the size of the crowd.
+/// Does one more and undoes it, and says whether that succeeded. Takes a random number below the
+/// size of the crowd.
 pub type Operation<'m> = Box<dyn FnMut(u64) -> bool + Send + 'm>;
 
 /// Fills a manager with a crowd of that size. The operation owns the crowd.
@@ -147,7 +149,8 @@ fn range_beside_leases(locks: &LockManager, size: u64) -> Operation<'_> {
     })
 }
 
-/// Transactions that hold a key of their own and wait for [`HOT`], which is a position if there is a space.
+/// Transactions that hold a key of their own and wait for [`HOT`], which is a position if there is
+/// a space.
 fn waiters(locks: &LockManager, size: u64, space: Option<Space>) -> Operation<'_> {
     let task = move |owner: u64| {
         let space = space.clone();

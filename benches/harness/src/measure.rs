@@ -1,10 +1,10 @@
 //! Measuring short operations on a machine that has other things to do.
 //!
 //! Criterion runs one benchmark after the other, so a disturbance of ten seconds is charged to one
-//! contender. Here the contenders take [turns](crate::turns) in slices of a few milliseconds. A disturbed slice, whose
-//! threads had to wait for a processor or did not run at the same time, is repeated a few times for
-//! a calm one; waiting doesn't count as the contender's time; and the report says how much
-//! disturbance was left.
+//! contender. Here the contenders take [turns](crate::turns) in slices of a few milliseconds. A
+//! disturbed slice, whose threads had to wait for a processor or did not run at the same time, is
+//! repeated a few times for a calm one; waiting doesn't count as the contender's time; and the
+//! report says how much disturbance was left.
 
 use std::fs;
 use std::hint::black_box;
@@ -212,8 +212,8 @@ struct Stretch {
     chunk: u64,
 }
 
-/// Repeats the call, and says how large the chunks were in the end. Owns it meanwhile, so that its state
-/// can live in registers: the cost of the loop is measured as well.
+/// Repeats the call, and says how large the chunks were in the end. Owns it meanwhile, so that its
+/// state can live in registers: the cost of the loop is measured as well.
 #[inline(never)]
 fn repeat<F: FnMut() -> u64>(
     call: F,
@@ -390,9 +390,9 @@ pub fn interleave(lanes: &[Lane<'_>], threads: u64, rounds: u64, budget: Budget)
     take_turns(trials, rounds)
 }
 
-/// Keeps the third of the rounds that was calmest, the same for all contenders: in which their threads were
-/// least disturbed, and all together fastest. (The second shows a disturbance that the statistics of the
-/// system don't: another virtual machine on the same core.)
+/// Keeps the third of the rounds that was calmest, the same for all contenders: in which their
+/// threads were least disturbed, and all together fastest. (The second shows a disturbance that the
+/// statistics of the system don't: another virtual machine on the same core.)
 pub fn keep_calmest(mut tracks: Vec<Track>) -> Vec<Track> {
     let mut scores = vec![0.0; tracks.first().map_or(0, |track| track.rounds.len())];
     for track in &tracks {

@@ -58,7 +58,8 @@ pub fn in_ranges<K: Name>(builder: NodeBuilder, shards: u32) -> Node {
     node
 }
 
-/// A node with [`SHARDS`] shards, whose term lasts for the run. Its ranges are those of [`Long`] keys.
+/// A node with [`SHARDS`] shards, whose term lasts for the run. Its ranges are those of [`Long`]
+/// keys.
 pub fn with_term(routing: Routing, locks: Builder) -> Node {
     let builder = builder(routing).locks(locks).with_term();
     let node = match routing {
@@ -149,7 +150,8 @@ pub fn ten(node: &Node, number: u64) -> bool {
         && transaction.commit().is_ok()
 }
 
-/// Whether the lease was granted and released. Not by `is_ok_and`, which the compiler may leave as a call.
+/// Whether the lease was granted and released. Not by `is_ok_and`, which the compiler may leave as
+/// a call.
 #[inline(always)]
 pub fn released(granted: Result<Lease<'_>, AcquireError>) -> bool {
     match granted {

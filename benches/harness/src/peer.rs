@@ -1,10 +1,10 @@
 //! The peer: mutexes over hash tables of owner, token and deadline. It reads the coarse clock
 //! that `tenure` reads.
 //!
-//! In its favour: it has no waiters, and intention locks are only a count; a shard has no state, term or epoch to check;
-//! a key is hashed once for a pair, by `foldhash`, and stored inline up to 48 bytes; a release reads no clock and compares
-//! no key; no timer reclaims expired leases; and no two shards share a cache line. Its search among ranges compares the
-//! first 16 bytes as a number.
+//! In its favour: it has no waiters, and intention locks are only a count; a shard has no state,
+//! term or epoch to check; a key is hashed once for a pair, by `foldhash`, and stored inline up to
+//! 48 bytes; a release reads no clock and compares no key; no timer reclaims expired leases; and no
+//! two shards share a cache line. Its search among ranges compares the first 16 bytes as a number.
 
 pub(crate) mod routed;
 
@@ -304,7 +304,8 @@ impl<K: PeerKey + ?Sized> Guard<'_, K> {
     }
 }
 
-/// Whether the lease was granted and released. Not by `is_some_and`, which the compiler may leave as a call.
+/// Whether the lease was granted and released. Not by `is_some_and`, which the compiler may leave
+/// as a call.
 #[inline(always)]
 pub fn released<K: PeerKey + ?Sized>(granted: Option<Guard<'_, K>>) -> bool {
     match granted {

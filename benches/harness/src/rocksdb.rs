@@ -1,14 +1,16 @@
-//! The lock manager of RocksDB's pessimistic transactions, and nothing else of it. An exclusive lock is a put of an empty
-//! value. Transactions are rolled back, so nothing is ever written.
+//! The lock manager of RocksDB's pessimistic transactions, and nothing else of it. An exclusive
+//! lock is a put of an empty value. Transactions are rolled back, so nothing is ever written.
 //!
-//! In its favour: it has no tokens, and a refusal only says that the key is locked. So is the put: `get_for_update`, the
-//! usual way to lock a key, reads it as well, and takes almost a quarter longer.
+//! In its favour: it has no tokens, and a refusal only says that the key is locked. So is the put:
+//! `get_for_update`, the usual way to lock a key, reads it as well, and takes almost a quarter
+//! longer.
 //!
-//! A lease is a transaction that expires and does not wait. Against it: the binding allocates one for each lease, where
-//! C++ could use one again. It can't be renewed, and a million of them take gigabytes.
+//! A lease is a transaction that expires and does not wait. Against it: the binding allocates one
+//! for each lease, where C++ could use one again. It can't be renewed, and a million of them take
+//! gigabytes.
 //!
-//! For TPC-C it detects deadlocks, and its locks don't expire. It has no intention modes, so a table is locked in shared
-//! mode. Against it: a shared lock reads its row from the empty database.
+//! For TPC-C it detects deadlocks, and its locks don't expire. It has no intention modes, so a
+//! table is locked in shared mode. Against it: a shared lock reads its row from the empty database.
 
 use std::time::Duration;
 

@@ -1,8 +1,10 @@
-//! A whole workload: the locks of TPC-C's new-order and payment transactions, on 64 tasks that wait for each other.
+//! A whole workload: the locks of TPC-C's new-order and payment transactions, on 64 tasks that wait
+//! for each other.
 //!
-//! Every contender runs the same script, and the head of its file says what it leaves out. A transaction that is
-//! aborted yields, and begins again as a new one. Its latency lasts from its first attempt to its commit. After each
-//! run, the counters of the rows show whether the locks excluded each other.
+//! Every contender runs the same script, and the head of its file says what it leaves out. A
+//! transaction that is aborted yields, and begins again as a new one. Its latency lasts from its
+//! first attempt to its commit. After each run, the counters of the rows show whether the locks
+//! excluded each other.
 
 #[cfg(feature = "lock-db")]
 mod lock_db;

@@ -1,7 +1,8 @@
 //! What the peers do for each everyday call.
 //!
-//! The [`Peer`] has no waiters or options. Where a call has one, the peer takes a plain lease. Sessions are compared with a
-//! transaction of `lock-db`, which has no tokens, deadlines or shards that move.
+//! The [`Peer`] has no waiters or options. Where a call has one, the peer takes a plain lease.
+//! Sessions are compared with a transaction of `lock-db`, which has no tokens, deadlines or shards
+//! that move.
 
 use std::array;
 
@@ -19,7 +20,8 @@ use tenure_harness::turns::Kind;
 /// The mutexes of a peer that stands in for a manager.
 const STRIPES: u32 = 64;
 
-/// The peer of a call: with a mutex for each shard if `SHARDED`, else with [`STRIPES`] that it chooses by hash.
+/// The peer of a call: with a mutex for each shard if `SHARDED`, else with [`STRIPES`] that it
+/// chooses by hash.
 pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
     match call {
         Call::TryAcquire

@@ -1,5 +1,5 @@
-//! The rows that take a process of their own for each run: memory that was freed earlier would hide a growth, and the
-//! locks of one run would slow down the next.
+//! The rows that take a process of their own for each run: memory that was freed earlier would hide
+//! a growth, and the locks of one run would slow down the next.
 
 use std::process::{self, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,7 +74,8 @@ pub(super) fn join(plan: &Plan, runs: Option<u64>) {
     }
 }
 
-/// Gives the seconds until a second member has its shards, and the locks that neither member has then.
+/// Gives the seconds until a second member has its shards, and the locks that neither member has
+/// then.
 fn join_once(locks: u64) -> ! {
     let store = Memory::new();
     let join = |address: &str| {
@@ -148,7 +149,8 @@ pub(super) fn freeze(plan: &Plan) {
     }
 }
 
-/// Gives the resident megabytes of a node with so many leases in one shard: before a freeze, during it, and afterwards.
+/// Gives the resident megabytes of a node with so many leases in one shard: before a freeze, during
+/// it, and afterwards.
 fn freeze_once(leases: u64, is_indexed: bool) -> ! {
     let megabytes = || usage().expect("read before").kibibytes * 1024.0 / 1e6;
     let (empty, mut builder) = (megabytes(), nodes::builder(Routing::Hashed { slots: 1 }));

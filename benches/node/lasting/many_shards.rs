@@ -1,5 +1,5 @@
-//! A node hands over all its shards, 200 or 2,000, and gets them back. Ten times the shards should take ten times as long.
-//! Each shard has a space with one lock.
+//! A node hands over all its shards, 200 or 2,000, and gets them back. Ten times the shards should
+//! take ten times as long. Each shard has a space with one lock.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! A shard of 100 leases moves back and forth between two nodes: freeze, export, import and close. Both nodes hold 10,000
-//! other leases, or a million.
+//! A shard of 100 leases moves back and forth between two nodes: freeze, export, import and close.
+//! Both nodes hold 10,000 other leases, or a million.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

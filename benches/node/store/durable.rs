@@ -1,7 +1,9 @@
-//! Durable locks from many tasks: a member with a journal, against one transaction of the same etcd for each lock.
+//! Durable locks from many tasks: a member with a journal, against one transaction of the same etcd
+//! for each lock.
 //!
-//! Each task takes a new key, and waits until the lock is durable. The member's task then frees the key, which its journal
-//! stores too. The contender frees nothing: its keys go with their lease, between the rounds.
+//! Each task takes a new key, and waits until the lock is durable. The member's task then frees the
+//! key, which its journal stores too. The contender frees nothing: its keys go with their lease,
+//! between the rounds.
 
 use std::time::{Duration, Instant};
 

@@ -22,7 +22,8 @@ use super::tables::{AT_REST, DURABLE, FAILOVER};
 const MEMBER: &str = "TENURE_BENCH_MEMBER";
 const VICTIM: &str = "victim";
 
-/// The shortest that etcd has with its default timing. What a failover takes beyond the term does not depend on it.
+/// The shortest that etcd has with its default timing. What a failover takes beyond the term does
+/// not depend on it.
 const TERM: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(60);
 

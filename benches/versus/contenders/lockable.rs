@@ -1,8 +1,8 @@
 //! `lockable::LockPool`: a mutex for each key that is locked, and a guard that unlocks it.
 //!
-//! It answers only whether the key is locked: there is no token, no owner and no deadline, so nothing can
-//! be renewed and nothing expires, and no clock is read. All of this is in its favour. A lease that stays
-//! out is a guard that is forgotten: its own memory does not count.
+//! It answers only whether the key is locked: there is no token, no owner and no deadline, so
+//! nothing can be renewed and nothing expires, and no clock is read. All of this is in its favour.
+//! A lease that stays out is a guard that is forgotten: its own memory does not count.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
 //! A `moka` cache whose entries expire at the deadline of their lease, and go when it is released.
 //!
-//! Every change is a computation on the key's entry, because only those exclude each other: a release
-//! that looked at the token and then removed the entry by itself could remove the next lease. In its
-//! favour: a hash that is fast for integers, and no capacity, so nothing is counted for evictions.
+//! Every change is a computation on the key's entry, because only those exclude each other: a
+//! release that looked at the token and then removed the entry by itself could remove the next
+//! lease. In its favour: a hash that is fast for integers, and no capacity, so nothing is counted
+//! for evictions.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,10 @@
-//! A `papaya::HashMap`, which readers and writers use without locks, with atomics as its values. Entries
-//! stay when their lease ends, and count their tokens.
+//! A `papaya::HashMap`, which readers and writers use without locks, with atomics as its values.
+//! Entries stay when their lease ends, and count their tokens.
 //!
-//! In its favour: no operation allocates, once a key is known. The map is told to finish growing before an
-//! insertion returns: by default it moves a few entries with each insertion, and a table that is only
-//! looked up in afterwards, like one that keeps its entries, would remain two tables to search for good.
+//! In its favour: no operation allocates, once a key is known. The map is told to finish growing
+//! before an insertion returns: by default it moves a few entries with each insertion, and a table
+//! that is only looked up in afterwards, like one that keeps its entries, would remain two tables
+//! to search for good.
 
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::thread;
@@ -31,11 +32,11 @@ pub(crate) struct Papaya {
 /// | 2 to 23 | the lease's renewals, around and around |
 /// | 24 to 63 | the last token |
 ///
-/// The state is [`FREE`] without a lease, and [`HELD`] with one of `owner` until `deadline`. While it is [`CHANGING`], one
-/// thread writes these two, and the others wait.
+/// The state is [`FREE`] without a lease, and [`HELD`] with one of `owner` until `deadline`. While
+/// it is [`CHANGING`], one thread writes these two, and the others wait.
 ///
-/// So the word is another after each change, and a compare-and-swap that succeeds proves that owner and
-/// deadline were still those that belong to the word.
+/// So the word is another after each change, and a compare-and-swap that succeeds proves that owner
+/// and deadline were still those that belong to the word.
 #[derive(Debug, Default)]
 struct Slot {
     word: AtomicU64,

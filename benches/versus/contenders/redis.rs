@@ -1,13 +1,14 @@
-//! Redis over the loopback interface: `SET … NX PX` to acquire, and scripts that compare the token before
-//! they delete the key or move its deadline.
+//! Redis over the loopback interface: `SET … NX PX` to acquire, and scripts that compare the token
+//! before they delete the key or move its deadline.
 //!
 //! Like all locks of this pattern, it has no fencing tokens: the client makes up a value that only
-//! tells its own lease from others. A refusal names neither the holder nor the time that is left. Both are in
-//! its favour, and so is the network, which is none. Each thread has a connection while it makes a call.
+//! tells its own lease from others. A refusal names neither the holder nor the time that is left.
+//! Both are in its favour, and so is the network, which is none. Each thread has a connection while
+//! it makes a call.
 //!
 //! The server is the one that `TENURE_TEST_REDIS` names (`redis://127.0.0.1:6379/`, say); otherwise
-//! `redis-server` is started on a free port, which keeps nothing on disk, and stopped afterwards; otherwise
-//! Redis is left out.
+//! `redis-server` is started on a free port, which keeps nothing on disk, and stopped afterwards;
+//! otherwise Redis is left out.
 
 use std::env;
 use std::error::Error;

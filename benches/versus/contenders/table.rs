@@ -1,4 +1,5 @@
-//! The abilities of a lease table beyond those of a [`Contender`], and the parts of hand-rolled tables.
+//! The abilities of a lease table beyond those of a [`Contender`], and the parts of hand-rolled
+//! tables.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,8 +29,8 @@ pub(crate) trait LeaseTable: Contender<u64> {
     /// How many leases it can have out, or have out soon enough to wait for.
     const MOST_HELD: u64 = u64::MAX;
 
-    /// How many keys `pairs` is to be given at once. If it is more than one, pairs of single calls are not
-    /// measured.
+    /// How many keys `pairs` is to be given at once. If it is more than one, pairs of single calls
+    /// are not measured.
     const PAIRS_AT_ONCE: usize = 1;
 
     /// Acquires and releases those keys, and says for how many both worked.

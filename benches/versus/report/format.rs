@@ -41,7 +41,8 @@ pub(super) fn metric(name: &str) -> String {
     }
 }
 
-/// A table whose columns are aligned in the source too: the first to the left, the others to the right.
+/// A table whose columns are aligned in the source too: the first to the left, the others to the
+/// right.
 pub(super) fn table(heads: &[&str], lines: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = lines.iter().map(|line| line[column].chars().count());

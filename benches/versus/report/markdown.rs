@@ -46,7 +46,8 @@ pub(super) fn text(
     Ok(text)
 }
 
-/// Writes the tables between the markers in that file, or at its end, and the plots into a directory.
+/// Writes the tables between the markers in that file, or at its end, and the plots into a
+/// directory.
 pub(super) fn write(
     run: &Run,
     rows: &[Row],

@@ -22,8 +22,8 @@ pub(super) struct Column<'r> {
     metric: &'static str,
 }
 
-/// All rows: those with the same parent and no other metric than the time together, the others alone, with a
-/// column for each metric.
+/// All rows: those with the same parent and no other metric than the time together, the others
+/// alone, with a column for each metric.
 pub(super) fn sections(rows: &[Row]) -> Vec<Section<'_>> {
     let mut sections: Vec<Section<'_>> = vec![];
     for row in rows {
@@ -52,7 +52,8 @@ pub(super) fn sections(rows: &[Row]) -> Vec<Section<'_>> {
     sections
 }
 
-/// The metrics of a row, in its order. Where the time was measured, rates and disturbances are only in the JSON.
+/// The metrics of a row, in its order. Where the time was measured, rates and disturbances are only
+/// in the JSON.
 fn metrics(row: &Row) -> Vec<&'static str> {
     let timed = row.of_metric(NS).next().is_some();
     let mut metrics = vec![];

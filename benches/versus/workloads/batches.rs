@@ -13,8 +13,8 @@ use crate::bench::Bench;
 use crate::contenders::granted;
 use crate::keys::{Keys, Uniform};
 
-/// An operation is a batch of 16 here: acquired and released at once, or after so many others that the
-/// caches have forgotten it. In a small table there is nothing to gain, and guards to be moved.
+/// An operation is a batch of 16 here: acquired and released at once, or after so many others that
+/// the caches have forgotten it. In a small table there is nothing to gain, and guards to be moved.
 pub(crate) fn run(bench: &mut Bench) {
     for (name, held, out) in [
         ("batch/1k held", 1_000, 1),

@@ -1,8 +1,10 @@
-//! Keys that never come again, at a constant number of leases out: a table of names of requests, say.
+//! Keys that never come again, at a constant number of leases out: a table of names of requests,
+//! say.
 //!
-//! A table that keeps an entry for each key takes more and more memory and grows all the time. Memory is measured
-//! for as long as `--seconds` says, for each contender, or for the 36 million keys that an hour brings at
-//! 10,000 a second, or until it has grown by 2 GiB: `keys` says how far that was.
+//! A table that keeps an entry for each key takes more and more memory and grows all the time.
+//! Memory is measured for as long as `--seconds` says, for each contender, or for the 36 million
+//! keys that an hour brings at 10,000 a second, or until it has grown by 2 GiB: `keys` says how far
+//! that was.
 
 use std::time::{Duration, Instant};
 

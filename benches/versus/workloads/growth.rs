@@ -1,8 +1,9 @@
 //! Keys that were never seen before, from an empty table on: all its growth is in it.
 //!
-//! The latencies of the slowest grants are measured too. A reading of the clock takes as long as a grant, so
-//! it is taken between 64 grants: a stall is seen whole, if it is longer than those. A table that grows in
-//! the background has a processor for it here; `processor_ns` is the time of all threads.
+//! The latencies of the slowest grants are measured too. A reading of the clock takes as long as a
+//! grant, so it is taken between 64 grants: a stall is seen whole, if it is longer than those. A
+//! table that grows in the background has a processor for it here; `processor_ns` is the time of
+//! all threads.
 
 use std::time::Instant;
 

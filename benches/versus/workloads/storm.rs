@@ -1,15 +1,15 @@
 //! A million leases due at once, and the latency of operations on other keys meanwhile.
 //!
-//! All leases are granted so that they end at the same moment: in one tick, or two where the clock ticks in
-//! between. One thread acquires and releases other keys and takes the time of each pair, which includes two
-//! readings of the clock, some 25 ns each; nothing is subtracted. It does so before, in the run-up, and from
-//! the moment at which the leases are due until the last has ended.
+//! All leases are granted so that they end at the same moment: in one tick, or two where the clock
+//! ticks in between. One thread acquires and releases other keys and takes the time of each pair,
+//! which includes two readings of the clock, some 25 ns each; nothing is subtracted. It does so
+//! before, in the run-up, and from the moment at which the leases are due until the last has ended.
 //!
-//! The crate's driver ends its leases as it does by default, and moves a million timers closer in the
-//! run-up: so many due at once are more than it expects, and it hurries in the last 128 ticks. A hand-rolled
-//! table is swept by a thread, once, just when all are due: the best that it could do. (Swept every so often,
-//! it would be visited whole each time.) The time of an expiry is the CPU time of the
-//! thread that ended it, the run-up included.
+//! The crate's driver ends its leases as it does by default, and moves a million timers closer in
+//! the run-up: so many due at once are more than it expects, and it hurries in the last 128 ticks.
+//! A hand-rolled table is swept by a thread, once, just when all are due: the best that it could
+//! do. (Swept every so often, it would be visited whole each time.) The time of an expiry is the
+//! CPU time of the thread that ended it, the run-up included.
 //!
 //! The work needs two processors. If other programs use one of them, the latencies show it.
 
@@ -113,8 +113,8 @@ impl Large for Storm {
 }
 
 impl Storm {
-    /// A table with all leases out, and when the calm begins. Filled slowly, it would lose some before the
-    /// last is granted: then the filling is given more time.
+    /// A table with all leases out, and when the calm begins. Filled slowly, it would lose some
+    /// before the last is granted: then the filling is given more time.
     fn filled<T: LeaseTable>(&self, new: &impl Fn() -> T) -> (T, Instant) {
         let parts = self.calm + self.run_up;
         let mut filling = self.calm + self.run_up;
@@ -209,7 +209,8 @@ fn work<T: LeaseTable>(table: &T, first: u64, part: &AtomicUsize) -> [Histogram<
     let mut histograms: [Histogram<u64>; 4] = std::array::from_fn(|_| new());
     let mut key = 0;
     while let Some(histogram) = histograms.get_mut(part.load(Ordering::Relaxed)) {
-        // No random number: all keys are in the caches anyway, and next to none is next in the table.
+        // No random number: all keys are in the caches anyway, and next to none is next in the
+        // table.
         key = (key + 1) % OTHERS;
         let start = Instant::now();
         let Ok(lease) = table.acquire(0, &(first + key), 10, BRIEF_TTL) else {

@@ -1,18 +1,19 @@
-//! Timers alone, with a million pending: the crate's wheel without its table, beside the usual timer queues.
+//! Timers alone, with a million pending: the crate's wheel without its table, beside the usual
+//! timer queues.
 //!
 //! Time is virtual: a tick of a millisecond passes with every 1,000 operations, and the timers
 //! that are due by then fire. A round is long enough to include all work that a contender puts off.
 //!
-//! The crate's wheel doesn't hear of a cancellation. A timer that is set again soon takes a cell that is
-//! registered still, and the wheel has nothing to do but visit that cell once per TTL. `schedule + cancel` is
-//! this case: the same cell again and again, as in a grant and its release.
-//! `schedule + cancel, new cells` is the opposite: any cell of a million, with a TTL about as long as it takes
-//! until the cell's turn comes again. Nearly every timer is registered, and nearly every registration is
-//! visited in vain. To the others both are the same, but for the deadlines.
+//! The crate's wheel doesn't hear of a cancellation. A timer that is set again soon takes a cell
+//! that is registered still, and the wheel has nothing to do but visit that cell once per TTL.
+//! `schedule + cancel` is this case: the same cell again and again, as in a grant and its release.
+//! `schedule + cancel, new cells` is the opposite: any cell of a million, with a TTL about as long
+//! as it takes until the cell's turn comes again. Nearly every timer is registered, and nearly
+//! every registration is visited in vain. To the others both are the same, but for the deadlines.
 //!
-//! The heap forgets a cancelled timer when it comes to the top, or when it makes up more than half of the
-//! heap. `DelayQueue` removes it at once. Its clock is tokio's, paused; it is polled to fire, and not at all
-//! where nothing does.
+//! The heap forgets a cancelled timer when it comes to the top, or when it makes up more than half
+//! of the heap. `DelayQueue` removes it at once. Its clock is tokio's, paused; it is polled to
+//! fire, and not at all where nothing does.
 
 mod heap;
 mod queue;

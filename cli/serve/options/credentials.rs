@@ -1,4 +1,5 @@
-//! Users and passwords. No error quotes a value, or a name: that may be a password in the wrong place.
+//! Users and passwords. No error quotes a value, or a name: that may be a password in the wrong
+//! place.
 
 use std::fmt;
 use std::str::FromStr;

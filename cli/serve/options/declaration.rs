@@ -16,8 +16,9 @@ use super::values::{self, Log};
 
 /// Run a lock server that Redis clients can use
 ///
-/// An option can also be a variable, such as `TENURE_LISTEN`, or a line of the file that --config names, such as
-/// `listen = "127.0.0.1:7379"`. A flag comes first, then the variable, then the file.
+/// An option can also be a variable, such as `TENURE_LISTEN`, or a line of the file that --config
+/// names, such as `listen = "127.0.0.1:7379"`. A flag comes first, then the variable, then the
+/// file.
 ///
 /// A duration is a number of seconds, or has a unit: 30s, 5m, 1h.
 #[derive(Clone, Debug, clap::Args, serde::Deserialize)]
@@ -27,12 +28,14 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", env = "TENURE_CONFIG", action = clap::ArgAction::Append)]
     #[serde(default, deserialize_with = "values::path")]
     pub(super) config: Option<PathBuf>,
-    /// Check the options, secrets and certificates, and exit. Nothing is bound or written, so the server may be running
+    /// Check the options, secrets and certificates, and exit. Nothing is bound or written, so the
+    /// server may be running
     #[arg(long, value_name = "BOOLEAN", action = clap::ArgAction::Set,
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]
     pub(crate) check: bool,
-    /// Where clients connect: HOST:PORT, or :PORT for all interfaces. Other machines can't, unless this says so
+    /// Where clients connect: HOST:PORT, or :PORT for all interfaces. Other machines can't, unless
+    /// this says so
     #[arg(
         long,
         value_name = "ADDRESS",
@@ -65,12 +68,13 @@ pub(crate) struct Options {
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]
     pub(super) in_memory: bool,
-    /// Repair a data directory whose files are damaged or missing, and exit. The next server grants no lock for this
-    /// time: give the longest TTL that clients use
+    /// Repair a data directory whose files are damaged or missing, and exit. The next server grants
+    /// no lock for this time: give the longest TTL that clients use
     #[arg(long, value_name = "LONGEST_TTL", value_parser = values::parse_duration)]
     #[serde(default, deserialize_with = "values::duration")]
     pub(crate) repair: Option<Duration>,
-    /// With --repair or --cluster, if the tokens are lost: a number above every token that was granted
+    /// With --repair or --cluster, if the tokens are lost: a number above every token that was
+    /// granted
     #[arg(long, value_name = "TOKEN")]
     #[serde(default, deserialize_with = "values::number::<_, _, 0, { u64::MAX }>")]
     pub(crate) tokens_above: Option<u64>,
@@ -95,11 +99,13 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", env = "TENURE_GROUP_SECRET_FILE")]
     #[serde(default, deserialize_with = "values::path")]
     group_secret_file: Option<PathBuf>,
-    /// The nodes of a new group, this one included, with commas between them. A node without them waits to be added
+    /// The nodes of a new group, this one included, with commas between them. A node without them
+    /// waits to be added
     #[arg(long, value_name = "HOST:PORT,…", env = "TENURE_PEERS")]
     #[serde(default, deserialize_with = "group::peers")]
     peers: Vec<String>,
-    /// The time without a heartbeat after which a follower stands for election. It grows on slow disks and links [default: 900ms]
+    /// The time without a heartbeat after which a follower stands for election. It grows on slow
+    /// disks and links [default: 900ms]
     #[arg(long, value_name = "DURATION", env = "TENURE_ELECTION_TIMEOUT", value_parser = values::parse_duration)]
     #[serde(default, deserialize_with = "values::duration")]
     election_timeout: Option<Duration>,
@@ -107,7 +113,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DURATION", env = "TENURE_LEADER_TIMEOUT", value_parser = values::parse_duration)]
     #[serde(default, deserialize_with = "values::duration")]
     leader_timeout: Option<Duration>,
-    /// The time for which the leader waits for a majority to store a change, before it stops serving [default: 5s]
+    /// The time for which the leader waits for a majority to store a change, before it stops
+    /// serving [default: 5s]
     #[arg(long, value_name = "DURATION", env = "TENURE_COMMIT_TIMEOUT", value_parser = values::parse_duration)]
     #[serde(default, deserialize_with = "values::duration")]
     commit_timeout: Option<Duration>,
@@ -116,7 +123,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAME", env = "TENURE_CLUSTER")]
     #[serde(default, deserialize_with = "group::name")]
     cluster: Option<String>,
-    /// The store through which the nodes coordinate: `etcd://HOST:PORT,HOST:PORT` or `postgres://USER@HOST/DATABASE`
+    /// The store through which the nodes coordinate: `etcd://HOST:PORT,HOST:PORT` or
+    /// `postgres://USER@HOST/DATABASE`
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "URL", env = "TENURE_STORE")]
     #[serde(default, deserialize_with = "values::parsed")]
@@ -146,7 +154,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", env = "TENURE_STORE_PASSWORD_FILE")]
     #[serde(default, deserialize_with = "values::path")]
     store_password_file: Option<PathBuf>,
-    /// Connect to the store over TLS only, and trust the certificate authorities of this file, in PEM
+    /// Connect to the store over TLS only, and trust the certificate authorities of this file, in
+    /// PEM
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "FILE", env = "TENURE_STORE_CA")]
     #[serde(default, deserialize_with = "values::path")]
@@ -161,7 +170,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", env = "TENURE_STORE_KEY")]
     #[serde(default, deserialize_with = "values::path")]
     store_key: Option<PathBuf>,
-    /// The address at which clients reach this node, if that is not --listen. Without a port, that of --listen
+    /// The address at which clients reach this node, if that is not --listen. Without a port, that
+    /// of --listen
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "HOST:PORT", env = "TENURE_ANNOUNCE")]
     #[serde(default, deserialize_with = "cluster::announce")]
@@ -186,7 +196,8 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::seconds::<_, 2, 3600>")]
     term: u64,
-    /// Serve clients with TLS, with the certificates of this file, in PEM. It is reloaded when it changes
+    /// Serve clients with TLS, with the certificates of this file, in PEM. It is reloaded when it
+    /// changes
     #[arg(long, value_name = "FILE", env = "TENURE_TLS_CERT")]
     #[serde(default, deserialize_with = "values::path")]
     tls_cert: Option<PathBuf>,
@@ -210,8 +221,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", env = "TENURE_PASSWORD_FILE")]
     #[serde(default, deserialize_with = "values::path")]
     password_file: Option<PathBuf>,
-    /// A user and its password; may be repeated, or be a list with commas, as `TENURE_USERS` is. In the file, a comma is
-    /// part of the password
+    /// A user and its password; may be repeated, or be a list with commas, as `TENURE_USERS` is. In
+    /// the file, a comma is part of the password
     #[arg(
         long = "user",
         alias = "users",
@@ -234,7 +245,8 @@ pub(crate) struct Options {
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]
     password_optional: bool,
-    /// The password of the user `operator`. Other clients then can't flush locks, kill clients or change the group
+    /// The password of the user `operator`. Other clients then can't flush locks, kill clients or
+    /// change the group
     #[arg(long, value_name = "PASSWORD", env = "TENURE_OPERATOR_PASSWORD")]
     #[serde(default, deserialize_with = "values::parsed")]
     pub(super) operator_password: Option<Password>,
@@ -282,8 +294,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "SIZE", env = "TENURE_MAX_MEMORY")]
     #[serde(default, deserialize_with = "values::optional_size")]
     max_memory: Option<usize>,
-    /// The limit of the memory for the requests and replies of all clients. Beyond it, the client that takes most is
-    /// disconnected [default: follows --max-memory]
+    /// The limit of the memory for the requests and replies of all clients. Beyond it, the client
+    /// that takes most is disconnected [default: follows --max-memory]
     #[arg(long, value_name = "SIZE", env = "TENURE_CLIENT_MEMORY")]
     #[serde(default, deserialize_with = "values::optional_size")]
     client_memory: Option<usize>,
@@ -296,7 +308,8 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::size")]
     max_argument: usize,
-    /// The CPU time after which a script is stopped and undone; more for one with over 500 arguments. No other command runs meanwhile
+    /// The CPU time after which a script is stopped and undone; more for one with over 500
+    /// arguments. No other command runs meanwhile
     #[arg(
         long,
         value_name = "DURATION",
@@ -331,7 +344,8 @@ pub(crate) struct Options {
         default_value = ":token"
     )]
     token_suffix: String,
-    /// Settings that are valid but may be mistakes. They are logged once the form of the log is known.
+    /// Settings that are valid but may be mistakes. They are logged once the form of the log is
+    /// known.
     #[arg(skip)]
     #[serde(skip)]
     pub(crate) warnings: Vec<String>,

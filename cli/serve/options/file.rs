@@ -70,7 +70,8 @@ pub(super) fn layer(
         }
         refuse_action(option, &origin)?;
         let texts = match value.get_ref() {
-            // It leaves an option unset. Where that leaves no user, the check of all credentials refuses it.
+            // It leaves an option unset. Where that leaves no user, the check of all credentials
+            // refuses it.
             DeValue::Boolean(false) if !is_secret(option) || is_list(option) => Ok(vec![]),
             DeValue::Array(values)
                 if !values.is_empty() || !is_secret(option) || is_list(option) =>

@@ -11,7 +11,8 @@ use super::declaration::Options;
 use super::error::Error;
 use super::layer::Layer;
 
-/// The flags of `tenure serve`, as texts. They are parsed after the merge, where errors can leave secrets out.
+/// The flags of `tenure serve`, as texts. They are parsed after the merge, where errors can leave
+/// secrets out.
 pub(crate) struct Flags(ArgMatches);
 
 impl Flags {

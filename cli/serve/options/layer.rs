@@ -12,7 +12,8 @@ use crate::secrets::redact;
 /// The field of a secret's file has the name of the secret's field, with this suffix.
 pub(super) const FILE_SUFFIX: &str = "_file";
 
-/// Texts under the names of the fields of [`Options`]. Each has its origin: a flag, a variable or a line.
+/// Texts under the names of the fields of [`Options`]. Each has its origin: a flag, a variable or a
+/// line.
 #[derive(Clone, Default)]
 pub(super) struct Layer(Map<String, Value>);
 
@@ -83,7 +84,8 @@ impl std::fmt::Debug for Layer {
     }
 }
 
-/// Parses the value that each option has in the last layer that sets it. A list replaces another list as a whole.
+/// Parses the value that each option has in the last layer that sets it. A list replaces another
+/// list as a whole.
 pub(super) fn merge(declared: &[Arg], layers: &[Layer]) -> Result<Options, Error> {
     let merged = Config::builder().add_source(layers.to_vec()).build();
     merged.and_then(Config::try_deserialize).map_err(|error| {

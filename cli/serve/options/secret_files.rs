@@ -1,7 +1,7 @@
 //! Secrets from files, as Docker and Kubernetes mount them.
 //!
-//! `--password-file` is another way to set `--password`, so the two have the same precedence. No error
-//! names the file: its name may be the secret in the wrong place.
+//! `--password-file` is another way to set `--password`, so the two have the same precedence. No
+//! error names the file: its name may be the secret in the wrong place.
 
 use clap::Arg;
 

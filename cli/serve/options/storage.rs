@@ -1,4 +1,5 @@
-//! Mistakes by which a server would start without the tokens and locks that it should have, and grant them again.
+//! Mistakes by which a server would start without the tokens and locks that it should have, and
+//! grant them again.
 
 use std::ffi::OsString;
 
@@ -9,7 +10,8 @@ use super::layer::Layer;
 /// The file by which a used data directory is recognised.
 const TOKENS: &str = "tokens";
 
-/// Likely names for `TENURE_DATA` and for the variables of a cluster. Scripts may also use them to fill in flags.
+/// Likely names for `TENURE_DATA` and for the variables of a cluster. Scripts may also use them to
+/// fill in flags.
 const FOR_DATA: [&str; 5] = [
     "TENURE_DATADIR",
     "TENURE_DATA_DIR",
@@ -24,7 +26,8 @@ const FOR_CLUSTER: [&str; 4] = [
     "TENURE_STORE_URL",
 ];
 
-/// Refuses such a mistake, or returns a warning if it may be none. `layers` begins with the defaults.
+/// Refuses such a mistake, or returns a warning if it may be none. `layers` begins with the
+/// defaults.
 pub(super) fn check(
     options: &Options,
     layers: &[Layer],

@@ -164,7 +164,8 @@ pub(super) fn path<'de, D: Deserializer<'de>, T: From<PathBuf>>(from: D) -> Resu
 
 fn parse_path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
-    // However odd its name, a directory that is in use must be found again: in another one, tokens would restart.
+    // However odd its name, a directory that is in use must be found again: in another one, tokens
+    // would restart.
     if path.exists() {
         return Ok(path);
     }

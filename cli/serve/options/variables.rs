@@ -1,7 +1,8 @@
 //! Options from the environment.
 //!
-//! Other programs also set variables that begin with `TENURE_`, so an unknown one is only a warning. But it stops the
-//! start if the server would be unsafe without it: if it looks like credentials, TLS, the file of options, a group or a cluster.
+//! Other programs also set variables that begin with `TENURE_`, so an unknown one is only a
+//! warning. But it stops the start if the server would be unsafe without it: if it looks like
+//! credentials, TLS, the file of options, a group or a cluster.
 
 use std::ffi::{OsStr, OsString};
 
@@ -94,7 +95,8 @@ fn texts<'a>(name: &str, value: &'a OsStr) -> Result<Vec<&'a OsStr>, Error> {
     }
 }
 
-/// Whether the variable belongs to tests or to `tenure run`, or is one that Kubernetes sets for a service such as `tenure` or `tenure-tls`.
+/// Whether the variable belongs to tests or to `tenure run`, or is one that Kubernetes sets for a
+/// service such as `tenure` or `tenure-tls`.
 fn is_foreign(name: &str, value: &OsStr) -> bool {
     let is_numbered =
         |(_, port): (&str, &str)| port.starts_with(|character: char| character.is_ascii_digit());

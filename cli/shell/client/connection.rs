@@ -16,7 +16,8 @@ use super::failure::Failure;
 use super::options::{Endpoint, Options};
 use super::tls;
 
-/// Keeps the connection of a long wait open through a NAT, and detects that the server's machine has restarted.
+/// Keeps the connection of a long wait open through a NAT, and detects that the server's machine
+/// has restarted.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 const MIN_READ: usize = 16 * 1024;
 
@@ -82,7 +83,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Sends a request, and reads its reply. After an error or a cancellation, the connection must be dropped.
+    /// Sends a request, and reads its reply. After an error or a cancellation, the connection must
+    /// be dropped.
     pub(super) async fn call(&mut self, request: &[&[u8]]) -> io::Result<Frame> {
         let words = request.iter().map(|word| Frame::BulkString(word.to_vec()));
         let request = Frame::Array(words.collect());

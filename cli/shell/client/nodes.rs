@@ -4,7 +4,8 @@ use redis_protocol::resp2::types::OwnedFrame as Frame;
 
 use super::options::Endpoint;
 
-/// Unlike `CLUSTER SLOTS`, it lists the nodes during an election too, and marks the node that replies.
+/// Unlike `CLUSTER SLOTS`, it lists the nodes during an election too, and marks the node that
+/// replies.
 pub(super) const REQUEST: &[&[u8]] = &[b"CLUSTER", b"NODES"];
 /// Part of a single server's error reply to [`REQUEST`].
 pub(super) const SINGLE_SERVER: &str = "cluster support disabled";

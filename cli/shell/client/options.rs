@@ -9,15 +9,18 @@ use tenure::server::syntax::{Address, Host};
 use crate::secrets;
 
 const DEFAULT_PORT: u16 = 7379;
-/// Not a variable of clap, since it comes after all other ways to give a password, and its flag before them.
+/// Not a variable of clap, since it comes after all other ways to give a password, and its flag
+/// before them.
 const PASSWORD_FILE: &str = "TENURE_PASSWORD_FILE";
 
-// `tenure serve` refuses unknown variables that look like credentials or TLS. So these are its own, or look like neither.
+// `tenure serve` refuses unknown variables that look like credentials or TLS. So these are its own,
+// or look like neither.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Options {
-    /// HOST:PORT, `rediss://HOST:PORT` for TLS, or the path of a Unix socket. Several must be nodes of one group or cluster
+    /// HOST:PORT, `rediss://HOST:PORT` for TLS, or the path of a Unix socket. Several must be nodes
+    /// of one group or cluster
     #[arg(
         long,
         value_name = "ADDRESS,…",
@@ -36,8 +39,8 @@ pub(crate) struct Options {
     #[arg(long, env = "TENURE_PASSWORD", hide_env_values = true)]
     password: Option<String>,
 
-    /// A file whose first line is the password. It overrides the other ways to give one. Without any of them,
-    /// `TENURE_PASSWORD_FILE` names the file
+    /// A file whose first line is the password. It overrides the other ways to give one. Without
+    /// any of them, `TENURE_PASSWORD_FILE` names the file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
 
@@ -145,7 +148,8 @@ struct Servers {
     uses_tls: bool,
 }
 
-/// It takes the whole list, since an error about one part could show a piece of a password that has a comma.
+/// It takes the whole list, since an error about one part could show a piece of a password that has
+/// a comma.
 fn parse_servers(list: &str) -> Result<Servers, String> {
     let mut servers = Servers::default();
     for text in list.split(',').map(str::trim) {

@@ -48,8 +48,8 @@ pub(super) fn connector(ca_file: Option<&Path>) -> io::Result<TlsConnector> {
 
 /// The standard verifier, but a server may also present a trusted certificate itself.
 ///
-/// `openssl req -x509` marks a self-signed certificate as a CA. OpenSSL's clients accept it from a server, and rustls
-/// does not.
+/// `openssl req -x509` marks a self-signed certificate as a CA. OpenSSL's clients accept it from a
+/// server, and rustls does not.
 #[derive(Debug)]
 struct Verifier {
     standard: Arc<WebPkiServerVerifier>,

@@ -62,7 +62,8 @@ fn time_left(millis: Option<u64>) -> String {
     }
 }
 
-/// An array with one name on each line. Tokens are strings, since many parsers round numbers above 2^53.
+/// An array with one name on each line. Tokens are strings, since many parsers round numbers above
+/// 2^53.
 pub(super) fn json(entries: &[Entry], out: &mut impl Write) -> io::Result<()> {
     write!(out, "[")?;
     for (index, entry) in entries.iter().enumerate() {

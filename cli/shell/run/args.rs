@@ -14,11 +14,12 @@ use crate::shell::client;
 
 /// Run a command while holding a lock of a lock server
 ///
-/// The command finds the fencing token in the variable `TENURE_TOKEN`. If the lock can't be renewed, the command and its
-/// children get SIGTERM and then SIGKILL, both before the lock expires.
+/// The command finds the fencing token in the variable `TENURE_TOKEN`. If the lock can't be
+/// renewed, the command and its children get SIGTERM and then SIGKILL, both before the lock
+/// expires.
 ///
-/// The exit code is the command's, or 75 if the lock is busy, 76 if it was lost, and 69 if the server is unreachable or
-/// refuses.
+/// The exit code is the command's, or 75 if the lock is busy, 76 if it was lost, and 69 if the
+/// server is unreachable or refuses.
 #[derive(Debug, clap::Args)]
 #[command(args = tips::arguments())]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -35,7 +36,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     ttl: Duration,
 
-    /// Keep the lock for at least this long after the grant. If the command ends earlier, the server keeps it for the rest
+    /// Keep the lock for at least this long after the grant. If the command ends earlier, the
+    /// server keeps it for the rest
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
     pub(super) min_hold: Duration,
 

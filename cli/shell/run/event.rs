@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// The number of `SIGINT` on all systems.
 pub(super) const SIGINT: i32 = 2;
-/// The longest sleep of the supervisor. Timers stand still while the machine is suspended, so it has to read the clock.
+/// The longest sleep of the supervisor. Timers stand still while the machine is suspended, so it
+/// has to read the clock.
 pub(super) const TICK: Duration = Duration::from_millis(100);
 
 #[cfg_attr(not(unix), expect(dead_code))]

@@ -1,8 +1,10 @@
 //! Acquires, renews and releases the lock.
 //!
-//! The lock's value is unique to this process. So each request can be repeated after a lost reply, on any node.
+//! The lock's value is unique to this process. So each request can be repeated after a lost reply,
+//! on any node.
 //!
-//! No grant or renewal has a TTL below the rest of the minimum hold. So that holds even if this machine fails.
+//! No grant or renewal has a TTL below the rest of the minimum hold. So that holds even if this
+//! machine fails.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -56,8 +58,8 @@ impl Lease {
 
 pub(super) enum Refusal {
     Busy,
-    /// An enclosing run holds the lock, so a wait might never end. A shared lock is refused too: otherwise the result
-    /// would depend on whether another client waits.
+    /// An enclosing run holds the lock, so a wait might never end. A shared lock is refused too:
+    /// otherwise the result would depend on whether another client waits.
     Nested,
     Failed(String),
 }
@@ -125,7 +127,8 @@ impl<'a> Lock<'a> {
                         failure: RefCell::new(None),
                     });
                 }
-                // It is unknown when the TTL began. The same request renews the lock, or acquires it anew.
+                // It is unknown when the TTL began. The same request renews the lock, or acquires
+                // it anew.
                 Ok(_) => {
                     slow_grants += u32::from(wait.is_none());
                     is_busy = false;
@@ -208,7 +211,8 @@ impl<'a> Lock<'a> {
         Ok(false)
     }
 
-    /// Renews the lease until the future is dropped. It retries after any failure: the caller watches the deadline.
+    /// Renews the lease until the future is dropped. It retries after any failure: the caller
+    /// watches the deadline.
     pub(super) async fn keep(&mut self, lease: &Lease) -> Infallible {
         let (interval, limit) = (
             self.schedule.renewal_interval(),
@@ -256,7 +260,8 @@ impl<'a> Lock<'a> {
 
     /// Releases the lock if this process may hold it. It gives up after `limit`.
     ///
-    /// `used` is the lease under which the command has run. That is left to expire at the end of its minimum hold.
+    /// `used` is the lease under which the command has run. That is left to expire at the end of
+    /// its minimum hold.
     pub(super) async fn release(&mut self, used: Option<&Lease>, limit: Duration) -> Release {
         if !self.client.has_connected() {
             return Release::Done;

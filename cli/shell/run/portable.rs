@@ -1,4 +1,5 @@
-//! Systems without the signals of Unix. One process holds the lock and is the parent of the command.
+//! Systems without the signals of Unix. One process holds the lock and is the parent of the
+//! command.
 
 use std::ffi::OsString;
 use std::io;

@@ -16,7 +16,8 @@ const NOT_FOUND: i32 = 127;
 /// The number of a signal is added to it.
 pub(super) const SIGNALLED: i32 = 128;
 
-/// Writes a line to standard error, which may be closed. It blocks if that is a full pipe or a stopped terminal.
+/// Writes a line to standard error, which may be closed. It blocks if that is a full pipe or a
+/// stopped terminal.
 pub(super) fn print(text: &str) {
     // In one write, so that the lines of several processes don't mix.
     let _ = io::stderr().write_all(format!("tenure: {text}\n").as_bytes());

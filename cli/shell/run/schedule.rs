@@ -1,6 +1,7 @@
 //! When to renew the lock, and when to stop the command.
 //!
-//! All times count from when the last successful request was *sent*. The server has started the TTL later than that.
+//! All times count from when the last successful request was *sent*. The server has started the TTL
+//! later than that.
 //!
 //! ```text
 //! sent   renew                      SIGTERM        SIGKILL    TTL
@@ -8,7 +9,8 @@
 //!        10%                          65%             90%
 //! ```
 //!
-//! The last tenth is for the drift of the clocks, and for the time that it takes to kill the processes.
+//! The last tenth is for the drift of the clocks, and for the time that it takes to kill the
+//! processes.
 
 use std::time::Duration;
 
@@ -56,7 +58,8 @@ impl Schedule {
     }
 }
 
-/// The time since some origin, with the time for which the machine was suspended. The lock expires meanwhile.
+/// The time since some origin, with the time for which the machine was suspended. The lock expires
+/// meanwhile.
 #[cfg(unix)]
 pub(super) fn now() -> Duration {
     use rustix::time::{ClockId, clock_gettime};
@@ -68,7 +71,8 @@ pub(super) fn now() -> Duration {
     Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
 }
 
-/// The time since the first call. On Windows it includes the time for which the machine was suspended.
+/// The time since the first call. On Windows it includes the time for which the machine was
+/// suspended.
 #[cfg(not(unix))]
 pub(super) fn now() -> Duration {
     use std::sync::LazyLock;

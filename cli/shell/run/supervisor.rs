@@ -1,6 +1,7 @@
 //! Holds the lock for as long as the command runs, and stops the command before the lock ends.
 //!
-//! While the command runs, this thread must not block. So it writes no message then: standard error may be a full pipe.
+//! While the command runs, this thread must not block. So it writes no message then: standard error
+//! may be a full pipe.
 
 use std::time::Duration;
 use std::{io, thread};
@@ -22,7 +23,8 @@ use crate::shell::escape::Word;
 
 /// The time for a release if the user wants to end, or the server is known to fail.
 const QUICK_RELEASE: Duration = Duration::from_secs(1);
-/// A process that survives `SIGKILL` for this long belongs to another user, or is stuck in the kernel.
+/// A process that survives `SIGKILL` for this long belongs to another user, or is stuck in the
+/// kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const GONE: &str = "it has expired, or was deleted or replaced";
 

@@ -1,4 +1,5 @@
-//! Tips for arguments in the form of `flock`. For these, clap would suggest passing the flag as the command.
+//! Tips for arguments in the form of `flock`. For these, clap would suggest passing the flag as the
+//! command.
 
 use std::convert::Infallible;
 use std::ffi::OsStr;

@@ -1,17 +1,19 @@
 //! The descendants of this process.
 //!
-//! A process group would not do: the command shares that of its caller, and its children may leave it.
+//! A process group would not do: the command shares that of its caller, and its children may leave
+//! it.
 
 use std::collections::{HashMap, HashSet};
 use std::process;
 
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessesToUpdate, Signal, System};
 
-/// Use it only after the command has started: `sysinfo` raises the limit of open files, which the command would inherit.
+/// Use it only after the command has started: `sysinfo` raises the limit of open files, which the
+/// command would inherit.
 #[derive(Default)]
 pub(super) struct Tree {
-    /// The descendants at the last scan, with their start times. They stay members when their parent exits. That matters
-    /// on systems where this process can't adopt them.
+    /// The descendants at the last scan, with their start times. They stay members when their
+    /// parent exits. That matters on systems where this process can't adopt them.
     members: HashSet<(Pid, u64)>,
 }
 

@@ -7,7 +7,8 @@ use tenure::Timestamp;
 
 use crate::stress::tally::Violation;
 
-/// A lag up to this is below the resolution of a manager's clock, and may be an error of measurement.
+/// A lag up to this is below the resolution of a manager's clock, and may be an error of
+/// measurement.
 const IGNORED_LAG: Duration = Duration::from_micros(500);
 
 /// The error is a violation with its description.
@@ -20,7 +21,8 @@ pub(in crate::stress) trait Clock: Debug + Sync {
         None
     }
 
-    /// The most that a TTL from now may be short in real time. The arguments were just read, in this order.
+    /// The most that a TTL from now may be short in real time. The arguments were just read, in
+    /// this order.
     fn lag(&self, _now: Option<Timestamp>, _real: Instant) -> Duration {
         Duration::ZERO
     }
@@ -127,7 +129,8 @@ impl Lifetime {
         in_time.and(named)
     }
 
-    /// The subject has just said that the lease is over. `was_interrupted` is asked after the clocks.
+    /// The subject has just said that the lease is over. `was_interrupted` is asked after the
+    /// clocks.
     pub(in crate::stress) fn is_over(&mut self, was_interrupted: impl FnOnce() -> bool) -> Checked {
         let left = self.left();
         if left.is_zero() || was_interrupted() {

@@ -14,7 +14,8 @@ pub(super) struct Log {
     pub(super) highest: (u64, Option<OwnerId>),
     pub(super) interruptions: Interruptions,
     pub(super) promise: Option<Promise>,
-    /// The intervals that have not ended, each with whether another transaction has written the row since it began.
+    /// The intervals that have not ended, each with whether another transaction has written the row
+    /// since it began.
     open: Vec<(Interval, bool)>,
     /// The intervals that have ended, and may still overlap one that has not.
     past: Vec<Interval>,
@@ -44,7 +45,8 @@ pub(super) struct Promise {
     pub(super) interruptions: Interruptions,
 }
 
-/// A lease was in force in this mode from the stamp `begin` to the stamp `end`, if that is the greater one.
+/// A lease was in force in this mode from the stamp `begin` to the stamp `end`, if that is the
+/// greater one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Interval {
     pub(super) begin: u64,
@@ -94,7 +96,8 @@ impl Log {
         interval
     }
 
-    /// Ends an interval, and compares it with those that ended before. If two overlap, the second to end finds it.
+    /// Ends an interval, and compares it with those that ended before. If two overlap, the second
+    /// to end finds it.
     pub(super) fn leave(&mut self, interval: Interval) -> Overlap {
         self.open.retain(|(open, _)| open.begin != interval.begin);
         let mut overlap = Overlap::Alone;

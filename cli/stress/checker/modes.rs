@@ -1,4 +1,5 @@
-//! The rules of the modes in which a key may be locked, written out by hand. The manager has its own tables.
+//! The rules of the modes in which a key may be locked, written out by hand. The manager has its
+//! own tables.
 
 use tenure::Mode;
 use tenure::Mode::{
@@ -31,7 +32,8 @@ fn index(mode: Mode) -> Option<usize> {
     ALL.iter().position(|&listed| listed == mode)
 }
 
-/// Whether different owners may hold a key in these modes at the same time. The number of permits is not looked at.
+/// Whether different owners may hold a key in these modes at the same time. The number of permits
+/// is not looked at.
 pub(in crate::stress) fn may_be_beside(mode: Mode, other: Mode) -> bool {
     match (mode, other) {
         (Mode::Permit { of }, Mode::Permit { of: same }) => of == same,
@@ -42,7 +44,8 @@ pub(in crate::stress) fn may_be_beside(mode: Mode, other: Mode) -> bool {
     }
 }
 
-/// The mode that a transaction has after it has locked a key in both modes. Permits are not known here.
+/// The mode that a transaction has after it has locked a key in both modes. Permits are not known
+/// here.
 pub(in crate::stress) fn both(mode: Mode, other: Mode) -> Mode {
     match (index(mode), index(other)) {
         (Some(row), Some(column)) => BOTH[row][column],

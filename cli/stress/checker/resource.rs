@@ -1,7 +1,7 @@
 //! The resource that a key protects: a number that every write sets to one more than was read.
 //!
-//! It is in memory, or in a row of an SQLite database. Each worker that uses the database has a connection of its own
-//! at the time, so the workers compete for it as processes would.
+//! It is in memory, or in a row of an SQLite database. Each worker that uses the database has a
+//! connection of its own at the time, so the workers compete for it as processes would.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -77,8 +77,9 @@ pub(in crate::stress) fn in_sqlite(
 impl Resource {
     /// Reads the number under a token.
     ///
-    /// With a fence, the read raises it, as every use of a token must. Otherwise a stale holder could write after
-    /// this read, be accepted, and be overwritten by the write that is computed from the read.
+    /// With a fence, the read raises it, as every use of a token must. Otherwise a stale holder
+    /// could write after this read, be accepted, and be overwritten by the write that is computed
+    /// from the read.
     pub(super) fn read(&self, token: FencingToken) -> Result<u64, Refusal> {
         match self {
             Self::Fenced(value) => Ok(value.write(token, |value| *value)?),

@@ -16,7 +16,8 @@ pub(super) struct Figures {
     /// The manager's own counts.
     pub(super) granted: u64,
     pub(super) expiries: u64,
-    /// If a holder releases at the moment of a revocation, both calls may succeed, and the lease counts once.
+    /// If a holder releases at the moment of a revocation, both calls may succeed, and the lease
+    /// counts once.
     pub(super) revocations: u64,
     pub(super) max_expiry_lag: Duration,
     pub(super) timer_lag: Duration,

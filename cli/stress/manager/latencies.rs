@@ -14,13 +14,15 @@ const DIGITS: u8 = 2;
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stress) enum Kind {
-    /// `try_acquire` of a free key. The figure includes two readings of the clock, as do the next two.
+    /// `try_acquire` of a free key. The figure includes two readings of the clock, as do the next
+    /// two.
     TryAcquire,
     /// Renewal of a plain lease.
     Renew,
     /// Release of a plain lease, by guard or by token.
     Release,
-    /// The wait for an exclusive lease, from the call to the grant, with the time of the holders before it.
+    /// The wait for an exclusive lease, from the call to the grant, with the time of the holders
+    /// before it.
     Exclusive,
     /// The same for a shared lease.
     Shared,
@@ -71,7 +73,8 @@ pub(in crate::stress) struct Quantiles {
     pub(in crate::stress) max_ns: u64,
 }
 
-/// An empty histogram. All of its memory is resident from the start, so it does not look like memory that grows.
+/// An empty histogram. All of its memory is resident from the start, so it does not look like
+/// memory that grows.
 pub(in crate::stress) fn histogram() -> Histogram<u64> {
     let mut histogram = Histogram::new_with_bounds(1, LONGEST, DIGITS)
         .expect("the bounds are constants that the histogram accepts");

@@ -1,11 +1,11 @@
 //! Whether the manager acted on expiries in time, judged second by second.
 //!
-//! An expiry can't be more punctual than the timers of the machine, nor than the driver gets a CPU. So threads
-//! sleep as the manager's driver does, and record how late they wake up.
+//! An expiry can't be more punctual than the timers of the machine, nor than the driver gets a CPU.
+//! So threads sleep as the manager's driver does, and record how late they wake up.
 //!
-//! The greatest delay of the whole run would excuse every late expiry on a machine that was once paused. So each late
-//! expiry is compared with the delays at about its time. The manager reports only its latest expiry so far, so an
-//! expiry that is less late than an earlier one is not judged.
+//! The greatest delay of the whole run would excuse every late expiry on a machine that was once
+//! paused. So each late expiry is compared with the delays at about its time. The manager reports
+//! only its latest expiry so far, so an expiry that is less late than an earlier one is not judged.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,8 +20,8 @@ use crate::stress::args::TICK;
 
 /// The greatest lag of an expiry, beyond the delays of the machine's timers in the whole run.
 const EXPIRY_LAG: Duration = TICK.saturating_mul(5);
-/// The greatest lag of an expiry, beyond the delays at about its time. It is longer, since a worker that loses its
-/// CPU with a key's lock in hand keeps the driver waiting, and none of these timers.
+/// The greatest lag of an expiry, beyond the delays at about its time. It is longer, since a worker
+/// that loses its CPU with a key's lock in hand keeps the driver waiting, and none of these timers.
 const EXPIRY_LAG_THEN: Duration = TICK.saturating_mul(20);
 /// The length of a period.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -84,7 +84,8 @@ impl Lateness {
         self.beat(|| manager.stats().max_expiry_lag);
     }
 
-    /// Ends the period if it is time. `max_expiry_lag` asks the manager for its greatest lag so far.
+    /// Ends the period if it is time. `max_expiry_lag` asks the manager for its greatest lag so
+    /// far.
     fn beat(&self, max_expiry_lag: impl FnOnce() -> Duration) {
         let mut judge = self.judge.lock();
         let now = Instant::now();
@@ -93,7 +94,8 @@ impl Lateness {
         }
     }
 
-    /// Ends the run. Returns the greatest delay of a timer, and an expiry that was too late if there is one.
+    /// Ends the run. Returns the greatest delay of a timer, and an expiry that was too late if
+    /// there is one.
     pub(super) fn end(&self, max_expiry_lag: Duration) -> (Duration, Option<Late>) {
         let mut judge = self.judge.lock();
         let now = Instant::now();
@@ -107,8 +109,8 @@ impl Judge {
     fn end_period(&mut self, now: Instant, timers: u64, most: Duration) {
         let began = std::mem::replace(&mut self.since, now);
         self.periods.push((now, Duration::from_nanos(timers)));
-        // An expiry is judged one period later: another thread may have been late at the same moment, and report it
-        // now.
+        // An expiry is judged one period later: another thread may have been late at the same
+        // moment, and report it now.
         if let Some(expiry) = self.risen.take() {
             // Its deadline was at most a period and this lag before the end of the last period.
             let from = began.checked_sub(expiry + PERIOD);

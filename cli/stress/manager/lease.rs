@@ -1,7 +1,7 @@
 //! One lease at a time: tried or waited for, in any mode, used by its guard or by its token.
 //!
-//! The *mingled* part of a mixed run has all modes on the same keys. Its leases have lease options, and are upgraded,
-//! downgraded, entered again, and watched for their ends.
+//! The *mingled* part of a mixed run has all modes on the same keys. Its leases have lease options,
+//! and are upgraded, downgraded, entered again, and watched for their ends.
 
 use std::thread;
 use std::time::Duration;
@@ -230,7 +230,8 @@ impl Leases {
         }
     }
 
-    /// Waits for the end of a lease that its holder has not released. It ends in its time, or is revoked.
+    /// Waits for the end of a lease that its holder has not released. It ends in its time, or is
+    /// revoked.
     async fn watch(
         &self,
         lease: &Lease<'static>,
@@ -275,7 +276,8 @@ impl Way for Leases {
         let manager = &self.part.subject.manager;
         holder.claims[0].confirm(&mut worker.tally, |claim| match &holder.guard.lease {
             Some(lease) if self.kind == Kind::Mingled && lease.is_live() => {
-                // If the lease is live afterwards, this is its current deadline and not an earlier one.
+                // If the lease is live afterwards, this is its current deadline and not an earlier
+                // one.
                 let deadline = lease.deadline();
                 Answer::Live(lease.is_live().then_some(deadline))
             }
@@ -309,7 +311,8 @@ impl Way for Leases {
                 let detail = format!("{claim}: released, and the signal has not come");
                 worker.tally.violate(Violation::LostWakeup, detail);
             }
-            // Otherwise another thread has ended the lease first, and was stopped before it sent the signal.
+            // Otherwise another thread has ended the lease first, and was stopped before it sent
+            // the signal.
             self.part.lost(signal, claim.request.key, None).await;
         }
     }

@@ -1,9 +1,11 @@
 //! Several leases that end together: those of a session, and those of `acquire_all`.
 //!
-//! The set has a [`Lifetime`] of its own, which each of its leases shares. The revocation of a key ends the set of
-//! `acquire_all`, and not a session. A lease is over while its set is live only if it was revoked from a session.
+//! The set has a [`Lifetime`] of its own, which each of its leases shares. The revocation of a key
+//! ends the set of `acquire_all`, and not a session. A lease is over while its set is live only if
+//! it was revoked from a session.
 //!
-//! The guard of a crashed holder is dropped after its deadline. If it were forgotten, its memory would never be freed.
+//! The guard of a crashed holder is dropped after its deadline. If it were forgotten, its memory
+//! would never be freed.
 
 use rand::Rng;
 use tenure::{AcquireError, FencingToken, Mode, MultiLease, Session, Timestamp};

@@ -1,13 +1,15 @@
 //! Whether a key is granted in the order of arrival.
 //!
-//! Arrivals can't be observed from outside, but they can be put in order. A worker takes a ticket under the lock of the
-//! key's queue here, and polls its acquisition for the first time under the same lock, which enqueues it. So of two
-//! tickets, the smaller one was in the queue before the other asked.
+//! Arrivals can't be observed from outside, but they can be put in order. A worker takes a ticket
+//! under the lock of the key's queue here, and polls its acquisition for the first time under the
+//! same lock, which enqueues it. So of two tickets, the smaller one was in the queue before the
+//! other asked.
 //!
-//! Tokens tell the order of the grants, however late the workers notice them. Of two tickets that were both granted,
-//! the greater must have the greater token. That includes an acquisition that was granted at its first poll: while
-//! others wait, a newcomer is not granted the key. Tickets that were cancelled or refused are not compared.
-//! Acquisitions without a ticket may stand anywhere in between.
+//! Tokens tell the order of the grants, however late the workers notice them. Of two tickets that
+//! were both granted, the greater must have the greater token. That includes an acquisition that
+//! was granted at its first poll: while others wait, a newcomer is not granted the key. Tickets
+//! that were cancelled or refused are not compared. Acquisitions without a ticket may stand
+//! anywhere in between.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +23,8 @@ pub(super) struct Queue(Mutex<Line>);
 struct Line {
     next: u64,
     waiting: BTreeSet<u64>,
-    /// Tokens by ticket, of the grants that an earlier ticket, still waiting, must be compared with.
+    /// Tokens by ticket, of the grants that an earlier ticket, still waiting, must be compared
+    /// with.
     granted: BTreeMap<u64, u64>,
     /// The greatest token of all other grants. Every later ticket is greater than theirs.
     passed: u64,

@@ -1,7 +1,7 @@
 //! The time for which the manager's driver has waited for a CPU, where the system tells it.
 //!
-//! The driver acts on an expiry in time only if it gets a CPU. On a busy machine it may have to wait for one, and
-//! another thread that sleeps as the driver does has its delays at other moments.
+//! The driver acts on an expiry in time only if it gets a CPU. On a busy machine it may have to
+//! wait for one, and another thread that sleeps as the driver does has its delays at other moments.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! The manager under test, and the state that its workers share with each other and with the watchdog.
+//! The manager under test, and the state that its workers share with each other and with the
+//! watchdog.
 
 use std::collections::HashMap;
 use std::io;
@@ -103,8 +104,8 @@ impl Subject {
         self.lateness.sample(&self.manager, &self.driver);
     }
 
-    /// A time that no wait reaches, even if all other workers come first on each of several keys, and renew
-    /// their leases as often as a worker ever does.
+    /// A time that no wait reaches, even if all other workers come first on each of several keys,
+    /// and renew their leases as often as a worker ever does.
     pub(super) fn stuck(&self) -> Duration {
         STUCK + self.control.ttl * self.workers * LONGEST
     }
@@ -116,7 +117,8 @@ impl Subject {
         })
     }
 
-    /// Checks that none of these leases is live, after their set or their transaction has ended them.
+    /// Checks that none of these leases is live, after their set or their transaction has ended
+    /// them.
     pub(super) fn check_ended(&self, claims: &[Claim], violation: Violation, tally: &mut Tally) {
         for claim in claims {
             if self.manager.validate(claim.key(), claim.token).is_ok() {
@@ -153,7 +155,8 @@ impl Clock for Subject {
     }
 }
 
-/// Reads both clocks for a while, and returns the readings at which the manager's was furthest ahead.
+/// Reads both clocks for a while, and returns the readings at which the manager's was furthest
+/// ahead.
 fn in_step(manager: &LockManager) -> (Timestamp, Instant) {
     let begun = Instant::now();
     let mut best = (manager.now(), Instant::now());

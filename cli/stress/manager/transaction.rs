@@ -1,10 +1,10 @@
 //! Transactions: locks in all modes, taken one by one and released together.
 //!
-//! Some of the keys are parents of the others, as a table is the parent of its rows. A transaction locks a parent in an
-//! intention mode before it locks a row.
+//! Some of the keys are parents of the others, as a table is the parent of its rows. A transaction
+//! locks a parent in an intention mode before it locks a row.
 //!
-//! Half of the transactions have a TTL that outlasts the run. No expiry breaks a deadlock among these, so if the manager
-//! does not break it either, the watchdog finds the waiters.
+//! Half of the transactions have a TTL that outlasts the run. No expiry breaks a deadlock among
+//! these, so if the manager does not break it either, the watchdog finds the waiters.
 
 use std::time::Duration;
 
@@ -36,7 +36,8 @@ pub(super) struct Guard {
     is_broken: bool,
     /// The key of its last wait, if it has given that up.
     given_up: Option<u32>,
-    /// The mode of each lock at each savepoint. Locks keep their order, so these are those of the first claims.
+    /// The mode of each lock at each savepoint. Locks keep their order, so these are those of the
+    /// first claims.
     saved: Vec<(Savepoint, Vec<Mode>)>,
 }
 
@@ -63,12 +64,13 @@ impl Transactions {
         self.lock(locks, key, mode, worker).await;
     }
 
-    /// Locks a key, which the transaction may have locked before. If it is refused, the transaction may go on.
+    /// Locks a key, which the transaction may have locked before. If it is refused, the transaction
+    /// may go on.
     async fn lock(&mut self, locks: &mut Locks, number: u32, mode: Mode, worker: &mut Worker) {
         let (subject, key) = (self.0.subject, &self.0.subject.keys[number as usize]);
         let Holder { guard, claims } = locks;
-        // A transaction that has locked the key already comes before the others, and one that has given up a wait for
-        // it gets its old turn back.
+        // A transaction that has locked the key already comes before the others, and one that has
+        // given up a wait for it gets its old turn back.
         let mut turn = Turn::InOrder;
         if let Some(old) = claim_of(claims, number) {
             subject.confirm(old, &mut worker.tally);
@@ -132,7 +134,8 @@ impl Transactions {
         locks.guard.is_broken = true;
     }
 
-    /// Returns to one of the savepoints: locks that came after it are released, and the others have their old modes.
+    /// Returns to one of the savepoints: locks that came after it are released, and the others have
+    /// their old modes.
     fn roll_back(&mut self, locks: &mut Locks, worker: &mut Worker) {
         let saved = &mut locks.guard.saved;
         saved.truncate(worker.rng.random_range(0..=saved.len()));
@@ -195,8 +198,8 @@ impl Transactions {
     }
 }
 
-/// Records the transaction's lock on a key after a request: an old one, or a new one. A wait that was given up may have
-/// been granted at that moment.
+/// Records the transaction's lock on a key after a request: an old one, or a new one. A wait that
+/// was given up may have been granted at that moment.
 fn record_lock(locks: &mut Locks, mut request: Request, tally: &mut Tally) {
     let key = request.key.number;
     let token = locks.guard.transaction.token(key);

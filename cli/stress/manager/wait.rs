@@ -1,7 +1,8 @@
 //! One wait: a future with a waker that counts, and that can be told from outside to give up.
 //!
-//! The manager gets a [`WakeCounter`] in place of the task's own waker. It counts the wakes by the manager, and no
-//! others: runtimes may poll whenever they like, and a cancellation wakes the task directly.
+//! The manager gets a [`WakeCounter`] in place of the task's own waker. It counts the wakes by the
+//! manager, and no others: runtimes may poll whenever they like, and a cancellation wakes the task
+//! directly.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -64,7 +65,8 @@ pub(super) struct WakeCounter {
     order: AtomicU8,
     /// The number of times that the future had to wait: at first, and again after a wake.
     waits: AtomicU32,
-    /// The number of wakes that are allowed, once the wait has ended with a grant; 0 if it doesn't count.
+    /// The number of wakes that are allowed, once the wait has ended with a grant; 0 if it doesn't
+    /// count.
     most: AtomicU32,
     totals: Arc<Wakes>,
 }
@@ -92,7 +94,8 @@ impl WakeCounter {
         self.wake_task();
     }
 
-    /// Records that the wait has ended with a grant, and that it had to wait so often at most: once for a key.
+    /// Records that the wait has ended with a grant, and that it had to wait so often at most: once
+    /// for a key.
     pub(super) fn granted(&self, most: u32) {
         self.most.store(most, SeqCst);
     }
@@ -122,13 +125,15 @@ impl Wake for WakeCounter {
 }
 
 impl Drop for WakeCounter {
-    /// Adds the count to the totals. It is complete only now, when no waker is left that could raise it.
+    /// Adds the count to the totals. It is complete only now, when no waker is left that could
+    /// raise it.
     fn drop(&mut self) {
         let most = *self.most.get_mut();
         if most > 0 {
             let wakes = *self.wakes.get_mut();
             let waits = *self.waits.get_mut();
-            // A wake that comes late, after the task has polled for another reason, is one for its wait.
+            // A wake that comes late, after the task has polled for another reason, is one for its
+            // wait.
             let waits = waits.max(wakes).min(most);
             self.totals.waited.fetch_add(waits.into(), SeqCst);
             self.totals.woken.fetch_add(wakes.into(), SeqCst);

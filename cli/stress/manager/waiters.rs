@@ -27,7 +27,8 @@ pub(super) struct Waiter {
 pub(super) struct Entry {
     pub(super) waiter: Waiter,
     pub(super) since: Instant,
-    /// The time since which its key has been free, with the greatest token that was granted by then.
+    /// The time since which its key has been free, with the greatest token that was granted by
+    /// then.
     pub(super) idle: Option<(Instant, u64)>,
     /// The time at which its owner was first seen to hold a lease.
     pub(super) granted: Option<Instant>,

@@ -25,7 +25,8 @@ pub(super) const MAX_WORK: Duration = Duration::from_micros(1500);
 const REST: Duration = Duration::from_micros(100);
 /// A lease is revoked after one acquisition in so many, or one slice of them.
 const REVOKE_EVERY: u32 = 40;
-/// Half of the acquisitions go to so small a part of the keys, so that there are queues however many there are.
+/// Half of the acquisitions go to so small a part of the keys, so that there are queues however
+/// many there are.
 const HOT_PART: usize = 8;
 /// The most turns of a loop before a worker gives up a wait that it is to give up at once.
 const MAX_SPINS: u32 = 20_000;
@@ -107,7 +108,8 @@ impl Part {
         }
     }
 
-    /// Waits for an acquisition, which has a request for each key. The error is `TimedOut` if the worker has given up.
+    /// Waits for an acquisition, which has a request for each key. The error is `TimedOut` if the
+    /// worker has given up.
     pub(super) async fn wait<F: Waitable>(
         &self,
         requests: &[Request],
@@ -138,8 +140,8 @@ impl Part {
                 self.wait_in_queue(key, owner, wait, worker).await
             }
         };
-        // A lease may be over before its waiter has polled: once in a TTL, or when it is revoked. The waiter then comes
-        // again, at the end of the queue.
+        // A lease may be over before its waiter has polled: once in a TTL, or when it is revoked.
+        // The waiter then comes again, at the end of the queue.
         let revocations: u64 = requests.iter().map(Request::interruptions).sum();
         let ttls = (begun.elapsed().as_nanos() / subject.control.ttl.as_nanos()) as u64;
         // A TTL may be shorter in real time, if the clock of the manager lags.
@@ -157,7 +159,8 @@ impl Part {
             }
         }
         if answer.is_ok() && is_counted {
-            // The manager also asks a waiter for a set three times in a TTL whether it is still there.
+            // The manager also asks a waiter for a set three times in a TTL whether it is still
+            // there.
             let in_a_ttl = if turn == Turn::Set { 4 } else { 1 };
             let most = keys * (1 + revocations) + in_a_ttl * (1 + ttls);
             counter.granted(u32::try_from(most).unwrap_or(u32::MAX));
@@ -172,7 +175,8 @@ impl Part {
         answer
     }
 
-    /// The rest of a wait whose first poll was pending. Also returns whether its counter has had all wakes.
+    /// The rest of a wait whose first poll was pending. Also returns whether its counter has had
+    /// all wakes.
     async fn wait_in_queue<F: Waitable>(
         &self,
         key: Option<&'static CheckedKey>,
@@ -219,7 +223,8 @@ impl Part {
         timeout: Option<Duration>,
     ) -> Option<Loss> {
         let wait = Wait::new(signal, &self.subject.waiters.wakes);
-        // If the key has been free for long and the signal has not come, the watchdog counts this wait as forgotten.
+        // If the key has been free for long and the signal has not come, the watchdog counts this
+        // wait as forgotten.
         let _registration = self.subject.waiters.register(Waiter {
             key: Some(key),
             owner: None,
@@ -231,7 +236,8 @@ impl Part {
     }
 }
 
-/// The time after which a worker gives up. `None` if it waits to the end, as every worker does in a lull.
+/// The time after which a worker gives up. `None` if it waits to the end, as every worker does in a
+/// lull.
 fn timeout(worker: &mut Worker) -> Option<Duration> {
     let longest = match worker.rng.random_range(0..16) {
         _ if worker.control.is_quiet() => return None,

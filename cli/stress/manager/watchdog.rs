@@ -1,26 +1,29 @@
-//! The thread that watches the waiters: it cancels many at once, and finds those that were forgotten.
+//! The thread that watches the waiters: it cancels many at once, and finds those that were
+//! forgotten.
 //!
-//! Now and then there is a *lull*: no worker gives up or asks anew until all waiters have been served. In a lull, only
-//! the hand-over of a key can help the waiters behind it. The end of a run is a lull as well.
+//! Now and then there is a *lull*: no worker gives up or asks anew until all waiters have been
+//! served. In a lull, only the hand-over of a key can help the waiters behind it. The end of a run
+//! is a lull as well.
 //!
-//! The watchdog must not help the manager along. A question about a single key makes the manager maintain that key,
-//! so the watchdog uses [`iter`](tenure::LockManager::iter), which only reads.
+//! The watchdog must not help the manager along. A question about a single key makes the manager
+//! maintain that key, so the watchdog uses [`iter`](tenure::LockManager::iter), which only reads.
 //!
-//! A wait is *forgotten*, and counts as a lost wake-up, if the manager has not woken it and one of these has been true
-//! for [`FORGOTTEN`]:
+//! A wait is *forgotten*, and counts as a lost wake-up, if the manager has not woken it and one of
+//! these has been true for [`FORGOTTEN`]:
 //!
-//! - The wait was pending, no sample saw a lease of its key, and none was granted. Then the key is free, and the first
-//!   waiter in the queue should have it.
-//! - The wait was pending, for a single key and under an owner of its own, and a sample had seen a lease of that owner.
-//!   Then it was granted the lease, and was never told.
+//! - The wait was pending, no sample saw a lease of its key, and none was granted. Then the key is
+//!   free, and the first waiter in the queue should have it.
+//! - The wait was pending, for a single key and under an owner of its own, and a sample had seen a
+//!   lease of that owner. Then it was granted the lease, and was never told.
 //!
-//! Only this thread's clock judges the manager's threads. So whenever this thread was late itself, these times start
-//! anew.
+//! Only this thread's clock judges the manager's threads. So whenever this thread was late itself,
+//! these times start anew.
 //!
-//! A wait that has not ended after [`Subject::stuck`] is forgotten as well, whichever leases are held. Holders keep
-//! their keys for a few TTLs at most, and the queue is in order, so this is how a deadlock shows. The same goes for a
-//! wait that is left when the run has been over for as long. A wait that was woken gets that time from its last wake
-//! on: of several keys, it may have been told of the first alone.
+//! A wait that has not ended after [`Subject::stuck`] is forgotten as well, whichever leases are
+//! held. Holders keep their keys for a few TTLs at most, and the queue is in order, so this is how
+//! a deadlock shows. The same goes for a wait that is left when the run has been over for as long.
+//! A wait that was woken gets that time from its last wake on: of several keys, it may have been
+//! told of the first alone.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -47,7 +50,8 @@ const STALLED: Duration = Duration::from_millis(200);
 const STORM_EVERY: u32 = 64;
 /// The time between two lulls.
 const LULL_AFTER: Duration = Duration::from_millis(300);
-/// The number of owners to remember that have given up all their leases. None of them may turn up as a holder.
+/// The number of owners to remember that have given up all their leases. None of them may turn up
+/// as a holder.
 const REMEMBERED: usize = 1 << 16;
 
 /// The thread that watches.
@@ -80,8 +84,9 @@ impl Watchdog {
 
     /// Watches until `done`, and returns the violations that it saw.
     ///
-    /// Beside the main thread, it is a second one that sleeps as the manager's driver does. On a busy machine, one of the
-    /// two may be on time by luck. It does nothing else if no worker `waits`.
+    /// Beside the main thread, it is a second one that sleeps as the manager's driver does. On a
+    /// busy machine, one of the two may be on time by luck. It does nothing else if no worker
+    /// `waits`.
     pub(super) fn run(mut self, waits: bool, done: &AtomicBool) -> Tally {
         for tick in (0_u32..).take_while(|_| !done.load(Relaxed)) {
             self.subject.sample_lateness();

@@ -1,4 +1,5 @@
-//! A client of a lock server, or of several that are a cluster. It speaks as much of the protocol as it needs.
+//! A client of a lock server, or of several that are a cluster. It speaks as much of the protocol
+//! as it needs.
 
 use std::collections::HashMap;
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -20,7 +20,8 @@ pub(super) const SLOTS_PER_SHARD: u32 = 4;
 /// The most that a node allows.
 const EPOCH_BITS: u32 = 24;
 
-/// The state that the workers share with the placer. The directory may be out of date, as a client's cache is.
+/// The state that the workers share with the placer. The directory may be out of date, as a
+/// client's cache is.
 #[derive(Debug)]
 pub(super) struct Cluster {
     nodes: Vec<ArcSwap<Node>>,

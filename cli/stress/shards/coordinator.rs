@@ -1,13 +1,16 @@
 //! A worker's transactions across the nodes, by their ids.
 //!
-//! The coordinator asks the directory only for a new lock. It makes all other calls on the nodes that have granted its
-//! locks, and these forward them. Half of the commits go to the nodes that have the keys now.
+//! The coordinator asks the directory only for a new lock. It makes all other calls on the nodes
+//! that have granted its locks, and these forward them. Half of the commits go to the nodes that
+//! have the keys now.
 //!
-//! A lock has to last for its TTL from the last call that has confirmed it, unless its slot was opened empty after a crash.
-//! A move, a freeze or a lapse of an authority lease only delays a call.
+//! A lock has to last for its TTL from the last call that has confirmed it, unless its slot was
+//! opened empty after a crash. A move, a freeze or a lapse of an authority lease only delays a
+//! call.
 //!
-//! A node forgets a transaction that has been idle for a TTL, and a later call or import begins it anew. A keep-alive then
-//! no longer covers the earlier locks. So after such a pause only `prepare`, which names the locks, confirms them.
+//! A node forgets a transaction that has been idle for a TTL, and a later call or import begins it
+//! anew. A keep-alive then no longer covers the earlier locks. So after such a pause only
+//! `prepare`, which names the locks, confirms them.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -103,7 +106,8 @@ impl Coordinator {
         let begun = Instant::now();
         loop {
             let confirmation = call(node.transaction_by_id(self.id, self.ttl));
-            // The node has forgotten that lock, so it has not forwarded the call. Otherwise a keep-alive has only been slow.
+            // The node has forgotten that lock, so it has not forwarded the call. Otherwise a
+            // keep-alive has only been slow.
             if let Some(Err(TransactionError::Moved { token, .. })) = confirmation.now()
                 && self.is_prepared
                 && (self.may_be_forgotten() || self.may_have_lost_a_lock())
@@ -245,7 +249,8 @@ impl Locks for Coordinator {
             }
         }
         for node in self.nodes(|_| true) {
-            // A node that has forgotten an abort or a lock says `Ok`, unless it is told of the locks from before.
+            // A node that has forgotten an abort or a lock says `Ok`, unless it is told of the
+            // locks from before.
             let answer = self.call(&node, |part| part.commit(self.granted_by(&node, |_| true)));
             has_committed &= answer.is_ok();
             match answer {

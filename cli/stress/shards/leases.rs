@@ -1,10 +1,10 @@
 //! Leases, sessions and transactions, each on one node at first.
 //!
-//! Half of the single leases are used by their guards, which follow them, and the others by their tokens, wherever the
-//! directory points. Any lease is confirmed by whichever node serves its key.
+//! Half of the single leases are used by their guards, which follow them, and the others by their
+//! tokens, wherever the directory points. Any lease is confirmed by whichever node serves its key.
 //!
-//! A worker goes on calling with the tokens that it has released. No node may accept one (I4). Nor may such a call end
-//! another lease (I6), or the holder of that one would see an early end.
+//! A worker goes on calling with the tokens that it has released. No node may accept one (I4). Nor
+//! may such a call end another lease (I6), or the holder of that one would see an early end.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,7 +40,8 @@ pub(super) struct Leases {
 #[derive(Debug)]
 pub(super) struct Guard {
     held: Held,
-    /// The node that has granted the leases, whose clock the guard's deadlines are on, and its number.
+    /// The node that has granted the leases, whose clock the guard's deadlines are on, and its
+    /// number.
     granter: (Arc<Node>, usize),
 }
 
@@ -136,8 +137,8 @@ fn claim(
     None
 }
 
-/// A time that is not after a deadline on that node's clock. It is a tick earlier, since the authority lease of the next
-/// node may be rounded down to one of that node's ticks.
+/// A time that is not after a deadline on that node's clock. It is a tick earlier, since the
+/// authority lease of the next node may be rounded down to one of that node's ticks.
 fn not_after(node: &Node, deadline: Timestamp) -> Instant {
     let before = Instant::now();
     let left = deadline.saturating_duration_since(node.precise_now());

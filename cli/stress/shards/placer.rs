@@ -1,13 +1,15 @@
-//! The one thread that changes shards and extends the authority leases of nodes, in the role of a consensus.
+//! The one thread that changes shards and extends the authority leases of nodes, in the role of a
+//! consensus.
 //!
 //! Its rules are those of any embedder:
 //!
 //! - Every change of a shard takes a higher epoch.
 //! - An export is imported on one node at most, and not after its move was called off.
 //! - The authority lease of the importing node is extended between the export and the import.
-//! - A crashed node gets no more extensions. Its shards are opened elsewhere once its own clock has passed the last one. Until
-//!   then workers go on calling it, as they would call a node that is only cut off from the consensus. After
-//!   that it closes its shards, which sends its waiters elsewhere.
+//! - A crashed node gets no more extensions. Its shards are opened elsewhere once its own clock has
+//!   passed the last one. Until then workers go on calling it, as they would call a node that is
+//!   only cut off from the consensus. After that it closes its shards, which sends its waiters
+//!   elsewhere.
 //! - A merge needs an authority lease, since its epoch may jump.
 
 use std::collections::BTreeMap;
@@ -84,7 +86,8 @@ impl Placer {
             let first = number * SLOTS_PER_SHARD;
             self.open(first..first + SLOTS_PER_SHARD, 1, number as usize % NODES)?;
         }
-        // A change takes two epochs at most. In a long run they are further apart, so that the epochs last.
+        // A change takes two epochs at most. In a long run they are further apart, so that the
+        // epochs last.
         let rest = REST.max(length * 4 / self.cluster.node(0).max_epoch() as u32);
         let begun = Instant::now();
         let kinds = [
@@ -164,7 +167,8 @@ impl Placer {
         }
     }
 
-    /// Calls a node that needs its authority for the call. This thread may be stopped for longer than an authority lease.
+    /// Calls a node that needs its authority for the call. This thread may be stopped for longer
+    /// than an authority lease.
     fn with_authority(
         &mut self,
         node: usize,

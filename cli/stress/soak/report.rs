@@ -1,12 +1,13 @@
 //! The verdicts of a soak.
 //!
-//! *Memory* has grown if the trend of any of three figures exceeds its [`Tolerance`]: the resident memory, the
-//! allocated memory, and the memory that the manager says it uses. Resident memory is the one that matters, and
-//! includes the noise of the allocator. Allocated memory shows a leak anywhere in the program, the manager's own figure
-//! a leak of cells or buckets. Growth fails the run.
+//! *Memory* has grown if the trend of any of three figures exceeds its [`Tolerance`]: the resident
+//! memory, the allocated memory, and the memory that the manager says it uses. Resident memory is
+//! the one that matters, and includes the noise of the allocator. Allocated memory shows a leak
+//! anywhere in the program, the manager's own figure a leak of cells or buckets. Growth fails the
+//! run.
 //!
-//! A *latency* drifts if the trend of its median or of its 99th percentile exceeds a part of its first value. That is
-//! only a warning, since other programs on the machine can cause it too.
+//! A *latency* drifts if the trend of its median or of its 99th percentile exceeds a part of its
+//! first value. That is only a warning, since other programs on the machine can cause it too.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +51,8 @@ struct MemoryVerdict {
     judged: bool,
     /// Whether memory has stayed within the tolerance; false if it was not judged.
     flat: bool,
-    /// The trend of resident memory in bytes; null on systems that do not tell it, and for the shortest runs.
+    /// The trend of resident memory in bytes; null on systems that do not tell it, and for the
+    /// shortest runs.
     resident: Option<Trend>,
     /// The trend of allocated memory in bytes.
     heap: Option<Trend>,
@@ -68,7 +70,8 @@ struct LatencyVerdict {
     p50_trend: Option<Trend>,
     /// The trend of the 99th percentile in nanoseconds; null for the shortest runs.
     p99_trend: Option<Trend>,
-    /// Whether one of the trends exceeds its tolerance; false if the run was too short for a verdict.
+    /// Whether one of the trends exceeds its tolerance; false if the run was too short for a
+    /// verdict.
     drifts: bool,
 }
 

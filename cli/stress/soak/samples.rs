@@ -52,7 +52,8 @@ pub(super) struct Samples {
 }
 
 impl Samples {
-    /// Capacity for so many samples. All of it is resident from the start, so it does not look like memory that grows.
+    /// Capacity for so many samples. All of it is resident from the start, so it does not look like
+    /// memory that grows.
     pub(super) fn new(seconds: u64) -> Self {
         let none = Sample {
             second: -1.0,

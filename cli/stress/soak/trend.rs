@@ -1,14 +1,17 @@
-//! Whether a series rises. Noise does not count, nor does a rise at the start after which the series stays level.
+//! Whether a series rises. Noise does not count, nor does a rise at the start after which the
+//! series stays level.
 //!
-//! The first tenth is left out: caches fill, threads start, the allocator finds its size. Of the rest the
-//! slope is that of Theil and Sen, the median of the slopes between any two points, which a third of the
-//! points can't bend, whatever they are. (H. Theil, "A rank-invariant method of linear and polynomial
-//! regression analysis", 1950; P. K. Sen, "Estimates of the regression coefficient based on Kendall's
-//! tau", 1968.) A series counts as risen only if its last tenth is higher than its second as well.
+//! The first tenth is left out: caches fill, threads start, the allocator finds its size. Of the
+//! rest the slope is that of Theil and Sen, the median of the slopes between any two points, which
+//! a third of the points can't bend, whatever they are. (H. Theil, "A rank-invariant method of
+//! linear and polynomial regression analysis", 1950; P. K. Sen, "Estimates of the regression
+//! coefficient based on Kendall's tau", 1968.) A series counts as risen only if its last tenth is
+//! higher than its second as well.
 
 use serde::Serialize;
 
-/// The most points of a series: more are replaced by medians of windows, since the number of slopes is the square.
+/// The most points of a series: more are replaced by medians of windows, since the number of slopes
+/// is the square.
 const WINDOWS: usize = 300;
 
 /// The trend of a series.

@@ -1,9 +1,9 @@
 //! Waves of plain leases: thousands at once, and then none, for as long as the soak lasts.
 //!
-//! Half of the keys of a wave are new, and never come back after the next wave. The others were in the last
-//! wave, and have been idle while the table shrank and grew again. Their tokens must still rise. No other
-//! thread asks for these keys, so every grant must succeed. Each wave is a thread of its own, as in a
-//! program that starts one for each request.
+//! Half of the keys of a wave are new, and never come back after the next wave. The others were in
+//! the last wave, and have been idle while the table shrank and grew again. Their tokens must still
+//! rise. No other thread asks for these keys, so every grant must succeed. Each wave is a thread of
+//! its own, as in a program that starts one for each request.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -38,7 +38,8 @@ pub(super) fn run(subject: &'static Subject) -> Tally {
         rng: SmallRng::seed_from_u64(subject.control.seed.rotate_left(32)),
         tally: Tally::new(),
     };
-    // Allocated once. Otherwise the allocator's arena of each new thread would keep a copy, and memory would grow.
+    // Allocated once. Otherwise the allocator's arena of each new thread would keep a copy, and
+    // memory would grow.
     let mut held = Vec::with_capacity(slots.len());
     while !subject.control.is_stopping() {
         let ending = thread::scope(|scope| scope.spawn(|| waves.wave(slots, &mut held)).join());

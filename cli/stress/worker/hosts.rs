@@ -39,8 +39,8 @@ pub(in crate::stress) fn job(work: impl Future<Output = Tally> + Send + 'static)
     (Host::Thread, Box::pin(work))
 }
 
-/// Starts all jobs. The thread ends with the last of them, and returns the sum of their tallies. Each runtime gets half
-/// of the `threads`, and one at the least.
+/// Starts all jobs. The thread ends with the last of them, and returns the sum of their tallies.
+/// Each runtime gets half of the `threads`, and one at the least.
 pub(in crate::stress) fn start(jobs: Vec<Job>, threads: u32) -> JoinHandle<Tally> {
     thread::spawn(move || run_all(jobs, threads))
 }

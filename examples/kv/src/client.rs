@@ -1,8 +1,9 @@
 //! A client, which finds the leaders and coordinates its own transactions.
 //!
-//! A transaction locks and reads its rows. To commit, it prepares its locks, stages its values as intents, and stores its
-//! outcome in one record. That step decides for all groups. Then it resolves the intents, and releases the locks. If the
-//! client stops halfway, the next holder of a row finds the intent, and completes or aborts the transaction.
+//! A transaction locks and reads its rows. To commit, it prepares its locks, stages its values as
+//! intents, and stores its outcome in one record. That step decides for all groups. Then it
+//! resolves the intents, and releases the locks. If the client stops halfway, the next holder of a
+//! row finds the intent, and completes or aborts the transaction.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -105,7 +106,8 @@ impl Client {
         }
     }
 
-    /// Splits the shard of the group `from` at `key`, and moves its right half into a group that has no keys yet.
+    /// Splits the shard of the group `from` at `key`, and moves its right half into a group that
+    /// has no keys yet.
     pub(crate) async fn split(&mut self, key: &str, from: usize, group: usize) -> Reply {
         match self.call(key, Action::Split { group: from }).await? {
             Answer::Snapshot(snapshot) => self.call(key, Action::Take { group, snapshot }).await,
@@ -113,7 +115,8 @@ impl Client {
         }
     }
 
-    /// Returns whether the transaction of that record has committed. The first proposal for a record wins.
+    /// Returns whether the transaction of that record has committed. The first proposal for a
+    /// record wins.
     async fn decide(&mut self, record: &str, commit: bool) -> Result<bool, Refusal> {
         Ok(self.change(record, Change::Decide { commit }).await?.value == Some(1))
     }
@@ -141,7 +144,8 @@ impl Transaction {
         token.ok_or_else(|| Refusal::Failed(format!("{key} is not locked")))
     }
 
-    /// Locks a row and returns its value. With `wait` the lock is durable by then; otherwise a crash may abort the transaction.
+    /// Locks a row and returns its value. With `wait` the lock is durable by then; otherwise a
+    /// crash may abort the transaction.
     pub(crate) async fn read(
         &mut self,
         client: &mut Client,
@@ -228,7 +232,8 @@ impl Transaction {
             .ok_or_else(|| Refusal::Over("a later holder has aborted the transaction".into()))
     }
 
-    /// Releases the locks. With `commit` it fails if one of them had ended, but that undoes no write.
+    /// Releases the locks. With `commit` it fails if one of them had ended, but that undoes no
+    /// write.
     pub(crate) async fn end(self, client: &mut Client, commit: bool) -> Result<(), Refusal> {
         let (id, mut result) = (self.id, Ok(()));
         for (key, token) in self.locks {

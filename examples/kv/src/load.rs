@@ -1,7 +1,9 @@
-//! One round of the benchmark, and its contender: one log entry for each lock, on the same processes, log and connections.
+//! One round of the benchmark, and its contender: one log entry for each lock, on the same
+//! processes, log and connections.
 //!
-//! A caller takes some locks, waits until all are durable, and releases them in one message. No release waits for the log. The
-//! contender's leader proposes all entries concurrently, so `openraft` batches them.
+//! A caller takes some locks, waits until all are durable, and releases them in one message. No
+//! release waits for the log. The contender's leader proposes all entries concurrently, so
+//! `openraft` batches them.
 
 use std::ops::Range;
 use std::sync::Arc;

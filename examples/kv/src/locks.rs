@@ -1,9 +1,12 @@
-//! How `tenure` is embedded: one replica of a Raft group, with the locks and the rows of its shards.
+//! How `tenure` is embedded: one replica of a Raft group, with the locks and the rows of its
+//! shards.
 //!
-//! A process has one [`Node`], and one [`Journal`] for each group. Four rules keep the locks through a crash:
+//! A process has one [`Node`], and one [`Journal`] for each group. Four rules keep the locks
+//! through a crash:
 //!
 //! 1. Each replica, the leader too, applies each committed delta.
-//! 2. A new leader commits an entry of its own Raft term, and so has applied all earlier ones. Then it leads the shards.
+//! 2. A new leader commits an entry of its own Raft term, and so has applied all earlier ones. Then
+//!    it leads the shards.
 //! 3. The leader proposes the journal's deltas, one after the other, in its own term only.
 //! 4. A deposed leader closes its shards.
 
@@ -80,7 +83,8 @@ impl Group {
             tokio::select! {
                 () = raft.deposed(term) => {}
                 () = self.restart.notified() => {}
-                // It also fails while another group's deposed leader on this node still has the keys.
+                // It also fails while another group's deposed leader on this node still has the
+                // keys.
                 _ = self.lead(raft, Status { term, ..status }) => {}
             }
             self.resign(&mut self.state.lock());
@@ -104,7 +108,8 @@ impl Group {
         loop {
             let delta = self.journal.next().await;
             raft.propose(term, Entry::Locks(delta.into())).await?;
-            // The callers that this delta has woken run first, so that their next locks share the next one.
+            // The callers that this delta has woken run first, so that their next locks share the
+            // next one.
             tokio::task::yield_now().await;
         }
     }

@@ -19,7 +19,8 @@ pub(crate) struct Request {
     pub(crate) action: Action,
 }
 
-/// `id` names the owner of a lease, or a transaction. With `last`, a lock is on the range `key..=last`.
+/// `id` names the owner of a lease, or a transaction. With `last`, a lock is on the range
+/// `key..=last`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
     /// Takes an exclusive lease, and answers when it is durable.
@@ -30,7 +31,8 @@ pub(crate) enum Action {
         token: u64,
         wait: bool,
     },
-    /// Takes a lock for a transaction. With `wait` it answers when the lock is durable; `Prepare` always does.
+    /// Takes a lock for a transaction. With `wait` it answers when the lock is durable; `Prepare`
+    /// always does.
     Lock {
         id: u64,
         last: Option<String>,
@@ -109,7 +111,8 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// The leader of a shard, and the times from its election until its first commit and until it served the shard.
+/// The leader of a shard, and the times from its election until its first commit and until it
+/// served the shard.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) node: usize,
@@ -161,7 +164,8 @@ impl fmt::Display for Entry {
     }
 }
 
-/// The benchmark's contender takes or releases a lock with a log entry of its own. It has no deadlines, modes, waiters or tokens.
+/// The benchmark's contender takes or releases a lock with a log entry of its own. It has no
+/// deadlines, modes, waiters or tokens.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Contender {
     pub(crate) id: u64,
@@ -183,8 +187,9 @@ impl Contender {
 pub(crate) enum Load {
     /// That many locks in one message.
     Together(u32),
-    /// That many locks one after the other, as a transaction takes them while it reads. The contender grants when it applies an
-    /// entry, so it waits for each. The journal waits once, at `prepare`.
+    /// That many locks one after the other, as a transaction takes them while it reads. The
+    /// contender grants when it applies an entry, so it waits for each. The journal waits once, at
+    /// `prepare`.
     InTurn(u32),
 }
 

@@ -1,4 +1,5 @@
-//! The data: rows that refuse stale tokens, and the steps of a two-phase commit. `client.rs` has their order.
+//! The data: rows that refuse stale tokens, and the steps of a two-phase commit. `client.rs` has
+//! their order.
 
 use std::collections::BTreeMap;
 

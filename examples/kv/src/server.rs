@@ -18,7 +18,8 @@ use crate::raft::{Options, Raft};
 
 const GROUPS: usize = 3;
 
-/// Binds the address so that a second socket can too: the parent process keeps a node's port while the node is down.
+/// Binds the address so that a second socket can too: the parent process keeps a node's port while
+/// the node is down.
 pub(crate) fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

@@ -218,7 +218,8 @@ fn a_machine_that_is_busy_at_the_start_does_not_make_the_clock_coarser() {
     assert_eq!(Timers::of_the_system().tick, tick);
 }
 
-/// Real time, I3. A lease may end early by as much as the machine kept the ticker waiting, and by no more.
+/// Real time, I3. A lease may end early by as much as the machine kept the ticker waiting, and by
+/// no more.
 #[test]
 fn leases_last_for_their_ttl_where_timers_tick_every_15_ms() {
     const TTL: Duration = Duration::from_millis(20);
@@ -253,8 +254,8 @@ fn leases_last_for_their_ttl_where_timers_tick_every_15_ms() {
     };
     let cut_short = |missing: &Duration| *missing > MILLISECOND;
     let short: Vec<_> = (0..40).map(missing).filter(cut_short).collect();
-    // The tick in which a lease is granted may be late before it is, or the ticker kept waiting after its sleep.
-    // With a resolution of 1 ms, which is what was asked for, seven are cut short.
+    // The tick in which a lease is granted may be late before it is, or the ticker kept waiting
+    // after its sleep. With a resolution of 1 ms, which is what was asked for, seven are cut short.
     assert!(short.len() <= 3, "{short:?}");
 }
 

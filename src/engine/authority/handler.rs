@@ -1,4 +1,5 @@
-//! Opens and closes an engine to grants, and gives it its blocks of tokens. `authority.rs` has the order of the steps.
+//! Opens and closes an engine to grants, and gives it its blocks of tokens. `authority.rs` has the
+//! order of the steps.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
@@ -26,15 +27,15 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         Self { engine }
     }
 
-    /// Closes an engine that no other thread has seen yet: it grants nothing until it opens. False if there
-    /// is no memory for that.
+    /// Closes an engine that no other thread has seen yet: it grants nothing until it opens. False
+    /// if there is no memory for that.
     pub(crate) fn start_closed(self) -> bool {
         self.engine.time.begin_term(0);
         self.engine.table.start_shut()
     }
 
-    /// Stops all grants until the engine opens again. False if there was no memory to shut the table: then a
-    /// delayed thread might still publish a grant.
+    /// Stops all grants until the engine opens again. False if there was no memory to shut the
+    /// table: then a delayed thread might still publish a grant.
     pub(in crate::engine) fn close_to_grants(self) -> bool {
         {
             let mut state = self.engine.authority.state.lock();
@@ -57,9 +58,9 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         self.engine.table.base()
     }
 
-    /// Opens a closed engine: it grants tokens of `block` until the clock reading `limit`. No lease of
-    /// an earlier term is left. False if the engine stays closed, because there is no memory or because it
-    /// resigns.
+    /// Opens a closed engine: it grants tokens of `block` until the clock reading `limit`. No lease
+    /// of an earlier term is left. False if the engine stays closed, because there is no memory or
+    /// because it resigns.
     pub(in crate::engine) fn open_to_grants(self, block: Block, limit: u64) -> bool {
         if !self.open_table(block) {
             return false;
@@ -110,7 +111,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         opened
     }
 
-    /// Blocks until leases may be granted, for that time at most. False if they may not be granted by then.
+    /// Blocks until leases may be granted, for that time at most. False if they may not be granted
+    /// by then.
     pub(crate) fn wait_until_open(self, timeout: Duration) -> bool {
         let until = Instant::now().checked_add(timeout);
         wake_before_blocking();
@@ -118,8 +120,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             // Read without the lock: the clock may be user code, which may call the manager.
             let now = self.engine.time.now();
             let mut state = self.engine.authority.state.lock();
-            // `is_open` alone is not enough: the limit may have passed, and no thread has closed the engine
-            // yet.
+            // `is_open` alone is not enough: the limit may have passed, and no thread has closed
+            // the engine yet.
             let has_term = self.engine.time.authority(now) != Some(Duration::ZERO);
             let open = has_term && (state.is_open || self.engine.shards().is_node());
             if open || state.resigns {
@@ -167,7 +169,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         true
     }
 
-    /// The same for a node, whose embedder keeps the term. An earlier limit than the present one changes nothing.
+    /// The same for a node, whose embedder keeps the term. An earlier limit than the present one
+    /// changes nothing.
     pub(crate) fn extend_term(self, limit: u64) {
         let time = &self.engine.time;
         let old = time.safe_tick();
@@ -181,7 +184,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     /// Serves all waiters for the term of a node, or of one of its shards.
     pub(in crate::engine) fn serve_after_lapse(self, span: Option<&Span>) {
         let engine = self.engine;
-        // A thread in `wait_until_open` reads the limit under this lock: it sees the new one, or waits already.
+        // A thread in `wait_until_open` reads the limit under this lock: it sees the new one, or
+        // waits already.
         drop(engine.authority.state.lock());
         engine.authority.changed.notify_all();
         let _postponed = postpone();
@@ -231,11 +235,12 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         self.serve_waiters();
     }
 
-    /// Serves the acquisitions that wait for the authority or for tokens, in the order of their arrival, if any
-    /// have come since the last call. No waker runs before all of them are served: it may wait for one.
+    /// Serves the acquisitions that wait for the authority or for tokens, in the order of their
+    /// arrival, if any have come since the last call. No waker runs before all of them are served:
+    /// it may wait for one.
     ///
-    /// The limit is set before the queues are locked here. So this function sees a queue that was served
-    /// before, and a queue that is served later sees the new limit.
+    /// The limit is set before the queues are locked here. So this function sees a queue that was
+    /// served before, and a queue that is served later sees the new limit.
     pub(in crate::engine) fn serve_waiters(self) {
         let is_back = &self.engine.authority.is_back;
         if !is_back.swap(false, Ordering::AcqRel) {

@@ -1,5 +1,5 @@
-//! The keeper of a reservation: it keeps the manager's authority alive, and reserves blocks of tokens. It is
-//! the only caller of the backend.
+//! The keeper of a reservation: it keeps the manager's authority alive, and reserves blocks of
+//! tokens. It is the only caller of the backend.
 //!
 //! Its states are:
 //!
@@ -11,9 +11,9 @@
 //!   renewed every third of the term, and a block is reserved when half of the last one is granted.
 //! - *Resigning*, until no lease is held, and then *resigned* for ever. Nothing is granted.
 //!
-//! [`Keeper::maintain`] runs one step. It calls `campaign` without authority, and `keep` with it. `keep` renews
-//! the term (`ask_term`), and then calls `open` for the first block of a term, or `keep_supplied` for the
-//! next one.
+//! [`Keeper::maintain`] runs one step. It calls `campaign` without authority, and `keep` with it.
+//! `keep` renews the term (`ask_term`), and then calls `open` for the first block of a term, or
+//! `keep_supplied` for the next one.
 //!
 //! The term counts from before the backend was asked. The manager's limit lies before the end of
 //! the term, by a margin for clocks of different speed and by the clock's resolution. No lease is
@@ -124,8 +124,8 @@ impl Keeper {
                 Some(retry)
             }
         };
-        // The manager may have resigned while the backend was at work. The backend may have parked this
-        // thread, and so used up the wake-up.
+        // The manager may have resigned while the backend was at work. The backend may have parked
+        // this thread, and so used up the wake-up.
         if engine.authority.is_resigning() {
             return Some(Duration::ZERO);
         }
@@ -140,8 +140,8 @@ impl Keeper {
         self.backend.campaign(timeout)?;
         let asked = self.ask_term(engine);
         if asked.is_err() {
-            // The backend has granted the authority, but did not say for how long. Nothing was granted under
-            // it.
+            // The backend has granted the authority, but did not say for how long. Nothing was
+            // granted under it.
             self.backend.resign();
         }
         let term = asked?;
@@ -250,8 +250,8 @@ impl Keeper {
                 engine.authority().add_block(block);
             }
             Ok(block) => {
-                // The backend has handed out other tokens in between: to a manager that shares them, or by
-                // hand.
+                // The backend has handed out other tokens in between: to a manager that shares
+                // them, or by hand.
                 engine.authority.record_result(None);
                 if !engine.authority().change_block(block) && !engine.authority.is_resigning() {
                     self.next_block = now.saturating_add(nanos(RETRY));
@@ -270,8 +270,8 @@ impl Keeper {
     /// Starts to grant. No lease of an earlier term is live.
     fn open(&mut self, engine: &Engine, term: Option<Term>) -> Result<(), ReservationError> {
         let mut block = self.backend.reserve(self.tokens)?;
-        // The manager may have been restored from a checkpoint with tokens from another source. Then the
-        // block has to reach above them.
+        // The manager may have been restored from a checkpoint with tokens from another source.
+        // Then the block has to reach above them.
         if let Some(short) = engine.authority().floor().checked_sub(block.last().get()) {
             block = self.backend.reserve(self.tokens.saturating_add(short))?;
         }
@@ -340,7 +340,8 @@ impl Keeper {
         Some(RESIGNING)
     }
 
-    /// Called when the manager is gone: nothing is granted any more. Some holders may not know that yet.
+    /// Called when the manager is gone: nothing is granted any more. Some holders may not know that
+    /// yet.
     pub(crate) fn finish(mut self, engine: &Engine) {
         // This also stops grants that are under way.
         if let KeeperState::With { .. } = self.state
@@ -366,7 +367,8 @@ impl fmt::Debug for Keeper {
     }
 }
 
-/// The thread that runs the keeper. When this is dropped, the thread ends, and the backend is dropped.
+/// The thread that runs the keeper. When this is dropped, the thread ends, and the backend is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct KeeperThread {
     engine: Arc<Engine>,
@@ -410,7 +412,8 @@ fn keep(engine: &Engine) {
     while !engine.is_closed() {
         let next = step(engine);
         if engine.is_closed() {
-            // This must come before `park`: the backend may park too, and may have used up the wake-up.
+            // This must come before `park`: the backend may park too, and may have used up the
+            // wake-up.
             break;
         }
         match next {
@@ -453,8 +456,8 @@ pub(crate) fn maintain(engine: &Engine, timeout: Duration) -> thread::Result<Opt
         let Some(keeper) = maintenance.keeper.as_mut() else {
             return Ok(None);
         };
-        // Caught here, so that the wakers do not run while the thread panics: a guard that they drop would end
-        // uncleanly.
+        // Caught here, so that the wakers do not run while the thread panics: a guard that they
+        // drop would end uncleanly.
         let next = panic::catch_unwind(AssertUnwindSafe(|| {
             let next = keeper.maintain(engine, timeout);
             engine.authority().serve_waiters();

@@ -11,17 +11,19 @@
 //! - *It is lost for good.* Grants and renewals fail with `AuthorityLost`, and waiters wait for the
 //!   next term. The lease has expired at the end of the term.
 //!
-//! A term is lost for good if a reservation's backend says so, or if a shard skips an epoch during a lapse. Then another
-//! manager may have granted the keys.
+//! A term is lost for good if a reservation's backend says so, or if a shard skips an epoch during
+//! a lapse. Then another manager may have granted the keys.
 //!
 //! Each operation compares the time with the term by itself. An alarm at the end of the term only
 //! notifies the watchers.
 //!
-//! - *A watcher* against *the alarm*. The watcher adds its signal, *then* reads the time. The alarm reads the time, *then*
-//!   the signals, under the same locks. So one of them sets the signal.
-//! - *A waiter* against *a late renewal*. The waiter reads the time and the term under the lock of its queue. The renewal
-//!   stores the term, *then* reads the time, and serves the queues if the old term is over by then.
-//! - *The end of all leases* against *the next term* of a reservation. Both hold `Authority::ending`.
+//! - *A watcher* against *the alarm*. The watcher adds its signal, *then* reads the time. The alarm
+//!   reads the time, *then* the signals, under the same locks. So one of them sets the signal.
+//! - *A waiter* against *a late renewal*. The waiter reads the time and the term under the lock of
+//!   its queue. The renewal stores the term, *then* reads the time, and serves the queues if the
+//!   old term is over by then.
+//! - *The end of all leases* against *the next term* of a reservation. Both hold
+//!   `Authority::ending`.
 
 use super::AuthorityHandler;
 use crate::engine::observe::Scanned;
@@ -93,7 +95,8 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         self.watch_term(next.min(if safe > tick { safe } else { ENDLESS }));
     }
 
-    /// Sets the signals of all leases and sessions without a term. Takes time in the number of queues, sessions and spaces.
+    /// Sets the signals of all leases and sessions without a term. Takes time in the number of
+    /// queues, sessions and spaces.
     pub(in crate::engine) fn signal_lapse(self) {
         let engine = self.engine;
         // So that the coarse clock, which the checks below read, is not behind the wheel.
@@ -138,7 +141,8 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         self.expire(&keys, None, end);
     }
 
-    /// Lets the leases of these keys expire at that tick, and the locks of spaces in the span, or in all spaces.
+    /// Lets the leases of these keys expire at that tick, and the locks of spaces in the span, or
+    /// in all spaces.
     pub(in crate::engine) fn expire(self, keys: &[Key], span: Option<&Span>, end: u64) {
         let engine = self.engine;
         for &key in keys {

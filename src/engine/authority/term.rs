@@ -49,7 +49,8 @@ impl<'e, L: Layout> TermHandler<'e, L> {
         stands.then_some(deadline).ok_or(BadTtl::NoAuthority)
     }
 
-    /// The tick at which the own term of the key's shard ends. A shard that is not here has none: its gate refuses.
+    /// The tick at which the own term of the key's shard ends. A shard that is not here has none:
+    /// its gate refuses.
     #[inline(never)]
     pub(super) fn shard_term(self, key: Key) -> u64 {
         let routes = self.table.router();

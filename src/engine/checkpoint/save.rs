@@ -1,10 +1,11 @@
 //! Takes a checkpoint while other threads go on.
 //!
-//! `observe/scan.rs` says why no lease is missed, and why each key is saved as it was at one moment.
+//! `observe/scan.rs` says why no lease is missed, and why each key is saved as it was at one
+//! moment.
 //!
-//! The highest token is read last. Tokens only rise, so it is above every token that was granted before, and
-//! above the tokens of all leases that were seen. The remaining time of each lease counts from the reading of
-//! the clock at the start, before which none of them was over.
+//! The highest token is read last. Tokens only rise, so it is above every token that was granted
+//! before, and above the tokens of all leases that were seen. The remaining time of each lease
+//! counts from the reading of the clock at the start, before which none of them was over.
 
 use crate::checkpoint::{Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
@@ -96,12 +97,12 @@ impl<'e, L: Layout> Saver<'e, L> {
     fn save_holder(&mut self, key: Key, holder: &Holder, tick: u64) {
         let (engine, now, is_export) = (self.engine, self.now, self.is_export);
         let time = &engine.time;
-        // Read once, because another thread may change it. Read even if the session is over: the lease was
-        // live when the queue was read.
+        // Read once, because another thread may change it. Read even if the session is over: the
+        // lease was live when the queue was read.
         let ends = holder.session.as_ref().map(|session| session.deadline());
         let ends = ends.unwrap_or(u64::MAX);
-        // The lease is one of an `acquire_all` that still waits for other keys. No caller knows of the lease
-        // yet, and the acquisition ends with this process.
+        // The lease is one of an `acquire_all` that still waits for other keys. No caller knows of
+        // the lease yet, and the acquisition ends with this process.
         if ends <= tick || holder.session.is_some() && ends >= time.last_tick() {
             return;
         }
@@ -110,7 +111,8 @@ impl<'e, L: Layout> Saver<'e, L> {
             .numbered()
             .filter(|numbered| numbered.1.deadline > tick);
         let lapsed = holder.entries().filter(|entry| entry.deadline <= tick);
-        // The lock-delays and minimum holds of lapsed entries are saved with the first entry that lasts.
+        // The lock-delays and minimum holds of lapsed entries are saved with the first entry that
+        // lasts.
         let after = |tick, length| time.after(tick, length);
         let kept = |entry: &Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
         let mut kept = lapsed.map(kept).fold(holder.delayed_until, u64::max);
@@ -164,8 +166,8 @@ impl<'e, L: Layout> Saver<'e, L> {
     }
 }
 
-/// The time until a tick, in nanoseconds. Rounding, a grace period or a lock-delay can make it longer
-/// than any TTL. It is cut to the 146 years that can be read again.
+/// The time until a tick, in nanoseconds. Rounding, a grace period or a lock-delay can make it
+/// longer than any TTL. It is cut to the 146 years that can be read again.
 fn remaining(time: &Timeline, tick: u64, now: u64) -> u64 {
     time.nanos_until(tick, now).min(nanos(LONGEST_TTL))
 }

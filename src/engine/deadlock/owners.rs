@@ -64,7 +64,8 @@ impl Owners {
         waiters.filter(|waiter| !waiter.is_answered()).collect()
     }
 
-    /// The other waiters of each owner that comes before this waiter in its key's queue, outside of a transaction.
+    /// The other waiters of each owner that comes before this waiter in its key's queue, outside of
+    /// a transaction.
     pub(super) fn other_waits_ahead_of(&mut self, waiter: &Arc<Waiter>) -> Vec<Arc<Waiter>> {
         let (request, mut others) = (&waiter.request, vec![]);
         if request.upgrade.is_some() {

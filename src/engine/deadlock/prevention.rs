@@ -1,7 +1,8 @@
-//! Wait-die and wound-wait (Rosenkrantz, Stearns and Lewis, 1978), among the transactions that were given an age.
+//! Wait-die and wound-wait (Rosenkrantz, Stearns and Lewis, 1978), among the transactions that were
+//! given an age.
 //!
-//! Each rule allows waits in one direction of age only, so no cycle can form, across any number of managers. A wait
-//! begins in one of two ways, and the thread that causes it checks it:
+//! Each rule allows waits in one direction of age only, so no cycle can form, across any number of
+//! managers. A wait begins in one of two ways, and the thread that causes it checks it:
 //!
 //! - *A transaction joins a queue.* It is checked against the holders that exclude it or a waiter
 //!   before it, and against those waiters. If it is not the last, the waiters behind it are checked

@@ -1,4 +1,5 @@
-//! The search for a cycle among waiters (Holt, 1972): breadth first from the new waiter, so it finds the shortest.
+//! The search for a cycle among waiters (Holt, 1972): breadth first from the new waiter, so it
+//! finds the shortest.
 //!
 //! A waiter leads to the leases that block it. A lease leads to the waiters that keep its holder
 //! from releasing it:
@@ -107,12 +108,13 @@ impl<'e, L: Layout> Search<'e, L> {
         Found::Nothing
     }
 
-    /// A cycle through the first waiter among those that can never go on. A waiter is *stuck* if a lease that excludes it
-    /// leads to a stuck one, or if all the permits that it waits for do.
+    /// A cycle through the first waiter among those that can never go on. A waiter is *stuck* if a
+    /// lease that excludes it leads to a stuck one, or if all the permits that it waits for do.
     pub(super) fn find_knot(mut self) -> Option<Vec<Arc<Waiter>>> {
         let first = self.steps[0].waiter.number();
         self.seen.insert(first);
-        // By the number of a waiter: the waiters that exclude it, and those that each permit leads to.
+        // By the number of a waiter: the waiters that exclude it, and those that each permit leads
+        // to.
         let mut stuck: HashMap<u64, [Vec<Vec<Arc<Waiter>>>; 2]> = HashMap::new();
         while let Some(step) = self.steps.get(stuck.len()) {
             let (waiter, mut edges) = (Arc::clone(&step.waiter), [vec![], vec![]]);
@@ -205,7 +207,8 @@ impl<'e, L: Layout> Search<'e, L> {
         Some(blockers)
     }
 
-    /// The waiters that a blocker of that waiter leads to, and the earlier waiter through which it does.
+    /// The waiters that a blocker of that waiter leads to, and the earlier waiter through which it
+    /// does.
     fn follow(
         &mut self,
         from: &Waiter,

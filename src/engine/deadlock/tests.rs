@@ -7,7 +7,8 @@ use crate::engine::thread_state;
 use crate::queue::PlainRequest;
 use crate::{Acquire, LockManager, ManualClock};
 
-/// I10: an operation of the search has a waker to call, which waits for a key, and so starts a search too.
+/// I10: an operation of the search has a waker to call, which waits for a key, and so starts a
+/// search too.
 #[test]
 fn a_waker_may_wait_for_a_key_while_its_thread_looks_for_a_cycle() {
     struct Waits(Mutex<Option<Pin<Box<Acquire<'static>>>>>);

@@ -1,13 +1,15 @@
 //! How leases expire: one turn of the wheel ends all leases that are past their deadline.
 //!
 //! 1. The driver thread, a blocked thread, or the user calls [`ExpiryHandler::advance`].
-//! 2. `turn` has the wheel go on to the present tick. The wheel calls back for each cell that is due by then.
-//! 3. `Table::visit` ends the lease of that cell if its deadline has passed, or returns the tick of its later
-//!    deadline.
-//! 4. If the key has a queue, `do_deferred_work` (`after_op.rs`) passes the key on to the next waiter.
+//! 2. `turn` has the wheel go on to the present tick. The wheel calls back for each cell that is
+//!    due by then.
+//! 3. `Table::visit` ends the lease of that cell if its deadline has passed, or returns the tick of
+//!    its later deadline.
+//! 4. If the key has a queue, `do_deferred_work` (`after_op.rs`) passes the key on to the next
+//!    waiter.
 //!
-//! `advance` also moves a share of a resize that is under way. On a node, it drops names that are no longer needed
-//! (`trim.rs`).
+//! `advance` also moves a share of a resize that is under way. On a node, it drops names that are
+//! no longer needed (`trim.rs`).
 
 use scopeguard::guard;
 
@@ -32,8 +34,9 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
         Self { engine }
     }
 
-    /// Ends every lease that is past its deadline, and moves a share of a resize that is under way. Returns
-    /// how many leases it has ended. Returns at once if another thread is turning the wheel.
+    /// Ends every lease that is past its deadline, and moves a share of a resize that is under way.
+    /// Returns how many leases it has ended. Returns at once if another thread is turning the
+    /// wheel.
     pub(crate) fn advance(self) -> u64 {
         let now = self.engine.time.precise_now();
         let (ended, buckets) = self.engine.with(now, |thread| {
@@ -70,7 +73,8 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
             .timers
             .wheel
             .advance_to(&turned, now, |cell, tick| {
-                // Another thread has asked this turn to go on to a later tick, and left the rest to it.
+                // Another thread has asked this turn to go on to a later tick, and left the rest to
+                // it.
                 thread.now = thread.now.max(tick);
                 visits -= 1;
                 if visits == 0 {

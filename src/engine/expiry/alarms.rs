@@ -1,6 +1,7 @@
 //! Alarms: rare work that is due at a tick, such as the end of a term. All share one timer.
 //!
-//! A job runs as a waker does: when the operation that has found it due is over, and no lock is held.
+//! A job runs as a waker does: when the operation that has found it due is over, and no lock is
+//! held.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,7 +63,8 @@ impl<L: Layout> Wake for DueJob<L> {
 }
 
 impl<L: Layout> ExpiryHandler<'_, L> {
-    /// Runs the job when the wheel has come to that tick. Without a cell for the timer, it waits for the next alarm.
+    /// Runs the job when the wheel has come to that tick. Without a cell for the timer, it waits
+    /// for the next alarm.
     pub(crate) fn alarm(self, tick: u64, job: impl FnOnce(&Engine<L>) + Send + 'static) {
         let engine = self.engine;
         if engine.is_closed() {

@@ -2,12 +2,12 @@
 //!
 //! # Without a driver
 //!
-//! A manager may have no driver thread. Then the blocked threads turn the wheel: otherwise a lease that
-//! expires would never pass on to them. One thread at a time does it, the *first* in the list of blocked
-//! threads, in exactly the way of a driver ([`turn`]): it sleeps until the wheel's next tick, and a
-//! registration for an earlier tick wakes it. The others sleep until they are woken. So a tick wakes one
-//! thread, however many wait. A thread that is no longer blocked leaves the list. If it was the first, it
-//! wakes the new first.
+//! A manager may have no driver thread. Then the blocked threads turn the wheel: otherwise a lease
+//! that expires would never pass on to them. One thread at a time does it, the *first* in the list
+//! of blocked threads, in exactly the way of a driver ([`turn`]): it sleeps until the wheel's next
+//! tick, and a registration for an earlier tick wakes it. The others sleep until they are woken. So
+//! a tick wakes one thread, however many wait. A thread that is no longer blocked leaves the list.
+//! If it was the first, it wakes the new first.
 //!
 //! | thread | is | until |
 //! |---|---|---|
@@ -33,9 +33,9 @@
 //!
 //! # On a manual clock
 //!
-//! If the manager's clock does not run in real time, no thread can know how long to sleep. Then all threads
-//! sleep until the thread that moves the clock calls `advance`, which wakes them. When the time of a blocked
-//! thread is up, it turns the wheel once, in case a lease is over by then.
+//! If the manager's clock does not run in real time, no thread can know how long to sleep. Then all
+//! threads sleep until the thread that moves the clock calls `advance`, which wakes them. When the
+//! time of a blocked thread is up, it turns the wheel once, in case a lease is over by then.
 
 use std::future::Future;
 use std::pin::pin;
@@ -52,8 +52,8 @@ use crate::sync::failpoint::failpoint;
 use crate::sync::wake::wake_before_blocking;
 use crate::sync::{Arc, Mutex, Ordering};
 
-/// Blocks until the future is ready. `None` once the deadline has passed. `engine` is the engine that the
-/// future waits for, if it still exists.
+/// Blocks until the future is ready. `None` once the deadline has passed. `engine` is the engine
+/// that the future waits for, if it still exists.
 pub(crate) fn block_on<F: Future>(
     future: F,
     deadline: Option<Instant>,
@@ -114,8 +114,8 @@ impl Parker {
         true
     }
 
-    /// Sleeps for that time at most. Does not sleep if the waker was called: other code may have used up the
-    /// unpark, but not the flag.
+    /// Sleeps for that time at most. Does not sleep if the waker was called: other code may have
+    /// used up the unpark, but not the flag.
     fn sleep(&self, left: Option<Duration>) {
         if self.woken.load(Ordering::Acquire) {
             return;
@@ -142,8 +142,8 @@ impl Wake for Parker {
     }
 }
 
-/// The threads that are blocked in a manager without a driver, on a clock that runs in real time. The first
-/// one turns the wheel; see the head of this file.
+/// The threads that are blocked in a manager without a driver, on a clock that runs in real time.
+/// The first one turns the wheel; see the head of this file.
 ///
 /// While this lock is held, no other lock is taken and no user code runs.
 #[derive(Debug, Default)]
@@ -157,8 +157,8 @@ impl Blocked {
         }
     }
 
-    /// Whether this thread is the first. Threads are compared, not parkers: a waker that this thread calls
-    /// may block on a future of its own, and then the thread is in the list twice.
+    /// Whether this thread is the first. Threads are compared, not parkers: a waker that this
+    /// thread calls may block on a future of its own, and then the thread is in the list twice.
     fn is_first(&self, parker: &Parker) -> bool {
         let blocked = self.0.lock();
         let first = blocked.first();
@@ -211,8 +211,8 @@ impl<'e> Role<'e> {
         }
     }
 
-    /// The engine, if this thread has to turn its wheel. A closed engine has answered all waiters, and its
-    /// wheel stands still.
+    /// The engine, if this thread has to turn its wheel. A closed engine has answered all waiters,
+    /// and its wheel stands still.
     fn turns(&self) -> Option<&'e Engine> {
         match *self {
             Self::Listed(engine, parker) => {

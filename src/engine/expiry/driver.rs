@@ -1,9 +1,11 @@
 //! The driver: the thread that turns the wheel.
 //!
-//! It sleeps until the next registered tick, or until it is woken if there is none. So an idle manager costs
-//! no wake-up. A thread that registers an earlier tick than the driver sleeps for wakes the driver.
+//! It sleeps until the next registered tick, or until it is woken if there is none. So an idle
+//! manager costs no wake-up. A thread that registers an earlier tick than the driver sleeps for
+//! wakes the driver.
 //!
-//! In a manager without a driver, one of the blocked threads does the same ([`turn`]; see `block_on.rs`).
+//! In a manager without a driver, one of the blocked threads does the same ([`turn`]; see
+//! `block_on.rs`).
 
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
@@ -52,14 +54,15 @@ impl Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         if !self.process.is_this() {
-            // This is a forked process, which has no such thread: it can be neither joined nor detached.
+            // This is a forked process, which has no such thread: it can be neither joined nor
+            // detached.
             std::mem::forget(self.thread.take());
             return;
         }
         self.engine.close_down();
         if let Some(driver) = self.thread.take()
-            // The thread that drops this may be the driver: a waker that it has called may own the last
-            // handle.
+            // The thread that drops this may be the driver: a waker that it has called may own the
+            // last handle.
             && driver.thread().id() != thread::current().id()
         {
             wake_before_blocking();
@@ -79,8 +82,8 @@ fn drive(engine: &Engine) {
             turn(engine, sleep);
             continue;
         }
-        // As far as known, only the user's clock can panic here. Even then, waiters must not wait for ever.
-        // The panic hook reports the panic.
+        // As far as known, only the user's clock can panic here. Even then, waiters must not wait
+        // for ever. The panic hook reports the panic.
         let turned = panic::catch_unwind(AssertUnwindSafe(|| turn(engine, sleep)));
         if turned.is_err() && !engine.is_closed() {
             thread::park_timeout(PAUSE);
@@ -117,7 +120,8 @@ pub(super) fn turn(engine: &Engine, sleep: impl FnOnce(Option<Duration>)) {
             Some(tick) => {
                 let left = engine.time.until(tick, now);
                 if left.is_zero() {
-                    // Due already: another thread is turning the wheel, or there was too much for one turn.
+                    // Due already: another thread is turning the wheel, or there was too much for
+                    // one turn.
                     thread::yield_now();
                 } else {
                     sleep(Some(engine.time.max_sleep(left)));

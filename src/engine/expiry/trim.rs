@@ -5,8 +5,8 @@
 //! an engine that has become idle. All keys are checked when the table has shrunk, when a shard has
 //! closed, or on request. A name that was kept for a moved lease goes at its tick.
 //!
-//! The thread that turns the wheel does a share in each turn, so that no expiry waits long. It first ends any resize:
-//! until then the table can't tell cheaply whether a key is in use.
+//! The thread that turns the wheel does a share in each turn, so that no expiry waits long. It
+//! first ends any resize: until then the table can't tell cheaply whether a key is in use.
 
 use super::ExpiryHandler;
 use crate::table::{GROUPS_A_STEP, Layout};

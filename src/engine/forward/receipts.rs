@@ -1,6 +1,7 @@
-//! A repeated call does no harm, since it names its entry. But a repeated release would find the entry gone, and say that the
-//! lock was lost. So a node keeps a *receipt* for each release, for longer than a sender repeats a call. It moves with the shard.
-//! A downgrade gets one too: an entry may have its old mode back under the same token, if another entry has kept that mode.
+//! A repeated call does no harm, since it names its entry. But a repeated release would find the
+//! entry gone, and say that the lock was lost. So a node keeps a *receipt* for each release, for
+//! longer than a sender repeats a call. It moves with the shard. A downgrade gets one too: an entry
+//! may have its old mode back under the same token, if another entry has kept that mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::table::Layout;
 
 const LIFE: Duration = PATIENCE.saturating_mul(2);
 
-/// Its mutex is held throughout a release, and so comes before the lock of a call by id and those of queues.
+/// Its mutex is held throughout a release, and so comes before the lock of a call by id and those
+/// of queues.
 #[derive(Default)]
 pub(super) struct Receipts {
     /// With the ticks at which they are dropped.

@@ -1,7 +1,7 @@
 //! Carries out a forwarded call, on the node that has the lock.
 //!
-//! A call runs between the check of its shard and the next export ([`ShardHandler::calling`]), so its effect moves on with
-//! the lock.
+//! A call runs between the check of its shard and the next export ([`ShardHandler::calling`]), so
+//! its effect moves on with the lock.
 //!
 //! [`ShardHandler::calling`]: crate::engine::shards::ShardHandler::calling
 
@@ -23,7 +23,8 @@ impl<L: Layout> ForwardHandler<'_, L> {
         })
     }
 
-    /// Lets a heartbeat prolong a lock whose shard may serve again: it is exported and may thaw, or has no term yet.
+    /// Lets a heartbeat prolong a lock whose shard may serve again: it is exported and may thaw, or
+    /// has no term yet.
     fn prolong_unconfirmed(self, call: &Call) {
         let (engine, transactions) = (self.engine, self.engine.transactions().in_part());
         if !matches!(call.op, Op::Renew(_)) || engine.shards().is_closed_at(&call.position) {

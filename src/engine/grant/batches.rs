@@ -10,7 +10,8 @@ use crate::table::{Given, Layout};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> Engine<L> {
-    /// Whether a batch is faster than single calls: the table is large, or a reading of the clock is more than a load.
+    /// Whether a batch is faster than single calls: the table is large, or a reading of the clock
+    /// is more than a load.
     #[inline]
     pub(crate) fn gains_by_batches(&self) -> bool {
         !self.time.is_coarse()
@@ -19,8 +20,8 @@ impl<L: Layout> Engine<L> {
                 .unwrap_or(true)
     }
 
-    /// Grants each of the keys in order, and passes the answers to `answer`. Takes at most [`CHUNK`] keys.
-    /// One reading of the clock serves all grants that are simple.
+    /// Grants each of the keys in order, and passes the answers to `answer`. Takes at most
+    /// [`CHUNK`] keys. One reading of the clock serves all grants that are simple.
     #[inline]
     pub(crate) fn grant_chunk<'e>(
         &'e self,

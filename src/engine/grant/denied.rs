@@ -10,7 +10,8 @@ use crate::types::{FencingToken, OwnerId};
 
 /// Why there is no lease.
 ///
-/// All fields are whole words: a caller that passes on half of a word has to wait until that word is written.
+/// All fields are whole words: a caller that passes on half of a word has to wait until that word
+/// is written.
 #[derive(Clone, Debug)]
 pub(crate) enum Denied {
     Held {

@@ -94,7 +94,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         }
     }
 
-    /// Grants the lease in the table. `None` if the key has a queue: then the queue has to be asked.
+    /// Grants the lease in the table. `None` if the key has a queue: then the queue has to be
+    /// asked.
     fn grant_or_mark(
         self,
         thread: &mut ThreadState,
@@ -107,8 +108,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         }
     }
 
-    /// If all cells were taken, advances the wheel and tries once more: expired leases that are not swept yet
-    /// hold cells.
+    /// If all cells were taken, advances the wheel and tries once more: expired leases that are not
+    /// swept yet hold cells.
     fn grant_after_sweep(
         self,
         mut refused: Refused,
@@ -128,8 +129,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         Err(self.engine.denial(refused, L::MAX_LEASES, now))
     }
 
-    /// Grants within a limit on the number of leases. Counts the lease before it exists, so that there are
-    /// never too many.
+    /// Grants within a limit on the number of leases. Counts the lease before it exists, so that
+    /// there are never too many.
     #[cold]
     fn grant_within_capacity(self, ask: &Ask, now: u64) -> Result<Option<Granted>, Denied> {
         let capacity = &self.engine.capacity;

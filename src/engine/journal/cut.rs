@@ -1,7 +1,8 @@
 //! A cut: reads the noted state, and makes a delta of its differences from the images.
 //!
-//! A *round* takes all notes of one moment. It is one cut, or several if its keys would make too long a delta. The waits that
-//! began before a round end when its last delta is applied, or at once if nothing differs.
+//! A *round* takes all notes of one moment. It is one cut, or several if its keys would make too
+//! long a delta. The waits that began before a round end when its last delta is applied, or at once
+//! if nothing differs.
 //!
 //! Each key is read under the lock of its queue. Each space is read under its lock, and only then
 //! are its notes taken. So a delta never has a lock without the end of one that blocked it, or the
@@ -180,7 +181,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         })
     }
 
-    /// The first sections of the shards with a new epoch. They have no content, so that later cuts find an image to compare with.
+    /// The first sections of the shards with a new epoch. They have no content, so that later cuts
+    /// find an image to compare with.
     fn begin_epochs(self, state: &mut State) -> Vec<Section> {
         let (now, mut sections, mut size) = (self.engine.time.now(), vec![], 0);
         while size < SIZE
@@ -272,7 +274,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     fn read_key(self, state: &mut State, readings: &mut Readings, key: Key, mut cores: Vec<Core>) {
         // Before the leases: a name is dropped only after them.
         let pin = self.engine.shards().pin(key, &key);
-        // A key without a name is in no image. A grant that brings the name back leaves a note of its own.
+        // A key without a name is in no image. A grant that brings the name back leaves a note of
+        // its own.
         if pin.is_none() && self.node.routes.needs_name(key) {
             return;
         }

@@ -1,7 +1,8 @@
 //! The records of transactions and sessions in a cut.
 //!
-//! A holder is read after its locks, and only for the keys that the cut has read. So its cost does not grow with its other locks.
-//! It may be ahead of those readings. Then its key is noted again, and the next cut has the rest.
+//! A holder is read after its locks, and only for the keys that the cut has read. So its cost does
+//! not grow with its other locks. It may be ahead of those readings. Then its key is noted again,
+//! and the next cut has the rest.
 //!
 //! | a lock | the holder has it | has given it up |
 //! |---|---|---|
@@ -72,7 +73,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
     }
 
-    /// The change that makes the image's record agree with the holder, and the listed locks that the cut has read.
+    /// The change that makes the image's record agree with the holder, and the listed locks that
+    /// the cut has read.
     pub(super) fn compare_holder(
         self,
         span: &Span,
@@ -257,7 +259,8 @@ fn heartbeat_of_session(state: SessionState, old: Option<&Record>) -> Option<u64
     }
 }
 
-/// The first deadline of all locks of a transaction, if the cut has read each, and several were renewed to that one or beyond.
+/// The first deadline of all locks of a transaction, if the cut has read each, and several were
+/// renewed to that one or beyond.
 fn heartbeat_of(locks: &[LockName], image: &Image, reading: &Reading) -> Option<u64> {
     let deadlines: Option<Vec<u64>> = locks.iter().map(|&lock| reading.deadline(lock)?).collect();
     let first = deadlines?.into_iter().min()?;

@@ -1,4 +1,5 @@
-//! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps, without a clock.
+//! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps,
+//! without a clock.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -22,7 +23,8 @@ pub(super) struct Image {
     pub(super) version: Version,
     /// The offset from its times to readings of this node's clock.
     pub(super) offset: i128,
-    /// Its time stands still at this one until the next epoch: the shard is on its way, and no heartbeat reaches it.
+    /// Its time stands still at this one until the next epoch: the shard is on its way, and no
+    /// heartbeat reaches it.
     pub(super) paused_at: Option<u64>,
     /// None of them is free.
     rows: HashMap<Key, Row, RandomState>,
@@ -74,7 +76,8 @@ pub(super) fn range_within(
     })
 }
 
-/// Adds the part of the same lock that a neighboring shard has. Its holder was promised the deadline and the mode of each.
+/// Adds the part of the same lock that a neighboring shard has. Its holder was promised the
+/// deadline and the mode of each.
 fn join_range(range: &mut SavedRange, other: &SavedRange) {
     let mut parts = [range.intervals(), other.intervals()].concat();
     parts.sort_unstable();
@@ -203,8 +206,8 @@ impl Image {
 
     /// Forgets the holders that have no lock, and need not be remembered at that time.
     ///
-    /// Each replica does this by its own clock. A holder with a lock always stays, also if that lock looks expired here: a
-    /// heartbeat may be on its way.
+    /// Each replica does this by its own clock. A holder with a lock always stays, also if that
+    /// lock looks expired here: a heartbeat may be on its way.
     pub(super) fn purge(&mut self, now: u64) {
         while let Some(&(time, holder)) = self.by_time.first()
             && time <= now.min(u64::MAX - 1)

@@ -132,7 +132,8 @@ impl State {
         self.images.insert(span, image);
     }
 
-    /// The span has no image. Its parts that are forgotten already keep their epochs, if those are higher.
+    /// The span has no image. Its parts that are forgotten already keep their epochs, if those are
+    /// higher.
     fn forget(&mut self, span: &Span, epoch: u64) {
         let known = self.forgotten.take(span, |epoch, _| *epoch);
         for rest in span.without_all(known.iter().map(|(own, _)| own)) {
@@ -156,7 +157,8 @@ impl State {
         forgotten.map(|(_, last)| *last).max().unwrap_or(0)
     }
 
-    /// See the table in the head of this file. `offset` turns the times of the section into those of this node.
+    /// See the table in the head of this file. `offset` turns the times of the section into those
+    /// of this node.
     fn apply(&mut self, mut section: Section, offset: i128, routes: Router<'_>) -> Outcome {
         match std::mem::replace(&mut section.start, Start::Previous) {
             Start::Previous => self.apply_next(section, offset, routes),
@@ -344,7 +346,8 @@ fn gap_at(span: &Span, Version { epoch, number }: Version) -> ShardError {
 }
 
 impl<L: Layout> JournalHandler<'_, L> {
-    /// Applies a delta that has committed, or a snapshot. It was made `age` nanoseconds ago, or earlier.
+    /// Applies a delta that has committed, or a snapshot. It was made `age` nanoseconds ago, or
+    /// earlier.
     pub(crate) fn apply(self, log: &Arc<Log>, delta: Delta, age: u64) -> Result<(), ShardError> {
         let _postponed = postpone();
         let mut state = log.state.lock();
@@ -470,7 +473,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         });
     }
 
-    /// All images. Fails after a gap or a damaged entry, which a replica that installs them would not know of.
+    /// All images. Fails after a gap or a damaged entry, which a replica that installs them would
+    /// not know of.
     pub(crate) fn snapshot(self, log: &Log) -> Result<Delta, ShardError> {
         let (state, now) = (log.state.lock(), self.engine.time.now());
         state.sequence.check_gap()?;

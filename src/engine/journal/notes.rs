@@ -8,11 +8,11 @@
 //! - A transaction goes there right after it has listed a lock.
 //! - A session goes there right after its deadline has changed, for each span in its book.
 //!
-//! A cut adds its span to the book, *then* reads the deadline. A heartbeat changes the deadline, *then* reads the book. So the cut
-//! has the new deadline, or the heartbeat leaves a note.
+//! A cut adds its span to the book, *then* reads the deadline. A heartbeat changes the deadline,
+//! *then* reads the book. So the cut has the new deadline, or the heartbeat leaves a note.
 //!
-//! The first note of a thread sets an alarm, unless one is set. That alarm is followed by a second one, for a thread that has
-//! just missed its end. No wait depends on either.
+//! The first note of a thread sets an alarm, unless one is set. That alarm is followed by a second
+//! one, for a thread that has just missed its end. No wait depends on either.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -82,7 +82,8 @@ pub(super) struct Inbox {
     next_cutter: u64,
 }
 
-/// A holder that the next leader of a shard has to know, also if it has no lock there. So a late call revives nothing.
+/// A holder that the next leader of a shard has to know, also if it has no lock there. So a late
+/// call revives nothing.
 #[derive(Debug)]
 pub(super) struct Leaving {
     pub(super) span: Span,
@@ -226,7 +227,8 @@ impl Log {
         wake_all(wakers);
     }
 
-    /// Wakes a task when a cut may have a delta. It keeps its `number` for further calls. The caller drops the result.
+    /// Wakes a task when a cut may have a delta. It keeps its `number` for further calls. The
+    /// caller drops the result.
     pub(crate) fn add_cutter(&self, number: &mut Option<u64>, waker: Waker) -> Option<Waker> {
         let mut inbox = self.inbox.lock();
         inbox.next_cutter += 1;
@@ -240,8 +242,8 @@ impl Log {
 }
 
 impl<L: Layout> JournalHandler<'_, L> {
-    /// Notes that a holder has that lock, or has changed in a way that its shard has to know. The caller holds no lock of a queue,
-    /// a space or a holder's state.
+    /// Notes that a holder has that lock, or has changed in a way that its shard has to know. The
+    /// caller holds no lock of a queue, a space or a holder's state.
     pub(crate) fn note_holder(self, core: Core, lock @ (key, _): LockName) {
         if let Some(space) = self.engine.spaces().of(key) {
             return self.engine.spaces().note_holder(&space, lock, core);
@@ -337,7 +339,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         });
     }
 
-    /// Drops the notes of keys that are free, and that no delta has had. So a stalled log does not fill the inbox.
+    /// Drops the notes of keys that are free, and that no delta has had. So a stalled log does not
+    /// fill the inbox.
     pub(super) fn prune(self, log: &Log, thread: &ThreadState) {
         let is_due = log.inbox.lock().needs_pruning();
         // A cut that is under way empties the inbox anyway.

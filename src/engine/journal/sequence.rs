@@ -1,10 +1,12 @@
 //! Detects the entries that a replica has missed.
 //!
-//! A shard's versions show a gap only at the next delta of that shard, and an idle shard has none. So each delta also has an *index*:
-//! one more than the highest that its journal had applied at the cut. A snapshot of the whole journal has that highest index.
+//! A shard's versions show a gap only at the next delta of that shard, and an idle shard has none.
+//! So each delta also has an *index*: one more than the highest that its journal had applied at the
+//! cut. A snapshot of the whole journal has that highest index.
 //!
-//! A delta commits after all that its journal had applied. So in a whole log, no index is more than one above all earlier ones.
-//! Deltas that were in flight together have the same index. If one of those is missing, only the versions show it.
+//! A delta commits after all that its journal had applied. So in a whole log, no index is more than
+//! one above all earlier ones. Deltas that were in flight together have the same index. If one of
+//! those is missing, only the versions show it.
 
 use crate::routing::ShardError;
 
@@ -13,9 +15,11 @@ use crate::routing::ShardError;
 pub(super) struct Sequence {
     /// The highest index that was applied.
     applied: u64,
-    /// The highest index that came too early, with its error. The missing entry may be of any shard.
+    /// The highest index that came too early, with its error. The missing entry may be of any
+    /// shard.
     refused: Option<(u64, ShardError)>,
-    /// The entry that could not be read. It counts as missing until it comes again, or a new index shows that none is.
+    /// The entry that could not be read. It counts as missing until it comes again, or a new index
+    /// shows that none is.
     unread: Option<(Edges, ShardError)>,
 }
 

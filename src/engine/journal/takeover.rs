@@ -1,7 +1,8 @@
 //! A takeover: the images of a span become an export, which the node imports at a higher epoch.
 //!
-//! The new leader ships none of these locks again. Its first delta only says by how much its clock differs. So all replicas
-//! agree with its deadlines, and a takeover prolongs a lock by no more than the last delta took to arrive.
+//! The new leader ships none of these locks again. Its first delta only says by how much its clock
+//! differs. So all replicas agree with its deadlines, and a takeover prolongs a lock by no more
+//! than the last delta took to arrive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +50,8 @@ impl Log {
 }
 
 impl<L: Layout> JournalHandler<'_, L> {
-    /// Stops the time of the images in a span as of `age` nanoseconds ago. It goes on at their takeover.
+    /// Stops the time of the images in a span as of `age` nanoseconds ago. It goes on at their
+    /// takeover.
     pub(crate) fn pause(self, log: &Log, span: &Span, age: u64) {
         let now = self.engine.time.now();
         log.state.lock().images.change_in(span, |image| {
@@ -160,7 +162,8 @@ impl<L: Layout> JournalHandler<'_, L> {
             state.stop_leading(span);
         }
         drop(state);
-        // A piece of a range has joined those of other shards here, and all have the latest deadline now.
+        // A piece of a range has joined those of other shards here, and all have the latest
+        // deadline now.
         for range in export
             .content
             .ranges
@@ -235,7 +238,8 @@ impl Parts {
         }
     }
 
-    /// An entry of a lease that lasts. One that has lapsed beside others gets the shortest time, so that they keep their numbers.
+    /// An entry of a lease that lasts. One that has lapsed beside others gets the shortest time, so
+    /// that they keep their numbers.
     fn resume(&self, mut entry: Saved) -> Saved {
         convert_times(&mut entry, |time| self.left(time).unwrap_or(0));
         entry.remaining = entry.remaining.max(1);

@@ -1,7 +1,7 @@
 //! Callers that wait until their locks are durable.
 //!
-//! A wait goes into the inbox of each journal that has one of its locks, and counts on the next round there (`cut.rs`). It notes
-//! its keys itself, so it relies on no other thread.
+//! A wait goes into the inbox of each journal that has one of its locks, and counts on the next
+//! round there (`cut.rs`). It notes its keys itself, so it relies on no other thread.
 //!
 //! The first of these events decides:
 //!
@@ -11,7 +11,8 @@
 //! - No delta commits for as long as the timeout. It fails, and until one commits, further waits
 //!   fail at once.
 //!
-//! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and *then* fails its waits.
+//! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and
+//! *then* fails its waits.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -164,7 +165,8 @@ impl Log {
 }
 
 impl<L: Layout> JournalHandler<'_, L> {
-    /// Waits for locks, each of which needs a shard here with a journal. The answer is no later than the reading `until`.
+    /// Waits for locks, each of which needs a shard here with a journal. The answer is no later
+    /// than the reading `until`.
     pub(crate) fn wait_for_all(self, locks: &[LockName], until: u64) -> Arc<Commit> {
         let locate = |&lock: &LockName| self.locate(lock).ok_or(CommitFailure::Lost(lock));
         match locks.iter().map(locate).collect() {
@@ -187,8 +189,9 @@ impl<L: Layout> JournalHandler<'_, L> {
         })
     }
 
-    /// Whether the image at that position has the transaction's lock on the key as it is now, and knows it as prepared. If not, the
-    /// next cut reads both. For a caller on another node, which asks again.
+    /// Whether the image at that position has the transaction's lock on the key as it is now, and
+    /// knows it as prepared. If not, the next cut reads both. For a caller on another node, which
+    /// asks again.
     pub(in crate::engine) fn check_prepared(
         self,
         log: &Log,
@@ -374,7 +377,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
     }
 
-    /// Starts the timeout anew. A round may have many deltas, and a log that commits them has not stalled.
+    /// Starts the timeout anew. A round may have many deltas, and a log that commits them has not
+    /// stalled.
     pub(super) fn note_commit(self, log: &Log) {
         let (time, mut inbox) = (&self.engine.time, log.inbox.lock());
         (inbox.committed_at, inbox.is_stalled) = (time.tick_of(time.now()), false);

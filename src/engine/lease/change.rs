@@ -1,7 +1,8 @@
-//! Changes of a live lease other than a renewal: its mode, an earlier deadline, and its key's token counter.
+//! Changes of a live lease other than a renewal: its mode, an earlier deadline, and its key's token
+//! counter.
 //!
-//! In the table a downgrade is one compare-and-swap on the lease's state. An upgrade and an earlier deadline take a
-//! copy of the bucket.
+//! In the table a downgrade is one compare-and-swap on the lease's state. An upgrade and an earlier
+//! deadline take a copy of the bucket.
 
 use super::LeaseHandler;
 use crate::engine::MAX_AT_LEAST;
@@ -18,8 +19,8 @@ pub(crate) enum RaiseFailure {
 }
 
 impl<L: Layout> LeaseHandler<'_, L> {
-    /// Gives a lease a weaker mode, with the same token and deadline. If its mode does not cover that one, it
-    /// stays as it is. No other owner has held the key in between.
+    /// Gives a lease a weaker mode, with the same token and deadline. If its mode does not cover
+    /// that one, it stays as it is. No other owner has held the key in between.
     pub(crate) fn weaken(self, name: &Name, mode: Mode) -> Result<Handle, RenewalFailure> {
         self.engine.with(self.engine.time.now(), |thread| {
             let weaker =
@@ -44,8 +45,9 @@ impl<L: Layout> LeaseHandler<'_, L> {
         })
     }
 
-    /// Upgrades a lease that the table holds, if the key has no queue and no other lease is in the way, by a copy
-    /// of its bucket. `None` if the case is not that simple; then the lease is as it was.
+    /// Upgrades a lease that the table holds, if the key has no queue and no other lease is in the
+    /// way, by a copy of its bucket. `None` if the case is not that simple; then the lease is as it
+    /// was.
     pub(crate) fn upgrade_in_table(self, request: &Request) -> Option<Acquired> {
         let plain = &request.plain;
         let token = request.upgrade?;
@@ -108,7 +110,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         // A caller without a lease must not use up tokens.
         self.validate(name, now).map_err(RaiseFailure::Ended)?;
         if self.engine.shards().is_node() {
-            // The counters of a node are never raised: that would use up the epochs of other shards.
+            // The counters of a node are never raised: that would use up the epochs of other
+            // shards.
             let wanted = FencingToken::granted(to);
             let too_far = RaiseFailure::Other(RenewError::RaiseTooFar { wanted, most: 0 });
             return (to <= name.token).then_some(()).ok_or(too_far);

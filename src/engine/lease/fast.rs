@@ -10,7 +10,8 @@ use crate::table::{Cell, Contents, FEW, Given, Handle, Layout, Name, Table, Want
 use crate::types::Key;
 
 impl<L: Layout> Engine<L> {
-    /// Whether the lease is still in the state in which the handle saw it, and lasts until that tick at least.
+    /// Whether the lease is still in the state in which the handle saw it, and lasts until that
+    /// tick at least.
     #[inline(always)]
     pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: u64, until: u64) -> bool {
         self.table.is_unchanged(handle, key, token, until)
@@ -50,8 +51,9 @@ impl<L: Layout> Engine<L> {
         )
     }
 
-    /// The same on a node, if the key's shard is open throughout, and has neither a journal nor a term of its own. `bytes` are those
-    /// of the key's name. Returns the tick until which the lease is safe.
+    /// The same on a node, if the key's shard is open throughout, and has neither a journal nor a
+    /// term of its own. `bytes` are those of the key's name. Returns the tick until which the lease
+    /// is safe.
     #[inline(always)]
     pub(crate) fn renew_on_node_fast(
         &self,
@@ -80,7 +82,8 @@ impl<L: Layout> Engine<L> {
                 self.table.renew_by_key_fast(thread, name, &wanted)
             },
         )?;
-        // An export raises this number, and then reads the leases. So it has the new deadline, or the caller renews again.
+        // An export raises this number, and then reads the leases. So it has the new deadline, or
+        // the caller renews again.
         (routes.generation() == generation).then_some(deadline.min(safe))
     }
 
@@ -97,8 +100,8 @@ impl<L: Layout> Engine<L> {
         released
     }
 
-    /// The lease of the key that is live at the clock reading `now`, if it is found simply. If this returns
-    /// `None`, `live` decides.
+    /// The lease of the key that is live at the clock reading `now`, if it is found simply. If this
+    /// returns `None`, `live` decides.
     #[inline(always)]
     pub(crate) fn live_fast(&self, key: Key, hash: u64, now: u64) -> Option<Contents> {
         let is_live = |deadline| self.time.is_before(now, deadline);
@@ -108,9 +111,10 @@ impl<L: Layout> Engine<L> {
         )
     }
 
-    /// Releases through a handle. The caller knows that the lease lasts until `deadline` or longer, unless it
-    /// was ended. It may know the cell that the lease was granted in.
-    /// If this returns false, [`release_guarded`](Self::release_guarded) decides. It reads no clock but a coarse one.
+    /// Releases through a handle. The caller knows that the lease lasts until `deadline` or longer,
+    /// unless it was ended. It may know the cell that the lease was granted in. If this returns
+    /// false, [`release_guarded`](Self::release_guarded) decides. It reads no clock but a coarse
+    /// one.
     #[inline(always)]
     pub(crate) fn release_simple(
         &self,
@@ -180,9 +184,9 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// Releases if that is simple, at a time that is not after `now`. If this returns false, the lease is as it
-    /// was, or is exported. Like any release, it may serve the queue of the key, and so run wakers. The term of the
-    /// lease lasts until `deadline`, too.
+    /// Releases if that is simple, at a time that is not after `now`. If this returns false, the
+    /// lease is as it was, or is exported. Like any release, it may serve the queue of the key, and
+    /// so run wakers. The term of the lease lasts until `deadline`, too.
     #[inline(always)]
     pub(crate) fn release_fast(
         &self,
@@ -195,8 +199,8 @@ impl<L: Layout> Engine<L> {
             || self.release_in_place_only(handle, key, token, now)
     }
 
-    /// Releases the first of these live leases, as long as each is in its lane, or its bucket is as its grant left it, and no
-    /// token is 0. Returns their number.
+    /// Releases the first of these live leases, as long as each is in its lane, or its bucket is as
+    /// its grant left it, and no token is 0. Returns their number.
     #[inline(always)]
     pub(crate) fn release_unchanged<T>(
         &self,
@@ -266,7 +270,8 @@ impl<L: Layout> Engine<L> {
         false
     }
 
-    /// Takes a lease off the counts that has just been released from that cell, which is the thread's now.
+    /// Takes a lease off the counts that has just been released from that cell, which is the
+    /// thread's now.
     #[inline(never)]
     fn finish_limited(&self, state: Box<ThreadState>, cell: Cell<'_>) {
         match self.table.uncount_fast(&state, cell) {
@@ -365,8 +370,8 @@ impl<L: Layout> Engine<L> {
         released
     }
 
-    /// Loads the memory that the releases of these leases will read. Takes at most [`CHUNK`](crate::table::CHUNK)
-    /// handles.
+    /// Loads the memory that the releases of these leases will read. Takes at most
+    /// [`CHUNK`](crate::table::CHUNK) handles.
     pub(crate) fn fetch_leases(&self, handles: impl Iterator<Item = Handle>) {
         let state = thread_state::take(self);
         self.table.fetch_leases(&state.local, handles);

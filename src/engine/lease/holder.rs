@@ -7,10 +7,12 @@
 //! | exported (frozen or closed) | forwarded, or refused | refused |
 //! | closed without an export | the lease is over | refused |
 //!
-//! An export marks its shard, *then* reads the leases. A holder changes its lease, *then* reads the mark. Both are
-//! sequentially consistent, so the change is in the export, or the holder finds the mark and forwards its call.
+//! An export marks its shard, *then* reads the leases. A holder changes its lease, *then* reads the
+//! mark. Both are sequentially consistent, so the change is in the export, or the holder finds the
+//! mark and forwards its call.
 //!
-//! A release by the word of its grant reads no mark. The freeze has changed that word, so such a release came before it.
+//! A release by the word of its grant reads no mark. The freeze has changed that word, so such a
+//! release came before it.
 
 use super::LeaseHandler;
 use crate::engine::call::{Member, Op};
@@ -36,7 +38,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
             && !engine.shards().is_exported(key)
     }
 
-    /// Whether another node may have the key's leases from a journal by now. Then a drop has to be forwarded too.
+    /// Whether another node may have the key's leases from a journal by now. Then a drop has to be
+    /// forwarded too.
     #[inline(always)]
     pub(super) fn may_be_taken_over(self, key: Key) -> bool {
         self.engine.table.has_journals() && self.has_lapsed(key)
@@ -48,8 +51,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         self.engine.terms().has_lapsed(key)
     }
 
-    /// Called after a holder has ended a lease in the table. An export may have read it just before. False if no courier
-    /// takes the release there: then it counts as failed.
+    /// Called after a holder has ended a lease in the table. An export may have read it just
+    /// before. False if no courier takes the release there: then it counts as failed.
     #[inline(always)]
     pub(in crate::engine) fn released_in_table(self, key: Key, token: u64) -> bool {
         if !self.engine.shards().is_exported(key) {
@@ -66,7 +69,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         self.engine.forward().ask([lease], op, Member::Guard(entry));
     }
 
-    /// Runs a holder's `release`, which changes nothing if it fails, unless the call has to be forwarded.
+    /// Runs a holder's `release`, which changes nothing if it fails, unless the call has to be
+    /// forwarded.
     pub(crate) fn release_here(
         self,
         key: Key,
@@ -91,7 +95,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         }
     }
 
-    /// The release of a guard that is not [sure](Self::is_sure) of its lease. That of a dropped one is forwarded.
+    /// The release of a guard that is not [sure](Self::is_sure) of its lease. That of a dropped one
+    /// is forwarded.
     #[cold]
     #[inline(never)]
     pub(super) fn release_in_doubt(
@@ -112,7 +117,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         released
     }
 
-    /// Leaves one entry of a lease for its holder on another node. After an `unclean` end, its lock-delay begins.
+    /// Leaves one entry of a lease for its holder on another node. After an `unclean` end, its
+    /// lock-delay begins.
     pub(in crate::engine) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {
         let _intervention = self.intervene(name);
         if unclean {

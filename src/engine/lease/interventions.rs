@@ -1,9 +1,10 @@
-//! Interventions: changes of a lease that bypass its guard. These are `revoke`, `replace`, `transfer`, `set_ttl`, a
-//! release by token, and the export or close of a shard.
+//! Interventions: changes of a lease that bypass its guard. These are `revoke`, `replace`,
+//! `transfer`, `set_ttl`, a release by token, and the export or close of a shard.
 //!
-//! A transaction has to know at each grant that it still has all its locks. Before its deadline a lock is lost only by
-//! an intervention. So interventions are counted by owner, and the transaction validates its locks only if its owner's
-//! counter has changed. Owners share counters, which costs a needless validation now and then.
+//! A transaction has to know at each grant that it still has all its locks. Before its deadline a
+//! lock is lost only by an intervention. So interventions are counted by owner, and the transaction
+//! validates its locks only if its owner's counter has changed. Owners share counters, which costs
+//! a needless validation now and then.
 //!
 //! | the counter | meaning | the transaction |
 //! |---|---|---|
@@ -11,8 +12,8 @@
 //! | another value, none under way | some have finished | validates, and remembers the value |
 //! | some under way | a lock may end at any moment | validates, and does so the next time too |
 //!
-//! The counter changes before the lease does, and the transaction reads it after its grant. So a grant that follows
-//! the loss of a lock sees the change.
+//! The counter changes before the lease does, and the transaction reads it after its grant. So a
+//! grant that follows the loss of a lock sees the change.
 //!
 //! # Resumed locks
 //!
@@ -24,10 +25,11 @@
 //!
 //! # Large transactions
 //!
-//! Needless validations would make a large transaction quadratic. So at its first one it registers a [`KeyWatch`]: its
-//! keys, with a counter of their own. An intervention changes the owner's counter, *then* looks for watches of its key.
-//! The transaction adds keys, *then* reads the owner's counter. If that shows none under way, every later intervention
-//! finds these keys, and the watch *covers* their locks. Covered locks are validated only if the watch's counter changes.
+//! Needless validations would make a large transaction quadratic. So at its first one it registers
+//! a [`KeyWatch`]: its keys, with a counter of their own. An intervention changes the owner's
+//! counter, *then* looks for watches of its key. The transaction adds keys, *then* reads the
+//! owner's counter. If that shows none under way, every later intervention finds these keys, and
+//! the watch *covers* their locks. Covered locks are validated only if the watch's counter changes.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::OnceLock;
@@ -191,7 +193,8 @@ impl InterventionCounter {
         self.0.fetch_add(FINISHED - 1, Ordering::SeqCst);
     }
 
-    /// A value to remember, read before a validation. If an intervention is under way, the counter never has it.
+    /// A value to remember, read before a validation. If an intervention is under way, the counter
+    /// never has it.
     #[inline]
     pub(crate) fn version(&self) -> u64 {
         self.0.load(Ordering::SeqCst) & !(FINISHED - 1)

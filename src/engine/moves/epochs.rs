@@ -1,4 +1,5 @@
-//! Changes of shards that only rewrite gates. They touch no lease, so guards, waiters and transactions go on.
+//! Changes of shards that only rewrite gates. They touch no lease, so guards, waiters and
+//! transactions go on.
 
 use std::sync::Arc;
 
@@ -69,7 +70,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.put(whole, spans, (self.open_gate(epoch), 0), journal);
     }
 
-    /// Gives the keys of `whole` to shards with these spans. They get the first term of the shards that were here, or none.
+    /// Gives the keys of `whole` to shards with these spans. They get the first term of the shards
+    /// that were here, or none.
     pub(super) fn put<const N: usize>(
         self,
         whole: &Span,

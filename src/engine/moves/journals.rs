@@ -71,7 +71,8 @@ impl<'e, L: Layout> NodeHandler<'e, L> {
         })
     }
 
-    /// The journal of these shards, which are open or frozen. Fails unless all have the same one, or none.
+    /// The journal of these shards, which are open or frozen. Fails unless all have the same one,
+    /// or none.
     pub(super) fn common_journal(self, spans: &[&Span]) -> Result<Option<Arc<Log>>, ShardError> {
         let map = self.routes.map();
         let journal = |span: &Span| map.find(span.start()).and_then(Log::of);

@@ -1,4 +1,5 @@
-//! Finds the keys of some shards: in the table's index by shard if it has one, and otherwise among all of its cells.
+//! Finds the keys of some shards: in the table's index by shard if it has one, and otherwise among
+//! all of its cells.
 
 use crate::engine::observe::Scanned;
 use crate::engine::queued::LockedKey;
@@ -27,9 +28,9 @@ fn index_of(spans: &[Span], position: &[u8]) -> Option<usize> {
 }
 
 impl<L: Layout> NodeHandler<'_, L> {
-    /// For each of these sorted spans, its keys that have a lease or a queue. If the scan `stops` grants, the caller has
-    /// closed the gates. Then no grant in these spans succeeds any more, and the bucket of each key has a higher version
-    /// (`table/sweep.rs`).
+    /// For each of these sorted spans, its keys that have a lease or a queue. If the scan `stops`
+    /// grants, the caller has closed the gates. Then no grant in these spans succeeds any more, and
+    /// the bucket of each key has a higher version (`table/sweep.rs`).
     pub(in crate::engine) fn scan(
         self,
         spans: &[Span],
@@ -55,7 +56,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         // A key that has lost its name since has no lease any more.
         let span_of = |key| routes.at(key, None, |position| index_of(spans, position))?;
         if spans.len() == 1 {
-            // One shard may have all keys of the node. A copy would double the memory of its freeze.
+            // One shard may have all keys of the node. A copy would double the memory of its
+            // freeze.
             keys.retain(|&key| span_of(key).is_some());
             return Ok(vec![keys]);
         }
@@ -71,8 +73,8 @@ impl<L: Layout> NodeHandler<'_, L> {
     fn look_up(self, spans: &[Span], stops: bool) -> Result<Vec<Key>, ShardError> {
         let engine = self.engine;
         if stops {
-            // A waiter reads the gate under the lock of its queue, and puts its mark later. Afterwards each queue of
-            // these spans has a mark, and so is in the index.
+            // A waiter reads the gate under the lock of its queue, and puts its mark later.
+            // Afterwards each queue of these spans has a mark, and so is in the index.
             engine.queues.synchronize();
         }
         let keys = engine.with(engine.time.now(), |thread| {

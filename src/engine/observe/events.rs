@@ -1,4 +1,5 @@
-//! Turns changes of leases into events. The caller of each `emit` holds the lock of the key's queue.
+//! Turns changes of leases into events. The caller of each `emit` holds the lock of the key's
+//! queue.
 
 use super::Observers;
 use super::metrics::{HAS_REPORTERS, Metrics};
@@ -149,7 +150,8 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         self.emit_plain(thread, &[EventKind::Granted], (lease, name), now);
     }
 
-    /// Emits the release of a lease in the table, after which its key is not in use. The caller has read its label.
+    /// Emits the release of a lease in the table, after which its key is not in use. The caller has
+    /// read its label.
     #[inline]
     pub(in crate::engine) fn emit_last(
         self,
@@ -210,8 +212,8 @@ impl<'e, L: Layout> EventHandler<'e, L> {
 
     fn emit_ends_slow(self, thread: &mut ThreadState) {
         let mut lease_ends = std::mem::take(&mut thread.lease_ends);
-        // Ends that were emitted already come first. The search starts behind them: when many leases are due at
-        // once, there are many ends, and this is called for each.
+        // Ends that were emitted already come first. The search starts behind them: when many
+        // leases are due at once, there are many ends, and this is called for each.
         let emitted = lease_ends.iter().rposition(|end| end.is_emitted);
         for end in &mut lease_ends[emitted.map_or(0, |last| last + 1)..] {
             self.emit_end(thread, end);

@@ -35,8 +35,8 @@ impl Metrics {
         later(thread, || Report::GaveUp);
     }
 
-    /// Counts a deadlock. The caller delivers the report, or keeps it for the end of the operation if it
-    /// holds a lock.
+    /// Counts a deadlock. The caller delivers the report, or keeps it for the end of the operation
+    /// if it holds a lock.
     pub(crate) fn deadlock(&self, cycle: &Cycle) -> Report {
         self.deadlocks.fetch_add(1, Ordering::Relaxed);
         Report::Deadlock(Box::new(cycle.clone()))
@@ -114,7 +114,8 @@ impl Default for Times {
 #[cfg(feature = "histograms")]
 impl Times {
     fn record(&self, nanos: u64) {
-        // The histogram grows with its values. If there is no memory for that, this value is not counted.
+        // The histogram grows with its values. If there is no memory for that, this value is not
+        // counted.
         let _ = self.0.lock().record(nanos);
     }
 

@@ -3,8 +3,9 @@
 //! # Why no lease is missed, and each key is seen as it was at one moment
 //!
 //! The table is read one class of buckets after the other, and each bucket at one moment
-//! ([`Table::collect`](crate::table::Table::collect)). A key has a queue as long as it has a mark in its bucket
-//! (rule 8). So a key without a mark has all of its leases in the bucket, at the moment at which that was read.
+//! ([`Table::collect`](crate::table::Table::collect)). A key has a queue as long as it has a mark
+//! in its bucket (rule 8). So a key without a mark has all of its leases in the bucket, at the
+//! moment at which that was read.
 //!
 //! A key with a mark is read again, with its queue locked. Under that lock no lease of the key is
 //! granted, and none moves from the table to the queue. So the two together have all of its leases,
@@ -25,8 +26,8 @@ use crate::types::{Key, Mode};
 pub(in crate::engine) enum Scanned<'q> {
     /// A live lease in the table.
     Lease(&'q Contents),
-    /// A queue, with the leases that it holds. Some of them may be over. Those that the table holds of the same
-    /// key come right before it.
+    /// A queue, with the leases that it holds. Some of them may be over. Those that the table holds
+    /// of the same key come right before it.
     Queue(Key, &'q KeyQueue),
 }
 
@@ -114,7 +115,8 @@ impl<'e, L: Layout> Scan<'e, L> {
                 Scanned::Lease(lease) => seen.push(Seen::plain(*lease)),
                 Scanned::Queue(key, queue) => {
                     let tick = self.engine.time.tick_of(now);
-                    // This ends a session whose deadline has passed, so that no late keep-alive revives the lease (I4).
+                    // This ends a session whose deadline has passed, so that no late keep-alive
+                    // revives the lease (I4).
                     let holders = queue
                         .holders
                         .iter()

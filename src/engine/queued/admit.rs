@@ -1,4 +1,5 @@
-//! How a queue grants its key, to a new acquisition or to its first waiter, and which obstacle it names if it can't.
+//! How a queue grants its key, to a new acquisition or to its first waiter, and which obstacle it
+//! names if it can't.
 //!
 //! A plain lease still goes to the table, with two exceptions that the queue holds as light leases
 //! (`queue/light.rs`). One is the lease of a waiter: more waiters often follow, and then the queue
@@ -157,8 +158,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let holder = self.new_holder(request, token, now, deadline);
         let acquired = Acquired::queued(&holder, FIRST_ENTRY);
         if let Some(session) = &request.session {
-            // Others may have been granted the key in the table since the clock was read. A lease with a later token
-            // is granted later.
+            // Others may have been granted the key in the table since the clock was read. A lease
+            // with a later token is granted later.
             self.refresh_now();
             if !session.add_lease(self.thread.now, (self.key, token), self.hash, deadline) {
                 base.table.uncount(|| self.key);
@@ -213,7 +214,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         if let Some(denied) = self.rival(request.mode, 0, now) {
             return denied.into();
         }
-        // If the first waiter is tried again at a tick, this caller is not granted the key before that either.
+        // If the first waiter is tried again at a tick, this caller is not granted the key before
+        // that either.
         let reuses_slot = self.queue.delayed_until.max(self.queue.retry);
         match (reuses_slot, self.queue.wants) {
             (Some(until), _) => {
@@ -234,8 +236,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// The lease of the key that a refusal names, in the queue or in the table; but not that with the token
-    /// `but`. `None` if the key has no other lease.
+    /// The lease of the key that a refusal names, in the queue or in the table; but not that with
+    /// the token `but`. `None` if the key has no other lease.
     ///
     /// If leases exclude the wanted mode, it is the one of them that lasts longest. If all permits
     /// are taken, it is the one whose end frees a permit. If the caller is blocked only by waiters,

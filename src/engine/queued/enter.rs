@@ -7,8 +7,8 @@
 //!    rest once more.
 //! 2. `grant_or_join` loops: it ends expired leases ([`LockedKey::serve`]), asks the queue, and
 //!    adds a waiter if the key can't be granted.
-//! 3. `ask_queue` enters a lease that the owner holds already, lets the caller wait behind the other waiters,
-//!    or calls `admit` (`admit.rs`), which grants the key.
+//! 3. `ask_queue` enters a lease that the owner holds already, lets the caller wait behind the
+//!    other waiters, or calls `admit` (`admit.rs`), which grants the key.
 //! 4. `join` puts the key's mark in the table, and adds the caller to the waiters.
 
 use super::admit::{Arrival, Obstacle};
@@ -32,7 +32,8 @@ enum WaitsFor {
 }
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Grants the request if that is possible. If not, adds the caller to the queue, provided that it `may_wait`.
+    /// Grants the request if that is possible. If not, adds the caller to the queue, provided that
+    /// it `may_wait`.
     pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, plain, mode) = (self.engine, &request.plain, request.mode);
         let granted = if !request.fits_table() {
@@ -154,13 +155,15 @@ impl<L: Layout> LockedKey<'_, L> {
                     self.tidy();
                     return Err(Denied::Other(error));
                 }
-                // The owner has been granted the key elsewhere, since the queue took over its leases.
+                // The owner has been granted the key elsewhere, since the queue took over its
+                // leases.
                 Obstacle::Denied(_)
                     if enters && base.table.live_of(self.thread, (key, hash), own).is_ok() =>
                 {
                     continue;
                 }
-                // The same, and that lease has ended again. An earlier one of the owner would be in a queue.
+                // The same, and that lease has ended again. An earlier one of the owner would be in
+                // a queue.
                 Obstacle::Denied(Denied::Held { owner, .. })
                     if enters && owner == request.plain.owner && !self.has_queue() =>
                 {
@@ -241,8 +244,8 @@ impl<L: Layout> LockedKey<'_, L> {
         queued.admit(request, now, Arrival::Alone)
     }
 
-    /// Adds a waiter to the queue. False if the key is free after all. If the caller `wants` something other
-    /// than the end of a lease, it waits although the key is free.
+    /// Adds a waiter to the queue. False if the key is free after all. If the caller `wants`
+    /// something other than the end of a lease, it waits although the key is free.
     pub(super) fn join(&mut self, waiter: &Arc<Waiter>, wants: bool) -> Result<bool, Denied> {
         let (base, key, hash) = (self.base, self.key, self.hash);
         let request = &waiter.request;
@@ -251,9 +254,9 @@ impl<L: Layout> LockedKey<'_, L> {
         {
             return Err(Denied::Other(AcquireError::SessionOver));
         }
-        // The mark comes first, together with a queue: a release that finds no mark does not look for
-        // waiters. If the waiter is not added after all, the queue is empty, and the next thread that serves
-        // it drops it with its mark.
+        // The mark comes first, together with a queue: a release that finds no mark does not look
+        // for waiters. If the waiter is not added after all, the queue is empty, and the next
+        // thread that serves it drops it with its mark.
         let mut marked = Marked::Yes;
         let queue = if let Some(queue) = self.stripe.get_light(key) {
             queue

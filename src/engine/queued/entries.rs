@@ -1,5 +1,5 @@
-//! How an acquisition becomes an entry of a lease that a queue holds, and how the entry is left; see
-//! `queue/entries.rs`.
+//! How an acquisition becomes an entry of a lease that a queue holds, and how the entry is left;
+//! see `queue/entries.rs`.
 
 use super::{LockedQueue, QueueHandler};
 use crate::engine::call::{Member, Op};
@@ -11,8 +11,8 @@ use crate::table::{BY_TOKEN, Handle, Layout, Name};
 use crate::types::{Key, Loss, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Takes back an entry that was granted to an acquisition which has been given up. It leaves no trace,
-    /// such as a lock-delay. False if the lease is not here, or is exported.
+    /// Takes back an entry that was granted to an acquisition which has been given up. It leaves no
+    /// trace, such as a lock-delay. False if the lease is not here, or is exported.
     pub(super) fn cancel_entry(self, name: &Name) -> bool {
         let cancelled = self.change_lease(name, |queued| {
             if self.engine.shards().is_exported(name.key) {
@@ -68,13 +68,15 @@ impl<L: Layout> QueueHandler<'_, L> {
         });
     }
 
-    /// The deadline of that entry of a lease that a queue holds, whatever the other entries ask for.
+    /// The deadline of that entry of a lease that a queue holds, whatever the other entries ask
+    /// for.
     pub(crate) fn entry_deadline(self, name: &Name) -> Option<u64> {
         self.read_holder(name, |holder| holder.entry_deadline(name.entry))
     }
 
-    /// Makes the guard's entry ask for that mode, if the lease covers it now. Then the lease keeps it when the
-    /// other entries are left. Returns the token under which the lease has that mode; `None` if it does not cover it.
+    /// Makes the guard's entry ask for that mode, if the lease covers it now. Then the lease keeps
+    /// it when the other entries are left. Returns the token under which the lease has that mode;
+    /// `None` if it does not cover it.
     pub(crate) fn keep_mode(self, name: &Name, mode: Mode) -> Option<u64> {
         self.change_lease(name, |queued| {
             let tick = queued.thread.now;
@@ -126,7 +128,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let mut entry = lease_times::entry(time, tick, request, deadline);
         let entered = self.change_holder(token, true, |holder| {
             if let (None, Some(session)) = (&holder.session, &request.session) {
-                // The lease has moved, and has a deadline of its own. The session's heartbeats renew it.
+                // The lease has moved, and has a deadline of its own. The session's heartbeats
+                // renew it.
                 entry.deadline = entry.cap.min(session.deadline());
             }
             let entry = (entry, request.session.is_some());
@@ -136,8 +139,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         entered.ok_or(Denied::Again)
     }
 
-    /// Leaves an entry; leaving the last one frees the key. `dropped` means that the guard was dropped, maybe
-    /// by a panic.
+    /// Leaves an entry; leaving the last one frees the key. `dropped` means that the guard was
+    /// dropped, maybe by a panic.
     pub(super) fn leave_entry(&mut self, name: &Name, dropped: bool) -> LeaveOutcome {
         let (time, tick) = (&self.base.time, self.thread.now);
         // A former token may go with the entry.

@@ -3,17 +3,19 @@
 //! A frozen lease stays where it is, in the table or in its queue, and its waiters keep their
 //! positions.
 //!
-//! An export marks its shard, *then* reads each key under the lock of its queue. A guard releases a lease of the queue under
-//! that lock, and reads the mark there. So the release is in the export, or the guard knows that it is not.
+//! An export marks its shard, *then* reads each key under the lock of its queue. A guard releases a
+//! lease of the queue under that lock, and reads the mark there. So the release is in the export,
+//! or the guard knows that it is not.
 //!
 //! A keep-alive of a session takes no such lock. So the export first notes the lease in the
 //! session's book, *then* reads the session's deadline. A keep-alive changes the deadline, *then*
 //! reads the book. If the note comes first, the keep-alive goes on to the lease's next node. If the
 //! keep-alive does, the export has the new deadline. The same holds for a close.
 //!
-//! Another node may end or transfer an exported lease. So an export is an intervention in each lease
-//! (`lease/interventions.rs`): it marks the shard, *then* changes the owner's counter. A transaction reads the counter, *then*
-//! the mark. So it finds the mark, or it validates again at its next grant.
+//! Another node may end or transfer an exported lease. So an export is an intervention in each
+//! lease (`lease/interventions.rs`): it marks the shard, *then* changes the owner's counter. A
+//! transaction reads the counter, *then* the mark. So it finds the mark, or it validates again at
+//! its next grant.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::observe::Scanned;
@@ -112,7 +114,8 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
-    /// Lets the key's leases expire at that tick, which has passed. Their lock-delays and minimum holds follow.
+    /// Lets the key's leases expire at that tick, which has passed. Their lock-delays and minimum
+    /// holds follow.
     pub(in crate::engine) fn expire(&mut self, end: u64) {
         self.serve();
         self.take_over(|_| true);
@@ -133,8 +136,8 @@ impl<L: Layout> LockedKey<'_, L> {
         self.serve();
     }
 
-    /// Ends the key's leases and refuses its waiters, and leaves no lock-delay. Its gate is closed, and the table was
-    /// swept. Returns their sessions.
+    /// Ends the key's leases and refuses its waiters, and leaves no lock-delay. Its gate is closed,
+    /// and the table was swept. Returns their sessions.
     pub(in crate::engine) fn evict(&mut self, loss: Loss) -> Vec<Arc<SessionCore>> {
         let (base, key) = (self.base, self.key);
         self.serve();
@@ -181,7 +184,8 @@ impl<L: Layout> LockedKey<'_, L> {
         is_taken
     }
 
-    /// Gives the entries of an imported lease the numbers and tokens that their guards know. False if there is no memory.
+    /// Gives the entries of an imported lease the numbers and tokens that their guards know. False
+    /// if there is no memory.
     pub(in crate::engine) fn number_entries(&mut self, token: u64, numbering: &Numbering) -> bool {
         let is_taken = self.take_over(|lease| lease.token == token);
         if let Some(queued) = self.queue()

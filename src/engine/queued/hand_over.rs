@@ -1,14 +1,15 @@
 //! How a key passes on to its next waiter.
 //!
-//! A release, a revocation or an expiry ends a lease in the table. If the key has a queue, the thread notes
-//! that end ([`Table::note_end`](crate::table::Table)). At the end of its operation it does the rest, in this
-//! order:
+//! A release, a revocation or an expiry ends a lease in the table. If the key has a queue, the
+//! thread notes that end ([`Table::note_end`](crate::table::Table)). At the end of its operation it
+//! does the rest, in this order:
 //!
-//! 1. `follow_ends` (`after_op.rs`) locks the key, and calls [`LockedKey::lease_ended`], which calls `serve`.
+//! 1. `follow_ends` (`after_op.rs`) locks the key, and calls [`LockedKey::lease_ended`], which
+//!    calls `serve`.
 //! 2. `serve` ends the queue's own leases that are over (`sweep` in `holders.rs`).
 //! 3. It calls `admit` (`admit.rs`) for the first waiter, which grants the key if that is free.
-//! 4. `answer` gives the waiter its lease, and takes it out of the queue. If the key is shared, the next
-//!    waiter follows.
+//! 4. `answer` gives the waiter its lease, and takes it out of the queue. If the key is shared, the
+//!    next waiter follows.
 //! 5. `tidy` sets the timer for the next deadline, or drops the queue if it is empty.
 //! 6. `notify` (`after_op.rs`) wakes the waiters, when no lock is held.
 
@@ -40,8 +41,8 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Called when the wheel has found the key due.
     pub(in crate::engine) fn timer_fired(&mut self) {
         if self.thread.observed {
-            // The wheel has not ended the leases in the table of an observed manager, but left that to this thread,
-            // which has the lock of the queue.
+            // The wheel has not ended the leases in the table of an observed manager, but left that
+            // to this thread, which has the lock of the queue.
             let _ = self.base.table.all_live(self.thread, self.key, self.hash);
         }
         self.serve();
@@ -140,8 +141,8 @@ impl<L: Layout> LockedQueue<'_, L> {
                     Err(Obstacle::Wants(want)) if self.keeps_turn(want) => return Some(want),
                     Err(Obstacle::Wants(want)) => Err(want.error(&base.capacity)),
                     Err(Obstacle::Denied(denied)) => match denied {
-                        // A reentrant acquisition that came while the manager could not grant. It enters the lease that
-                        // its owner holds.
+                        // A reentrant acquisition that came while the manager could not grant. It
+                        // enters the lease that its owner holds.
                         Denied::Held { owner: holder, .. }
                             if request.reentrant
                                 && (holder == owner
@@ -161,7 +162,8 @@ impl<L: Layout> LockedQueue<'_, L> {
                             }
                             Err(AcquireError::AuthorityLost)
                         }
-                        // The thread that ends that lease, or the queue's timer, serves this queue again.
+                        // The thread that ends that lease, or the queue's timer, serves this queue
+                        // again.
                         Denied::Held { .. } | Denied::Delayed { .. } => return None,
                         Denied::Again => continue,
                         Denied::Other(error) => Err(error),
@@ -195,7 +197,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             let offer = |holder: &mut Holder| holder.offer(entry, waiter);
             self.queue.holders.change(acquired.token, offer);
         }
-        // The answer comes first: a waiter that is neither in the queue nor answered would wait for ever.
+        // The answer comes first: a waiter that is neither in the queue nor answered would wait for
+        // ever.
         self.thread.wakes.extend(waiter.answer(answer));
         failpoint!("handover/settled");
         self.queues.0.remove(self.queue, waiter);
@@ -205,8 +208,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             .waited(self.thread, now.saturating_sub(waiter.since));
     }
 
-    /// Takes abandoned waiters out of the head of the queue. A caller that gives up takes its waiter out
-    /// itself, unless its thread has died of a panic before it could.
+    /// Takes abandoned waiters out of the head of the queue. A caller that gives up takes its
+    /// waiter out itself, unless its thread has died of a panic before it could.
     fn drop_abandoned(&mut self) {
         while let Some(abandoned) = self.queue.first_abandoned() {
             self.queues.0.remove(self.queue, &abandoned);
@@ -280,8 +283,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Makes sure that the timer fires by that tick.
     #[inline]
     pub(super) fn set_timer_by(&mut self, due: u64) {
-        // A queue that has only waiters may have no timer yet. If there is no cell for one, it does without:
-        // each operation on the key tries again.
+        // A queue that has only waiters may have no timer yet. If there is no cell for one, it does
+        // without: each operation on the key tries again.
         if self.need_timer().is_err() {
             return;
         }

@@ -58,8 +58,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Renews the entries that the manager renews, and updates the lease's mode and deadline after entries
-    /// have lapsed.
+    /// Renews the entries that the manager renews, and updates the lease's mode and deadline after
+    /// entries have lapsed.
     fn maintain_holder(&mut self, token: u64, now: u64) {
         let (time, key, tick) = (&self.base.time, self.key, self.thread.now);
         let renew = |entry: &mut Entry| {

@@ -1,5 +1,5 @@
-//! Operations on the leases of a key that has a queue. `engine/lease` calls them when the table has answered that it
-//! does.
+//! Operations on the leases of a key that has a queue. `engine/lease` calls them when the table has
+//! answered that it does.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::Seen;
@@ -9,8 +9,8 @@ use crate::table::{BY_TOKEN, Ended, Handle, Layout, Name, RenewalFailure};
 use crate::types::Loss;
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Runs `f` on a live lease that the queue holds, and then serves the queue. `None` if the lease is not
-    /// there, or is over.
+    /// Runs `f` on a live lease that the queue holds, and then serves the queue. `None` if the
+    /// lease is not there, or is over.
     pub(super) fn with_holder<R>(
         self,
         thread: &mut ThreadState,
@@ -61,7 +61,8 @@ impl<L: Layout> QueueHandler<'_, L> {
             if !self.engine.shards().is_exported(name.key) || name.entry == BY_TOKEN {
                 return queued.leave_entry(name, dropped);
             }
-            // Without a courier a guard can't try again after a thaw, so its entry ends. But the export has that entry.
+            // Without a courier a guard can't try again after a thaw, so its entry ends. But the
+            // export has that entry.
             if !self.engine.forward().is_on() {
                 queued.leave_entry(name, dropped);
             }

@@ -1,4 +1,5 @@
-//! How a waiter leaves its queue without the key: it gives up, is the victim of a deadlock, or its session ends.
+//! How a waiter leaves its queue without the key: it gives up, is the victim of a deadlock, or its
+//! session ends.
 
 use super::{LockedKey, QueueHandler};
 use crate::error::AcquireError;

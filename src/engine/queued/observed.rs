@@ -15,8 +15,8 @@ use crate::table::{Checks, Contents, Given, Handle, Layout, Stamp};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Runs `f`, which may change a plain lease of the key. If the engine is observed, `f` runs under the key's lock,
-    /// and the event is emitted before the lock is free again.
+    /// Runs `f`, which may change a plain lease of the key. If the engine is observed, `f` runs
+    /// under the key's lock, and the event is emitted before the lock is free again.
     pub(in crate::engine) fn in_event_order<R>(
         self,
         thread: &mut ThreadState,
@@ -33,7 +33,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         result
     }
 
-    /// [`grant_observed`](Self::grant_observed) as an operation of its own, for a key that may have a name.
+    /// [`grant_observed`](Self::grant_observed) as an operation of its own, for a key that may have
+    /// a name.
     pub(crate) fn grant_named(
         self,
         plain: &PlainRequest,
@@ -52,7 +53,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         granted
     }
 
-    /// Grants a lease, and emits its event. `None` if the case is not that simple; then nothing has happened.
+    /// Grants a lease, and emits its event. `None` if the case is not that simple; then nothing has
+    /// happened.
     #[inline(always)]
     pub(in crate::engine) fn grant_observed(
         self,
@@ -83,8 +85,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         Some(Acquired::new(&granted, deadline))
     }
 
-    /// Releases a lease that is in the state in which its guard saw it last, and emits its events. False if the case is
-    /// not that simple; then nothing has happened.
+    /// Releases a lease that is in the state in which its guard saw it last, and emits its events.
+    /// False if the case is not that simple; then nothing has happened.
     #[inline]
     pub(in crate::engine) fn release_observed(
         self,
@@ -143,8 +145,8 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
-    /// Emits that a key without a queue is no longer in use, if that is so. `last` is its last lease that has ended,
-    /// which is known while the engine is observed.
+    /// Emits that a key without a queue is no longer in use, if that is so. `last` is its last
+    /// lease that has ended, which is known while the engine is observed.
     pub(super) fn emit_if_idle(&mut self, last: Option<Contents>) {
         if let Some(last) = last
             && self.is_free_in_table()

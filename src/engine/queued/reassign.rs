@@ -1,8 +1,9 @@
-//! Changes that a holder or an operator makes against the usual rules: an earlier deadline, another owner, another
-//! lease in place of the present ones, or the end of a lock-delay.
+//! Changes that a holder or an operator makes against the usual rules: an earlier deadline, another
+//! owner, another lease in place of the present ones, or the end of a lock-delay.
 //!
-//! A transferred lease is held by its key's queue, which marks it for the rest of its life. Transactions and recipes go
-//! by that mark and not by the owner: a lease that has come back was another owner's in between, with the same token.
+//! A transferred lease is held by its key's queue, which marks it for the rest of its life.
+//! Transactions and recipes go by that mark and not by the owner: a lease that has come back was
+//! another owner's in between, with the same token.
 
 use std::time::Duration;
 
@@ -53,7 +54,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         Ok(())
     }
 
-    /// Runs `change` under the lock of the key's queue, which takes the lease over if the table holds it.
+    /// Runs `change` under the lock of the key's queue, which takes the lease over if the table
+    /// holds it.
     pub(super) fn change_in_queue<R>(
         self,
         thread: &mut ThreadState,
@@ -79,8 +81,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         changed.unwrap_or_else(|| Err(RenewalFailure::Ended(table.over(thread, name))))
     }
 
-    /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no other caller is granted
-    /// the key in between.
+    /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no
+    /// other caller is granted the key in between.
     pub(crate) fn replace(self, request: &Request) -> Result<Acquired, AcquireError> {
         let (engine, plain) = (self.engine, &request.plain);
         let bad = engine
@@ -108,7 +110,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(crate) fn lift_delay(self, key: Key) -> Option<Duration> {
         let time = &self.engine.time;
         self.with_key(key, self.engine.table.hash(key), |locked| {
-            // The delay of a lease that is over but not swept yet starts here, so that it can be lifted too.
+            // The delay of a lease that is over but not swept yet starts here, so that it can be
+            // lifted too.
             locked.serve();
             // Before the waiters are served: the first of them may need that slot.
             let until = locked.queue()?.end_lock_delay()?;
@@ -148,7 +151,8 @@ impl<L: Layout> LockedKey<'_, L> {
                 Ok(acquired) => return Ok(acquired),
                 Err(Obstacle::Wants(want)) => return Err(want.error(&self.base.capacity)),
                 Err(Obstacle::Denied(Denied::Other(error))) => return Err(error),
-                // Another caller was granted the key after its leases had ended, since it had no queue.
+                // Another caller was granted the key after its leases had ended, since it had no
+                // queue.
                 Err(Obstacle::Denied(_)) => {}
             }
         }
@@ -165,7 +169,8 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that it has there.
+    /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that
+    /// it has there.
     fn change_owner(&mut self, name: &Name, owner: u64) -> Result<(), RenewalFailure> {
         let time = &self.base.time;
         self.need_timer().map_err(|_| RenewalFailure::NoMemory)?;

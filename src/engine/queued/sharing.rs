@@ -73,7 +73,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         is_released
     }
 
-    /// Opens the key in the thread's lane for a valid request in that mode. False if it can't be shared so simply.
+    /// Opens the key in the thread's lane for a valid request in that mode. False if it can't be
+    /// shared so simply.
     #[inline(never)]
     pub(super) fn open_lane(self, plain: &PlainRequest, mode: Mode) -> bool {
         let engine = self.engine;

@@ -1,7 +1,8 @@
 //! The short paths of a key that has a queue: a plain request joins its waiters, and a light lease
 //! (`queue/light.rs`) passes on to the next waiter.
 //!
-//! They hold the lock of the queue, like all others. They skip `serve` where that would change nothing that matters:
+//! They hold the lock of the queue, like all others. They skip `serve` where that would change
+//! nothing that matters:
 //!
 //! - A request waits, and a live lease blocks the first waiter, or the request itself if there is
 //!   none.
@@ -9,7 +10,8 @@
 //! - The last lease is released, the first waiter wants a plain exclusive lease, and the queue has
 //!   nothing else to do.
 //!
-//! An engine that is observed takes none of them. One with a limit on leases grants only by `admit`.
+//! An engine that is observed takes none of them. One with a limit on leases grants only by
+//! `admit`.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
@@ -22,8 +24,8 @@ use crate::table::{Ask, FIRST_ENTRY, Given, Handle, Layout};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Like [`with_key`](Self::with_key), if the engine has fast paths. `f` also gets a reading of the clock, which was taken
-    /// under the lock.
+    /// Like [`with_key`](Self::with_key), if the engine has fast paths. `f` also gets a reading of
+    /// the clock, which was taken under the lock.
     #[inline(always)]
     pub(super) fn with_key_fast<R>(
         self,
@@ -148,7 +150,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
-    /// Releases a light lease that is live at that reading. If this returns false, nothing has happened.
+    /// Releases a light lease that is live at that reading. If this returns false, nothing has
+    /// happened.
     #[inline(never)]
     pub(crate) fn release_light(self, handle: Handle, lease: (Key, u64), now: u64) -> bool {
         let is_live = |deadline| self.engine.time.is_before(now, deadline);
@@ -256,7 +259,8 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// Grants a light lease that the queue admits. `None` if the table or the manager does not; then nothing has happened.
+    /// Grants a light lease that the queue admits. `None` if the table or the manager does not;
+    /// then nothing has happened.
     #[inline(always)]
     fn grant_light(&mut self, plain: &PlainRequest, mode: Mode, now: u64) -> Option<Acquired> {
         let base = self.base;
@@ -294,7 +298,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Hands a key without leases to its first waiter. `None` if the case is not that simple; then nothing has happened.
+    /// Hands a key without leases to its first waiter. `None` if the case is not that simple; then
+    /// nothing has happened.
     #[inline(always)]
     fn pass_on(&mut self, now: u64) -> Option<()> {
         let plain = self.queue.plain_head()?.request.plain;

@@ -21,7 +21,8 @@ impl Shortage {
     pub(super) fn of(error: &AcquireError, request: &Request) -> Option<Self> {
         match *error {
             AcquireError::AuthorityLost => Some(Self::Authority),
-            // The next block of tokens is on its way, unless the caller asked for more than is reserved.
+            // The next block of tokens is on its way, unless the caller asked for more than is
+            // reserved.
             AcquireError::TokensNotReserved { wanted, last }
                 if (1..=last).contains(&request.plain.at_least.max(1)) =>
             {
@@ -85,7 +86,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         thread.has_freed_slots = false;
     }
 
-    /// Serves the queues that wait for the authority or for tokens, in the order in which their waiters arrived.
+    /// Serves the queues that wait for the authority or for tokens, in the order in which their
+    /// waiters arrived.
     pub(in crate::engine) fn serve_for_keeper(self) {
         let engine = self.engine;
         let mut turns = vec![];
@@ -136,7 +138,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let stands_by = match self.queue.wants {
             Some(Shortage::Capacity) => return,
             Some(Shortage::Authority) => true,
-            // If the table is open and lacks just this token, it may have lower ones for other keys.
+            // If the table is open and lacks just this token, it may have lower ones for other
+            // keys.
             Some(Shortage::Tokens { wanted, .. }) => {
                 !(1..wanted).contains(&self.base.table.last_allowed())
             }

@@ -37,8 +37,8 @@ impl<L: Layout> LockedKey<'_, L> {
         })
     }
 
-    /// If the key has no queue, and the table holds a session's lease on it, makes a queue that holds this lease
-    /// (`session/leases.rs`).
+    /// If the key has no queue, and the table holds a session's lease on it, makes a queue that
+    /// holds this lease (`session/leases.rs`).
     #[inline]
     pub(super) fn take_over_session_lease(&mut self) {
         // Most managers have no sessions.
@@ -47,7 +47,8 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
-    /// Serves a key whose deferred lease is due. False if its queue can't go on by itself, because it has no timer.
+    /// Serves a key whose deferred lease is due. False if its queue can't go on by itself, because
+    /// it has no timer.
     pub(in crate::engine) fn take_due(&mut self) -> bool {
         self.serve();
         let queue = self.stripe.get(self.key);
@@ -58,7 +59,8 @@ impl<L: Layout> LockedKey<'_, L> {
         let (base, key, hash) = (self.base, self.key, self.hash);
         while let Some(lease) = base.table.session_lease(self.thread, key, hash) {
             let Some((backing, holder)) = self.sessions.holder_of(base, key, &lease) else {
-                // It has just ended, its session has gone with the manager, or a panic has interrupted its grant.
+                // It has just ended, its session has gone with the manager, or a panic has
+                // interrupted its grant.
                 base.table.end_session_lease(self.thread, &lease, key, hash);
                 continue;
             };
@@ -121,8 +123,8 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// Moves the sharers that the table holds into the queue as light leases, so that grants need not walk past them. The
-    /// queue has a timer.
+    /// Moves the sharers that the table holds into the queue as light leases, so that grants need
+    /// not walk past them. The queue has a timer.
     #[cold]
     pub(super) fn take_over_crowd(&mut self) {
         if self.queue.has_watches() {

@@ -1,4 +1,5 @@
-//! Changes of a lease's mode in its key's queue: upgrades to a stronger one, and downgrades to a weaker one.
+//! Changes of a lease's mode in its key's queue: upgrades to a stronger one, and downgrades to a
+//! weaker one.
 //!
 //! A downgrade keeps the token. An upgrade is a new grant with a new token, which replaces the old
 //! lease. If no other lease is in the way and no caller waits for the key, the table does it
@@ -127,7 +128,8 @@ impl<L: Layout> LockedKey<'_, L> {
         let (base, token) = (self.base, request.upgrade.unwrap_or(1));
         self.take_over_token(token)?;
         let now = base.time.now();
-        // Checked first: a caller without a lease does not block another upgrade, so there is no deadlock.
+        // Checked first: a caller without a lease does not block another upgrade, so there is no
+        // deadlock.
         let mut queued = self.queue().ok_or_else(|| lapsed(token))?;
         let holder = queued
             .queue
@@ -165,8 +167,8 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// The owner of another upgrade, if each of the two would wait for the other one to leave. `None` also if the
-    /// detector's search will find that cycle, and choose its victim.
+    /// The owner of another upgrade, if each of the two would wait for the other one to leave.
+    /// `None` also if the detector's search will find that cycle, and choose its victim.
     fn deadlocked_upgrader(&self, request: &Request) -> Option<u64> {
         // The search follows no wait for a permit.
         let is_searched = |request: &Request| {
@@ -223,7 +225,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             }
         };
         self.emit_ends();
-        // The table's leases may have ended since the clock was read. It may be too late for this one, too.
+        // The table's leases may have ended since the clock was read. It may be too late for this
+        // one, too.
         self.refresh_now();
         let tick = self.thread.now;
         let is_in_force =
@@ -260,7 +263,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn serve_upgraders(&mut self, now: u64) -> UpgradeOutcome {
         for waiter in self.queue.upgraders_to_try() {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
-                // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else is due at its end.
+                // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else
+                // is due at its end.
                 let lease = self.queue.upgraded_by(&waiter.request);
                 let cap =
                     lease.and_then(|holder| holder.cap_of(waiter.request.entry, self.thread.now));

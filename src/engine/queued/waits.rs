@@ -16,8 +16,8 @@ const FEW_LIGHTS: usize = 16;
 
 type Ranks = (Bound<Rank>, Bound<Rank>);
 
-/// The ranks that a transaction of that rank may not wait for, and how many of these have to be known: one is enough to
-/// fail it.
+/// The ranks that a transaction of that rank may not wait for, and how many of these have to be
+/// known: one is enough to fail it.
 fn forbidden_for(rule: Prevention, rank: Rank) -> (Ranks, usize) {
     match rule {
         Prevention::WaitDie => ((Bound::Unbounded, Bound::Excluded(rank)), 1),
@@ -161,8 +161,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.engine.queues.0.take_number()
     }
 
-    /// Fails with a deadlock if the owner has a lease on the key. An `acquire_all` of another `caller` does not count:
-    /// the threads or tasks of one owner take turns.
+    /// Fails with a deadlock if the owner has a lease on the key. An `acquire_all` of another
+    /// `caller` does not count: the threads or tasks of one owner take turns.
     pub(crate) fn refuse_own(self, plain: PlainRequest, caller: usize) -> Result<(), AcquireError> {
         let engine = self.engine;
         let now = engine.time.now();

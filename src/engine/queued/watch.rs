@@ -1,4 +1,5 @@
-//! Signals that are set when a lease is lost. A watched key has a queue, so that the end of its lease is noticed.
+//! Signals that are set when a lease is lost. A watched key has a queue, so that the end of its
+//! lease is noticed.
 
 use super::{LockedKey, QueueHandler};
 use crate::queue::{Holder, KeyQueue, Signal};
@@ -74,8 +75,8 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(queue) = self.stripe.get(self.key) {
             queue.watch(name.token, signal);
         }
-        // Checked after the mark is there: a thread that ends the lease later sees the mark, and sets the
-        // signal.
+        // Checked after the mark is there: a thread that ends the lease later sees the mark, and
+        // sets the signal.
         if marked == Marked::Free || self.base.table.validate(self.thread, name).is_err() {
             let expired = deadline <= self.thread.now;
             signal.set(if self.base.shards().is_exported(self.key) {

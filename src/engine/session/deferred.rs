@@ -1,4 +1,5 @@
-//! Deferred leases: the table holds them at first, and their queue or session is made only when something needs it.
+//! Deferred leases: the table holds them at first, and their queue or session is made only when
+//! something needs it.
 //!
 //! Most leases with an automatic renewal or a lock-delay are released before that matters, and so
 //! are most results of `acquire_all`. Each key then gets the cell of a session's lease
@@ -17,20 +18,23 @@
 //! - A `Set` gets a session when a thread locks the queue of one of its keys, when the guard needs
 //!   the session, or when the record is due. It is `Free` once its guard has ended the session.
 //!
-//! Records are in a few lists, and each thread adds to one of them. A list has one timer, which is set to the first tick at
-//! which one of its records is due.
+//! Records are in a few lists, and each thread adds to one of them. A list has one timer, which is
+//! set to the first tick at which one of its records is due.
 //!
 //! # Races
 //!
-//! The lock of a list comes after that of a key's queue, and before those of a session. It is held from before the first
-//! cell is granted until the record is complete, and from before the first cell ends until the record is free.
+//! The lock of a list comes after that of a key's queue, and before those of a session. It is held
+//! from before the first cell is granted until the record is complete, and from before the first
+//! cell ends until the record is free.
 //!
-//! - *A grant* against *a thread that finds its cell*. That thread waits for the list. Then it finds the record by key and
-//!   token. Or it finds none, and the cell has ended.
-//! - *A release* against *a thread that reads the record*. Both hold the list. If the release comes first, there is no record,
-//!   and no cell. If the other thread does, it notes that in the record, or gives it a session. The guard finds that, and
-//!   releases the lease in its queue, or closes the session. So a release by the record never races with a mark.
-//! - *A grant* against *the timer*. Both set the timer under the lock of the list, to no later tick than any record is due.
+//! - *A grant* against *a thread that finds its cell*. That thread waits for the list. Then it
+//!   finds the record by key and token. Or it finds none, and the cell has ended.
+//! - *A release* against *a thread that reads the record*. Both hold the list. If the release comes
+//!   first, there is no record, and no cell. If the other thread does, it notes that in the record,
+//!   or gives it a session. The guard finds that, and releases the lease in its queue, or closes
+//!   the session. So a release by the record never races with a mark.
+//! - *A grant* against *the timer*. Both set the timer under the lock of the list, to no later tick
+//!   than any record is due.
 
 use std::sync::atomic;
 use std::time::Duration;
@@ -262,9 +266,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         })
     }
 
-    /// Grants all of the keys, which are sorted, and fills in their tokens. `None` if one of them is in use, or the case is
-    /// not that simple. The key of `plain` has no meaning. The caller ends the set by [`release_set`](Self::release_set) or
-    /// [`forget_set`](Self::forget_set).
+    /// Grants all of the keys, which are sorted, and fills in their tokens. `None` if one of them
+    /// is in use, or the case is not that simple. The key of `plain` has no meaning. The caller
+    /// ends the set by [`release_set`](Self::release_set) or [`forget_set`](Self::forget_set).
     pub(crate) fn grant_set(
         self,
         plain: &PlainRequest,

@@ -6,16 +6,16 @@
 //! the lease from its grant to its end, in the table or in a queue. So the end of the session finds
 //! it.
 //!
-//! Other sessions' leases begin in the queue: those with options, permits, and those of an unfinished `acquire_all`.
-//! So do all leases of a manager that is observed.
+//! Other sessions' leases begin in the queue: those with options, permits, and those of an
+//! unfinished `acquire_all`. So do all leases of a manager that is observed.
 //!
 //! A deferred lease has the same kind of cell, and a record in place of a session (`deferred.rs`).
 //!
 //! # A grant against the end of its session
 //!
-//! A thread may be descheduled for any time after it has found the session live. Meanwhile the session may end, and other
-//! owners may hold the key. So a grant checks the session again when it has its token. It holds the lock of the book
-//! throughout:
+//! A thread may be descheduled for any time after it has found the session live. Meanwhile the
+//! session may end, and other owners may hold the key. So a grant checks the session again when it
+//! has its token. It holds the lock of the book throughout:
 //!
 //! - *Unconfirmed*: the cell is `SESSION`, and the book is locked and lacks the lease. The lease is
 //!   confirmed if the session is live at a new reading of the clock. Otherwise it is taken back.
@@ -23,13 +23,14 @@
 //! - *Taken back*: the cell has ended, the book is unchanged, and the session is `OVER`. The caller
 //!   gets `SessionOver` from the queue.
 //!
-//! - *The check* loads the session's word and the clock after the compare-and-swap on the bucket. That acquires all that
-//!   the key's earlier holders have seen. If one of them saw the session over or its deadline passed, so does the check.
+//! - *The check* loads the session's word and the clock after the compare-and-swap on the bucket.
+//!   That acquires all that the key's earlier holders have seen. If one of them saw the session
+//!   over or its deadline passed, so does the check.
 //! - *A thread that finds the cell* waits for the book before it reads the session (`holder_of`).
 //!   If the grant is confirmed, the lease is real. If it is taken back, that thread finds the
 //!   session over. So no caller sees an unconfirmed lease, and no queue takes one over.
-//! - *A thread that ends the session* changes its word, and then locks the book. If the check comes first, that thread
-//!   finds the lease in the book. If the change does, the lease is taken back.
+//! - *A thread that ends the session* changes its word, and then locks the book. If the check comes
+//!   first, that thread finds the lease in the book. If the change does, the lease is taken back.
 //!
 //! A queue makes the same check under its own lock ([`SessionCore::add_lease`]).
 
@@ -72,8 +73,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// Grants a lease that lasts as long as the session, if the key has no other lease and no queue. `None` if the case
-    /// is not that simple; then nothing has happened.
+    /// Grants a lease that lasts as long as the session, if the key has no other lease and no
+    /// queue. `None` if the case is not that simple; then nothing has happened.
     pub(crate) fn grant(
         self,
         session: &Arc<SessionCore>,
@@ -134,7 +135,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         })
     }
 
-    /// The deadline of a session that is live at a new reading of the clock. If it is not, it is over for good.
+    /// The deadline of a session that is live at a new reading of the clock. If it is not, it is
+    /// over for good.
     #[inline(always)]
     fn live_until(self, session: &SessionCore) -> Option<u64> {
         let (time, until) = (&self.engine.time, session.until());
@@ -163,7 +165,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         {}
     }
 
-    /// Releases a session's lease that is still in the table. False if the lease is not there, or is over.
+    /// Releases a session's lease that is still in the table. False if the lease is not there, or
+    /// is over.
     #[inline(always)]
     pub(in crate::engine) fn release(
         self,
@@ -205,9 +208,11 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// Notes that a session's lease has no guard any more. False if the table does not hold it for the session.
+    /// Notes that a session's lease has no guard any more. False if the table does not hold it for
+    /// the session.
     ///
-    /// A queue that takes the lease over reads the note as it moves the lease in the book, under the same lock.
+    /// A queue that takes the lease over reads the note as it moves the lease in the book, under
+    /// the same lock.
     pub(in crate::engine) fn unguard(self, handle: Handle, key: Key, token: u64) -> bool {
         let Some(holder) = self.engine.table.session_of(handle, key, token) else {
             return false;
@@ -222,7 +227,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         noted.is_some()
     }
 
-    /// The deadline of a session's lease that is still in the table. `None` if it is not there, or is over.
+    /// The deadline of a session's lease that is still in the table. `None` if it is not there, or
+    /// is over.
     #[cold]
     pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &Name) -> Option<u64> {
         let holder = self.engine.table.session_of(handle, name.key, name.token)?;
@@ -234,8 +240,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         (until > 0 && self.engine.table.is_in_place(handle)).then_some(until)
     }
 
-    /// Ends a lease together with its session, if the table still holds it. False if it does not, or if there are
-    /// observers: then the queue has to emit its event.
+    /// Ends a lease together with its session, if the table still holds it. False if it does not,
+    /// or if there are observers: then the queue has to emit its event.
     #[inline]
     pub(super) fn end_in_table(
         self,

@@ -29,7 +29,8 @@ impl Sessions {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Called before the table gets the cell of a session's lease. The grant of that cell publishes this, too.
+    /// Called before the table gets the cell of a session's lease. The grant of that cell publishes
+    /// this, too.
     #[inline]
     pub(super) fn note_use(&self) {
         if !self.is_used() {
@@ -47,8 +48,8 @@ impl Sessions {
         &self.shards[id as usize % SHARDS]
     }
 
-    /// Adds a session, unless the manager `is_closed`. So each one is added, and then found by [`close`](Self::close),
-    /// or is not added.
+    /// Adds a session, unless the manager `is_closed`. So each one is added, and then found by
+    /// [`close`](Self::close), or is not added.
     pub(super) fn insert(&self, core: &Arc<SessionCore>, is_closed: impl Fn() -> bool) -> bool {
         let mut shard = self.shard(core.id).lock();
         if is_closed() {
@@ -73,7 +74,8 @@ impl Sessions {
         }
     }
 
-    /// Under the lock of its shard, so that a session is either not noted, or its removal finds the note.
+    /// Under the lock of its shard, so that a session is either not noted, or its removal finds the
+    /// note.
     pub(super) fn note_exported(&self, core: &SessionCore) {
         let shard = self.shard(core.id).lock();
         if shard.contains_key(&core.id) {

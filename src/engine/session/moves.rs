@@ -1,8 +1,9 @@
 //! Sessions on a node: their leases that have moved, and sessions by id.
 //!
-//! A lease that has been exported has a deadline of its own from then on. Its session keeps its key and token in
-//! [`Book::moved`](crate::queue::SessionCore), and renews and ends it by those: on this node if it is here, and otherwise
-//! by a forwarded call. An import notes the leases of a session with an id in the same way.
+//! A lease that has been exported has a deadline of its own from then on. Its session keeps its key
+//! and token in [`Book::moved`](crate::queue::SessionCore), and renews and ends it by those: on
+//! this node if it is here, and otherwise by a forwarded call. An import notes the leases of a
+//! session with an id in the same way.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::sync::wake::wake_all;
 use crate::table::{BY_TOKEN, Ended, Layout, RenewalFailure};
 use crate::types::{HolderId, Key, Loss};
 
-/// The time that is left of a session that has expired. Unlike a close, that does not end it on other nodes.
+/// The time that is left of a session that has expired. Unlike a close, that does not end it on
+/// other nodes.
 pub(in crate::engine) const EXPIRED: Duration = Duration::from_nanos(1);
 
 impl SessionCore {
@@ -57,7 +59,8 @@ impl SessionCore {
         );
     }
 
-    /// Its leases in an export, sorted. Takes time in the number of those that have moved or of the export's, whichever is lower.
+    /// Its leases in an export, sorted. Takes time in the number of those that have moved or of the
+    /// export's, whichever is lower.
     fn moved_among(&self, content: &Content) -> Vec<LockName> {
         let moved = &self.book.lock().moved;
         if moved.len() < content.leases.len() {
@@ -186,7 +189,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// Renews, checks or ends the leases that have moved. The answers are for those that are on other nodes.
+    /// Renews, checks or ends the leases that have moved. The answers are for those that are on
+    /// other nodes.
     pub(crate) fn apply_to_moved(self, core: &SessionCore, op: Op) -> Arc<Answers> {
         let (engine, leases, mut away) = (self.engine, self.engine.leases(), vec![]);
         for lease @ (key, token) in core.moved() {
@@ -251,7 +255,8 @@ impl<L: Layout> SessionHandler<'_, L> {
             && engine.queues().read_holder(&name, in_session).is_none()
     }
 
-    /// Lets this node's part of a session follow a call that another node has forwarded for one of its leases.
+    /// Lets this node's part of a session follow a call that another node has forwarded for one of
+    /// its leases.
     pub(in crate::engine) fn follow(self, id: HolderId, op: Op) {
         let (time, now) = (&self.engine.time, self.engine.time.now());
         match (self.engine.sessions.by_id.get(id), op) {
@@ -270,7 +275,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// Ends a session, and its leases that have moved. Returns the answers for those, if any lease ever has.
+    /// Ends a session, and its leases that have moved. Returns the answers for those, if any lease
+    /// ever has.
     pub(crate) fn end_everywhere(
         self,
         core: &Arc<SessionCore>,
@@ -286,7 +292,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         Ok(self.engine.shards().has_exported().then(close))
     }
 
-    /// The records of these sessions of exported leases, and of those that have touched the shard, if they have ids.
+    /// The records of these sessions of exported leases, and of those that have touched the shard,
+    /// if they have ids.
     pub(in crate::engine) fn export(
         self,
         span: &Span,
@@ -327,7 +334,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         span: &Span,
     ) -> Option<Arc<SessionCore>> {
         let (time, now) = (&self.engine.time, self.engine.time.now());
-        // An id is remembered for a TTL after its deadline. So each takes half of the time that is left of an ended one.
+        // An id is remembered for a TTL after its deadline. So each takes half of the time that is
+        // left of an ended one.
         let half = (saved.ttl / 2).max(time.shortest_ttl());
         let has_expired = saved.remaining == EXPIRED && saved.leases.is_empty();
         let (ttl, remaining) = if has_expired || saved.remaining.is_zero() {

@@ -71,7 +71,8 @@ impl<L: Layout> ShardHandler<'_, L> {
         table.needs_name(key).then(|| table.pin(key, bytes))?
     }
 
-    /// The same for a call by token. Without its name, this node can't tell whether another one has the key's lease.
+    /// The same for a call by token. Without its name, this node can't tell whether another one has
+    /// the key's lease.
     #[inline(always)]
     pub(crate) fn pin_or_refuse(
         self,

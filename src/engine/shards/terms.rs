@@ -1,9 +1,9 @@
 //! The terms of single shards, on a node that was built with them.
 //!
-//! The record of a shard has the end of its term. Slow paths read that. Fast paths read only the *horizon*: the first end
-//! among the shards whose gates let grants through (`ticks/term.rs`). A renewal changes the record alone. At the horizon
-//! an alarm stops the gates of the shards that have lapsed, and moves the horizon on. Until then, all grants take the slow
-//! path.
+//! The record of a shard has the end of its term. Slow paths read that. Fast paths read only the
+//! *horizon*: the first end among the shards whose gates let grants through (`ticks/term.rs`). A
+//! renewal changes the record alone. At the horizon an alarm stops the gates of the shards that
+//! have lapsed, and moves the horizon on. Until then, all grants take the slow path.
 //!
 //! - The shard *has a term*, and its gate lets grants through. It lapses by the clock.
 //! - It *has lapsed*, and the alarm has not fired. The gate is the same, but the horizon has
@@ -13,8 +13,9 @@
 //!
 //! A renewal holds the read lock of the map, and the other two changes hold its write lock.
 //!
-//! A transaction trusts its locks until the horizon that it has last seen. So a horizon that falls is an intervention for
-//! all owners, *before* the gate opens. A transaction that gets a lock through that gate finds it after the grant.
+//! A transaction trusts its locks until the horizon that it has last seen. So a horizon that falls
+//! is an intervention for all owners, *before* the gate opens. A transaction that gets a lock
+//! through that gate finds it after the grant.
 
 use super::NodeHandler;
 use crate::engine::ticks::ENDLESS;
@@ -58,7 +59,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         }
     }
 
-    /// Stops the gates of the shards whose terms are over at that tick. Returns whether there were any, and the next end.
+    /// Stops the gates of the shards whose terms are over at that tick. Returns whether there were
+    /// any, and the next end.
     pub(in crate::engine) fn stop_lapsed(self, tick: u64) -> (bool, u64) {
         let time = &self.engine.time;
         self.routes.stop_lapsed(tick, |next| {
@@ -67,8 +69,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         })
     }
 
-    /// Ends the leases of a shard that gets this epoch during a lapse, unless it is the very next one. Another node may have
-    /// had an epoch in between.
+    /// Ends the leases of a shard that gets this epoch during a lapse, unless it is the very next
+    /// one. Another node may have had an epoch in between.
     pub(in crate::engine) fn end_if_superseded(
         self,
         span: &Span,

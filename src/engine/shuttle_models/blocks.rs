@@ -1,7 +1,7 @@
 //! Managers with a reservation: blocks with gaps between them, and an authority that is given up.
 //!
-//! Only one thread of each model does the reservation's work, so no model needs the locks of the reservation
-//! to be modelled.
+//! Only one thread of each model does the reservation's work, so no model needs the locks of the
+//! reservation to be modelled.
 
 use std::num::NonZeroU64;
 use std::sync::Mutex as PlainMutex;
@@ -61,7 +61,8 @@ fn with_reservation(world: Arc<World>, tokens: u64) -> (Arc<World>, Arc<Ledger>)
     (world, ledger)
 }
 
-/// A plain or a shared lease, if the key is free. The manager has the authority, unless it `resigns`.
+/// A plain or a shared lease, if the key is free. The manager has the authority, unless it
+/// `resigns`.
 fn ask(world: &World, owner: u64, resigns: bool) -> Option<Lease<'_>> {
     let shared = toss();
     let granted = if shared {
@@ -114,8 +115,8 @@ fn shuttle_an_authority_is_given_up_when_no_lease_is_out() {
     });
 }
 
-/// Every token is from a block, and higher than the tokens before it, while the table is shut and opened
-/// repeatedly.
+/// Every token is from a block, and higher than the tokens before it, while the table is shut and
+/// opened repeatedly.
 ///
 /// Has found: the table is not shut, or not moved; grants or issued tokens go by old versions; the
 /// base is not raised to the block; the authority stops meanwhile.
@@ -198,8 +199,8 @@ fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
     });
 }
 
-/// An `acquire_all` is granted its last key while the authority is given up. If it returns its leases, they
-/// last.
+/// An `acquire_all` is granted its last key while the authority is given up. If it returns its
+/// leases, they last.
 ///
 /// Has found: the session is closed whatever its deadline is by then (in 40,000 runs).
 #[test]

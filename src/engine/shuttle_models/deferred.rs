@@ -1,4 +1,5 @@
-//! Deferred leases (`engine/session/deferred.rs`), against the threads that need their queue or their session.
+//! Deferred leases (`engine/session/deferred.rs`), against the threads that need their queue or
+//! their session.
 
 use super::*;
 use crate::error::SessionError;

@@ -57,8 +57,8 @@ fn shuttle_a_renewal_and_an_expiry_agree() {
     });
 }
 
-/// An expired lease passes on whether the driver, an acquisition or a query finds it. The next waiter's lease
-/// expires too: the driver is woken for it if it sleeps.
+/// An expired lease passes on whether the driver, an acquisition or a query finds it. The next
+/// waiter's lease expires too: the driver is woken for it if it sleeps.
 ///
 /// Has found: the grant to the next waiter, or a copy, is not registered; a registration does not
 /// wake the driver; the driver does not check the wheel again before it sleeps (in 60,000 runs).
@@ -108,8 +108,8 @@ fn shuttle_an_expired_lease_passes_on() {
     });
 }
 
-/// A revocation against a release, with two waiters. Each lease that ends passes on to the next waiter, and
-/// ends once.
+/// A revocation against a release, with two waiters. Each lease that ends passes on to the next
+/// waiter, and ends once.
 ///
 /// Has found: a kill or a release does not look for the mark; the thread that puts the mark does
 /// not check the lease again.
@@ -161,8 +161,9 @@ fn shuttle_a_revoked_lease_passes_on() {
     });
 }
 
-/// The last handle of the manager is dropped while two acquisitions wait, a third arrives, and the lease is
-/// released. Each gets an answer: either a lease that was released, or that the manager is closed.
+/// The last handle of the manager is dropped while two acquisitions wait, a third arrives, and the
+/// lease is released. Each gets an answer: either a lease that was released, or that the manager is
+/// closed.
 ///
 /// Has found: closing leaves the queues open to new acquisitions, or wakes no waiter.
 #[test]

@@ -1,4 +1,5 @@
-//! Forwarded calls and calls by id, against moves and against each other (`engine/forward`, `engine/transactions/parts.rs`).
+//! Forwarded calls and calls by id, against moves and against each other (`engine/forward`,
+//! `engine/transactions/parts.rs`).
 
 use super::*;
 use crate::TransactionError::{Aborted, Moved};
@@ -133,7 +134,8 @@ fn shuttle_a_lock_by_id_does_not_outlive_an_abort_or_a_rollback() {
     });
 }
 
-/// An export has an upgraded lock together with its transaction, under the old token or the new one.
+/// An export has an upgraded lock together with its transaction, under the old token or the new
+/// one.
 #[test]
 fn shuttle_an_upgrade_by_id_moves_with_its_part() {
     check(|| {
@@ -185,7 +187,8 @@ fn shuttle_an_abort_that_is_imported_is_no_loss() {
     });
 }
 
-/// I1: a check during a revocation gives no stamp that hides it from later ones (`manager/transaction/checks.rs`).
+/// I1: a check during a revocation gives no stamp that hides it from later ones
+/// (`manager/transaction/checks.rs`).
 #[test]
 fn shuttle_a_stamp_hides_no_loss() {
     check(|| {

@@ -191,7 +191,8 @@ fn shuttle_a_transaction_stops_once_a_lock_is_exported() {
         if toss() {
             work.try_lock(OTHER, Mode::Exclusive).expect("free");
         }
-        // Another intervention of its owner, so that its next call validates while the shard freezes.
+        // Another intervention of its owner, so that its next call validates while the shard
+        // freezes.
         let beside = world.locks.try_acquire(OTHER + 1, 1, LONG).expect("free");
         assert_eq!(world.locks.release(OTHER + 1, beside.detach()), Ok(()));
         let exporter = world.spawn(World::export);
@@ -308,8 +309,8 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
     });
 }
 
-/// Two slots share a limit of two leases. Grants and ends in both race with the recall of their allowances, and with a
-/// split and a merge.
+/// Two slots share a limit of two leases. Grants and ends in both race with the recall of their
+/// allowances, and with a split and a merge.
 ///
 /// Has found: no recall in a full shard, or at a split; a plain store on an allowance; a failed
 /// grant keeps its count.

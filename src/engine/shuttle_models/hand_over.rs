@@ -4,11 +4,11 @@ use shuttle::sync::Barrier;
 
 use super::*;
 
-/// No waiter is left while the key is free. An acquisition that arrives during the release either gets the
-/// key, or is seen by the release (I7).
+/// No waiter is left while the key is free. An acquisition that arrives during the release either
+/// gets the key, or is seen by the release (I7).
 ///
-/// The model has only these two threads and little else, because the window between their steps is one or two
-/// steps long.
+/// The model has only these two threads and little else, because the window between their steps is
+/// one or two steps long.
 ///
 /// Has found: a kill does not look for the mark, or looks before its CAS; the thread that puts the
 /// mark does not check the lease again, or serves no waiter when it finds the lease over, or
@@ -64,8 +64,8 @@ fn shuttle_a_passer_by_does_not_barge_in() {
     });
 }
 
-/// A waiter leaves while it is granted the key. The key passes on to the next waiter, before any that arrives
-/// meanwhile.
+/// A waiter leaves while it is granted the key. The key passes on to the next waiter, before any
+/// that arrives meanwhile.
 ///
 /// Has found: a waiter that leaves keeps the lease that it was granted, or checks for one before it
 /// leaves the queue; it takes the mark away while others wait; a poll reads the answer and leaves
@@ -87,8 +87,8 @@ fn shuttle_a_waiter_that_leaves_passes_the_lease_on() {
     });
 }
 
-/// A queue is made and dropped repeatedly while the key changes hands. Its mark is there as long as the
-/// queue, and no longer.
+/// A queue is made and dropped repeatedly while the key changes hands. Its mark is there as long as
+/// the queue, and no longer.
 ///
 /// Has found: a waiter that leaves takes the mark away after it has unlocked the queue; a hand-over
 /// takes it away while others wait.

@@ -1,4 +1,5 @@
-//! The close of a shard against waiters that it has to find by an index: that of keys, or that of spaces.
+//! The close of a shard against waiters that it has to find by an index: that of keys, or that of
+//! spaces.
 
 use super::*;
 use crate::Mode;

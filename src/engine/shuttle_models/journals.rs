@@ -1,4 +1,5 @@
-//! Notes against cuts (`engine/journal`): once all is cut and applied, the image has what the node has.
+//! Notes against cuts (`engine/journal`): once all is cut and applied, the image has what the node
+//! has.
 
 use super::*;
 use crate::engine::journal::{Delta, Log};

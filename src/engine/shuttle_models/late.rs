@@ -1,5 +1,5 @@
-//! Threads and tasks that read their answers late, and blocked threads that turn the wheel because there is
-//! no driver.
+//! Threads and tasks that read their answers late, and blocked threads that turn the wheel because
+//! there is no driver.
 
 use super::*;
 
@@ -17,8 +17,8 @@ impl Clock for Running {
     }
 }
 
-/// One thread waits for a lease that is released, and another for one that expires. Either may be the first
-/// in the list of blocked threads, and be gone when the wheel has to be turned (I8).
+/// One thread waits for a lease that is released, and another for one that expires. Either may be
+/// the first in the list of blocked threads, and be gone when the wheel has to be turned (I8).
 ///
 /// Has found: a thread that leaves the list does not wake the new first.
 #[test]
@@ -81,8 +81,8 @@ fn shuttle_a_late_answer_is_no_lease_of_the_past() {
     });
 }
 
-/// An `acquire_all` holds its first key, and its time runs out. Another owner asks for that key while the
-/// future is polled. The future keeps all its keys, or has lost them all (I1).
+/// An `acquire_all` holds its first key, and its time runs out. Another owner asks for that key
+/// while the future is polled. The future keeps all its keys, or has lost them all (I1).
 ///
 /// Has found: a thread finds a session over without changing its word, and the keys are not counted
 /// at the end.
@@ -96,8 +96,8 @@ fn shuttle_a_poll_keeps_all_keys_or_none() {
         let mut all = Box::pin(all.into_owned());
         let mut context = Context::from_waker(Waker::noop());
         assert!(all.as_mut().poll(&mut context).is_pending());
-        // A poll at this time would keep the keys for longer. A poll at the time of the other owner comes too
-        // late.
+        // A poll at this time would keep the keys for longer. A poll at the time of the other owner
+        // comes too late.
         world.clock.advance(TICK);
         let next = world.spawn(|world| {
             world.clock.advance(2 * TICK);
@@ -119,8 +119,9 @@ fn shuttle_a_poll_keeps_all_keys_or_none() {
     });
 }
 
-/// An acquisition in a session races with the session's deadline. If another owner has had the key after that deadline,
-/// the session gets no later token (I4). If a query has shown the session's lease, the acquisition has it.
+/// An acquisition in a session races with the session's deadline. If another owner has had the key
+/// after that deadline, the session gets no later token (I4). If a query has shown the session's
+/// lease, the acquisition has it.
 ///
 /// Has found: the session is not checked again after the grant, in the table or in the queue; a
 /// query does not wait for the session's book.

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// A lease that was handed over ends by its guard or by its token, and the next waiter follows either way.
+/// A lease that was handed over ends by its guard or by its token, and the next waiter follows
+/// either way.
 ///
 /// Has found: a release does not serve the queue.
 #[test]

@@ -53,8 +53,8 @@ fn shuttle_sharers_and_writers_never_meet() {
     });
 }
 
-/// Two holders of shared leases want to upgrade. One is refused and releases its lease, and the other one is
-/// upgraded.
+/// Two holders of shared leases want to upgrade. One is refused and releases its lease, and the
+/// other one is upgraded.
 ///
 /// Has found: an upgrade ignores the other holders; the second upgrade is not refused.
 #[test]
@@ -95,7 +95,8 @@ fn shuttle_of_two_upgraders_one_goes_on() {
     });
 }
 
-/// The owner of a plain lease enters it again, while other threads renew it and release it by its token.
+/// The owner of a plain lease enters it again, while other threads renew it and release it by its
+/// token.
 ///
 /// Has found: an entry that is left is not counted; the table's lease is taken over although its
 /// state has changed.
@@ -239,7 +240,8 @@ fn shuttle_a_loss_is_signalled_once_and_always() {
     });
 }
 
-/// Two acquisitions of the same two keys, in different orders, and a third that is given up halfway.
+/// Two acquisitions of the same two keys, in different orders, and a third that is given up
+/// halfway.
 ///
 /// Has found: the keys are acquired in the order given; dropping the future does not close its
 /// session.

@@ -57,8 +57,8 @@ fn shuttle_a_lease_is_reported_as_it_was_while_its_session_closes() {
     });
 }
 
-/// The time of an unfinished `acquire_all` begins with its last key. Its first keys are reported as if that
-/// were granted now, and never as endless.
+/// The time of an unfinished `acquire_all` begins with its last key. Its first keys are reported as
+/// if that were granted now, and never as endless.
 ///
 /// Has found: a checkpoint reads the session's deadline twice; the deadline that the session has
 /// until then is reported.

@@ -3,8 +3,8 @@
 use super::*;
 use crate::Mode;
 
-/// Two writers lock positions, and a reader the range. One writer locks two, and so may pass the range that waits for
-/// it.
+/// Two writers lock positions, and a reader the range. One writer locks two, and so may pass the
+/// range that waits for it.
 ///
 /// Has found: a position does not check the ranges.
 #[test]

@@ -5,8 +5,8 @@ use super::*;
 /// Enough to make a table of one bucket grow four times.
 const OTHERS: u64 = 12;
 
-/// A key with waiters is handed over while its bucket moves several times. No waiter is forgotten or passed
-/// over, and tokens rise from array to array.
+/// A key with waiters is handed over while its bucket moves several times. No waiter is forgotten
+/// or passed over, and tokens rise from array to array.
 ///
 /// Has found: marks are not frozen, or not copied; a copy's version starts anew.
 #[test]

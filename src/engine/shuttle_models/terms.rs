@@ -55,7 +55,8 @@ fn shuttle_a_late_term_leaves_no_waiter_behind() {
     });
 }
 
-/// I1: a shard with a short term opens its gate while a transaction, which trusts a later horizon, takes a lock in it.
+/// I1: a shard with a short term opens its gate while a transaction, which trusts a later horizon,
+/// takes a lock in it.
 #[test]
 fn shuttle_a_transaction_stops_with_the_first_term_of_its_locks() {
     check(|| {

@@ -1,5 +1,5 @@
-//! Everything that a manager does, at once: its table grows and shrinks, leases are renewed and expire, some
-//! callers wait and some give up, some share a key, and a session holds two keys.
+//! Everything that a manager does, at once: its table grows and shrinks, leases are renewed and
+//! expire, some callers wait and some give up, some share a key, and a session holds two keys.
 
 use super::*;
 
@@ -37,7 +37,8 @@ fn crowd(world: &Arc<World>) -> JoinHandle<()> {
     })
 }
 
-/// A session of two keys that is kept alive or not, and then closed. Both leases last as long as the session.
+/// A session of two keys that is kept alive or not, and then closed. Both leases last as long as
+/// the session.
 fn keep_session(world: &Arc<World>, keys: [u64; 2]) -> JoinHandle<()> {
     let session = world.locks.session(5, 2 * SHORT).expect("in range");
     let session = session.into_owned();
@@ -58,10 +59,10 @@ fn keep_session(world: &Arc<World>, keys: [u64; 2]) -> JoinHandle<()> {
     })
 }
 
-/// One holder renews its lease, releases it, or lets it expire. Three callers wait for the key: one gives up,
-/// and one wants to share. A session holds two other keys, and a caller waits for one of them. Meanwhile a
-/// crowd makes the table grow, and time passes. Each waiter is granted its key, in turn and never early (I1
-/// to I5, I7).
+/// One holder renews its lease, releases it, or lets it expire. Three callers wait for the key: one
+/// gives up, and one wants to share. A session holds two other keys, and a caller waits for one of
+/// them. Meanwhile a crowd makes the table grow, and time passes. Each waiter is granted its key,
+/// in turn and never early (I1 to I5, I7).
 ///
 /// Has found: a copy is not registered.
 #[test]
@@ -146,9 +147,9 @@ fn shuttle_all_at_once() {
     });
 }
 
-/// With a driver, and no other thread that would find expired leases. A session ends, and its key has
-/// waiters, one of which gives up. The lease of another key expires, and three callers wait for its two
-/// permits. Everything passes on by itself.
+/// With a driver, and no other thread that would find expired leases. A session ends, and its key
+/// has waiters, one of which gives up. The lease of another key expires, and three callers wait for
+/// its two permits. Everything passes on by itself.
 ///
 /// Has found: a copy is not registered.
 #[test]

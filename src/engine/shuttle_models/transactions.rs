@@ -1,5 +1,5 @@
-//! Transactions and sessions against other threads that take a lock away, abort them, wait for them, or renew the
-//! authority.
+//! Transactions and sessions against other threads that take a lock away, abort them, wait for
+//! them, or renew the authority.
 
 use super::*;
 use crate::engine::Policy;
@@ -19,7 +19,8 @@ fn lock(
     }
 }
 
-/// An abort against a grant, a wait and a commit (`queue/transaction.rs`). The second lock is never free, or comes free.
+/// An abort against a grant, a wait and a commit (`queue/transaction.rs`). The second lock is never
+/// free, or comes free.
 ///
 /// Has found: a lock is published, or a wait begins, although the transaction is aborted.
 #[test]
@@ -54,7 +55,8 @@ fn shuttle_an_abort_leaves_no_lock_and_no_waiter() {
     });
 }
 
-/// An abort against the last step of a transaction: its commit, or the upgrade of a lock that the abort releases.
+/// An abort against the last step of a transaction: its commit, or the upgrade of a lock that the
+/// abort releases.
 ///
 /// Has found: a commit ignores the phase; an upgrade takes the released lock for lapsed.
 #[test]
@@ -101,7 +103,8 @@ fn shuttle_a_cycle_has_exactly_one_victim() {
     });
 }
 
-/// A scan and two transactions in ascending order begin to wait at the same time. Only the order of arrival can close a cycle.
+/// A scan and two transactions in ascending order begin to wait at the same time. Only the order of
+/// arrival can close a cycle.
 ///
 /// Has found: the search lets no waiter pass.
 #[test]
@@ -164,8 +167,9 @@ fn shuttle_no_deadlock_is_reported_among_ages() {
     });
 }
 
-/// A waiter against the transaction that is granted the lock at that moment (`engine/deadlock/prevention.rs`). That one
-/// never ends by itself, so a wait that the rule has missed lasts for ever.
+/// A waiter against the transaction that is granted the lock at that moment
+/// (`engine/deadlock/prevention.rs`). That one never ends by itself, so a wait that the rule has
+/// missed lasts for ever.
 ///
 /// Has found: a new holder does not look for waiters.
 #[test]

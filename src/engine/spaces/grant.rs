@@ -1,4 +1,5 @@
-//! A request for a position or a range is granted, refused or waits, and the next waiters are served.
+//! A request for a position or a range is granted, refused or waits, and the next waiters are
+//! served.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ pub(crate) struct SpaceRequest {
 }
 
 impl<L: Layout> SpaceHandler<'_, L> {
-    /// Grants the request if that is possible. If not, adds a waiter, provided that it may wait. `own` has the names of
-    /// the transaction's locks, if the caller knows them all.
+    /// Grants the request if that is possible. If not, adds a waiter, provided that it may wait.
+    /// `own` has the names of the transaction's locks, if the caller knows them all.
     pub(crate) fn enter(
         self,
         space: &SpaceCore,

@@ -1,4 +1,5 @@
-//! The locks of spaces in journals (`engine/journal`). Their notes are made and taken under the lock of the space.
+//! The locks of spaces in journals (`engine/journal`). Their notes are made and taken under the
+//! lock of the space.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         });
     }
 
-    /// The locks whose notes `take` returns, as they are at that moment. Their times are readings of the clock.
+    /// The locks whose notes `take` returns, as they are at that moment. Their times are readings
+    /// of the clock.
     pub(in crate::engine) fn read_for_journal<T>(
         self,
         space: Key,

@@ -1,4 +1,5 @@
-//! Operations on a lock of a space, by its key and token: for its transaction, and for any caller that has the token.
+//! Operations on a lock of a space, by its key and token: for its transaction, and for any caller
+//! that has the token.
 
 use super::{LockedSpace, SpaceCore, SpaceHandler, contents};
 use crate::engine::Seen;
@@ -95,8 +96,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// The live locks with that key, in the order of their tokens. Reads all locks of the space, unless the key is that
-    /// of a number.
+    /// The live locks with that key, in the order of their tokens. Reads all locks of the space,
+    /// unless the key is that of a number.
     pub(crate) fn holders(self, space: &SpaceCore, key: Key) -> Result<Vec<Seen>, NotServed> {
         self.with(space, |locked| locked.holders(key))
     }
@@ -205,7 +206,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Whether the lock has exactly these bounds, and is on this node as a whole. Also true if it is over.
+    /// Whether the lock has exactly these bounds, and is on this node as a whole. Also true if it
+    /// is over.
     pub(crate) fn has_bounds(self, space: &SpaceCore, name: LockName, interval: &Interval) -> bool {
         let is_same = |lock: &RangeLock| lock.whole == *interval && lock.parts.is_none();
         self.with(space, |locked| {
@@ -273,8 +275,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Drops the name of a lock that has left. A lock that is on its way back stays: an import adds it before the shard
-    /// opens.
+    /// Drops the name of a lock that has left. A lock that is on its way back stays: an import adds
+    /// it before the shard opens.
     pub(in crate::engine) fn forget_left(self, space: &SpaceCore, name: LockName) {
         self.with(space, |locked| {
             if locked
@@ -328,7 +330,8 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// belong on this node.
     fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         loop {
-            // A shard opens without the lock of the space. Gates and marks from before and after that make a lock look lost.
+            // A shard opens without the lock of the space. Gates and marks from before and after
+            // that make a lock look lost.
             let before = self.base.shards().generation();
             let owned = self.owned_now(name, in_part);
             if owned.is_ok() || self.base.shards().generation() == before {

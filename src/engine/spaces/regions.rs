@@ -1,15 +1,18 @@
 //! On a node: which spaces may have a lock or a waiter in a span. So a move visits the spaces of
 //! its shard only.
 //!
-//! A space has *regions*: disjoint intervals of positions, which cover all its locks and waiters. With slots, its one region
-//! is the slot of its name. With ranges of keys, a region is the span that a shard had when the space was first asked for a
-//! lock there. So further locks in that shard cost one search of the space's own regions.
+//! A space has *regions*: disjoint intervals of positions, which cover all its locks and waiters.
+//! With slots, its one region is the slot of its name. With ranges of keys, a region is the span
+//! that a shard had when the space was first asked for a lock there. So further locks in that shard
+//! cost one search of the space's own regions.
 //!
-//! A split or a release leaves regions that are too wide, which does no harm. They are *narrowed* to the shards that have
-//! a lock or a waiter when a move finds them, and when their number has doubled.
+//! A split or a release leaves regions that are too wide, which does no harm. They are *narrowed*
+//! to the shards that have a lock or a waiter when a move finds them, and when their number has
+//! doubled.
 //!
-//! A request adds its region, *then* reads the gate. A freeze closes the gate, *then* searches the regions. If the request
-//! has the mutex of the index first, the freeze finds the space. If the freeze has it first, the request is refused.
+//! A request adds its region, *then* reads the gate. A freeze closes the gate, *then* searches the
+//! regions. If the request has the mutex of the index first, the freeze finds the space. If the
+//! freeze has it first, the request is refused.
 //!
 //! That mutex is taken under the lock of the space, and no lock is taken inside it.
 
@@ -139,7 +142,8 @@ fn used_in(table: &RangeTable, part: &Interval) -> Option<Point> {
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
-    /// Fails unless the interval is in one open shard. From then on, a freeze of that shard finds this space.
+    /// Fails unless the interval is in one open shard. From then on, a freeze of that shard finds
+    /// this space.
     #[inline]
     pub(super) fn enter_shard(&mut self, interval: &Interval) -> Result<(), AcquireError> {
         // First, so that a request that is refused leaves no region.
@@ -150,7 +154,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         Ok(())
     }
 
-    /// Makes the regions cover a lock or a waiter that is about to be added. False if they do already.
+    /// Makes the regions cover a lock or a waiter that is about to be added. False if they do
+    /// already.
     #[inline]
     pub(super) fn add_region(&mut self, interval: &Interval) -> bool {
         let is_new = self.ranges().is_some() && !self.state.regions.cover(interval);
@@ -175,7 +180,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.replace_regions(&old, &[new]);
     }
 
-    /// Narrows the regions that overlap these positions. Takes a search for each shard that they keep.
+    /// Narrows the regions that overlap these positions. Takes a search for each shard that they
+    /// keep.
     pub(super) fn narrow_regions(&mut self, positions: &Interval) {
         let Some(routes) = self.ranges() else {
             return;

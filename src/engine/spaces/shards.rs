@@ -1,12 +1,13 @@
 //! Spaces on a node.
 //!
-//! With slots, a space is in the shard of its name, and moves as a whole. With ranges of keys, each position is in the
-//! shard of its bytes. A range is granted within one shard, since its token has that shard's epoch. A split touches no
-//! lock: a range then simply lies in two shards. An export takes the part of it that is in its shard, under the same key
-//! and token, and the close of the shard cuts that part off here.
+//! With slots, a space is in the shard of its name, and moves as a whole. With ranges of keys, each
+//! position is in the shard of its bytes. A range is granted within one shard, since its token has
+//! that shard's epoch. A split touches no lock: a range then simply lies in two shards. An export
+//! takes the part of it that is in its shard, under the same key and token, and the close of the
+//! shard cuts that part off here.
 //!
-//! Each change of a lock reads the gates and marks of its shards under the lock of the space. An export marks its shard, *then*
-//! takes that lock. So a change that has succeeded is in the export.
+//! Each change of a lock reads the gates and marks of its shards under the lock of the space. An
+//! export marks its shard, *then* takes that lock. So a change that has succeeded is in the export.
 
 use super::locks::{Gone, OVER};
 use super::{LockedSpace, SpaceCore, SpaceHandler};
@@ -54,7 +55,8 @@ fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
     (gates, next >= interval.end)
 }
 
-/// Whether this node answers for a piece of the interval: its shard is open, or frozen and not exported.
+/// Whether this node answers for a piece of the interval: its shard is open, or frozen and not
+/// exported.
 fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
     let (map, span) = (routes.map(), span_of(interval));
     let mut records = map.overlapping(&span);
@@ -139,7 +141,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         }
     }
 
-    /// Where a forwarded call for the lock begins, with the span that it has to go through if the node routes by ranges.
+    /// Where a forwarded call for the lock begins, with the span that it has to go through if the
+    /// node routes by ranges.
     pub(in crate::engine) fn route_of(
         self,
         space: &SpaceCore,
@@ -169,7 +172,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         node.is_some_and(|node| pieces.iter().any(|piece| is_here(node.routes, piece)))
     }
 
-    /// Whether the lock is a range with a piece that this node answers for, whatever became of the others.
+    /// Whether the lock is a range with a piece that this node answers for, whatever became of the
+    /// others.
     pub(crate) fn has_piece_of(self, name: LockName) -> bool {
         self.of(name.0).is_some_and(|space| {
             self.with(&space, |locked| {
@@ -208,8 +212,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         slots.map_or(Ok(()), |routes| routes.gate(self.space.name).check())
     }
 
-    /// The open gate that gives a lock on the interval its token; none on a plain manager. A waiter `may_straddle`
-    /// shards with equal gates: its shard was split during the wait.
+    /// The open gate that gives a lock on the interval its token; none on a plain manager. A waiter
+    /// `may_straddle` shards with equal gates: its shard was split during the wait.
     pub(super) fn gate(
         &self,
         interval: &Interval,
@@ -230,8 +234,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         fits.then_some(Some(gate)).ok_or(AcquireError::AcrossShards)
     }
 
-    /// Counts a lock for the limit of the shard in which it begins, unless it is counted. False if that shard would go
-    /// above its limit by more than `over`.
+    /// Counts a lock for the limit of the shard in which it begins, unless it is counted. False if
+    /// that shard would go above its limit by more than `over`.
     pub(super) fn count(&self, lock: &mut RangeLock, over: usize) -> bool {
         let limited = self.routes().filter(|routes| routes.limit.is_some());
         let (Some(routes), None, [first, ..]) = (limited, &lock.counted_at, lock.intervals())
@@ -329,8 +333,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         here.map(Record::term).min().unwrap_or(ENDLESS)
     }
 
-    /// Why a part of the lock is not on this node, if there is one. Fails if its shard is here: then that part has
-    /// ended elsewhere, and another owner may have had it.
+    /// Why a part of the lock is not on this node, if there is one. Fails if its shard is here:
+    /// then that part has ended elsewhere, and another owner may have had it.
     pub(super) fn elsewhere(&self, lock: &RangeLock) -> Result<Option<NotServed>, Gone> {
         let Some(routes) = self.ranges().filter(|_| lock.parts.is_some()) else {
             return Ok(None);

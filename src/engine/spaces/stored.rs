@@ -2,9 +2,10 @@
 //!
 //! # Checkpoints of formats 1 to 3
 //!
-//! These have a position or a range as a lease of its key, and not the bounds of a range. A raw key of the user's may
-//! have the same form. So such a lease is restored into the table, and noted as a *stray*. It moves into its space when
-//! that is first named. A range then covers the whole space, so that it excludes all that it did.
+//! These have a position or a range as a lease of its key, and not the bounds of a range. A raw key
+//! of the user's may have the same form. So such a lease is restored into the table, and noted as a
+//! *stray*. It moves into its space when that is first named. A range then covers the whole space,
+//! so that it excludes all that it did.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -92,7 +93,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         is_inside && saved.key.space_of_lock() == Some(number)
     }
 
-    /// Adds a saved lock with that deadline. If this node has another part of it, the two become one lock.
+    /// Adds a saved lock with that deadline. If this node has another part of it, the two become
+    /// one lock.
     pub(in crate::engine) fn restore(self, saved: &SavedRange, deadline: u64) {
         self.with(&self.open(saved.space), |locked| {
             let mut lock = RangeLock {

@@ -42,7 +42,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Whether the waiter waits for that one because it came later, and for no lock of its transaction.
+    /// Whether the waiter waits for that one because it came later, and for no lock of its
+    /// transaction.
     pub(in crate::engine) fn is_only_behind(
         self,
         waiter: &Arc<Waiter>,

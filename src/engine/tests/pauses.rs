@@ -71,8 +71,9 @@ struct Run {
 }
 
 impl Run {
-    /// During the pause a TTL passes. Then another owner acquires and releases the key, unless the call has published its
-    /// grant by then. Returns the answer of the call, and the other owner's token.
+    /// During the pause a TTL passes. Then another owner acquires and releases the key, unless the
+    /// call has published its grant by then. Returns the answer of the call, and the other owner's
+    /// token.
     fn paused<R>(&self, call: impl FnOnce() -> R) -> (R, Option<FencingToken>) {
         let (locks, time) = (self.locks.clone(), self.clock.time.clone());
         let (granted, token) = std::sync::mpsc::channel();
@@ -90,8 +91,8 @@ impl Run {
     }
 }
 
-/// Acquires and releases the key for another owner, and returns its token. It must not read the manager's clock: the manager
-/// would take the paused reading for a step back, and correct it.
+/// Acquires and releases the key for another owner, and returns its token. It must not read the
+/// manager's clock: the manager would take the paused reading for a step back, and correct it.
 fn come_and_go(locks: &LockManager, now: Timestamp) -> FencingToken {
     let (engine, key, now) = (locks.engine(), locks.key(KEY), now.as_nanos());
     let plain = PlainRequest {
@@ -126,8 +127,8 @@ fn is_published(locks: &LockManager) -> bool {
     })
 }
 
-/// Runs `test` with a pause at each reading of its call in turn, and at last without one. It returns whether another owner
-/// has had the key. No run may leave anything behind.
+/// Runs `test` with a pause at each reading of its call in turn, and at last without one. It
+/// returns whether another owner has had the key. No run may leave anything behind.
 fn at_each_reading(test: impl Fn(&Run) -> bool) {
     for is_limited in [false, true] {
         let mut overtaken = false;
@@ -179,7 +180,8 @@ fn assert_no_grant_after_the_deadline(ask: Ask) {
     });
 }
 
-/// I4: another owner has had the key after the session's deadline, so a later grant can't be the session's.
+/// I4: another owner has had the key after the session's deadline, so a later grant can't be the
+/// session's.
 #[test]
 fn the_table_grants_nothing_to_a_session_that_ends_during_the_call() {
     assert_no_grant_after_the_deadline(|session| session.try_acquire(KEY));
@@ -210,7 +212,8 @@ fn a_transaction_that_loses_a_lock_during_the_call_gets_no_other() {
     }
 }
 
-/// I4: a plain lease has no session to check. Its TTL counts from the reading, so it is over for every operation.
+/// I4: a plain lease has no session to check. Its TTL counts from the reading, so it is over for
+/// every operation.
 #[test]
 fn a_plain_lease_whose_ttl_passes_during_the_call_is_never_live() {
     at_each_reading(|run| {

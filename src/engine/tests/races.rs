@@ -28,10 +28,10 @@ fn engine(clock: &ManualClock) -> Arc<Engine<Wide>> {
     Engine::new(Options::plain(time, 64)).expect("memory")
 }
 
-/// While the engine is observed, the wheel does not end an expired lease itself. It leaves that to the thread
-/// that takes the queue's lock, and no longer watches the lease. A renewal that has read the clock before may
-/// take that lock first, and then it succeeds (I5). If the lease were not registered with the wheel again, it
-/// would never end, and its waiter would never get the key.
+/// While the engine is observed, the wheel does not end an expired lease itself. It leaves that to
+/// the thread that takes the queue's lock, and no longer watches the lease. A renewal that has read
+/// the clock before may take that lock first, and then it succeeds (I5). If the lease were not
+/// registered with the wheel again, it would never end, and its waiter would never get the key.
 #[test]
 fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
     for observed in [false, true] {
@@ -138,8 +138,8 @@ fn keys_under_a_lock_delay_are_within_the_limit() {
     }
 }
 
-/// A session takes a cell. When there are none, it is refused. (With the standard layout that is after
-/// 16,777,216.)
+/// A session takes a cell. When there are none, it is refused. (With the standard layout that is
+/// after 16,777,216.)
 #[test]
 fn one_session_too_many_is_refused() {
     let clock = ManualClock::new();
@@ -203,8 +203,8 @@ fn plain(key: u64, ttl: u32) -> PlainRequest {
     }
 }
 
-/// If there is no memory for a mark, no caller can wait, and no owner can enter its plain lease again. Both
-/// are refused.
+/// If there is no memory for a mark, no caller can wait, and no owner can enter its plain lease
+/// again. Both are refused.
 #[test]
 fn a_full_table_refuses_a_request_that_needs_a_mark() {
     let clock = ManualClock::new();
@@ -312,8 +312,8 @@ fn an_abandoned_waiter_is_passed_over() {
     );
 }
 
-/// A lease that is entered again and again and never left must not become free because the count of its
-/// entries overflows.
+/// A lease that is entered again and again and never left must not become free because the count of
+/// its entries overflows.
 #[test]
 fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
     let clock = ManualClock::new();
@@ -367,8 +367,8 @@ fn a_lease_that_is_not_counted_yet_keeps_the_authority() {
     assert!(engine.authority().is_idle());
 }
 
-/// A session may be closed just after an acquisition has found it alive. Then the acquisition gets no lease,
-/// and leaves nothing behind.
+/// A session may be closed just after an acquisition has found it alive. Then the acquisition gets
+/// no lease, and leaves nothing behind.
 #[test]
 fn a_session_that_closes_during_a_grant_leaves_no_lease() {
     let clock = ManualClock::new();
@@ -402,8 +402,8 @@ fn a_session_that_closes_during_a_grant_leaves_no_lease() {
     assert!(next.expect("it is free").token > held.token);
 }
 
-/// The leases of a closed session are over for `iter` and for checkpoints too, even before they are taken out
-/// of the queues.
+/// The leases of a closed session are over for `iter` and for checkpoints too, even before they are
+/// taken out of the queues.
 #[test]
 fn a_walk_passes_over_leases_of_a_session_that_is_over() {
     let clock = ManualClock::new();
@@ -446,8 +446,8 @@ fn a_timer_that_is_set_as_its_session_ends_fires() {
     assert!(engine.sessions.is_empty());
 }
 
-/// A session may be closed while it opens, before it has its timer. The timer is given back when the session
-/// is dropped.
+/// A session may be closed while it opens, before it has its timer. The timer is given back when
+/// the session is dropped.
 #[test]
 fn a_timer_of_a_session_that_was_closed_as_it_opened_is_given_back() {
     let clock = ManualClock::new();
@@ -464,7 +464,8 @@ fn a_timer_of_a_session_that_was_closed_as_it_opened_is_given_back() {
     assert_eq!(session.book.lock().timer, None);
 }
 
-/// A downgrade needs no memory. An upgrade that has to wait does: without, the lease stays as it is.
+/// A downgrade needs no memory. An upgrade that has to wait does: without, the lease stays as it
+/// is.
 #[test]
 fn a_full_table_downgrades_and_refuses_to_wait() {
     let clock = ManualClock::new();
@@ -577,7 +578,8 @@ fn a_lock_delay_begins_at_the_deadline_of_the_session() {
     ));
 }
 
-/// The manager may close for a moment, while a block of tokens that does not follow the last one comes into use.
+/// The manager may close for a moment, while a block of tokens that does not follow the last one
+/// comes into use.
 #[test]
 fn an_acquisition_that_comes_while_the_manager_is_closed_enters_its_owners_lease_afterwards() {
     for (detects, shared) in [(false, false), (false, true), (true, false), (true, true)] {

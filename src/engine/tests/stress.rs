@@ -1,5 +1,5 @@
-//! Threads against an engine in which every counter wraps within seconds: versions every 240 grants of a
-//! bucket, eras every 512 ticks. Its array grows, shrinks and is copied all the time.
+//! Threads against an engine in which every counter wraps within seconds: versions every 240 grants
+//! of a bucket, eras every 512 ticks. Its array grows, shrinks and is copied all the time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -222,8 +222,8 @@ fn nothing_is_lost_while_every_word_wraps_and_the_array_changes_size() {
                 })
             })
             .collect();
-        // While any worker is in one round, the clock goes on by 100 ticks at most. So no lease of 400 ticks
-        // expires between two steps of its holder.
+        // While any worker is in one round, the clock goes on by 100 ticks at most. So no lease of
+        // 400 ticks expires between two steps of its holder.
         let (world, done) = (&world, &done);
         let driver = scope.spawn(move || {
             let rounds = || {

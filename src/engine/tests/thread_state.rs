@@ -1,4 +1,5 @@
-//! A thread keeps one state for each manager that it uses, whatever calls what, for as long as both exist.
+//! A thread keeps one state for each manager that it uses, whatever calls what, for as long as both
+//! exist.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -238,7 +239,8 @@ fn a_manager_that_is_used_while_its_thread_ends_keeps_no_state() {
         static ENDING: Cell<Option<Last>> = const { Cell::new(None) };
     }
 
-    // The order of first use decides whether the variable is dropped before the thread's states or after them.
+    // The order of first use decides whether the variable is dropped before the thread's states or
+    // after them.
     for is_first in [true, false] {
         let all: Vec<LockManager> = (0..3).map(|_| manager(ManualClock::new())).collect();
         let used = all.clone();

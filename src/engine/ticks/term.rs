@@ -1,11 +1,11 @@
 //! The term of an engine's authority, in the words that operations read.
 //!
-//! A lease has its true deadline, whatever the term. The term only decides whether anything is granted, renewed or
-//! confirmed *now*, and how much of a lease its holder may count on (`authority/lapse.rs`). So a renewal of the term
-//! changes these words, and no lease.
+//! A lease has its true deadline, whatever the term. The term only decides whether anything is
+//! granted, renewed or confirmed *now*, and how much of a lease its holder may count on
+//! (`authority/lapse.rs`). So a renewal of the term changes these words, and no lease.
 //!
-//! A writer holds the mutex, and stores each word with release. A reader loads one word with acquire. An old value is a
-//! promise that still holds: no other manager gets the keys before it.
+//! A writer holds the mutex, and stores each word with release. A reader loads one word with
+//! acquire. An old value is a promise that still holds: no other manager gets the keys before it.
 
 use std::time::Duration;
 
@@ -106,12 +106,14 @@ impl Timeline {
         self.term.limit.store(limit, Ordering::Release);
     }
 
-    /// Stops grants and renewals at once. One that is under way may still succeed, and is safe until the old end.
+    /// Stops grants and renewals at once. One that is under way may still succeed, and is safe
+    /// until the old end.
     pub(crate) fn stop_grants(&self) {
         self.change_term(|_| self.term.limit.store(0, Ordering::Release));
     }
 
-    /// Sets the horizon, and returns whether it has fallen. The caller holds the write lock of the map of shards.
+    /// Sets the horizon, and returns whether it has fallen. The caller holds the write lock of the
+    /// map of shards.
     pub(in crate::engine) fn set_horizon(&self, new: impl FnOnce(u64) -> u64) -> bool {
         let mut has_fallen = false;
         self.change_term(|horizon| {
@@ -142,7 +144,8 @@ impl Timeline {
         self.term.is_by_shard
     }
 
-    /// Whether a lease that is in the table may still not be in force: there is a term, or there are shards.
+    /// Whether a lease that is in the table may still not be in force: there is a term, or there
+    /// are shards.
     #[inline(always)]
     pub(crate) fn is_confined(&self) -> bool {
         self.unconfined_end() == 0
@@ -153,7 +156,8 @@ impl Timeline {
         self.term.unconfined.load(Ordering::Acquire)
     }
 
-    /// The tick until which no other manager grants a key of this one, or [`ENDLESS`]. A shard's own term may end before.
+    /// The tick until which no other manager grants a key of this one, or [`ENDLESS`]. A shard's
+    /// own term may end before.
     #[inline]
     pub(crate) fn safe_tick(&self) -> u64 {
         self.term.safe.load(Ordering::Acquire)
@@ -165,7 +169,8 @@ impl Timeline {
         now < self.term.grants.load(Ordering::Acquire)
     }
 
-    /// A tick before which the term of no lease ends that is granted from now on, unless the horizon falls.
+    /// A tick before which the term of no lease ends that is granted from now on, unless the
+    /// horizon falls.
     #[inline(always)]
     pub(crate) fn horizon_tick(&self) -> u64 {
         match self.term.grants.load(Ordering::Acquire) {

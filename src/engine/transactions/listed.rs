@@ -1,4 +1,5 @@
-//! Calls for one lock of a part, from its coordinator or from another node. They keep the part's list up to date.
+//! Calls for one lock of a part, from its coordinator or from another node. They keep the part's
+//! list up to date.
 //!
 //! Each runs inside a [call](TransactionHandler::call) of the part.
 //!
@@ -164,7 +165,8 @@ impl TransactionCore {
             .filter(|waiter| waiter.key() == key && waiter.request.upgrade.is_none())
     }
 
-    /// The mode of a listed lock on which the coordinator counts, if it has steps. A request that waits for it does not count.
+    /// The mode of a listed lock on which the coordinator counts, if it has steps. A request that
+    /// waits for it does not count.
     fn mode_by_id(&self, key: Key) -> Option<Mode> {
         let mode = self.state.lock().part.as_ref()?.standing_mode(key);
         mode.filter(|_| self.waiter_for(key).is_none())
@@ -247,7 +249,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self.note(core, [(key, token)]);
     }
 
-    /// Lists a lock that was lost before its guard's `detach` has arrived, so that calls by id find the loss (I1).
+    /// Lists a lock that was lost before its guard's `detach` has arrived, so that calls by id find
+    /// the loss (I1).
     fn adopt_lost(self, core: &TransactionCore, call: &Call) {
         let (key, token) = call.lock;
         let is_lost = self.owned_until(key, token) == Err(lost(key, token));
@@ -321,7 +324,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             _ if is_aborted => Err(lost(key, token)),
             // A rollback may have come before the steps.
             (Op::Detach, Some(own)) if own == token => self.apply_to_listed(core, lock, SETTLE),
-            // A guard's rollback may come after its `detach`, and after a request by id that has got this very lock (I1).
+            // A guard's rollback may come after its `detach`, and after a request by id that has
+            // got this very lock (I1).
             (Op::Release { .. } | Op::Weaken(_), Some(own)) if own == token => {
                 let op = match (op, core.mode_by_id(key)) {
                     (_, None) => op,
@@ -337,7 +341,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 Ok(self.after_release(op))
             }
             (_, Some(own)) if own == token => self.apply_to_listed(core, lock, op),
-            // The sender knows only the token from before an upgrade. A guard's release means that token alone.
+            // The sender knows only the token from before an upgrade. A guard's release means that
+            // token alone.
             (Op::Check | Op::Renew(_) | Op::Prepare | Op::Rollback(..) | Op::Commit, Some(own))
                 if has_released && own > token =>
             {
@@ -351,13 +356,15 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 self.give_up(core, lock, op)
             }
             _ if has_released || matches!(op, Op::Rollback(..)) => Ok(self.after_release(op)),
-            // The guard has shared the key anew while this release was on its way, so the part lists only that lease.
+            // The guard has shared the key anew while this release was on its way, so the part
+            // lists only that lease.
             (Op::Release { .. }, Some(_)) => self.apply_to_lock(lock, op, None),
             _ => Err(lost(key, token)),
         }
     }
 
-    /// The answer for a lock that the transaction has given up. That of a heartbeat has to hold for the locks taken since.
+    /// The answer for a lock that the transaction has given up. That of a heartbeat has to hold for
+    /// the locks taken since.
     fn after_release(self, op: Op) -> u64 {
         let time = &self.engine.time;
         match op {
@@ -366,7 +373,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Carries out a call for a lock that the part lists. Returns the tick until which the lock is safe.
+    /// Carries out a call for a lock that the part lists. Returns the tick until which the lock is
+    /// safe.
     pub(super) fn apply_to_listed(
         self,
         core: &TransactionCore,
@@ -449,7 +457,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             check_not_aborted(&state),
             Err(TransactionError::Aborted { by: Some(_) })
         );
-        // A takeover may undo the wound. The lock is then live or lost, but was never given up (I1).
+        // A takeover may undo the wound. The lock is then live or lost, but was never given up
+        // (I1).
         if is_wounded && !is_checked && !is_rolled_back && self.engine.table.has_journals() {
             state.unlist(lock);
             return Ok(ENDLESS);
@@ -470,14 +479,16 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let was_released = left.is_some_and(|left| !spaces.answers_for(&left));
         let mut state = core.state.lock();
         match (op, &mut state.part) {
-            // It stays listed, so that a repeated commit finds the loss too: by an earlier token, or on the next node.
+            // It stays listed, so that a repeated commit finds the loss too: by an earlier token,
+            // or on the next node.
             (Op::Commit, Some(part)) if !was_released => _ = part.lost.get_or_insert(lock),
             _ => state.unlist(lock),
         }
         was_released.then_some(ENDLESS).ok_or(lost(key, token))
     }
 
-    /// Before a request for that key: takes out a lock that was given up on another node. Fails if its shard is not back.
+    /// Before a request for that key: takes out a lock that was given up on another node. Fails if
+    /// its shard is not back.
     pub(crate) fn clear_key(
         self,
         core: &TransactionCore,

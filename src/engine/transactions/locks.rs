@@ -1,6 +1,8 @@
-//! Operations on one lock of a transaction, by its key and token: the lease of a key, or a lock in a space.
+//! Operations on one lock of a transaction, by its key and token: the lease of a key, or a lock in
+//! a space.
 //!
-//! Unlike a guard, a transaction loses a lock by a transfer. Such a lease goes on for another owner, and is left alone.
+//! Unlike a guard, a transaction loses a lock by a transfer. Such a lease goes on for another
+//! owner, and is left alone.
 
 use std::time::Duration;
 
@@ -93,7 +95,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         until.ok_or(self.left(key, token))?.ok_or(lost(key, token))
     }
 
-    /// The lock, if it is on this node as far as its shards are, and a transaction of that owner may take it over.
+    /// The lock, if it is on this node as far as its shards are, and a transaction of that owner
+    /// may take it over.
     pub(crate) fn find_own(
         self,
         key: Key,
@@ -123,7 +126,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         own.ok_or(lost(key, token))
     }
 
-    /// Finds out where a lock is. If a range has left in part, the transaction of that owner goes on with the rest.
+    /// Finds out where a lock is. If a range has left in part, the transaction of that owner goes
+    /// on with the rest.
     pub(crate) fn take_moved(self, key: Key, token: u64, owner: u64) -> Location {
         let (spaces, name) = (self.engine.spaces(), (key, token));
         let has_left = |refusal: NotServed| refusal.state != ShardState::Frozen;
@@ -199,7 +203,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         (kept.map(|()| first), away)
     }
 
-    /// Also prolongs a lock whose term has lapsed, or the copy of an exported one. They may be back in time.
+    /// Also prolongs a lock whose term has lapsed, or the copy of an exported one. They may be back
+    /// in time.
     fn renew(
         self,
         (key, token): LockName,
@@ -218,7 +223,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
                     .renew_owned(&space, ((key, token), self.in_part), deadline);
             renewed.map_err(gone(key, token))
         } else {
-            // A lease that was transferred is in its key's queue, so the fast path does not find it.
+            // A lease that was transferred is in its key's queue, so the fast path does not find
+            // it.
             let renew = || match engine.renew_by_key_fast(&name, &wanted) {
                 Some(deadline) => {
                     engine.note_renewal(key);
@@ -319,8 +325,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         })
     }
 
-    /// Carries out a call for one lock of that transaction, or of one that this node does not know. Returns the tick until
-    /// which the lock is safe.
+    /// Carries out a call for one lock of that transaction, or of one that this node does not know.
+    /// Returns the tick until which the lock is safe.
     pub(in crate::engine) fn apply_to_lock(
         self,
         (key, token): LockName,

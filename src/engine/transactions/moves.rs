@@ -1,4 +1,5 @@
-//! Transactions move with their locks. An export has a record of each, and an import joins it to the part that is there.
+//! Transactions move with their locks. An export has a record of each, and an import joins it to
+//! the part that is there.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -41,8 +42,9 @@ pub(in crate::engine) struct Joined {
 }
 
 impl<L: Layout> TransactionHandler<'_, L> {
-    /// Takes back the new locks in a frozen shard that were granted to requests by id, and that their tasks have not seen.
-    /// No record would have such a lock, so on the next node the request would wait for its own grant.
+    /// Takes back the new locks in a frozen shard that were granted to requests by id, and that
+    /// their tasks have not seen. No record would have such a lock, so on the next node the request
+    /// would wait for its own grant.
     pub(in crate::engine) fn withdraw_unseen(self, span: &Span) {
         for core in self.engine.transactions.parts.touching(span).into_values() {
             // The task takes its answer under this mutex.
@@ -64,7 +66,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// The records of the transactions with a lock in the content, and of the parts that have touched the shard.
+    /// The records of the transactions with a lock in the content, and of the parts that have
+    /// touched the shard.
     pub(in crate::engine) fn export(
         self,
         span: &Span,
@@ -101,8 +104,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         saved
     }
 
-    /// The locks in the span on which a coordinator counts, and that are not among the live ones `in_shard`. The next node has
-    /// to know them, or it would take the transaction for sound, and grant an upgrade as a new lock (I1).
+    /// The locks in the span on which a coordinator counts, and that are not among the live ones
+    /// `in_shard`. The next node has to know them, or it would take the transaction for sound, and
+    /// grant an upgrade as a new lock (I1).
     fn lost_in(self, core: &TransactionCore, span: &Span, in_shard: &[LockName]) -> Vec<LockName> {
         let state = core.state.lock();
         let Some(part) = state
@@ -134,7 +138,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         lost
     }
 
-    /// Takes time in the number of the transaction's locks or of the sorted ones `in_shard`, whichever is lower.
+    /// Takes time in the number of the transaction's locks or of the sorted ones `in_shard`,
+    /// whichever is lower.
     fn save(
         self,
         core: &TransactionCore,
@@ -192,8 +197,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         })
     }
 
-    /// Joins a record to its transaction here. The leases are there, and the gate is still closed. `permits` has those
-    /// that are permits, in order.
+    /// Joins a record to its transaction here. The leases are there, and the gate is still closed.
+    /// `permits` has those that are permits, in order.
     pub(in crate::engine) fn import(
         self,
         saved: &SavedTransaction,
@@ -236,7 +241,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             state.phase = Phase::Prepared;
         }
         for ((lock, steps), positions) in saved.locks.iter().zip(&positions) {
-            // A lost lock whose position its last node had forgotten may be of another shard, or have a successor here.
+            // A lost lock whose position its last node had forgotten may be of another shard, or
+            // have a successor here.
             let is_foreign = lock.0.space_of_lock().is_none()
                 && positions
                     .as_ref()

@@ -1,7 +1,8 @@
 //! Transactions by id: the part of each that is on this node (`queue/part.rs`).
 //!
-//! A part is made by the first call that names its id, or by an import. It lists each lock until it has released it. So a
-//! lock that has left stays listed, and calls for it are forwarded. So does a lock that is lost, on each later node of its shard.
+//! A part is made by the first call that names its id, or by an import. It lists each lock until it
+//! has released it. So a lock that has left stays listed, and calls for it are forwarded. So does a
+//! lock that is lost, on each later node of its shard.
 //!
 //! | the part | a lock | keep-alive, prepare, rollback | commit | abort |
 //! |---|---|---|---|---|
@@ -18,9 +19,10 @@
 //! automatically. The node that has granted the lock may still list it: that node may grant another
 //! lock a TTL later, and be asked for both after a further one.
 //!
-//! Each call holds [`TransactionCore::calls`], inside [`calling`](crate::engine::shards::ShardHandler::calling). A request for
-//! a lock gives both up only while it waits. An export and an import take that mutex too. So each of them finds the others
-//! complete.
+//! Each call holds [`TransactionCore::calls`], inside
+//! [`calling`](crate::engine::shards::ShardHandler::calling). A request for a lock gives both up
+//! only while it waits. An export and an import take that mutex too. So each of them finds the
+//! others complete.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -92,7 +94,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Lets calls by id find a transaction that has a part, for that time at least. False if the id has one already.
+    /// Lets calls by id find a transaction that has a part, for that time at least. False if the id
+    /// has one already.
     pub(crate) fn add_part(
         self,
         id: HolderId,
@@ -216,7 +219,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         })
     }
 
-    /// Runs `op` on each of these locks that is here, and forwards it for the others. A loss comes before other errors.
+    /// Runs `op` on each of these locks that is here, and forwards it for the others. A loss comes
+    /// before other errors.
     fn apply_to_all(self, core: &TransactionCore, locks: Vec<LockName>, op: Op) -> Confirming {
         let (mut away, mut result) = (vec![], Ok(()));
         for lock in locks {
@@ -231,7 +235,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         result.map(|()| answers)
     }
 
-    /// Lists the live locks that a coordinator names before the `detach` of their guard has arrived.
+    /// Lists the live locks that a coordinator names before the `detach` of their guard has
+    /// arrived.
     fn adopt_expected(self, core: &TransactionCore, expected: &[Expected]) {
         if !self.engine.shards().has_exported() || core.check_running().is_err() {
             return;
@@ -242,7 +247,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Without a courier, a coordinator that names locks has the others that have left confirmed by their next nodes.
+    /// Without a courier, a coordinator that names locks has the others that have left confirmed by
+    /// their next nodes.
     fn answerable(self, mut locks: Vec<LockName>, expected: &[Expected]) -> Vec<LockName> {
         if self.engine.shards().has_exported()
             && !expected.is_empty()
@@ -289,7 +295,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let mut locks: Vec<_> = named.filter(|&lock| state.has_given_up(lock)).collect();
             drop(state);
             let standing = self.answerable(core.standing_locks(), expected);
-            // First: a shard that closes later fails the wait, and one that has closed before is found below.
+            // First: a shard that closes later fails the wait, and one that has closed before is
+            // found below.
             let commit = self.commit_of(core, &standing);
             locks.extend(standing);
             Ok((self.apply_to_all(core, locks, Op::Prepare)?, commit))
@@ -389,8 +396,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         core.list_upgrade();
     }
 
-    /// Gives up those of these `locks` that have arrived after their steps were rolled back, or after an abort, and the locks
-    /// of the steps that are newly `undone`. Inside a [call](Self::call).
+    /// Gives up those of these `locks` that have arrived after their steps were rolled back, or
+    /// after an abort, and the locks of the steps that are newly `undone`. Inside a
+    /// [call](Self::call).
     pub(super) fn settle_part(
         self,
         core: &TransactionCore,
@@ -414,8 +422,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let _ = self.apply_to_all(core, locks, op);
     }
 
-    /// Gives up a lock that was granted after the end of the part, or after the rollback of its step. Inside a
-    /// [call](Self::call).
+    /// Gives up a lock that was granted after the end of the part, or after the rollback of its
+    /// step. Inside a [call](Self::call).
     pub(crate) fn settle_grant(self, core: &TransactionCore, lock: LockName, step: u64) {
         let op = match core.check_running() {
             Ok(()) => Op::Rollback(step, step.saturating_add(1)),

@@ -12,15 +12,17 @@ use crate::sync::{Arc, Mutex};
 /// An owner with fewer transactions gets no index. Each export asks all of them.
 const MANY: usize = 16;
 
-/// By owner: the id of the transaction that had published each lock at the first export of some shards that have frozen together.
+/// By owner: the id of the transaction that had published each lock at the first export of some
+/// shards that have frozen together.
 ///
-/// It is only a hint: an export that does not find all of an owner's leases by it asks all transactions of that owner. Its mutex
-/// is taken only during a change of shards.
+/// It is only a hint: an export that does not find all of an owner's leases by it asks all
+/// transactions of that owner. Its mutex is taken only during a change of shards.
 #[derive(Debug, Default)]
 pub(in crate::engine) struct Publishers(Mutex<BTreeMap<u64, HashMap<LockName, u64, RandomState>>>);
 
 impl Transactions {
-    /// The transactions of that owner that may have published one of these locks. One may come several times.
+    /// The transactions of that owner that may have published one of these locks. One may come
+    /// several times.
     pub(super) fn publishers(
         &self,
         owner: u64,

@@ -4,7 +4,8 @@
 //! they pay for the timer and for no renewal. A timer that finds the transaction running is freed,
 //! and the next wait takes a new one.
 //!
-//! Each renewal is an operation of its own. So the timer leaves a waker, which runs them when its own operation is over.
+//! Each renewal is an operation of its own. So the timer leaves a waker, which runs them when its
+//! own operation is over.
 
 use std::sync::Weak;
 use std::task::{Wake, Waker};
@@ -66,8 +67,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         confirming
     }
 
-    /// Renews the published locks while the transaction goes on. Returns the first deadline here, and the answers for the
-    /// locks that have left if it `forwards` the call.
+    /// Renews the published locks while the transaction goes on. Returns the first deadline here,
+    /// and the answers for the locks that have left if it `forwards` the call.
     pub(crate) fn keep_alive(
         self,
         core: &TransactionCore,
@@ -77,7 +78,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if self.engine.is_closed() {
             return Err(TransactionError::Closed);
         }
-        // The transaction takes a lock out before it releases it, and says so before it upgrades one.
+        // The transaction takes a lock out before it releases it, and says so before it upgrades
+        // one.
         let is_selected = |(key, token), error: &TransactionError| {
             let (state, is_lost) = (
                 core.state.lock(),
@@ -85,7 +87,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             );
             !(is_lost && state.upgrading == Some(key)) && state.locks.get(&key) == Some(&token)
         };
-        // A grant that its task has not seen yet is not published. Read first, so that it is in one of the two.
+        // A grant that its task has not seen yet is not published. Read first, so that it is in one
+        // of the two.
         let newest = core.state.lock().waiter.upgrade();
         let unseen = newest.and_then(|waiter| Some((waiter.key(), waiter.untaken()?.token)));
         let renewed = self.renew_all(
@@ -168,7 +171,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Makes the transaction active again. Its automatic renewal may have stopped while it was aborted.
+    /// Makes the transaction active again. Its automatic renewal may have stopped while it was
+    /// aborted.
     pub(crate) fn restart(self, core: &TransactionCore) {
         let mut state = core.state.lock();
         state.phase = Phase::Active;
@@ -250,7 +254,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Sets the timer, unless the transaction has ended. Without a cell for it, the locks end at their deadlines.
+    /// Sets the timer, unless the transaction has ended. Without a cell for it, the locks end at
+    /// their deadlines.
     fn set_timer(self, core: &TransactionCore) {
         let (engine, owner, id) = (self.engine, core.owner, core.id);
         engine.with(engine.time.now(), |thread| {

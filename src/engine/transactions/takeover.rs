@@ -14,8 +14,9 @@
 //! - *An abort, a commit or a rollback*, and the record has the locks: it stays in effect, since
 //!   the coordinator has asked for it.
 //!
-//! A wound also reaches other nodes, as a forwarded call or in the record of another shard. There it spares a prepared transaction. If
-//! the wound has taken a lock for good, the `prepare` that names this lock fails, and the coordinator aborts all parts.
+//! A wound also reaches other nodes, as a forwarded call or in the record of another shard. There
+//! it spares a prepared transaction. If the wound has taken a lock for good, the `prepare` that
+//! names this lock fails, and the coordinator aborts all parts.
 
 use super::TransactionHandler;
 use super::listed::check_not_aborted;
@@ -43,7 +44,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             && self.engine.table.has_journals()
     }
 
-    /// The same for a forwarded call. Such a wound aborts an active transaction here, so that no `prepare` gets in between.
+    /// The same for a forwarded call. Such a wound aborts an active transaction here, so that no
+    /// `prepare` gets in between.
     pub(super) fn ignores(self, core: &TransactionCore, op: Op) -> bool {
         matches!(op, Op::Abort(by) if self.spares(by, Phase::Prepared)
             && !self.abort(core, by)

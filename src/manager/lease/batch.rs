@@ -21,10 +21,11 @@ impl<'m> Lease<'m> {
     /// once for 32 leases. In a small table with the default clock this makes single calls.
     ///
     /// The gain is in memory latency, as with
-    /// [`try_acquire_many`](crate::LockManager::try_acquire_many): for leases that have been held so
-    /// long that they have left the processor's caches. It needs leases of one manager at a time;
-    /// if the leases of several managers are mixed, they are released one by one. The returned
-    /// vector costs one allocation, which [`release_many_into`](Self::release_many_into) avoids.
+    /// [`try_acquire_many`](crate::LockManager::try_acquire_many): for leases that have been held
+    /// so long that they have left the processor's caches. It needs leases of one manager at a
+    /// time; if the leases of several managers are mixed, they are released one by one. The
+    /// returned vector costs one allocation, which [`release_many_into`](Self::release_many_into)
+    /// avoids.
     ///
     /// # Errors
     ///
@@ -95,7 +96,8 @@ impl<'m> Lease<'m> {
         }
     }
 
-    /// Some of the leases may have left their node. All calls are sent before the first wait, so they share a round trip.
+    /// Some of the leases may have left their node. All calls are sent before the first wait, so
+    /// they share a round trip.
     #[cold]
     #[inline(never)]
     fn release_moved(

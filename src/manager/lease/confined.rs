@@ -39,7 +39,8 @@ impl Lease<'_> {
         }
     }
 
-    /// The tick until which the lease is safe, if it is in force. `here` finds its deadline on this node.
+    /// The tick until which the lease is safe, if it is in force. `here` finds its deadline on this
+    /// node.
     #[cold]
     pub(super) fn safe_until(
         &self,
@@ -72,7 +73,8 @@ impl Lease<'_> {
             .unwrap_or_else(elsewhere)
     }
 
-    /// Renews the lease on this node. `None` if it is exported: then only its copy is prolonged, for the case of a thaw.
+    /// Renews the lease on this node. `None` if it is exported: then only its copy is prolonged,
+    /// for the case of a thaw.
     pub(crate) fn renew_here(&self, ttl: Duration) -> Option<Result<u64, RenewError>> {
         let engine = self.engine.get();
         engine.shards().for_holder(self.key(), || {
@@ -139,7 +141,8 @@ impl Lease<'_> {
         let (engine, mode) = (self.engine.get(), Mode::Shared);
         let change = || engine.leases().weaken(&self.name(), mode);
         let Some(weaker) = engine.shards().for_holder(self.key(), change) else {
-            // Before the call: cancelled or unanswered, it continues. So the guard must not rely on its old mode (I1).
+            // Before the call: cancelled or unanswered, it continues. So the guard must not rely on
+            // its old mode (I1).
             let old = self.handle().mode::<Wide>();
             let new = if old.covers(mode) { mode } else { old };
             self.note((
@@ -173,7 +176,8 @@ impl Lease<'_> {
 
 /// # In async code on a node
 impl Lease<'_> {
-    /// Like [`renew`](Self::renew), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`renew`](Self::renew), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -193,7 +197,8 @@ impl Lease<'_> {
         Ok(self.engine.get().time.start_of(until?))
     }
 
-    /// Like [`downgrade`](Self::downgrade), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`downgrade`](Self::downgrade), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -206,7 +211,8 @@ impl Lease<'_> {
         self.downgrade_with(Wait::Yield).await
     }
 
-    /// Like [`release`](Self::release), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`release`](Self::release), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -223,12 +229,15 @@ impl Lease<'_> {
 }
 
 impl Lease<'_> {
-    /// Waits until the lease is durable in the [journal](crate::node::Journal) of its shard, as it is now.
+    /// Waits until the lease is durable in the [journal](crate::node::Journal) of its shard, as it
+    /// is now.
     ///
-    /// Await the result, or call its `wait`. It gives the time until which the lease is safe, whichever node fails.
+    /// Await the result, or call its `wait`. It gives the time until which the lease is safe,
+    /// whichever node fails.
     pub fn durable(&self) -> Durable {
         let engine = self.engine.get();
-        // One that is over or has left has no deadline here. The journal or the next node answers for it.
+        // One that is over or has left has no deadline here. The journal or the next node answers
+        // for it.
         let deadline = engine
             .shards()
             .for_holder(self.key(), || self.current_deadline());
@@ -284,7 +293,8 @@ impl Release {
     }
 }
 
-/// The release of a guard whose bucket has changed since its grant, or whose term has to be checked.
+/// The release of a guard whose bucket has changed since its grant, or whose term has to be
+/// checked.
 #[cold]
 #[inline(never)]
 pub(super) fn release_slow(

@@ -1,4 +1,5 @@
-//! A lease as the lock of a leader or of an idempotent operation. Unlike a guard of the user's, a lock is lost by a transfer.
+//! A lease as the lock of a leader or of an idempotent operation. Unlike a guard of the user's, a
+//! lock is lost by a transfer.
 
 use super::{Lease, unreleased};
 use crate::engine::{Member, Op, ReleaseFailure};
@@ -27,7 +28,8 @@ impl Lease<'_> {
         self.lost().or_transferred(self.engine.get(), &self.name())
     }
 
-    /// Releases the lock unless it was transferred. It may be released already. `dropped` means that its guard is dropped.
+    /// Releases the lock unless it was transferred. It may be released already. `dropped` means
+    /// that its guard is dropped.
     pub(crate) fn release_lock(&mut self, dropped: bool) -> Result<(), ReleaseError> {
         let name = self.name();
         if std::mem::take(&mut self.token) == 0 || self.engine.is_closed() {

@@ -1,11 +1,12 @@
 //! The locks of a transaction that are on other nodes, and which of them a check has to ask for.
 //!
-//! A further lock checks all earlier ones. One call for each would make a large transaction quadratic. So the locks whose last
-//! verdicts had the same [`Stamp`] form a *group*, and a check asks for one lock of each group. If that stamp has changed, a second
-//! round asks for the others.
+//! A further lock checks all earlier ones. One call for each would make a large transaction
+//! quadratic. So the locks whose last verdicts had the same [`Stamp`] form a *group*, and a check
+//! asks for one lock of each group. If that stamp has changed, a second round asks for the others.
 //!
-//! An intervention changes its owner's counter, *then* the lock. A check reads the counter, *then* the lock, and gives no stamp
-//! while an intervention is under way. So it finds the loss, or each later check finds another stamp.
+//! An intervention changes its owner's counter, *then* the lock. A check reads the counter, *then*
+//! the lock, and gives no stamp while an intervention is under way. So it finds the loss, or each
+//! later check finds another stamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +38,8 @@ impl RemoteLocks {
         self.ungrouped.extend(locks);
     }
 
-    /// The locks to ask for, among those that are held. The groups that end by that tick are asked for in full.
+    /// The locks to ask for, among those that are held. The groups that end by that tick are asked
+    /// for in full.
     pub(super) fn choose(
         &mut self,
         tick: u64,
@@ -58,7 +60,8 @@ impl RemoteLocks {
         all.into_iter().collect()
     }
 
-    /// Dissolves the groups whose stamps have changed, and returns their locks that have no verdict.
+    /// Dissolves the groups whose stamps have changed, and returns their locks that have no
+    /// verdict.
     pub(super) fn take_stale(&mut self, outcome: &Outcome) -> Vec<LockName> {
         let mut stale = vec![];
         self.groups.retain(|&stamp, group| {

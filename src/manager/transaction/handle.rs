@@ -44,8 +44,8 @@ impl Transaction<'_> {
 
 /// A [`Transaction`] as other threads and tasks see it, made by [`Transaction::handle`].
 ///
-/// It works while the transaction waits, and after a [`restart`](Transaction::restart). It keeps neither
-/// the transaction nor the manager running.
+/// It works while the transaction waits, and after a [`restart`](Transaction::restart). It keeps
+/// neither the transaction nor the manager running.
 #[derive(Clone)]
 pub struct TransactionHandle {
     engine: Arc<Engine>,
@@ -63,12 +63,14 @@ impl TransactionHandle {
     ///
     /// # Errors
     ///
-    /// Those of that method, and [`TransactionError::Ended`] once the transaction was committed or dropped.
+    /// Those of that method, and [`TransactionError::Ended`] once the transaction was committed or
+    /// dropped.
     pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
         blocking(self.keep_alive_with(Wait::Block))
     }
 
-    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///

@@ -26,9 +26,9 @@ impl<'m> Transaction<'m> {
 
     /// Locks `key` now, or returns why that is not possible. Never waits for the key.
     ///
-    /// Returns the fencing token of the lock. If some of the transaction's locks have left a node that
-    /// [forwards](crate::Node::forward_with), it blocks until their next nodes have confirmed them. In a task, call
-    /// [`TransactionLock::try_async`].
+    /// Returns the fencing token of the lock. If some of the transaction's locks have left a node
+    /// that [forwards](crate::Node::forward_with), it blocks until their next nodes have confirmed
+    /// them. In a task, call [`TransactionLock::try_async`].
     ///
     /// # Errors
     ///
@@ -47,16 +47,16 @@ impl<'m> Transaction<'m> {
     /// resolves to the fencing token of the lock. Waiting locks are granted in the order of their
     /// arrival; a transaction that has locked the key already comes before the others.
     ///
-    /// The manager renews the transaction's other locks during the wait, however long that takes. So
-    /// bound a wait that may be part of a deadlock across managers, or see
+    /// The manager renews the transaction's other locks during the wait, however long that takes.
+    /// So bound a wait that may be part of a deadlock across managers, or see
     /// [`with_age`](Self::with_age).
     ///
     /// # Errors
     ///
     /// Those of [`LockManager::acquire`](crate::LockManager::acquire) and of
-    /// [`try_lock`](Self::try_lock). If the error [`needs_restart`](AcquireError::needs_restart), as
-    /// [`Deadlock`](AcquireError::Deadlock) does, call [`restart`](Self::restart) so that the others
-    /// can continue. A transaction that has a lock does not wait for capacity under
+    /// [`try_lock`](Self::try_lock). If the error [`needs_restart`](AcquireError::needs_restart),
+    /// as [`Deadlock`](AcquireError::Deadlock) does, call [`restart`](Self::restart) so that the
+    /// others can continue. A transaction that has a lock does not wait for capacity under
     /// [`max_keys`](crate::Builder::max_keys): it fails with
     /// [`CapacityExceeded`](AcquireError::CapacityExceeded).
     #[inline(always)]
@@ -64,17 +64,19 @@ impl<'m> Transaction<'m> {
         TransactionLock(self.ask(&key, mode), PhantomData)
     }
 
-    /// Releases one lock before the end of the transaction, and returns `false` if it has none on `key`.
+    /// Releases one lock before the end of the transaction, and returns `false` if it has none on
+    /// `key`.
     ///
-    /// Two-phase locking ends here: another transaction may change the key before this one commits. Use
-    /// it for a row that was only read, or under read committed. The key of a position or a range is
-    /// that of [`Space::key`](crate::Space::key).
+    /// Two-phase locking ends here: another transaction may change the key before this one commits.
+    /// Use it for a row that was only read, or under read committed. The key of a position or a
+    /// range is that of [`Space::key`](crate::Space::key).
     ///
     /// # Errors
     ///
-    /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moving` or `Moved` on a node that
-    /// [forwards](crate::Node::forward_with), the release continues and the transaction no longer has the lock. A repeated call,
-    /// `prepare` and `commit` report whether it was in force.
+    /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moving` or
+    /// `Moved` on a node that [forwards](crate::Node::forward_with), the release continues and the
+    /// transaction no longer has the lock. A repeated call, `prepare` and `commit` report whether
+    /// it was in force.
     ///
     /// # Examples
     ///
@@ -93,7 +95,8 @@ impl<'m> Transaction<'m> {
         blocking(self.unlock_with(self.key_of(&key), Wait::Block))
     }
 
-    /// Like [`unlock`](Self::unlock), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`unlock`](Self::unlock), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///
@@ -123,9 +126,9 @@ impl<'m> Transaction<'m> {
 ///
 /// # Cancel safety
 ///
-/// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it has.
-/// If its next wait is for the same key, it gets its old position back. So a wait in slices loses no turn,
-/// except one that comes between two slices.
+/// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it
+/// has. If its next wait is for the same key, it gets its old position back. So a wait in slices
+/// loses no turn, except one that comes between two slices.
 ///
 /// A stronger mode that was granted at that moment stays, with its new [token](Transaction::token).
 #[must_use = "a lock does nothing until it is awaited or waited for"]
@@ -154,7 +157,8 @@ impl TransactionLock<'_, '_> {
         self.0.wait(Some(timeout))
     }
 
-    /// Like [`Transaction::try_lock`], but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`Transaction::try_lock`], but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///

@@ -29,7 +29,8 @@ pub(super) struct Lock {
     pub(super) handle: Handle,
     /// The code of its mode.
     mode: u32,
-    /// [`RESUMED`]. The other bits are those of a position: the number of ranges that the transaction had locked at its grant.
+    /// [`RESUMED`]. The other bits are those of a position: the number of ranges that the
+    /// transaction had locked at its grant.
     ranges: u32,
 }
 
@@ -79,8 +80,8 @@ impl Lock {
     }
 }
 
-/// A Bloom filter of keys: it has all that were added, and some others. Most keys of a transaction are
-/// locked once, and need not be searched for among the others.
+/// A Bloom filter of keys: it has all that were added, and some others. Most keys of a transaction
+/// are locked once, and need not be searched for among the others.
 #[derive(Debug, Default)]
 struct KeyFilter([u64; 8]);
 
@@ -234,8 +235,8 @@ impl LockList {
         (self.seen, self.holes) = Default::default();
     }
 
-    /// Closes the holes if they are the greater part, and returns whether it has. `marks` are rising indexes, which move
-    /// with their locks.
+    /// Closes the holes if they are the greater part, and returns whether it has. `marks` are
+    /// rising indexes, which move with their locks.
     pub(super) fn compact<'m>(&mut self, marks: impl Iterator<Item = &'m mut usize>) -> bool {
         if self.holes <= self.len() + FIRST {
             return false;

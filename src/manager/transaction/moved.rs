@@ -1,8 +1,9 @@
 //! The methods of a transaction's [`State`] on a node: for locks that have left, and as one request
 //! of a part.
 //!
-//! A lock that has left stays in the list. If the node forwards, the check after a grant records it as *remote*, and the request
-//! then asks its next node before it answers. Otherwise the check fails with `Moved`.
+//! A lock that has left stays in the list. If the node forwards, the check after a grant records it
+//! as *remote*, and the request then asks its next node before it answers. Otherwise the check
+//! fails with `Moved`.
 
 use std::iter::successors;
 
@@ -18,7 +19,8 @@ use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle};
 use crate::types::{HolderId, Key, Mode};
 
-/// A request in a space gets the names of so many locks of its part. With more, the space searches for them.
+/// A request in a space gets the names of so many locks of its part. With more, the space searches
+/// for them.
 const FEW_LOCKS: usize = 16;
 
 /// The calls for the locks that are remote.
@@ -51,9 +53,11 @@ impl State {
         Some(self.locks.with_holes()[self.locks.index_of(key)?].token)
     }
 
-    /// Called once a new token is published. If its export came first, its next node knows of no automatic renewal.
+    /// Called once a new token is published. If its export came first, its next node knows of no
+    /// automatic renewal.
     ///
-    /// An export marks its shard, *then* reads the published locks. So it has this one, or the mark is found here.
+    /// An export marks its shard, *then* reads the published locks. So it has this one, or the mark
+    /// is found here.
     #[cold]
     pub(super) fn forward_renewals_if_left(&self, engine: &Engine, lock: LockName) {
         if let Some(core) = &self.core
@@ -139,8 +143,8 @@ impl State {
         Ok(true)
     }
 
-    /// Fails unless the locks on other nodes were in force, and those here have outlasted the wait for that. Returns the second
-    /// round, if the check needs one (`checks.rs`).
+    /// Fails unless the locks on other nodes were in force, and those here have outlasted the wait
+    /// for that. Returns the second round, if the check needs one (`checks.rs`).
     pub(super) fn take_verdicts(
         &mut self,
         engine: &Engine,
@@ -178,8 +182,9 @@ impl State {
         Lock::new(key, mode, &acquired)
     }
 
-    /// The state for one request of a part. It has the part's lock on that key first. For a lock in a space, it has the part's
-    /// other locks too if they are few, and else those whose keys a collision could give it.
+    /// The state for one request of a part. It has the part's lock on that key first. For a lock in
+    /// a space, it has the part's other locks too if they are few, and else those whose keys a
+    /// collision could give it.
     pub(super) fn of_part(
         engine: &Engine,
         core: &Arc<TransactionCore>,
@@ -230,7 +235,8 @@ impl State {
         let _ = self.end(engine, Wait::Skip);
     }
 
-    /// Leaves the locks to a part, and returns its id once the nodes of those that have left know it.
+    /// Leaves the locks to a part, and returns its id once the nodes of those that have left know
+    /// it.
     pub(super) async fn detach(&mut self, engine: &Engine, wait: Wait) -> HolderId {
         // A caller that is cancelled does not learn the id.
         let abort = scopeguard::guard(self.share(engine), |core| {

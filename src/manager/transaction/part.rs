@@ -1,4 +1,5 @@
-//! A transaction by its id, for a coordinator on another machine. `engine/transactions/parts.rs` has the rules.
+//! A transaction by its id, for a coordinator on another machine. `engine/transactions/parts.rs`
+//! has the rules.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -19,23 +20,28 @@ use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::types::{FencingToken, HolderId, Mode, ToKey};
 
-/// The part of a transaction that is on one node, made by [`Node::transaction_by_id`](crate::Node::transaction_by_id).
+/// The part of a transaction that is on one node, made by
+/// [`Node::transaction_by_id`](crate::Node::transaction_by_id).
 ///
-/// It is only a name: the node keeps the transaction, and dropping this value changes nothing. So make one for each request
-/// of the coordinator. The transaction moves with its locks: their age, prepared state, steps and renewal move too.
+/// It is only a name: the node keeps the transaction, and dropping this value changes nothing. So
+/// make one for each request of the coordinator. The transaction moves with its locks: their age,
+/// prepared state, steps and renewal move too.
 ///
-/// - **Ask the node that has the keys, or the one that had them.** That one [forwards](crate::Node::forward_with) the call.
-///   A new lock needs the node that has its key.
-/// - **Repeating a call is harmless**, on one node or on two. A late call revives nothing: a node remembers the end of a
-///   transaction for its TTL, and that record moves with the shards in which it has asked for locks.
-/// - **Prepare all parts, then write, then commit them.** Unlike that of a [`Transaction`], a lock does not check the other
-///   locks. Only [`keep_alive`](Self::keep_alive), [`prepare`](Self::prepare) and [`commit`](Self::commit) do.
-/// - After an error that [`needs_restart`](AcquireError::needs_restart), [`abort`](Self::abort) on each node that was sent a request. Then begin with a
-///   new id and the same age.
+/// - **Ask the node that has the keys, or the one that had them.** That one
+///   [forwards](crate::Node::forward_with) the call. A new lock needs the node that has its key.
+/// - **Repeating a call is harmless**, on one node or on two. A late call revives nothing: a node
+///   remembers the end of a transaction for its TTL, and that record moves with the shards in which
+///   it has asked for locks.
+/// - **Prepare all parts, then write, then commit them.** Unlike that of a [`Transaction`], a lock
+///   does not check the other locks. Only [`keep_alive`](Self::keep_alive),
+///   [`prepare`](Self::prepare) and [`commit`](Self::commit) do.
+/// - After an error that [`needs_restart`](AcquireError::needs_restart), [`abort`](Self::abort) on
+///   each node that was sent a request. Then begin with a new id and the same age.
 ///
 /// # Cost
 ///
-/// A lock takes a few mutexes more than that of a [`Transaction`]. A node keeps some 1,600 bytes for a TTL after the end.
+/// A lock takes a few mutexes more than that of a [`Transaction`]. A node keeps some 1,600 bytes
+/// for a TTL after the end.
 ///
 /// # Examples
 ///
@@ -88,13 +94,15 @@ impl<'n> TransactionPart<'n> {
         }
     }
 
-    /// Gives the transaction an age, like [`Transaction::with_age`]. The first lock with one sets it.
+    /// Gives the transaction an age, like [`Transaction::with_age`]. The first lock with one sets
+    /// it.
     pub fn with_age(mut self, age: u64) -> Self {
         self.age = Some(age);
         self
     }
 
-    /// Makes the node keep the transaction alive, like [`Transaction::auto_renew`]. The first lock with it starts that.
+    /// Makes the node keep the transaction alive, like [`Transaction::auto_renew`]. The first lock
+    /// with it starts that.
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
         self
@@ -102,8 +110,8 @@ impl<'n> TransactionPart<'n> {
 
     /// Numbers the next locks, for a [`rollback`](Self::rollback). Default: 0.
     ///
-    /// The coordinator counts the steps of the whole transaction, and never goes back. A savepoint is the number of the next
-    /// step.
+    /// The coordinator counts the steps of the whole transaction, and never goes back. A savepoint
+    /// is the number of the next step.
     pub fn at_step(mut self, step: u64) -> Self {
         self.step = step;
         self
@@ -113,8 +121,8 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](Self::lock) and of [`Transaction::try_lock`]. [`TimedOut`](AcquireError::TimedOut) if another request
-    /// of the part is under way.
+    /// Those of [`lock`](Self::lock) and of [`Transaction::try_lock`].
+    /// [`TimedOut`](AcquireError::TimedOut) if another request of the part is under way.
     pub fn try_lock(&self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
         self.lock(key, mode).now()
     }
@@ -161,15 +169,16 @@ impl<'n> TransactionPart<'n> {
 
     /// Makes each lock of the part last for the TTL from now. Call it about three times in a TTL.
     ///
-    /// If another node has not answered after a third of the TTL, the result is `Moving` or `Moved`. The other
-    /// locks were kept alive all the same.
+    /// If another node has not answered after a third of the TTL, the result is `Moving` or
+    /// `Moved`. The other locks were kept alive all the same.
     ///
-    /// It knows nothing of locks that a crash has lost, or that had ended a TTL before the part's latest lock. Only
-    /// [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
+    /// It knows nothing of locks that a crash has lost, or that had ended a TTL before the part's
+    /// latest lock. Only [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
     ///
     /// # Errors
     ///
-    /// Those of [`Transaction::keep_alive`], [`Ended`](TransactionError::Ended) and [`Unknown`](TransactionError::Unknown).
+    /// Those of [`Transaction::keep_alive`], [`Ended`](TransactionError::Ended) and
+    /// [`Unknown`](TransactionError::Unknown).
     pub fn keep_alive(&self) -> Confirmation {
         let transactions = self.engine.transactions();
         let core = transactions
@@ -181,13 +190,16 @@ impl<'n> TransactionPart<'n> {
     /// Undoes these steps: a lock is released, or gets the mode that its other steps have asked
     /// for.
     ///
-    /// To return to a savepoint, pass the steps from there up to the next one that you will use. Later requests at these
-    /// steps fail, and a late rollback leaves later steps alone. Send it to each node that was asked at these steps, or to
-    /// those that have their keys now. These remember it for three TTLs without a call. After so long a silence, a node that has missed the rollback may report the lock as [`Lost`](TransactionError::Lost).
+    /// To return to a savepoint, pass the steps from there up to the next one that you will use.
+    /// Later requests at these steps fail, and a late rollback leaves later steps alone. Send it to
+    /// each node that was asked at these steps, or to those that have their keys now. These
+    /// remember it for three TTLs without a call. After so long a silence, a node that has missed
+    /// the rollback may report the lock as [`Lost`](TransactionError::Lost).
     ///
     /// # Errors
     ///
-    /// [`Aborted`](TransactionError::Aborted), [`Ended`](TransactionError::Ended) and [`Moved`](TransactionError::Moved).
+    /// [`Aborted`](TransactionError::Aborted), [`Ended`](TransactionError::Ended) and
+    /// [`Moved`](TransactionError::Moved).
     pub fn rollback(&self, steps: Range<u64>) -> Confirmation {
         self.confirmation(
             self.engine
@@ -223,18 +235,22 @@ impl<'n> TransactionPart<'n> {
         locks.into_iter().map(expect).collect()
     }
 
-    /// Checks that all locks of the part are in force, and ends the time in which it takes locks or can be wounded.
+    /// Checks that all locks of the part are in force, and ends the time in which it takes locks or
+    /// can be wounded.
     ///
-    /// Pass the `locks` that this node should have, with their tokens: those that it has granted, or those whose keys it
-    /// serves now. Only then can it notice that a crash has lost one. Pass the token from before an upgrade too: after a crash,
-    /// the upgrade is granted as a new lock. The key of a range is that of [`Space::key`].
+    /// Pass the `locks` that this node should have, with their tokens: those that it has granted,
+    /// or those whose keys it serves now. Only then can it notice that a crash has lost one. Pass
+    /// the token from before an upgrade too: after a crash, the upgrade is granted as a new lock.
+    /// The key of a range is that of [`Space::key`].
     ///
-    /// It may take effect although it fails. So from the first call on, ask no node for a further lock.
+    /// It may take effect although it fails. So from the first call on, ask no node for a further
+    /// lock.
     ///
     /// # Errors
     ///
-    /// Those of [`Transaction::prepare`]. [`Lost`](TransactionError::Lost) also if the node does not know one of the `locks`,
-    /// and [`Moved`](TransactionError::Moved) if it has neither that lock nor its key.
+    /// Those of [`Transaction::prepare`]. [`Lost`](TransactionError::Lost) also if the node does
+    /// not know one of the `locks`, and [`Moved`](TransactionError::Moved) if it has neither that
+    /// lock nor its key.
     pub fn prepare<K: ToKey>(
         &self,
         locks: impl IntoIterator<Item = (K, FencingToken)>,
@@ -253,13 +269,14 @@ impl<'n> TransactionPart<'n> {
         }
     }
 
-    /// Releases all locks of the part, and reports whether each was in force until now. The `locks` are as for
-    /// [`prepare`](Self::prepare).
+    /// Releases all locks of the part, and reports whether each was in force until now. The `locks`
+    /// are as for [`prepare`](Self::prepare).
     ///
     /// # Errors
     ///
-    /// Those of that method. After [`AuthorityLost`](TransactionError::AuthorityLost), [`Moving`](TransactionError::Moving) and
-    /// [`Moved`](TransactionError::Moved), repeat the call.
+    /// Those of that method. After [`AuthorityLost`](TransactionError::AuthorityLost),
+    /// [`Moving`](TransactionError::Moving) and [`Moved`](TransactionError::Moved), repeat the
+    /// call.
     pub fn commit<K: ToKey>(
         &self,
         locks: impl IntoIterator<Item = (K, FencingToken)>,
@@ -276,7 +293,8 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// [`Ended`](TransactionError::Ended) if it was committed, and [`Moved`](TransactionError::Moved).
+    /// [`Ended`](TransactionError::Ended) if it was committed, and
+    /// [`Moved`](TransactionError::Moved).
     pub fn abort(&self) -> Confirmation {
         self.confirmation(self.engine.transactions().abort_part(&self.core()))
     }
@@ -294,8 +312,9 @@ impl fmt::Debug for TransactionPart<'_> {
 
 /// The result of a call of a [`TransactionPart`]: `.await` it, or block with [`wait`](Self::wait).
 ///
-/// The call has been made already. The result is pending only while other nodes have yet to answer for locks that have
-/// left. After five minutes without an answer from them it is [`Moved`](TransactionError::Moved).
+/// The call has been made already. The result is pending only while other nodes have yet to answer
+/// for locks that have left. After five minutes without an answer from them it is
+/// [`Moved`](TransactionError::Moved).
 ///
 /// # Cancel safety
 ///
@@ -382,15 +401,17 @@ impl fmt::Debug for Confirmation {
 }
 
 impl Transaction<'_> {
-    /// Gives up the guard and keeps the locks, and returns the id by which the transaction continues: see
-    /// [`Node::transaction_by_id`](crate::Node::transaction_by_id).
+    /// Gives up the guard and keeps the locks, and returns the id by which the transaction
+    /// continues: see [`Node::transaction_by_id`](crate::Node::transaction_by_id).
     ///
     /// It keeps its age, its renewal and its prepared state. Its locks count as taken at the
-    /// [steps](TransactionPart::at_step) that its savepoints give: 0 before the first one, and [`Savepoint::step`] after each.
-    /// Their tokens from before earlier upgrades are no longer known. Without further calls, they end at their deadlines.
+    /// [steps](TransactionPart::at_step) that its savepoints give: 0 before the first one, and
+    /// [`Savepoint::step`] after each. Their tokens from before earlier upgrades are no longer
+    /// known. Without further calls, they end at their deadlines.
     ///
-    /// If some have [moved](crate::Node::forward_with), it blocks until their next nodes know the id. A node that has not
-    /// answered in time learns it later, or from the locks that `prepare` and `commit` name.
+    /// If some have [moved](crate::Node::forward_with), it blocks until their next nodes know the
+    /// id. A node that has not answered in time learns it later, or from the locks that `prepare`
+    /// and `commit` name.
     ///
     /// [`Savepoint::step`]: super::Savepoint::step
     #[must_use = "only the id can release the locks"]
@@ -398,7 +419,8 @@ impl Transaction<'_> {
         blocking(self.state.detach(self.engine.get(), Wait::Block))
     }
 
-    /// Like [`detach`](Self::detach), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`detach`](Self::detach), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Cancel safety
     ///

@@ -1,14 +1,16 @@
 //! A lock that is asked for by the id of its transaction.
 //!
-//! The node keeps only the shared part of such a transaction. So each request makes a [`State`] of its own around that part,
-//! with the locks that matter to it, and takes the path of a guard's request (`request.rs`).
+//! The node keeps only the shared part of such a transaction. So each request makes a [`State`] of
+//! its own around that part, with the locks that matter to it, and takes the path of a guard's
+//! request (`request.rs`).
 //!
 //! 1. It waits for its turn, until the request before it has ended. Then, in one call of the part,
 //!    it records its step and asks for the lock.
 //! 2. It waits until its waiter has an answer. Then it takes the answer, in one call of the part.
 //!
-//! A call that gets the answer also lists the lock, and gives it up again if its step was rolled back or the part has ended.
-//! No other call and no export comes in between (`engine/transactions/parts.rs`). Wakers are cloned and dropped outside of it.
+//! A call that gets the answer also lists the lock, and gives it up again if its step was rolled
+//! back or the part has ended. No other call and no export comes in between
+//! (`engine/transactions/parts.rs`). Wakers are cloned and dropped outside of it.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -31,11 +33,13 @@ use crate::types::{FencingToken, Key, Mode, ToKey};
 impl<'n> TransactionPart<'n> {
     /// Waits until `key` can be locked in that mode, and locks it, like [`Transaction::lock`].
     ///
-    /// A part asks for one lock at a time; further ones wait for their turn. A repeated request gets the same token.
+    /// A part asks for one lock at a time; further ones wait for their turn. A repeated request
+    /// gets the same token.
     ///
     /// # Errors
     ///
-    /// Those of that method. [`Aborted`](AcquireError::Aborted) also if the transaction has ended, or the step was rolled back.
+    /// Those of that method. [`Aborted`](AcquireError::Aborted) also if the transaction has ended,
+    /// or the step was rolled back.
     pub fn lock(&self, key: impl ToKey, mode: Mode) -> PartLock<'n> {
         let raw = Key::of_name(&key, self.slot, &self.engine.seed);
         let name = self.engine.shards().name_of(raw, &key);
@@ -64,7 +68,8 @@ impl<'n> TransactionPart<'n> {
         PartLock::new(*self, LockSpec { key, mode, target }, position)
     }
 
-    /// Like [`lock`](Self::lock), for a range of a space; see [`Transaction::lock_range`]. The position 5 is `5..=5`.
+    /// Like [`lock`](Self::lock), for a range of a space; see [`Transaction::lock_range`]. The
+    /// position 5 is `5..=5`.
     pub fn lock_range(
         &self,
         space: &Space,
@@ -107,7 +112,8 @@ struct Turn {
 ///
 /// # Cancel safety
 ///
-/// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it has.
+/// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it
+/// has.
 #[must_use = "a lock does nothing until it is awaited or waited for"]
 pub struct PartLock<'n> {
     part: TransactionPart<'n>,
@@ -242,7 +248,8 @@ impl<'n> PartLock<'n> {
         Ok(part.core())
     }
 
-    /// Takes the turn, unless it has it. Returns the token if the request is a repeat of one that was granted.
+    /// Takes the turn, unless it has it. Returns the token if the request is a repeat of one that
+    /// was granted.
     fn take_turn(
         &mut self,
         core: &Arc<TransactionCore>,
@@ -312,7 +319,8 @@ impl<'n> PartLock<'n> {
         Ok(FencingToken::granted(token))
     }
 
-    /// The part's only lock that a request checks is that of its own key. A wound may have released it just now.
+    /// The part's only lock that a request checks is that of its own key. A wound may have released
+    /// it just now.
     fn explain(&self, core: &TransactionCore, error: AcquireError) -> AcquireError {
         let (shards, checked) = (
             self.part.engine.shards(),

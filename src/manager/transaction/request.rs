@@ -1,4 +1,5 @@
-//! One request of a transaction, from its first attempt to its answer: the state machine behind each kind of lock.
+//! One request of a transaction, from its first attempt to its answer: the state machine behind
+//! each kind of lock.
 //!
 //! | step | a poll finds | next step |
 //! |---|---|---|
@@ -68,7 +69,8 @@ struct Confirming {
     old_len: usize,
 }
 
-/// A request between two polls, apart from its transaction. It has to be resumed, if only to be dropped.
+/// A request between two polls, apart from its transaction. It has to be resumed, if only to be
+/// dropped.
 pub(super) struct Paused {
     key: Key,
     mode: Mode,
@@ -361,7 +363,8 @@ impl<'t> LockRequest<'t> {
         self.confirm(confirmed, old_len).and(answer)
     }
 
-    /// The length of the list before the request, and the answer that holds if other nodes confirm the earlier locks.
+    /// The length of the list before the request, and the answer that holds if other nodes confirm
+    /// the earlier locks.
     #[inline(always)]
     fn try_here(&mut self) -> Result<(usize, Answer), AcquireError> {
         let old_len = self.state.locks.with_holes().len();
@@ -560,7 +563,8 @@ impl<'t> LockRequest<'t> {
 
     /// Whether that lock of the transaction is the answer already.
     fn is_met_by(&self, lock: &Lock) -> bool {
-        // The token has to be above those of the transaction's other locks there, or a resource would reject it.
+        // The token has to be above those of the transaction's other locks there, or a resource
+        // would reject it.
         let is_newest = match &*self.target {
             Some(Target::InSpace(asked)) => !asked.is_range && lock.follows_ranges(self.ranges()),
             _ => true,

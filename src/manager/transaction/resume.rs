@@ -11,25 +11,26 @@ use crate::types::{FencingToken, Key, ToKey};
 
 impl Transaction<'_> {
     /// Makes live leases of its owner locks of this transaction, and renews them: after a
-    /// [restore](crate::Builder::restore), or on the node that has [imported](crate::Node::import) their
-    /// shard.
+    /// [restore](crate::Builder::restore), or on the node that has [imported](crate::Node::import)
+    /// their shard.
     ///
-    /// Pass what [`tokens`](Self::tokens) or [`take_moved`](Self::take_moved) of the former transaction has
-    /// returned. The locks keep their modes and tokens. Of a range that a split has divided, the transaction
-    /// gets the parts that this node serves: resume it on each node that has one.
+    /// Pass what [`tokens`](Self::tokens) or [`take_moved`](Self::take_moved) of the former
+    /// transaction has returned. The locks keep their modes and tokens. Of a range that a split has
+    /// divided, the transaction gets the parts that this node serves: resume it on each node that
+    /// has one.
     ///
-    /// With an imported lock, the transaction inherits from the former one: its age unless this one has its own, its
-    /// automatic renewal, and its prepared state.
+    /// With an imported lock, the transaction inherits from the former one: its age unless this one
+    /// has its own, its automatic renewal, and its prepared state.
     ///
-    /// Do not pass a lock that another transaction of this manager still lists: only that one may continue with it, and its end
-    /// releases it. `take_moved` takes a lock off the list.
+    /// Do not pass a lock that another transaction of this manager still lists: only that one may
+    /// continue with it, and its end releases it. `take_moved` takes a lock off the list.
     ///
     /// # Errors
     ///
-    /// [`Lost`](TransactionError::Lost) if one is over, was transferred, is of another owner, or is known to be in use by
-    /// another transaction, and
-    /// [`Moved`](TransactionError::Moved) if its shard is not open here. The other errors are those of
-    /// [`keep_alive`](Self::keep_alive). The transaction then gets none of them.
+    /// [`Lost`](TransactionError::Lost) if one is over, was transferred, is of another owner, or is
+    /// known to be in use by another transaction, and [`Moved`](TransactionError::Moved) if its
+    /// shard is not open here. The other errors are those of [`keep_alive`](Self::keep_alive). The
+    /// transaction then gets none of them.
     ///
     /// # Examples
     ///
@@ -70,13 +71,14 @@ impl Transaction<'_> {
             .resuming(|| state.resume(engine, &names))
     }
 
-    /// Returns the keys and tokens of its locks whose shards have left the [`Node`](crate::Node), and continues
-    /// without them.
+    /// Returns the keys and tokens of its locks whose shards have left the [`Node`](crate::Node),
+    /// and continues without them.
     ///
-    /// Pass them to [`resume`](Self::resume) of a transaction on the node that serves them now. Only if that
-    /// succeeds were they held throughout. A range that has left in part is among them, and also stays here
-    /// with its other part. Locks of a frozen shard stay: it may thaw. A lost lock whose name the node has
-    /// [forgotten](crate::node::Routing::Ranges) counts as one that has left in part, so that both transactions fail.
+    /// Pass them to [`resume`](Self::resume) of a transaction on the node that serves them now.
+    /// Only if that succeeds were they held throughout. A range that has left in part is among
+    /// them, and also stays here with its other part. Locks of a frozen shard stay: it may thaw. A
+    /// lost lock whose name the node has [forgotten](crate::node::Routing::Ranges) counts as one
+    /// that has left in part, so that both transactions fail.
     ///
     /// A node that [forwards](crate::Node::forward_with) needs neither call.
     #[must_use]
@@ -157,7 +159,8 @@ impl State {
         for (part, _) in &parts {
             self.inherit(engine, part);
         }
-        // So that no other transaction resumes them. Before the parts give them up, so that a waiter always finds their age.
+        // So that no other transaction resumes them. Before the parts give them up, so that a
+        // waiter always finds their age.
         self.publish(engine)?;
         for (part, key) in parts {
             part.state.lock().locks.remove(&key);

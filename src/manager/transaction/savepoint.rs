@@ -22,8 +22,9 @@ pub struct Savepoint {
 }
 
 impl Savepoint {
-    /// Returns the [step](crate::TransactionPart::at_step) of the locks that are taken after it, once the transaction is
-    /// [detached](Transaction::detach). It is above those of all earlier locks.
+    /// Returns the [step](crate::TransactionPart::at_step) of the locks that are taken after it,
+    /// once the transaction is [detached](Transaction::detach). It is above those of all earlier
+    /// locks.
     #[must_use]
     pub fn step(self) -> u64 {
         self.step
@@ -148,7 +149,8 @@ impl Transaction<'_> {
             match engine.transactions().weaken(key, name.1, mode) {
                 Ok(handle) => state.locks.at(index).handle = handle,
                 Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
-                    // With an id, so that the next node can order it against later requests by that id.
+                    // With an id, so that the next node can order it against later requests by that
+                    // id.
                     let member = state.core(engine).member();
                     engine.forward().ask([name], Op::Weaken(mode), member);
                 }

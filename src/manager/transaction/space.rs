@@ -1,4 +1,5 @@
-//! Spaces: ordered positions that a transaction locks one by one or in ranges. `engine/spaces` has the algorithm.
+//! Spaces: ordered positions that a transaction locks one by one or in ranges. `engine/spaces` has
+//! the algorithm.
 
 #![expect(
     clippy::needless_pass_by_value,
@@ -25,29 +26,32 @@ use crate::types::{FencingToken, HashSeed, Interval, Key, Mode, ToKey};
 /// Ordered positions that [transactions](Transaction) lock one by one or in ranges, made by
 /// [`LockManager::space`]: the keys of an index or of a table.
 ///
-/// A position is a number or a byte string; a number counts as its 8 bytes, big-endian. Positions have
-/// nothing to do with keys that are leased by other methods. A space grants no permits, and works only in
-/// transactions of the manager that made it.
+/// A position is a number or a byte string; a number counts as its 8 bytes, big-endian. Positions
+/// have nothing to do with keys that are leased by other methods. A space grants no permits, and
+/// works only in transactions of the manager that made it.
 ///
-/// - **One order of arrival.** No lock passes an earlier one that waits and that it excludes, be they
-///   positions or ranges. Only a transaction that such a waiter waits for goes ahead, as an upgrade does.
-/// - **One order of tokens.** Each lock has a greater token than all earlier ones that overlap it. Write
-///   to a position with the newest token of the transaction that covers it.
+/// - **One order of arrival.** No lock passes an earlier one that waits and that it excludes, be
+///   they positions or ranges. Only a transaction that such a waiter waits for goes ahead, as an
+///   upgrade does.
+/// - **One order of tokens.** Each lock has a greater token than all earlier ones that overlap it.
+///   Write to a position with the newest token of the transaction that covers it.
 /// - **Like other leases**, its locks are in [snapshots](LockManager::snapshot), events,
 ///   [checkpoints](LockManager::checkpoint) and exports, and count for
-///   [`max_keys`](crate::Builder::max_keys) and for the limit of their shard. The calls by key and token take their [`key`](Self::key).
+///   [`max_keys`](crate::Builder::max_keys) and for the limit of their shard. The calls by key and
+///   token take their [`key`](Self::key).
 ///
 /// # On a node
 ///
 /// With slots, a space is in the shard of its name, and moves with it. Under
-/// [`Routing::Ranges`](crate::node::Routing::Ranges), each position is in the shard of its bytes, and a
-/// range has to be within one shard when it is asked for. A later split divides it: each part moves with
-/// its shard, under the same key and token.
+/// [`Routing::Ranges`](crate::node::Routing::Ranges), each position is in the shard of its bytes,
+/// and a range has to be within one shard when it is asked for. A later split divides it: each part
+/// moves with its shard, under the same key and token.
 ///
 /// # Cost
 ///
 /// A space has one mutex. A lock takes time in the logarithm of the number of the space's locks and
-/// waiters, and in the number of those that exclude it, or would if they were of another transaction.
+/// waiters, and in the number of those that exclude it, or would if they were of another
+/// transaction.
 #[derive(Clone)]
 pub struct Space {
     core: Arc<SpaceCore>,
@@ -89,11 +93,12 @@ impl LockManager {
 }
 
 impl Space {
-    /// Returns the key that names the locks on a range of numbers. That of the position 5 is the one of
-    /// `5..=5`.
+    /// Returns the key that names the locks on a range of numbers. That of the position 5 is the
+    /// one of `5..=5`.
     ///
-    /// Pass it to [`Transaction::unlock`] or [`Transaction::token`], or to the manager's calls by key such
-    /// as [`revoke`](LockManager::revoke). Acquiring it as an ordinary key locks nothing in the space.
+    /// Pass it to [`Transaction::unlock`] or [`Transaction::token`], or to the manager's calls by
+    /// key such as [`revoke`](LockManager::revoke). Acquiring it as an ordinary key locks nothing
+    /// in the space.
     #[must_use]
     pub fn key(&self, range: impl RangeBounds<u64>) -> Key {
         self.key_of(&numbers(&range))
@@ -121,8 +126,8 @@ impl fmt::Debug for Space {
     }
 }
 
-/// A range of byte strings, in the order of their bytes: `"a".."m"`, `from..=to`, `..`, or a pair of [`Bound`]s, of
-/// anything that is `AsRef<[u8]>`.
+/// A range of byte strings, in the order of their bytes: `"a".."m"`, `from..=to`, `..`, or a pair
+/// of [`Bound`]s, of anything that is `AsRef<[u8]>`.
 pub trait ByteRange {
     /// Returns the lower and the upper bound.
     fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>);
@@ -218,7 +223,8 @@ impl Transaction<'_> {
         )
     }
 
-    /// Locks a position of a space now, or returns why that is not possible, like [`try_lock`](Self::try_lock).
+    /// Locks a position of a space now, or returns why that is not possible, like
+    /// [`try_lock`](Self::try_lock).
     ///
     /// # Errors
     ///
@@ -235,8 +241,8 @@ impl Transaction<'_> {
 
     /// Waits until a position of a space can be locked in that mode, and locks it.
     ///
-    /// Like [`lock`](Self::lock). A position that is locked again keeps its token, unless it gets a stronger
-    /// mode or the transaction has locked a range since.
+    /// Like [`lock`](Self::lock). A position that is locked again keeps its token, unless it gets a
+    /// stronger mode or the transaction has locked a range since.
     ///
     /// # Errors
     ///
@@ -245,12 +251,14 @@ impl Transaction<'_> {
         SpaceLock(self.ask_in(space, Shape::Number(position), mode))
     }
 
-    /// Locks a range of positions now, or returns why that is not possible, like [`try_lock`](Self::try_lock).
+    /// Locks a range of positions now, or returns why that is not possible, like
+    /// [`try_lock`](Self::try_lock).
     ///
     /// # Errors
     ///
     /// Those of [`try_lock`](Self::try_lock), [`NotInSpace`](AcquireError::NotInSpace) and
-    /// [`AcrossShards`](AcquireError::AcrossShards). The lease in the way may be a position or a range.
+    /// [`AcrossShards`](AcquireError::AcrossShards). The lease in the way may be a position or a
+    /// range.
     pub fn try_lock_range(
         &mut self,
         space: &Space,
@@ -261,11 +269,12 @@ impl Transaction<'_> {
             .answer_now()
     }
 
-    /// Waits until a range of positions can be locked in that mode, and locks it: against other ranges
-    /// that overlap, and against all positions in it, whether they are in use or not.
+    /// Waits until a range of positions can be locked in that mode, and locks it: against other
+    /// ranges that overlap, and against all positions in it, whether they are in use or not.
     ///
-    /// Returns a [`SpaceLock`]: `.await` it, or block with [`SpaceLock::wait`]. It resolves to a new
-    /// fencing token. The transaction itself still locks positions and ranges in it as it likes.
+    /// Returns a [`SpaceLock`]: `.await` it, or block with [`SpaceLock::wait`]. It resolves to a
+    /// new fencing token. The transaction itself still locks positions and ranges in it as it
+    /// likes.
     ///
     /// # Errors
     ///
@@ -348,8 +357,8 @@ impl Transaction<'_> {
     }
 }
 
-/// A pending lock in a [`Space`], made by [`Transaction::lock_at`], [`Transaction::lock_range`] or their
-/// forms for byte strings: a future that resolves to the lock's fencing token.
+/// A pending lock in a [`Space`], made by [`Transaction::lock_at`], [`Transaction::lock_range`] or
+/// their forms for byte strings: a future that resolves to the lock's fencing token.
 ///
 /// # Cancel safety
 ///
@@ -376,7 +385,8 @@ impl SpaceLock<'_> {
         self.0.wait(Some(timeout))
     }
 
-    /// Like [`Transaction::try_lock_range`], but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    /// Like [`Transaction::try_lock_range`], but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
     ///
     /// # Errors
     ///

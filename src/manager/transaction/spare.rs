@@ -1,5 +1,5 @@
-//! Each thread keeps the memory of its last transaction for the next one. That saves an allocation, and a transaction is
-//! small enough to be moved in registers.
+//! Each thread keeps the memory of its last transaction for the next one. That saves an allocation,
+//! and a transaction is small enough to be moved in registers.
 
 use std::cell::Cell;
 use std::time::Duration;

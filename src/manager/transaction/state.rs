@@ -1,14 +1,16 @@
 //! A transaction without its reference to the engine: how a lock is added, checked and released.
 //!
-//! A transaction is a list of keys and tokens. Each lock on a key is a lease of its own, which the table grants as it
-//! grants any other. So a lock costs what a lease costs.
+//! A transaction is a list of keys and tokens. Each lock on a key is a lease of its own, which the
+//! table grants as it grants any other. So a lock costs what a lease costs.
 //!
-//! After each grant the transaction checks that it has lost no lock. Otherwise it could write, with a new token, what
-//! it has read under a lock that another owner has had since. The check takes constant time, unless the earliest known
-//! deadline has passed or there was an intervention (`engine/lease/interventions.rs`).
+//! After each grant the transaction checks that it has lost no lock. Otherwise it could write, with
+//! a new token, what it has read under a lock that another owner has had since. The check takes
+//! constant time, unless the earliest known deadline has passed or there was an intervention
+//! (`engine/lease/interventions.rs`).
 //!
-//! Other threads see only the locks that it has *published* (`queue/transaction.rs`). It publishes them before a wait, and
-//! each at its grant once it is *shared*: once other threads may renew or abort it at any time.
+//! Other threads see only the locks that it has *published* (`queue/transaction.rs`). It publishes
+//! them before a wait, and each at its grant once it is *shared*: once other threads may renew or
+//! abort it at any time.
 
 use std::time::Duration;
 
@@ -39,7 +41,8 @@ pub(super) struct State {
     pub(super) name: Vec<u8>,
     /// The slot of its names, on a node whose callers route them.
     pub(super) slot: Option<u32>,
-    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait, and has no remote lock.
+    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait,
+    /// and has no remote lock.
     is_plain: bool,
     /// The version of its owner's interventions before all locks were last found in force.
     validated: u64,
@@ -64,7 +67,8 @@ pub(super) struct Rare {
     watch: Option<KeyWatch>,
     /// Those to which it can still return, from the first.
     pub(super) savepoints: Vec<SavepointState>,
-    /// The keys of locks that were given a stronger mode since the first of these, and the modes before.
+    /// The keys of locks that were given a stronger mode since the first of these, and the modes
+    /// before.
     pub(super) strengthened: Vec<(Key, Mode)>,
     /// The locks that it could not release, because they had left and the node does not forward.
     pub(super) moved: Vec<LockName>,
@@ -74,7 +78,8 @@ pub(super) struct Rare {
     pub(super) unlocking: Vec<Sent>,
     /// There if the state is that of one request of a part.
     pub(super) request: Option<OfPart>,
-    /// The key and the number of the wait that it has given up, until it waits again or gets that key.
+    /// The key and the number of the wait that it has given up, until it waits again or gets that
+    /// key.
     pub(super) given_up: Option<(Key, u64)>,
     /// The number of ranges that it has locked. It may wrap.
     pub(super) ranges: u32,
@@ -165,8 +170,8 @@ impl State {
         Arc::clone(self.core(engine))
     }
 
-    /// Makes this the state of one request of a part, whose locks it lists already. The first is that of the request's key, if
-    /// the part has one.
+    /// Makes this the state of one request of a part, whose locks it lists already. The first is
+    /// that of the request's key, if the part has one.
     pub(super) fn become_request(
         &mut self,
         core: Arc<TransactionCore>,
@@ -277,7 +282,8 @@ impl State {
             let own = request.token.map_or(request.listed, |_| 0);
             let lock = self.locks.with_holes().get(own);
             return match lock.map(|lock| engine.transactions().owned_until(lock.key, lock.token)) {
-                // An export that has begun since the grant waits for this call, and will have the lock with its part.
+                // An export that has begun since the grant waits for this call, and will have the
+                // lock with its part.
                 Some(Err(TransactionError::Moved { .. })) if request.token.is_none() => Ok(()),
                 checked => checked.transpose().map(drop),
             };
@@ -423,7 +429,8 @@ impl State {
         self.resumptions += u64::from(before == self.resumptions);
     }
 
-    /// Whether another transaction may have resumed one of its locks (`engine/lease/interventions.rs`).
+    /// Whether another transaction may have resumed one of its locks
+    /// (`engine/lease/interventions.rs`).
     #[inline(always)]
     fn may_be_resumed(&self, engine: &Engine) -> bool {
         engine.interventions.resumptions(self.owner) != self.resumptions
@@ -455,7 +462,8 @@ impl State {
         released
     }
 
-    /// Releases the lock at that index. One that was not in force stays in the list, so that the transaction fails.
+    /// Releases the lock at that index. One that was not in force stays in the list, so that the
+    /// transaction fails.
     pub(super) async fn unlock(
         &mut self,
         engine: &Engine,
@@ -467,7 +475,8 @@ impl State {
         let released = match self.release(engine, &lock, &mut engine.time.now()) {
             Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
                 let sent = remote::send(engine, &[lock.name()], RELEASE, self.member());
-                // Cancelled or unanswered, the release continues. So no later request may be answered with this lock (I1).
+                // Cancelled or unanswered, the release continues. So no later request may be
+                // answered with this lock (I1).
                 let given_up = scopeguard::guard(&mut *self, |state| {
                     state.forget(index);
                     state.rare().unlocking.push(sent.clone());
@@ -513,7 +522,8 @@ impl State {
         }
     }
 
-    /// Releases the locks from that index on. Fails if one is lost here. It does not wait for other nodes.
+    /// Releases the locks from that index on. Fails if one is lost here. It does not wait for other
+    /// nodes.
     pub(super) fn release_from(
         &mut self,
         engine: &Engine,
@@ -580,7 +590,8 @@ impl State {
         self.release_locks_slow(engine, next, now)
     }
 
-    /// Releases the locks from that index on that need only one step each. Returns the index of the next one.
+    /// Releases the locks from that index on that need only one step each. Returns the index of the
+    /// next one.
     #[inline(always)]
     fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
         let locks = self.locks.with_holes()[first..].iter();
@@ -625,8 +636,8 @@ impl State {
         self.locks.with_holes().is_empty() && self.core.is_none() && self.rare.is_none()
     }
 
-    /// Ends the transaction, and releases all locks. Fails unless each was in force until now. The caller blocks for other
-    /// nodes, or skips that wait.
+    /// Ends the transaction, and releases all locks. Fails unless each was in force until now. The
+    /// caller blocks for other nodes, or skips that wait.
     #[inline]
     pub(super) fn end(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
         if self.core.is_some() || self.rare.is_some() || engine.is_closed() {
@@ -680,7 +691,8 @@ impl State {
         }
     }
 
-    /// Drops the rare part, and forwards the commit of the locks that have `moved`. Returns all calls that are in flight.
+    /// Drops the rare part, and forwards the commit of the locks that have `moved`. Returns all
+    /// calls that are in flight.
     #[inline(never)]
     fn end_rare(
         &mut self,
@@ -730,7 +742,8 @@ impl State {
     }
 }
 
-/// Whether a release with that result is also forwarded. It has no answer before the lapse ends, so no caller waits for one.
+/// Whether a release with that result is also forwarded. It has no answer before the lapse ends, so
+/// no caller waits for one.
 #[cold]
 fn is_repeated(engine: &Engine, released: Result<(), TransactionError>) -> bool {
     released == Err(TransactionError::AuthorityLost) && engine.forward().repeats_lapsed()

@@ -46,7 +46,8 @@ impl Blobs {
         })
     }
 
-    /// Members of earlier versions skip an export with transactions or sessions. So it follows a copy without them.
+    /// Members of earlier versions skip an export with transactions or sessions. So it follows a
+    /// copy without them.
     pub(super) fn send_exports(
         &mut self,
         store: &dyn Store,
@@ -102,7 +103,8 @@ pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || reader.bytes())
 }
 
-/// The exports in a blob range. Those that are lost or damaged are missing. Of two for one shard, the later one counts.
+/// The exports in a blob range. Those that are lost or damaged are missing. Of two for one shard,
+/// the later one counts.
 pub(super) fn fetch_exports(
     store: &dyn Store,
     blob_range: BlobRange,

@@ -61,7 +61,8 @@ impl ClusterBuilder {
         }
     }
 
-    /// Sets the *term* of a member's authority lease: how long it keeps its shards without reaching the store, from 10 ms to a day. Default: 10 s.
+    /// Sets the *term* of a member's authority lease: how long it keeps its shards without reaching
+    /// the store, from 10 ms to a day. Default: 10 s.
     ///
     /// The shards of a dead member are not served for this long. All members need the same term.
     pub fn term(mut self, term: Duration) -> Self {
@@ -69,10 +70,11 @@ impl ClusterBuilder {
         self
     }
 
-    /// Sets how long before the end of its session the node stops granting leases. Default: a tenth of the term.
+    /// Sets how long before the end of its session the node stops granting leases. Default: a tenth
+    /// of the term.
     ///
-    /// It must be less than half of the term. It has to cover the difference that the clocks of the node and of the
-    /// store can build up in one term.
+    /// It must be less than half of the term. It has to cover the difference that the clocks of the
+    /// node and of the store can build up in one term.
     pub fn margin(mut self, margin: Duration) -> Self {
         self.margin = Some(margin);
         self
@@ -80,14 +82,15 @@ impl ClusterBuilder {
 
     /// Sets the number of equal shards of a new cluster. Only the first member's choice counts.
     ///
-    /// Default: 64, or the number of slots if that is less. Under [`Routing::Ranges`] it is one shard, and more need
-    /// [`spans`](Self::spans).
+    /// Default: 64, or the number of slots if that is less. Under [`Routing::Ranges`] it is one
+    /// shard, and more need [`spans`](Self::spans).
     pub fn shards(mut self, count: u32) -> Self {
         self.shards = Shards::Count(count);
         self
     }
 
-    /// Sets the shards of a new cluster. Only the first member's choice counts. A gap between spans is never served.
+    /// Sets the shards of a new cluster. Only the first member's choice counts. A gap between spans
+    /// is never served.
     pub fn spans(mut self, spans: impl IntoIterator<Item = impl Into<Span>>) -> Self {
         self.shards = Shards::Spans(spans.into_iter().map(Into::into).collect());
         self
@@ -101,20 +104,23 @@ impl ClusterBuilder {
         self
     }
 
-    /// Sets how long [`join`](Self::join) keeps trying while the store is unavailable. Default: 30 s.
+    /// Sets how long [`join`](Self::join) keeps trying while the store is unavailable. Default: 30
+    /// s.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = timeout;
         self
     }
 
-    /// Makes the cluster keep its locks through a crash. All members need the same choice, from the first one on.
+    /// Makes the cluster keep its locks through a crash. All members need the same choice, from the
+    /// first one on.
     ///
-    /// A third thread stores the changes of the member's locks. Wait with [`Lease::durable`](crate::Lease::durable) or
-    /// `prepare` until a lock is stored: then it keeps its token, and has no second holder before its deadline or release,
-    /// whichever members fail. All locks that change during one call of the store share the next one.
+    /// A third thread stores the changes of the member's locks. Wait with
+    /// [`Lease::durable`](crate::Lease::durable) or `prepare` until a lock is stored: then it keeps
+    /// its token, and has no second holder before its deadline or release, whichever members fail.
+    /// All locks that change during one call of the store share the next one.
     ///
-    /// The store has to [keep journals](Store::keeps_journals). Members of versions without this option are refused with
-    /// [`ClusterError::Format`].
+    /// The store has to [keep journals](Store::keeps_journals). Members of versions without this
+    /// option are refused with [`ClusterError::Format`].
     ///
     /// ```
     /// use std::time::Duration;
@@ -144,7 +150,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Makes a member that takes no shard. It knows the routes, and may move, split and merge the shards of the others.
+    /// Makes a member that takes no shard. It knows the routes, and may move, split and merge the
+    /// shards of the others.
     ///
     /// Members of versions without this option stop with [`ClusterError::Format`] when it joins.
     pub fn routes_only(mut self) -> Self {
@@ -152,7 +159,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Makes the member wait for these [`Hooks`] before it hands a shard over, and before it serves one.
+    /// Makes the member wait for these [`Hooks`] before it hands a shard over, and before it serves
+    /// one.
     pub fn hooks(mut self, hooks: &Hooks) -> Self {
         self.hooks = Some(hooks.clone());
         self
@@ -160,16 +168,18 @@ impl ClusterBuilder {
 
     /// Builds the node, and joins the cluster. The first member creates it.
     ///
-    /// The answer comes when the store lists the member. Its shards follow: see [`Cluster::served`].
+    /// The answer comes when the store lists the member. Its shards follow: see
+    /// [`Cluster::served`].
     ///
     /// # Errors
     ///
-    /// - [`ClusterError::BadOption`], [`ClusterError::NoJournals`], [`ClusterError::Build`] or [`ClusterError::Thread`]
-    ///   before the store is asked.
+    /// - [`ClusterError::BadOption`], [`ClusterError::NoJournals`], [`ClusterError::Build`] or
+    ///   [`ClusterError::Thread`] before the store is asked.
     /// - [`ClusterError::Store`] if the store refuses the member, or is unavailable for too long.
-    /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or [`ClusterError::OtherJournal`] if the member does
-    ///   not fit the cluster.
-    /// - [`ClusterError::Damaged`] or [`ClusterError::Format`] if it can't read the store's entries.
+    /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or
+    ///   [`ClusterError::OtherJournal`] if the member does not fit the cluster.
+    /// - [`ClusterError::Damaged`] or [`ClusterError::Format`] if it can't read the store's
+    ///   entries.
     pub fn join(self) -> Pending<Cluster> {
         let hooks = self.hooks.clone();
         if hooks.as_ref().is_some_and(|hooks| !hooks.claim()) {
@@ -299,7 +309,8 @@ fn require(holds: bool, reason: &'static str) -> Result<(), ClusterError> {
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), ClusterError> {
     let body = || {
-        // The thread runs wakers. If one waited for a forwarded call, it would delay the answer or the keep-alive.
+        // The thread runs wakers. If one waited for a forwarded call, it would delay the answer or
+        // the keep-alive.
         never_wait_on_this_thread();
         body();
     };

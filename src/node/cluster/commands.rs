@@ -32,7 +32,8 @@ pub(super) enum Command {
     Forget(Span),
     /// The shard has left. If its next owner dies, another one reads it from this stream.
     Pause(Span),
-    /// Replaces all that the journal has in the span, pauses it, and sets the flag when the stream has that too.
+    /// Replaces all that the journal has in the span, pauses it, and sets the flag when the stream
+    /// has that too.
     Adopt {
         span: Span,
         snapshot: Vec<u8>,

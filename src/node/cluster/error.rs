@@ -31,17 +31,21 @@ pub enum ClusterError {
         /// The cluster's term.
         term: Duration,
     },
-    /// The cluster has a [journal](super::ClusterBuilder::with_journal) and this member has none, or the other way round.
+    /// The cluster has a [journal](super::ClusterBuilder::with_journal) and this member has none,
+    /// or the other way round.
     OtherJournal {
         /// Whether the cluster has one.
         has_journal: bool,
     },
-    /// The member is to have a journal, but its store does not [keep journals](super::Store::keeps_journals).
+    /// The member is to have a journal, but its store does not
+    /// [keep journals](super::Store::keeps_journals).
     NoJournals,
-    /// The store has lost entries that this member has read: it was emptied, or restored from a backup.
+    /// The store has lost entries that this member has read: it was emptied, or restored from a
+    /// backup.
     ///
-    /// The member has stopped, since epochs and tokens would fall. Stop all members. Then start them on an empty store,
-    /// with a [`first_epoch`](super::ClusterBuilder::first_epoch) above the highest epoch that any of them reports.
+    /// The member has stopped, since epochs and tokens would fall. Stop all members. Then start
+    /// them on an empty store, with a [`first_epoch`](super::ClusterBuilder::first_epoch) above the
+    /// highest epoch that any of them reports.
     RolledBack {
         /// The highest epoch that this member has seen.
         highest_epoch: u64,
@@ -72,7 +76,8 @@ pub enum ClusterError {
         /// The address of the call.
         address: String,
     },
-    /// The shard is pinned to another address than the target of the move, or than the other half of the merge.
+    /// The shard is pinned to another address than the target of the move, or than the other half
+    /// of the merge.
     Pinned {
         /// The shard.
         span: Span,
@@ -82,10 +87,11 @@ pub enum ClusterError {
         /// The shard.
         span: Span,
     },
-    /// The move was cancelled, or another change of the shard overtook it. The target does not have the shard.
+    /// The move was cancelled, or another change of the shard overtook it. The target does not have
+    /// the shard.
     CalledOff,
-    /// The member lost its session before it had left, or could not store its journal. The leases of any shards that it still had
-    /// have ended, unless they are durable.
+    /// The member lost its session before it had left, or could not store its journal. The leases
+    /// of any shards that it still had have ended, unless they are durable.
     TermLost,
     /// The member has left, or was dropped.
     Stopped,

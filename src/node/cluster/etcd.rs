@@ -14,27 +14,30 @@ use crate::reservation::remote::etcd::{Connection, Servers};
 
 /// The store of one cluster in etcd, under the keys `tenure-cluster/<cluster>/`.
 ///
-/// It connects at its first call, and starts no thread. So it can be made and dropped inside an async runtime. (The
-/// lookup of a host name takes a thread while it lasts.)
+/// It connects at its first call, and starts no thread. So it can be made and dropped inside an
+/// async runtime. (The lookup of a host name takes a thread while it lasts.)
 ///
 /// # Costs
 ///
-/// A member has two connections, one lease and one watch, however many shards there are. At rest it only reads and renews
-/// its lease, which makes no revision. The leases of moving shards, and later the calls of their guards, pass through etcd
-/// and stay in its history. So let etcd compact it: `--auto-compaction-retention=1m`.
+/// A member has two connections, one lease and one watch, however many shards there are. At rest it
+/// only reads and renews its lease, which makes no revision. The leases of moving shards, and later
+/// the calls of their guards, pass through etcd and stay in its history. So let etcd compact it:
+/// `--auto-compaction-retention=1m`.
 ///
-/// A journal takes a third connection. **Each record is a revision, and stays in the history after its removal.** So the
-/// database holds what the journals write in up to twice the retention time, and etcd takes no writes once it reaches its
-/// quota (2 GiB by default). The same holds for each swap of a registry. The store never compacts by itself, since
-/// that would cut the history of all other users of the etcd. Keep `--max-request-bytes` at 1.5 MiB, its default, or above.
+/// A journal takes a third connection. **Each record is a revision, and stays in the history after
+/// its removal.** So the database holds what the journals write in up to twice the retention time,
+/// and etcd takes no writes once it reaches its quota (2 GiB by default). The same holds for each
+/// swap of a registry. The store never compacts by itself, since that would cut the history of all
+/// other users of the etcd. Keep `--max-request-bytes` at 1.5 MiB, its default, or above.
 ///
 /// # Requirements
 ///
-/// - **Servers of version 3.4.31, 3.5.13 or later.** Older ones may end a lease although it was renewed. Then two members
-///   may grant for the rest of a term, and only the tokens protect a resource.
+/// - **Servers of version 3.4.31, 3.5.13 or later.** Older ones may end a lease although it was
+///   renewed. Then two members may grant for the rest of a term, and only the tokens protect a
+///   resource.
 /// - **A user** needs to read and write the keys above.
-/// - **Terms** are rounded up to whole seconds, and to etcd's minimum: 2 s with its default timing. A restart of etcd, or
-///   a new leader, gives all sessions a full term again.
+/// - **Terms** are rounded up to whole seconds, and to etcd's minimum: 2 s with its default timing.
+///   A restart of etcd, or a new leader, gives all sessions a full term again.
 ///
 /// ```
 /// use tenure::node::cluster::Etcd;
@@ -58,8 +61,8 @@ impl Etcd {
     ///
     /// # Errors
     ///
-    /// [`ConnectError::Name`] if there is no address, or unless the cluster's name has 1 to 512 bytes without slashes and
-    /// control characters.
+    /// [`ConnectError::Name`] if there is no address, or unless the cluster's name has 1 to 512
+    /// bytes without slashes and control characters.
     pub fn new<E: Into<String>>(
         endpoints: impl IntoIterator<Item = E>,
         cluster: &str,
@@ -70,7 +73,8 @@ impl Etcd {
         Ok(Self::of(servers, cluster.to_owned(), TIMEOUT))
     }
 
-    /// Logs in as that user, and again when the server's token has expired. Errors and `Debug` never show the password.
+    /// Logs in as that user, and again when the server's token has expired. Errors and `Debug`
+    /// never show the password.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.servers.user = Some((name.into(), password.into()));
@@ -85,7 +89,8 @@ impl Etcd {
         Self::of(self.servers, self.cluster, self.timeout)
     }
 
-    /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of the term at most.
+    /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of
+    /// the term at most.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self::of(self.servers, self.cluster, timeout)

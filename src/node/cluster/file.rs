@@ -23,14 +23,17 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 ///
 /// The directory is created at the first call. It has to be on a local file system, and holds:
 ///
-/// - `log`: the entries. Each change replaces the file atomically and durably, under the lock of `log.lock`. This is
-///   format 1, which all later versions open. **Never remove these two**: tokens would begin anew.
+/// - `log`: the entries. Each change replaces the file atomically and durably, under the lock of
+///   `log.lock`. This is format 1, which all later versions open. **Never remove these two**:
+///   tokens would begin anew.
 /// - `sessions`: a directory for each member, with one empty file that each keep-alive renames.
-/// - `blobs`: the exports of shards that are moving, and the calls of guards whose locks have moved.
-/// - `streams`: a directory for the journal of each member that has one. A record is appended to a file, and synced.
+/// - `blobs`: the exports of shards that are moving, and the calls of guards whose locks have
+///   moved.
+/// - `streams`: a directory for the journal of each member that has one. A record is appended to a
+///   file, and synced.
 ///
-/// A process that is paused in the middle of a change holds the lock. The others continue serving their shards, but no
-/// shard changes its owner until that process continues or ends.
+/// A process that is paused in the middle of a change holds the lock. The others continue serving
+/// their shards, but no shard changes its owner until that process continues or ends.
 ///
 /// ```
 /// use tenure::node::cluster::{Cluster, File};
@@ -95,7 +98,8 @@ impl Store for File {
 
     fn read(&self, after: u64) -> Result<Changes, StoreError> {
         let mut changes = log::read(&self.log, after)?;
-        // Listed before the sessions, so that the blobs of a new session are not taken for those of an ended one.
+        // Listed before the sessions, so that the blobs of a new session are not taken for those of
+        // an ended one.
         let blobs = self.blob_files()?;
         changes.sessions = self.sessions.list()?;
         for (session, _, path) in blobs {
@@ -213,7 +217,8 @@ fn sync_ancestors(directory: &Path) -> Result<(), StoreError> {
             .map_err(|error| (error.kind(), error))
         {
             Ok(()) => {}
-            // Far up there may be a directory of another user, or a file system that can't be written to.
+            // Far up there may be a directory of another user, or a file system that can't be
+            // written to.
             Err((PermissionDenied | InvalidInput | ReadOnlyFilesystem, _)) if level > 0 => {}
             Err((_, error)) => return Err(failed("sync", ancestor, &error)),
         }

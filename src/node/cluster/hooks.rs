@@ -1,8 +1,8 @@
 //! The application's steps in a move: a member asks for them, and continues with a shard when they
 //! are complete.
 //!
-//! The member only puts a hook into a queue, and checks its outcome in each round. So none of the application's work runs
-//! on the member's threads.
+//! The member only puts a hook into a queue, and checks its outcome in each round. So none of the
+//! application's work runs on the member's threads.
 //!
 //! | outcome | before a hand-over | before serving |
 //! |---|---|---|
@@ -22,12 +22,14 @@ use crate::node::Span;
 
 /// The queue of one member's [`Hook`]s: the steps in which you move your own data with a shard.
 ///
-/// Pass it to [`ClusterBuilder::hooks`](super::ClusterBuilder::hooks), and take the hooks in a thread or a task of your own.
-/// Any number may be under way at once. Clones share the queue, and do not keep the member alive.
+/// Pass it to [`ClusterBuilder::hooks`](super::ClusterBuilder::hooks), and take the hooks in a
+/// thread or a task of your own. Any number may be under way at once. Clones share the queue, and
+/// do not keep the member alive.
 ///
-/// A hook has no timeout. While it is under way, its shard is not served. The member keeps its term, and serves its other
-/// shards. Calls that wait for all shards wait for the hook too: `served`, `rebalance`, `leave`, and any move, split
-/// or merge that is asked for while the shards are being rebalanced.
+/// A hook has no timeout. While it is under way, its shard is not served. The member keeps its
+/// term, and serves its other shards. Calls that wait for all shards wait for the hook too:
+/// `served`, `rebalance`, `leave`, and any move, split or merge that is asked for while the shards
+/// are being rebalanced.
 ///
 /// ```
 /// use tenure::node::cluster::{Cluster, HookKind, Hooks, Memory};
@@ -55,10 +57,12 @@ struct Queue {
     ended: Option<ClusterError>,
 }
 
-/// A step that a member waits for. If it is dropped without an answer, the member asks again after a pause.
+/// A step that a member waits for. If it is dropped without an answer, the member asks again after
+/// a pause.
 ///
-/// The member may lose the shard meanwhile. Then the answer changes nothing. So a hook may still be under way when a later
-/// one for the same keys comes: the one with the higher [epoch](Self::epoch) counts.
+/// The member may lose the shard meanwhile. Then the answer changes nothing. So a hook may still be
+/// under way when a later one for the same keys comes: the one with the higher [epoch](Self::epoch)
+/// counts.
 #[derive(Debug)]
 #[must_use = "the shard waits until `complete` is called"]
 pub struct Hook {
@@ -79,17 +83,20 @@ pub(super) trait WakeMember: Send + Sync {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HookKind {
-    /// The member hands the shard over. It is frozen already: no lock is granted, and no token is confirmed.
+    /// The member hands the shard over. It is frozen already: no lock is granted, and no token is
+    /// confirmed.
     ///
-    /// If the move is cancelled, a `Serve` from the member's own address follows. Keep the data until the routes show the
-    /// shard as settled elsewhere.
+    /// If the move is cancelled, a `Serve` from the member's own address follows. Keep the data
+    /// until the routes show the shard as settled elsewhere.
     HandOver {
         /// The address of the next owner.
         to: String,
     },
-    /// The member serves the shard. No other member serves it any more. A split or merge has no hook.
+    /// The member serves the shard. No other member serves it any more. A split or merge has no
+    /// hook.
     Serve {
-        /// The address of the member that has handed it over. `None` after a crash, and in a new cluster.
+        /// The address of the member that has handed it over. `None` after a crash, and in a new
+        /// cluster.
         from: Option<String>,
     },
 }
@@ -192,11 +199,11 @@ impl Hook {
 
     /// Says that the step has failed.
     ///
-    /// A hand-over is cancelled, and the shard keeps its locks. A rebalancing leaves the shard where it is. A `leave` or a
-    /// `merge` tries again after a pause.
+    /// A hand-over is cancelled, and the shard keeps its locks. A rebalancing leaves the shard
+    /// where it is. A `leave` or a `merge` tries again after a pause.
     ///
-    /// A shard that was to be served stays unserved. The member asks again after a pause, which doubles from 50 ms to 6.4 s.
-    /// To give the shard to another member, drop this one.
+    /// A shard that was to be served stays unserved. The member asks again after a pause, which
+    /// doubles from 50 ms to 6.4 s. To give the shard to another member, drop this one.
     pub fn fail(self) {
         self.answer(Answer::Failed);
     }

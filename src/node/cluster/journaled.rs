@@ -1,8 +1,8 @@
 //! The steps by which a shard's locks get from the stream of one session into that of the next.
 //!
-//! A member has one [`Journal`] for all its shards. Its writer stores each delta in the stream of the member's session,
-//! and then applies it, which acknowledges the locks (`writer.rs`). The map names one stream for each shard
-//! ([`Record::stream`]):
+//! A member has one [`Journal`] for all its shards. Its writer stores each delta in the stream of
+//! the member's session, and then applies it, which acknowledges the locks (`writer.rs`). The map
+//! names one stream for each shard ([`Record::stream`]):
 //!
 //! - `Recovering`, an earlier owner's stream: the owner reads it, and *adopts* the shard by storing
 //!   its snapshot in its own stream. Next: `Opening`.
@@ -14,31 +14,37 @@
 //! - `Departing`, the owner's stream: the owner freezes the shard, waits until its last delta is
 //!   applied, and stores its snapshot in blobs. Next: `Arriving`.
 //!
-//! When the owner's session ends, the shard is `Recovering` from the stream that the map named until then. So a crash in
-//! the middle of a takeover or a move only repeats the step.
+//! When the owner's session ends, the shard is `Recovering` from the stream that the map named
+//! until then. So a crash in the middle of a takeover or a move only repeats the step.
 //!
-//! No heartbeat reaches a shard in transit, and a hook may take any time. So both journals *pause* its time, as in an export.
+//! No heartbeat reaches a shard in transit, and a hook may take any time. So both journals *pause*
+//! its time, as in an export.
 //!
 //! # Why a durable lock survives
 //!
-//! The invariant: *the stream that the map names has every change of the shard that was ever acknowledged.*
+//! The invariant: *the stream that the map names has every change of the shard that was ever
+//! acknowledged.*
 //!
-//! 1. A change is acknowledged only after the store has confirmed its record, which it does only while the session lives.
-//!    A member reads an owner's stream only after a read has missed that session, or after the owner has handed the shard
-//!    over. So it finds each acknowledged record.
-//! 2. A member leads a shard only after it has read that the map names its own stream. While it lives, only its own entry
-//!    names another, and that follows the last delta. So nothing is acknowledged in a stream that a successor would not read.
-//! 3. The map names a new stream only when that has a copy of the former one's shard. An adoption replaces all that the
-//!    stream has in the span, so no lock from an earlier ownership comes back.
-//! 4. A member that reclaims its shards for a new session (`local_shards.rs`) first stores its whole journal in the new stream.
-//!    Its writer then pauses until each shard is closed, or is named with that stream. So rules 2 and 3 hold here too.
-//! 5. A member forgets a shard only when the map names another stream for it. A stream is removed only when the map can
-//!    never name it again (`sweeper.rs`).
-//! 6. A member enters the map only when its stream has a base. So a stream without one is damaged, and the member reports
-//!    that. It does not open such a shard empty.
+//! 1. A change is acknowledged only after the store has confirmed its record, which it does only
+//!    while the session lives. A member reads an owner's stream only after a read has missed that
+//!    session, or after the owner has handed the shard over. So it finds each acknowledged record.
+//! 2. A member leads a shard only after it has read that the map names its own stream. While it
+//!    lives, only its own entry names another, and that follows the last delta. So nothing is
+//!    acknowledged in a stream that a successor would not read.
+//! 3. The map names a new stream only when that has a copy of the former one's shard. An adoption
+//!    replaces all that the stream has in the span, so no lock from an earlier ownership comes
+//!    back.
+//! 4. A member that reclaims its shards for a new session (`local_shards.rs`) first stores its
+//!    whole journal in the new stream. Its writer then pauses until each shard is closed, or is
+//!    named with that stream. So rules 2 and 3 hold here too.
+//! 5. A member forgets a shard only when the map names another stream for it. A stream is removed
+//!    only when the map can never name it again (`sweeper.rs`).
+//! 6. A member enters the map only when its stream has a base. So a stream without one is damaged,
+//!    and the member reports that. It does not open such a shard empty.
 //!
-//! A change that was not acknowledged may be lost. No holder was given a deadline beyond the owner's term for it, and that term
-//! is over before a takeover. A move loses no change. So a takeover need not wait for the sender's term.
+//! A change that was not acknowledged may be lost. No holder was given a deadline beyond the
+//! owner's term for it, and that term is over before a takeover. A move loses no change. So a
+//! takeover need not wait for the sender's term.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,7 +63,8 @@ pub(super) struct Journaled {
     writer: Arc<Writer>,
     /// The shards that are arriving or recovering, and were given to the writer.
     adopted: BTreeMap<Span, Adoption>,
-    /// The shards that were handed over, each with the epoch of its next owner. The journal still has them.
+    /// The shards that were handed over, each with the epoch of its next owner. The journal still
+    /// has them.
     departed: BTreeMap<Span, u64>,
     /// The last changes of departing shards, with the epoch of each.
     flushes: BTreeMap<Span, (u64, Flush)>,
@@ -82,7 +89,8 @@ impl Journaled {
         &self.writer
     }
 
-    /// Continues with a new session. The shards that were in transit are in the streams that the map names.
+    /// Continues with a new session. The shards that were in transit are in the streams that the
+    /// map names.
     pub(super) fn switch_session(&mut self, session: SessionId) {
         self.writer.begin(session);
         let spans = self.adopted.keys().chain(self.departed.keys());
@@ -104,7 +112,8 @@ impl Journaled {
         self.departed.insert(span, epoch + 1);
     }
 
-    /// Forgets the shards that have left, once their next owner serves them or the map names another stream.
+    /// Forgets the shards that have left, once their next owner serves them or the map names
+    /// another stream.
     pub(super) fn forget_departed(&mut self, map: &Map, session: SessionId) {
         let is_needed = |span: &Span, epoch: u64| {
             map.shards.get(span).is_some_and(|record| {
@@ -153,7 +162,8 @@ impl Journaled {
                                ref span, epoch, ..
                            }: &&Record| {
                 let is_stored = Arc::<AtomicBool>::default();
-                // The shard may be coming back from this very stream. Then it must not be forgotten later.
+                // The shard may be coming back from this very stream. Then it must not be forgotten
+                // later.
                 self.departed.remove(span);
                 let adoption = Adoption {
                     epoch,
@@ -162,7 +172,8 @@ impl Journaled {
                 self.adopted.insert(span.clone(), adoption);
                 Command::Adopt {
                     span: span.clone(),
-                    // With a span that does not fit the routing, the writer fails on these bytes, and the member stops.
+                    // With a span that does not fit the routing, the writer fails on these bytes,
+                    // and the member stops.
                     snapshot: source.snapshot_of(span).unwrap_or_default(),
                     is_stored,
                 }
@@ -225,7 +236,8 @@ impl Journaled {
     }
 }
 
-/// A journal with the shards of the blob range if that is complete, or else with those of the stream.
+/// A journal with the shards of the blob range if that is complete, or else with those of the
+/// stream.
 fn read(
     store: &dyn Store,
     node: &Node,

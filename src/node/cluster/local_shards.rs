@@ -1,19 +1,23 @@
-//! The shards of a member on its node: makes the node follow the map, and writes the owner's steps into a draft.
+//! The shards of a member on its node: makes the node follow the map, and writes the owner's steps
+//! into a draft.
 //!
-//! The node changes only after the member has *read* the step in the log. Freezing is the exception, and comes before
-//! the step. A frozen shard thaws only when the log has it at a later epoch with the same owner. An earlier entry that
-//! hands it over, and whose outcome was unknown, can then no longer be appended: its index is taken.
+//! The node changes only after the member has *read* the step in the log. Freezing is the
+//! exception, and comes before the step. A frozen shard thaws only when the log has it at a later
+//! epoch with the same owner. An earlier entry that hands it over, and whose outcome was unknown,
+//! can then no longer be appended: its index is taken.
 //!
-//! While the term has lapsed, shards are still closed and exported: the log decides whether a hand-over takes effect. No shard
-//! opens, changes or is imported then. A node that has no term treats a jump of the epoch as a sign of another owner, and
-//! would end the locks of a merged or thawed shard.
+//! While the term has lapsed, shards are still closed and exported: the log decides whether a
+//! hand-over takes effect. No shard opens, changes or is imported then. A node that has no term
+//! treats a jump of the epoch as a sign of another owner, and would end the locks of a merged or
+//! thawed shard.
 //!
 //! # Reclaiming
 //!
-//! When a session ends, its shards stay on the node, which has no term. If the map still has such a shard under that
-//! session, at the node's epoch or one step on, then no other node has served it. So its locks are still the only ones on
-//! their keys. The member's next session takes it in an entry of its own, as `Changing`. It closes each shard that
-//! another entry has taken first. Only then does the node get a term again.
+//! When a session ends, its shards stay on the node, which has no term. If the map still has such a
+//! shard under that session, at the node's epoch or one step on, then no other node has served it.
+//! So its locks are still the only ones on their keys. The member's next session takes it in an
+//! entry of its own, as `Changing`. It closes each shard that another entry has taken first. Only
+//! then does the node get a term again.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -37,8 +41,8 @@ use crate::{DurableError, Flush, Timestamp};
 /// After so many failures in a row to store exports, their moves are cancelled.
 const UPLOAD_TRIES: u32 = 3;
 
-/// Then no shard is frozen for a while, which doubles with each further failure. Each try uses up two epochs.
-/// The same backoff applies to a single shard whose hook or last delta has failed.
+/// Then no shard is frozen for a while, which doubles with each further failure. Each try uses up
+/// two epochs. The same backoff applies to a single shard whose hook or last delta has failed.
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const DOUBLINGS: u32 = 8;
 
@@ -115,7 +119,8 @@ impl LocalShards {
         self.lost = self.lost.or(term.map(|term| term.renewed));
     }
 
-    /// Whether the member has been cut off for so long that it should send its waiters elsewhere. With a journal it keeps its locks instead.
+    /// Whether the member has been cut off for so long that it should send its waiters elsewhere.
+    /// With a journal it keeps its locks instead.
     pub(super) fn is_overdue(&self) -> bool {
         let shared = &self.shared;
         let due = self
@@ -161,7 +166,8 @@ impl LocalShards {
         journaled.is_some_and(|journaled| journaled.is_handing_over(map))
     }
 
-    /// Whether the stream has all that was done before the first call. Fails if the store has not taken it in time.
+    /// Whether the stream has all that was done before the first call. Fails if the store has not
+    /// taken it in time.
     pub(super) fn is_flushed(&mut self) -> Result<bool, ClusterError> {
         if self.journaled.is_none() {
             return Ok(true);
@@ -266,7 +272,8 @@ impl LocalShards {
         Ok(())
     }
 
-    /// Gives the node its term once the map has each of its shards under this session. Returns whether it has that term.
+    /// Gives the node its term once the map has each of its shards under this session. Returns
+    /// whether it has that term.
     fn run_term(&mut self, map: &Map) -> bool {
         let is_own = |span| {
             map.shards
@@ -332,14 +339,16 @@ impl LocalShards {
             self.hold(right, epoch);
             return Ok(());
         }
-        // Spans sort by their starts. Only the left half has the same start, so it may be on either side.
+        // Spans sort by their starts. Only the left half has the same start, so it may be on either
+        // side.
         let before = self.held.range(..span).next_back();
         let near = before.into_iter().chain(self.held.range(span..).take(2));
         let halves: Vec<_> = near
             .map(|(half, _)| half.clone())
             .filter(|half| span.contains(half))
             .collect();
-        // Only a foreign entry can ask for another change. The node refuses it, and the member stops.
+        // Only a foreign entry can ask for another change. The node refuses it, and the member
+        // stops.
         let [left, right] = &halves[..] else {
             return self.shared.node.raise_epoch(span, epoch);
         };
@@ -349,7 +358,8 @@ impl LocalShards {
         Ok(())
     }
 
-    /// With a journal: copies the locks of the shards that are arriving or recovering into this session's stream.
+    /// With a journal: copies the locks of the shards that are arriving or recovering into this
+    /// session's stream.
     fn adopt(&mut self, store: &dyn Store, map: &Map) {
         let is_incoming =
             |record: &&Record| matches!(record.phase, Phase::Arriving(_) | Phase::Recovering(_));
@@ -387,7 +397,8 @@ impl LocalShards {
         }
         self.received
             .retain(|blob_range, _| blob_ranges.contains_key(blob_range));
-        // The term is renewed after the exports were made, so it outlasts every deadline that their holders know.
+        // The term is renewed after the exports were made, so it outlasts every deadline that their
+        // holders know.
         if blob_ranges.len() > self.received.len() && !self.shared.renew(store, self.session) {
             return Ok(());
         }
@@ -425,7 +436,8 @@ impl LocalShards {
         Ok(())
     }
 
-    /// Freezes a batch of departing shards, and stores their exports: one blob range for each target.
+    /// Freezes a batch of departing shards, and stores their exports: one blob range for each
+    /// target.
     fn export(
         &mut self,
         store: &dyn Store,
@@ -491,7 +503,8 @@ impl LocalShards {
         Ok(())
     }
 
-    /// Whether the hook of a frozen shard is complete, and the stream has its last delta. A failure cancels the move.
+    /// Whether the hook of a frozen shard is complete, and the stream has its last delta. A failure
+    /// cancels the move.
     fn may_export(&mut self, map: &Map, record: &Record) -> Result<bool, ShardError> {
         let answer = self.pending_hooks.ask(&self.shared, map, record);
         let failure = match (answer, &mut self.journaled) {
@@ -524,7 +537,8 @@ impl LocalShards {
             .extend(spans.into_iter().map(|span| (span.clone(), stage)));
     }
 
-    /// Confirms the shards that the node serves now, and hands over or keeps those that are departing.
+    /// Confirms the shards that the node serves now, and hands over or keeps those that are
+    /// departing.
     pub(super) fn draft(&self, map: &mut Map, base: &Map) {
         if self.is_withheld {
             // The sweeper relies on this order.
@@ -563,7 +577,8 @@ impl LocalShards {
         map.shards.extend(steps);
     }
 
-    /// Takes the shards of the former sessions that the node still has. Both halves of a split belong to these.
+    /// Takes the shards of the former sessions that the node still has. Both halves of a split
+    /// belong to these.
     fn reclaim(&self, map: &mut Map) {
         let is_here = |record: &&Record| {
             self.former.contains(&record.owner)
@@ -596,7 +611,8 @@ impl LocalShards {
     }
 }
 
-/// The shard of a former session, under the next one. An export for the next epoch may exist if it is departing.
+/// The shard of a former session, under the next one. An export for the next epoch may exist if it
+/// is departing.
 fn reclaimed(record: &Record, session: SessionId) -> Record {
     let is_departing = matches!(record.phase, Phase::Departing(_));
     record.advanced(session, 1 + u64::from(is_departing), Phase::Changing)
@@ -610,7 +626,8 @@ pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
 
 impl Drop for LocalShards {
     fn drop(&mut self) {
-        // It fails if the user changes shards at this moment, or without memory. It is repeated before the next term.
+        // It fails if the user changes shards at this moment, or without memory. It is repeated
+        // before the next term.
         let _ = close_all(&self.shared.node);
     }
 }

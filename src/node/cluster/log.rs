@@ -9,12 +9,12 @@
 //! | any | a change (`format.rs`), or a piece of it |
 //! | 8 | SipHash-2-4 of the index and of all before, under the key 0 |
 //!
-//! Numbers are little-endian. A change that is too long for one entry takes several in a row. It counts when its last
-//! piece is there, and is void if another change begins before that. The last piece of a snapshot removes all entries
-//! before its first piece.
+//! Numbers are little-endian. A change that is too long for one entry takes several in a row. It
+//! counts when its last piece is there, and is void if another change begins before that. The last
+//! piece of a snapshot removes all entries before its first piece.
 //!
-//! The checksums form a chain, so a member notices a log that was rolled back and has grown again. Where a snapshot has
-//! removed the link, the member compares the epochs.
+//! The checksums form a chain, so a member notices a log that was rolled back and has grown again.
+//! Where a snapshot has removed the link, the member compares the epochs.
 
 use std::hash::Hasher;
 use std::ops::RangeInclusive;
@@ -33,9 +33,11 @@ const ENDS: u8 = 2;
 const SNAPSHOT: u8 = 4;
 const PIECE: usize = MAX_VALUE - 26;
 
-/// A snapshot is due after so many entries, or after more bytes than `MIN_TAIL` and than the last snapshot.
+/// A snapshot is due after so many entries, or after more bytes than `MIN_TAIL` and than the last
+/// snapshot.
 const MAX_ENTRIES: usize = 128;
-/// A large map waits for one entry for each so many shards. So an entry's share of a snapshot does not grow with the map.
+/// A large map waits for one entry for each so many shards. So an entry's share of a snapshot does
+/// not grow with the map.
 const SHARDS_PER_ENTRY: usize = 32;
 const MIN_TAIL: usize = 16 << 10;
 
@@ -72,7 +74,8 @@ impl Log {
         self.unfinished.is_some()
     }
 
-    /// Applies what the store has answered. The last entry that was read may come again, and is compared.
+    /// Applies what the store has answered. The last entry that was read may come again, and is
+    /// compared.
     pub(super) fn follow(&mut self, changes: &Changes) -> Result<(), ClusterError> {
         if changes.last < self.last {
             return Err(self.rolled_back());
@@ -134,7 +137,8 @@ impl Log {
         }
     }
 
-    /// Appends the change from the current map to `next`. The member learns the new map by reading, like all others.
+    /// Appends the change from the current map to `next`. The member learns the new map by reading,
+    /// like all others.
     pub(super) fn propose(&self, store: &dyn Store, next: &Map) -> Result<(), StoreError> {
         let is_snapshot = !self.is_created()
             || self.tail_entries >= MAX_ENTRIES.max(self.map.shards.len() / SHARDS_PER_ENTRY)

@@ -11,7 +11,8 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    /// Answers the caller if the key is served, or never will be. Returns whether the caller keeps waiting.
+    /// Answers the caller if the key is served, or never will be. Returns whether the caller keeps
+    /// waiting.
     pub(super) fn keeps_waiting(
         &self,
         routes: &Routes,

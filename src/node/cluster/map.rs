@@ -22,11 +22,11 @@
 //! 4. The owner has frozen the shard before. The target becomes the owner.
 //! 5. Only with a journal (`journaled.rs`).
 //!
-//! While the owner lives, other members change only shards that are `Served` or `Offered`. So its node is at most one
-//! step behind the map, and the map alone says what that step is.
+//! While the owner lives, other members change only shards that are `Served` or `Offered`. So its
+//! node is at most one step behind the map, and the map alone says what that step is.
 //!
-//! The store lists a dead member for up to a term, and leases that are handed to it are lost. So a shard is frozen only
-//! after its target has answered the offer.
+//! The store lists a dead member for up to a term, and leases that are handed to it are lost. So a
+//! shard is frozen only after its target has answered the offer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,7 +55,8 @@ pub(super) struct Link {
 /// Set once, by the first member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
-    /// The first member's session. It distinguishes this cluster from one that was created anew under the same name.
+    /// The first member's session. It distinguishes this cluster from one that was created anew
+    /// under the same name.
     pub(super) founder: u64,
     pub(super) fingerprint: u128,
     pub(super) term: Duration,
@@ -80,8 +81,8 @@ impl Membership {
 impl Map {
     /// The most shards that a member freezes at once.
     ///
-    /// Each such group costs a scan of the node's table, and a few passes over all offers on every member. So it grows with the
-    /// map: with a fixed size, a spread would take quadratic time.
+    /// Each such group costs a scan of the node's table, and a few passes over all offers on every
+    /// member. So it grows with the map: with a fixed size, a spread would take quadratic time.
     pub(super) fn max_moves(&self) -> usize {
         (self.shards.len() / 16).max(512)
     }
@@ -133,7 +134,8 @@ impl Map {
             && self.shards == other.shards
     }
 
-    /// Whether the shard can never be served again: its owner is gone, and there is no epoch for the next one.
+    /// Whether the shard can never be served again: its owner is gone, and there is no epoch for
+    /// the next one.
     pub(super) fn is_exhausted(&self, record: &Record, max_epoch: u64) -> bool {
         record.epoch >= max_epoch && self.is_orphan(record)
     }
@@ -154,7 +156,8 @@ impl Map {
         waiting.all(|record| self.is_exhausted(record, max_epoch))
     }
 
-    /// The active member with that address. After a restart there are two for a while, and the later one counts.
+    /// The active member with that address. After a restart there are two for a while, and the
+    /// later one counts.
     pub(super) fn member_at(&self, address: &str) -> Option<SessionId> {
         let members = self.members.iter();
         let (session, member) = members
@@ -171,7 +174,8 @@ impl Map {
             .unwrap_or(0)
     }
 
-    /// Whether this can be a later state of `earlier`: it covers all its slots or keys, each at a higher epoch or unchanged.
+    /// Whether this can be a later state of `earlier`: it covers all its slots or keys, each at a
+    /// higher epoch or unchanged.
     pub(super) fn follows(&self, earlier: &Self) -> bool {
         let is_kept = |old: &Record| {
             let (mut point, end) = bounds(&old.span);

@@ -13,8 +13,8 @@ use super::{Changes, SessionId, Store, StoreError};
 
 /// A [`Store`] for members in one process: for tests and examples. Nothing outlives the process.
 ///
-/// A value is one connection to the store, and its clones are the same connection. Give each member its own from
-/// [`connect`](Self::connect), and keep a clone to [cut it off](Self::cut_off).
+/// A value is one connection to the store, and its clones are the same connection. Give each member
+/// its own from [`connect`](Self::connect), and keep a clone to [cut it off](Self::cut_off).
 ///
 /// ```
 /// use tenure::node::cluster::{Memory, Store};
@@ -78,7 +78,8 @@ impl Memory {
         }
     }
 
-    /// Makes all calls of this connection fail, like a network partition. For a crash, drop the member too.
+    /// Makes all calls of this connection fail, like a network partition. For a crash, drop the
+    /// member too.
     pub fn cut_off(&self) {
         self.is_cut_off.store(true, Ordering::SeqCst);
     }

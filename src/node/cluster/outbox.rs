@@ -1,7 +1,8 @@
 //! The requests that a member's node has forwarded, until they are delivered.
 //!
-//! The node repeats a request until it is answered. So the outbox may drop any request, and drops those that it has
-//! already. It also counts the requests that the worker has taken, until the worker forgets them.
+//! The node repeats a request until it is answered. So the outbox may drop any request, and drops
+//! those that it has already. It also counts the requests that the worker has taken, until the
+//! worker forgets them.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};

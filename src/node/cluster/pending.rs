@@ -13,12 +13,13 @@ use super::ClusterError;
 use crate::engine::block_on::block_on;
 use crate::sync::wake::wake_all;
 
-/// The answer to a call of a [`Cluster`](super::Cluster). Await it on any runtime, or [`wait`](Self::wait) for it.
+/// The answer to a call of a [`Cluster`](super::Cluster). Await it on any runtime, or
+/// [`wait`](Self::wait) for it.
 ///
 /// # Cancel safety
 ///
-/// The member's own thread does the work, and begins at the call. A change continues when this is dropped. Only a
-/// [`join`](super::ClusterBuilder::join) is given up.
+/// The member's own thread does the work, and begins at the call. A change continues when this is
+/// dropped. Only a [`join`](super::ClusterBuilder::join) is given up.
 #[must_use = "the call has not finished: await this, or call `wait`"]
 pub struct Pending<T>(Arc<Mutex<Slot<T>>>);
 

@@ -20,8 +20,8 @@ pub(super) const DOUBLINGS: u32 = 7;
 #[derive(Default)]
 pub(super) struct PendingHooks {
     pub(super) by_span: BTreeMap<Span, PendingHook>,
-    /// The addresses of the sessions that have handed a shard over, while it is in transit. An outage of the store ends a session,
-    /// but its member still has the data.
+    /// The addresses of the sessions that have handed a shard over, while it is in transit. An
+    /// outage of the store ends a session, but its member still has the data.
     pub(super) senders: BTreeMap<SessionId, String>,
 }
 
@@ -49,7 +49,8 @@ impl PendingHooks {
         self.ask(shared, map, record) == Some(Answer::Completed)
     }
 
-    /// The answer to the hook that the shard's phase needs: `Completed`, or for a hand-over also `Failed`.
+    /// The answer to the hook that the shard's phase needs: `Completed`, or for a hand-over also
+    /// `Failed`.
     pub(super) fn ask(
         &mut self,
         shared: &Arc<Shared>,

@@ -1,12 +1,15 @@
 //! The connection pool of a store behind a network.
 //!
-//! A member calls its store from two threads, and a keep-alive must not wait behind a slow call. So there are two connections, each with a runtime that the calling thread drives. The store starts no thread.
+//! A member calls its store from two threads, and a keep-alive must not wait behind a slow call. So
+//! there are two connections, each with a runtime that the calling thread drives. The store starts
+//! no thread.
 //!
 //! A call holds one connection until it returns. It takes its preferred one if that is free, else
 //! the other one: two threads never wait for each other. Keep-alives prefer the first connection,
 //! and all other calls the second. Only the first watches the log.
 //!
-//! A third connection is only for the appends of a journal, which has its own thread. Without a journal it never connects.
+//! A third connection is only for the appends of a journal, which has its own thread. Without a
+//! journal it never connects.
 
 use std::time::{Duration, Instant};
 
@@ -68,8 +71,8 @@ impl<L: PooledConnection> Pool<L> {
 
     /// Opens a session: `prepare` is tried again and again, and `publish` once.
     ///
-    /// A second `publish` could succeed while the first is still under way. The first could then bring the session back
-    /// after its end, when other members have taken its shards.
+    /// A second `publish` could succeed while the first is still under way. The first could then
+    /// bring the session back after its end, when other members have taken its shards.
     pub(super) fn open(
         &self,
         prepare: impl AsyncFnMut(&mut L) -> Result<(), Fault> + Send,
@@ -110,7 +113,8 @@ impl<L: PooledConnection> Pool<L> {
                 return true;
             }
         }
-        // After an error, so that the caller does not spin. The next keep-alive replaces a broken connection.
+        // After an error, so that the caller does not spin. The next keep-alive replaces a broken
+        // connection.
         std::thread::sleep(until.into_std().saturating_duration_since(Instant::now()));
         false
     }

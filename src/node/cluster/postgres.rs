@@ -17,23 +17,24 @@ use crate::reservation::remote::postgres::Servers;
 
 /// The store of one cluster in `PostgreSQL`. All clusters of a schema share five tables.
 ///
-/// It connects at its first call, and starts no thread. So it can be made and dropped inside an async runtime. (The
-/// lookup of a host name takes a thread while it lasts.)
+/// It connects at its first call, and starts no thread. So it can be made and dropped inside an
+/// async runtime. (The lookup of a host name takes a thread while it lasts.)
 ///
 /// # Costs
 ///
-/// A member has two connections, however many shards there are. At rest it reads, and updates its one row with each
-/// keep-alive. `PostgreSQL` reuses that space without a vacuum, unless a transaction in the database stays open for long.
+/// A member has two connections, however many shards there are. At rest it reads, and updates its
+/// one row with each keep-alive. `PostgreSQL` reuses that space without a vacuum, unless a
+/// transaction in the database stays open for long.
 ///
 /// A journal takes a third connection. Each record is a row, so autovacuum has to run.
 ///
 /// # Requirements
 ///
-/// - **An answered commit is kept.** Each write sets `synchronous_commit` to `on`, unless it is `remote_apply`, and a read
-///   returns new entries only when the synchronous standbys have them. Fail over only to those: another standby may have
-///   forgotten the last epochs.
-/// - **The server's clock doesn't jump forward.** That ends sessions early. Then two members may grant for the rest of a
-///   term, and only the tokens protect a resource.
+/// - **An answered commit is kept.** Each write sets `synchronous_commit` to `on`, unless it is
+///   `remote_apply`, and a read returns new entries only when the synchronous standbys have them.
+///   Fail over only to those: another standby may have forgotten the last epochs.
+/// - **The server's clock doesn't jump forward.** That ends sessions early. Then two members may
+///   grant for the rest of a term, and only the tokens protect a resource.
 /// - **One session stays one session.** Connect past proxies that pool by transaction.
 ///
 /// A restart of the server gives all sessions a full term again.
@@ -54,22 +55,25 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Creates the tables. The store runs it if they are missing; for a role without `CREATE`, run it by hand.
+    /// Creates the tables. The store runs it if they are missing; for a role without `CREATE`, run
+    /// it by hand.
     ///
-    /// That role needs `SELECT`, `INSERT`, `UPDATE` and `DELETE` on them. They are found by the `search_path`. Never delete
-    /// their rows: the epochs, and so the tokens, would begin anew.
+    /// That role needs `SELECT`, `INSERT`, `UPDATE` and `DELETE` on them. They are found by the
+    /// `search_path`. Never delete their rows: the epochs, and so the tokens, would begin anew.
     ///
-    /// It leaves tables alone that are there. Run it again to add `tenure_cluster_records`, which only journals need.
+    /// It leaves tables alone that are there. Run it again to add `tenure_cluster_records`, which
+    /// only journals need.
     pub const CREATE_TABLES: &str = statements::CREATE_TABLES;
 
     /// The store of that cluster, in the servers of that configuration.
     ///
-    /// Name the primary and its standbys, in any order. Each connection goes to the first that can be written to, whatever
-    /// `target_session_attrs` says.
+    /// Name the primary and its standbys, in any order. Each connection goes to the first that can
+    /// be written to, whatever `target_session_attrs` says.
     ///
     /// # Errors
     ///
-    /// [`ConnectError::Name`] unless the cluster's name has 1 to 512 bytes without slashes and control characters.
+    /// [`ConnectError::Name`] unless the cluster's name has 1 to 512 bytes without slashes and
+    /// control characters.
     pub fn new(config: Config, cluster: &str) -> Result<Self, ConnectError> {
         check_cluster(cluster)?;
         Ok(Self::of(Servers::new(config), cluster.to_owned(), TIMEOUT))
@@ -83,7 +87,8 @@ impl Postgres {
         Self::of(self.servers, self.cluster, self.timeout)
     }
 
-    /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of the term at most.
+    /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of
+    /// the term at most.
     ///
     /// It is the server's `statement_timeout` too.
     #[must_use]
@@ -93,7 +98,8 @@ impl Postgres {
 
     /// Named values in the same servers, over a connection of their own.
     ///
-    /// They are the rows of `tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)`, which it creates if it is missing.
+    /// They are the rows of `tenure_cluster (name text PRIMARY KEY, value bytea NOT
+    /// NULL)`, which it creates if it is missing.
     #[must_use]
     pub fn registry(&self) -> Registry {
         Registry::new(self.timeout, |timeout| {

@@ -1,8 +1,9 @@
 //! The records of all shards, in chunks that copies share.
 //!
-//! A member keeps several maps at once: the last one that it has read, a draft, and those in its callers' `Routes`. A copy
-//! shares all chunks, and a change copies only its own chunk and the list of chunks. A comparison skips shared chunks. So
-//! a change of one shard reads a few hundred records, and one pointer for each few hundred others.
+//! A member keeps several maps at once: the last one that it has read, a draft, and those in its
+//! callers' `Routes`. A copy shares all chunks, and a change copies only its own chunk and the list
+//! of chunks. A comparison skips shared chunks. So a change of one shard reads a few hundred
+//! records, and one pointer for each few hundred others.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,7 +1,8 @@
 //! Named values in the servers of a store, for tasks that share one connection.
 //!
-//! A request takes a handle of the connection under a lock, and uses it without the lock. Connections are numbered. A request
-//! that fails notes the number, and the next one replaces that connection. So many failures at once skip only one server.
+//! A request takes a handle of the connection under a lock, and uses it without the lock.
+//! Connections are numbered. A request that fails notes the number, and the next one replaces that
+//! connection. So many failures at once skip only one server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -68,21 +69,25 @@ pub(super) trait Handle: Send {
     fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values>;
 }
 
-/// Named values with a compare-and-swap, for a program's own records in the servers of its cluster's store.
+/// Named values with a compare-and-swap, for a program's own records in the servers of its
+/// cluster's store.
 ///
-/// `Etcd::registry` and `Postgres::registry` make one, with the addresses, login, TLS and timeout of the store. `tenure serve`
-/// keeps its locks in one. Names are not scoped to the cluster, so give them a prefix of your own.
+/// `Etcd::registry` and `Postgres::registry` make one, with the addresses, login, TLS and timeout
+/// of the store. `tenure serve` keeps its locks in one. Names are not scoped to the cluster, so
+/// give them a prefix of your own.
 ///
-/// All calls share one connection, which is made at the first call. They need a Tokio runtime with I/O and time. A value has up
-/// to [`MAX_VALUE`](super::MAX_VALUE) bytes and a few more: etcd takes 1.5 MiB in one request.
+/// All calls share one connection, which is made at the first call. They need a Tokio runtime with
+/// I/O and time. A value has up to [`MAX_VALUE`](super::MAX_VALUE) bytes and a few more: etcd takes
+/// 1.5 MiB in one request.
 ///
-/// A value that was only read may be undone by a failover of `PostgreSQL`. It counts once a later [`swap`](Self::swap) that
-/// depends on it has returned `true`.
+/// A value that was only read may be undone by a failover of `PostgreSQL`. It counts once a later
+/// [`swap`](Self::swap) that depends on it has returned `true`.
 ///
 /// # Errors
 ///
-/// A call makes one attempt, so the caller decides how to retry. After [`StoreError::Unavailable`] it may still take effect, and
-/// the next call tries the next server. [`StoreError::Refused`] needs an operator.
+/// A call makes one attempt, so the caller decides how to retry. After [`StoreError::Unavailable`]
+/// it may still take effect, and the next call tries the next server. [`StoreError::Refused`] needs
+/// an operator.
 ///
 /// # Cancel safety
 ///
@@ -127,7 +132,8 @@ impl Registry {
         Ok(self.get_all(&[name.to_owned()]).await?.remove(name))
     }
 
-    /// The values of those names that have one. Each 128 names are one request, which may take a timeout more for each 8.
+    /// The values of those names that have one. Each 128 names are one request, which may take a
+    /// timeout more for each 8.
     ///
     /// # Errors
     ///
@@ -150,7 +156,8 @@ impl Registry {
         self.request(Request::List(prefix), 1).await
     }
 
-    /// Gives a name the value `new` durably if it has the value `old`, or has none for `None`. Returns whether it did.
+    /// Gives a name the value `new` durably if it has the value `old`, or has none for `None`.
+    /// Returns whether it did.
     ///
     /// If it does, it stores the value of one `other` name in the same atomic step.
     ///
@@ -177,7 +184,8 @@ impl Registry {
     ///
     /// # Errors
     ///
-    /// As for [`swap`](Self::swap), also if two of them have a name in common. After an error, any of them may take effect.
+    /// As for [`swap`](Self::swap), also if two of them have a name in common. After an error, any
+    /// of them may take effect.
     pub async fn swap_all(&self, swaps: &[Swap<'_>]) -> Result<BTreeSet<String>, StoreError> {
         let mut names = BTreeSet::new();
         for swap in swaps {
@@ -196,7 +204,8 @@ impl Registry {
         Ok(swapped.into_keys().collect())
     }
 
-    /// Removes the names in that range, by the order of their bytes. It may take four timeouts, and a failover may undo it.
+    /// Removes the names in that range, by the order of their bytes. It may take four timeouts, and
+    /// a failover may undo it.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! Carries the requests that a node forwards to the member that serves their keys, and the answers back.
+//! Carries the requests that a node forwards to the member that serves their keys, and the answers
+//! back.
 //!
 //! Requests and answers travel in *batches*, each stored in a blob range. The map lists the batches
 //! that have yet to be read, so an append wakes the recipient, and a snapshot loses none. At most
@@ -10,10 +11,11 @@
 //!    publishes the answers.
 //! 4. The sender removes its blobs.
 //!
-//! A request waits with its sender while its shard is changing. No step has to succeed, since the node repeats a request
-//! until it is answered:
+//! A request waits with its sender while its shard is changing. No step has to succeed, since the
+//! node repeats a request until it is answered:
 //!
-//! - A batch is lost if either session ends, or if a member of an earlier version writes a snapshot.
+//! - A batch is lost if either session ends, or if a member of an earlier version writes a
+//!   snapshot.
 //! - A batch that is not read within a term is withdrawn. Members of earlier versions read none. So
 //!   the next batches to that session have one request each, until it reads one.
 
@@ -88,7 +90,8 @@ impl Relay {
         }
     }
 
-    /// Reads the batches to this session, and stores its next ones. `receive` takes a message, and may return an answer.
+    /// Reads the batches to this session, and stores its next ones. `receive` takes a message, and
+    /// may return an answer.
     pub(super) fn exchange(
         &mut self,
         store: &dyn Store,
@@ -96,7 +99,8 @@ impl Relay {
         view: View<'_>,
         receive: &impl Fn(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<(), StoreError> {
-        // The answers come first, so that the node does not repeat the requests that the outbox forgets next.
+        // The answers come first, so that the node does not repeat the requests that the outbox
+        // forgets next.
         let read = self.read_batches(store, view.map, receive);
         self.end_batches(view);
         self.route_requests(view, receive);
@@ -127,7 +131,8 @@ impl Relay {
         Ok(())
     }
 
-    /// Ends the batches that were read or have waited for too long, and drops all messages to sessions that have ended.
+    /// Ends the batches that were read or have waited for too long, and drops all messages to
+    /// sessions that have ended.
     fn end_batches(&mut self, view: View<'_>) {
         self.peers.retain(|&to, peer| {
             let lives = view.sessions.contains(&to);
@@ -153,7 +158,8 @@ impl Relay {
         });
     }
 
-    /// Queues each new request for the owner of its shard, or holds it. Does the same with the held ones after a change.
+    /// Queues each new request for the owner of its shard, or holds it. Does the same with the held
+    /// ones after a change.
     fn route_requests(&mut self, view: View<'_>, receive: &impl Fn(&[u8]) -> Option<Vec<u8>>) {
         let has_changed = mem::replace(&mut self.version, view.version) != view.version;
         let mut released = Vec::new();

@@ -1,8 +1,8 @@
 //! The calls of a [`Cluster`](super::Cluster) as goals for the map.
 //!
-//! A request never needs to know whether its own entry was appended. In each round it checks the map: it ends if the
-//! map shows its goal, and else writes its next step into the draft. Changes wait while the shards are being rebalanced,
-//! since that would undo them.
+//! A request never needs to know whether its own entry was appended. In each round it checks the
+//! map: it ends if the map shows its goal, and else writes its next step into the draft. Changes
+//! wait while the shards are being rebalanced, since that would undo them.
 
 use std::sync::Arc;
 

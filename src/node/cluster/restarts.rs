@@ -1,10 +1,12 @@
 //! The addresses at which a member has just restarted.
 //!
-//! The store lists a dead session for up to a term. So a member that crashes again and again has several, and most of the time
-//! all are dead. A shard that is given to one of them is not served for a term. So the members of an address are *suspect* while
-//! an earlier session of it may be dead. After a term that session has ended, or else it belongs to a second living member.
+//! The store lists a dead session for up to a term. So a member that crashes again and again has
+//! several, and most of the time all are dead. A shard that is given to one of them is not served
+//! for a term. So the members of an address are *suspect* while an earlier session of it may be
+//! dead. After a term that session has ended, or else it belongs to a second living member.
 //!
-//! Each member counts that term on its own clock. Only the placement depends on it, and safety does not.
+//! Each member counts that term on its own clock. Only the placement depends on it, and safety does
+//! not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +15,8 @@ use super::SessionId;
 use super::map::Map;
 use crate::Timestamp;
 
-/// The active members that have a successor at their address, each with the time from which it counts as alive.
+/// The active members that have a successor at their address, each with the time from which it
+/// counts as alive.
 #[derive(Default)]
 pub(super) struct Restarts(BTreeMap<SessionId, Timestamp>);
 

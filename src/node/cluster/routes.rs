@@ -7,9 +7,11 @@ use super::map::Map;
 use super::record::{Phase, Record};
 use crate::node::Span;
 
-/// The members and shards of a cluster, as one member last read them. Cheap to clone; it never changes.
+/// The members and shards of a cluster, as one member last read them. Cheap to clone; it never
+/// changes.
 ///
-/// It may be out of date. The node that is asked decides: it answers `NotServed` if the route is wrong.
+/// It may be out of date. The node that is asked decides: it answers `NotServed` if the route is
+/// wrong.
 #[derive(Clone, Debug, Default)]
 pub struct Routes {
     map: Arc<Map>,
@@ -33,7 +35,8 @@ pub struct Route {
     pub span: Span,
     /// Its epoch. If a `NotServed` error has a higher one, this route is out of date.
     pub epoch: u64,
-    /// The address of its owner. `None` while it waits to be taken over. A member that has no term does not name itself.
+    /// The address of its owner. `None` while it waits to be taken over. A member that has no term
+    /// does not name itself.
     pub address: Option<String>,
     /// Whether the owner has confirmed that it serves the shard, and no move has been asked for.
     pub is_settled: bool,
@@ -45,7 +48,8 @@ pub struct Route {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// The address that it has announced. After a restart, two members have the same one for up to a term.
+    /// The address that it has announced. After a restart, two members have the same one for up to
+    /// a term.
     pub address: String,
     /// Whether it is handing over its shards.
     pub is_leaving: bool,
@@ -73,7 +77,8 @@ impl Routes {
         &self.map
     }
 
-    /// A number that rises with each change of the cluster. Equal numbers mean equal routes, on all members that have a term.
+    /// A number that rises with each change of the cluster. Equal numbers mean equal routes, on all
+    /// members that have a term.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version

@@ -35,7 +35,8 @@ impl Session {
     }
 
     pub(super) fn exchange_messages(&mut self, store: &dyn Store, view: View<'_>) {
-        // A message that the node refuses may be of a later version. Its sender gives it up in time.
+        // A message that the node refuses may be of a later version. Its sender gives it up in
+        // time.
         let receive = |bytes: &[u8]| self.shared.node.receive(bytes).ok().flatten();
         if let Err(error) = self.relay.exchange(store, &mut self.blobs, view, &receive) {
             self.shared.report(error);

@@ -1,6 +1,7 @@
 //! The state that a member's handles and its threads share.
 //!
-//! No call of the store, no call of the node that changes it, and no waker runs under the lock of `state`.
+//! No call of the store, no call of the node that changes it, and no waker runs under the lock of
+//! `state`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +59,8 @@ pub(super) struct State {
     pub(super) leave_replies: Vec<Reply<()>>,
     /// Callers that wait for routes above a version.
     pub(super) watchers: Vec<(u64, Reply<()>)>,
-    /// When this member's term last continued after an outage of the store, or what looked like one.
+    /// When this member's term last continued after an outage of the store, or what looked like
+    /// one.
     pub(super) outage_ended: Option<Timestamp>,
     /// The worker has a reason to begin a round now.
     pub(super) is_woken: bool,
@@ -101,7 +103,8 @@ impl Shared {
         change(&mut state)
     }
 
-    /// Makes the node put the calls of its guards into the outbox. They wait long enough for a takeover.
+    /// Makes the node put the calls of its guards into the outbox. They wait long enough for a
+    /// takeover.
     pub(super) fn start_forwarding(self: &Arc<Self>) {
         // The node must not own itself.
         let shared = Arc::downgrade(self);

@@ -27,10 +27,12 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
     loads
 }
 
-/// Gives away each shard whose owner is gone, unless `must_wait` holds it back. It goes to the member to which it is
-/// pinned, or else to the one with the fewest shards. Suspect members come last.
+/// Gives away each shard whose owner is gone, unless `must_wait` holds it back. It goes to the
+/// member to which it is pinned, or else to the one with the fewest shards. Suspect members come
+/// last.
 ///
-/// A member that is listed may be dead. So if a shard's last owner never served it, it goes to `writer`, which is alive.
+/// A member that is listed may be dead. So if a shard's last owner never served it, it goes to
+/// `writer`, which is alive.
 pub(super) fn take_over(
     map: &mut Map,
     (writer, suspects): (SessionId, &Suspects),
@@ -77,7 +79,8 @@ pub(super) fn withdraw_offers(map: &mut Map) {
     map.shards.extend(withdrawn);
 }
 
-/// Accepts the offers to this member, up to `max_moves` from each owner. If the member dies, no more are handed to it.
+/// Accepts the offers to this member, up to `max_moves` from each owner. If the member dies, no
+/// more are handed to it.
 pub(super) fn accept_offers(map: &mut Map, session: SessionId) {
     let max_moves = map.max_moves();
     let mut accepted = BTreeMap::<_, usize>::new();
@@ -100,7 +103,8 @@ fn is_movable(map: &Map, record: &Record, max_epoch: u64) -> bool {
     map.is_served(record) && record.can_move(max_epoch)
 }
 
-/// Offers each pinned shard to its member, unless that is suspect. Returns how many are pinned to each.
+/// Offers each pinned shard to its member, unless that is suspect. Returns how many are pinned to
+/// each.
 fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> BTreeMap<SessionId, usize> {
     let (mut counts, mut offers) = (BTreeMap::new(), Vec::new());
     for record in map.shards.pinned() {
@@ -115,11 +119,11 @@ fn offer_pinned(map: &mut Map, suspects: &Suspects, max_epoch: u64) -> BTreeMap<
     counts
 }
 
-/// Asks for the fewest moves after which leaving members have no shard, and the others differ by one at most. A member
-/// has more only if they are all pinned to it.
+/// Asks for the fewest moves after which leaving members have no shard, and the others differ by
+/// one at most. A member has more only if they are all pinned to it.
 ///
-/// Suspect members keep their shards, and get no more. Only a served shard can move. So it may take several calls, and the
-/// last one clears `is_uneven`.
+/// Suspect members keep their shards, and get no more. Only a served shard can move. So it may take
+/// several calls, and the last one clears `is_uneven`.
 pub(super) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
     let pinned = offer_pinned(map, suspects, max_epoch);
     let pins_of = |member: &SessionId| pinned.get(member).copied().unwrap_or(0);
@@ -134,7 +138,8 @@ pub(super) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: u64) {
         .filter(|record| map.is_exhausted(record, max_epoch));
     let kept: usize = suspect_loads.iter().map(|(_, load)| load).sum();
     let mut total = map.shards.len() - exhausted.count() - kept;
-    // A member with more pinned shards than its share gets no quota, and the others divide the rest.
+    // A member with more pinned shards than its share gets no quota, and the others divide the
+    // rest.
     loads.sort_by_key(|(member, _)| pins_of(member));
     while let [_, .., (last, _)] = &loads[..]
         && pins_of(last) > total / loads.len()

@@ -13,46 +13,53 @@ pub const MAX_VALUE: usize = 1 << 20;
 /// A store keeps four things, and never interprets their bytes:
 ///
 /// - **Sessions.** Each member has one. It ends when it is not kept alive for a term.
-/// - **A log** of entries with the indexes 1, 2, 3, and so on. It has the members, the shards, their owners and their
-///   epochs. One entry can change any number of shards. Members remove old entries, so the log stays short.
-/// - **Blobs**, which carry the leases of a shard from one member to the next, and the calls of guards whose locks
-///   have moved. They end with their session.
-/// - **Streams** of records, which are the journals of the members' locks. A stream belongs to one session, is durable, and
-///   outlives the session. Streams are optional: see [`keeps_journals`](Self::keeps_journals).
+/// - **A log** of entries with the indexes 1, 2, 3, and so on. It has the members, the shards,
+///   their owners and their epochs. One entry can change any number of shards. Members remove old
+///   entries, so the log stays short.
+/// - **Blobs**, which carry the leases of a shard from one member to the next, and the calls of
+///   guards whose locks have moved. They end with their session.
+/// - **Streams** of records, which are the journals of the members' locks. A stream belongs to one
+///   session, is durable, and outlives the session. Streams are optional: see
+///   [`keeps_journals`](Self::keeps_journals).
 ///
 /// # Rules for an implementation
 ///
 /// 1. Every call is linearizable. No call is answered from a replica that may be behind.
-/// 2. Every call blocks, and returns within a bounded time. After [`StoreError::Unavailable`] the call may have taken
-///    effect, or may take effect later. Members cope with both, and try again. A store may also retry any call itself.
-/// 3. A member calls from two threads of its own, and never from an async runtime. It also drops the store there.
-///    [`keep_alive`](Self::keep_alive) must not wait behind a slow call of the other thread. A store should start no
-///    thread, and should connect at its first call, so that its constructor does not block. A member with a journal has a
-///    third thread for [`append_record`](Self::append_record). That call and the others must not wait behind each other.
-/// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), and [`read`](Self::read) beyond the last entry.
-///    These calls must not make the store grow.
-/// 5. Members act on each entry that [`read`](Self::read) returns, also if its append has failed. So `read` returns only
-///    entries that a crash or a failover can't undo. If the store shows a write before it is durable, `read` has to sync it,
-///    or wait for its replication.
+/// 2. Every call blocks, and returns within a bounded time. After [`StoreError::Unavailable`] the
+///    call may have taken effect, or may take effect later. Members cope with both, and try again.
+///    A store may also retry any call itself.
+/// 3. A member calls from two threads of its own, and never from an async runtime. It also drops
+///    the store there. [`keep_alive`](Self::keep_alive) must not wait behind a slow call of the
+///    other thread. A store should start no thread, and should connect at its first call, so that
+///    its constructor does not block. A member with a journal has a third thread for
+///    [`append_record`](Self::append_record). That call and the others must not wait behind each
+///    other.
+/// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), and [`read`](Self::read)
+///    beyond the last entry. These calls must not make the store grow.
+/// 5. Members act on each entry that [`read`](Self::read) returns, also if its append has failed.
+///    So `read` returns only entries that a crash or a failover can't undo. If the store shows a
+///    write before it is durable, `read` has to sync it, or wait for its replication.
 pub trait Store: Send + Sync + 'static {
     /// Begins a session, which lasts for at least `term` from the start of this call.
     ///
-    /// The member draws the id at random, and calls this once for each id. A store may round the term up.
+    /// The member draws the id at random, and calls this once for each id. A store may round the
+    /// term up.
     ///
     /// # Errors
     ///
     /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
     fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError>;
 
-    /// Makes the session last for at least `term` from the start of this call. The term is that of `open_session`.
+    /// Makes the session last for at least `term` from the start of this call. The term is that of
+    /// `open_session`.
     ///
-    /// The call should give up after about a quarter of the term, so that there is time for another try. Both threads
-    /// of a member may be in this call at once.
+    /// The call should give up after about a quarter of the term, so that there is time for another
+    /// try. Both threads of a member may be in this call at once.
     ///
     /// # Errors
     ///
-    /// [`StoreError::SessionEnded`] if it has ended. Once any [`read`](Self::read) has missed a session, this call
-    /// must never succeed for it.
+    /// [`StoreError::SessionEnded`] if it has ended. Once any [`read`](Self::read) has missed a
+    /// session, this call must never succeed for it.
     fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError>;
 
     /// Ends a session now, and removes its blobs. It is no error if the session has ended already.
@@ -64,29 +71,33 @@ pub trait Store: Send + Sync + 'static {
 
     /// Reads the entries whose index is above `after`, and lists the sessions.
     ///
-    /// The entries and the last index are of one moment. The sessions are of the same moment or a later one.
+    /// The entries and the last index are of one moment. The sessions are of the same moment or a
+    /// later one.
     ///
-    /// **A session is listed until its term has surely passed**, or until `close_session`. A broken connection or a
-    /// restart of the store must not end it earlier: other members take its shards as soon as it is missing. It should
-    /// be missing soon after its term. A store without a timer of its own ends expired sessions in this call.
+    /// **A session is listed until its term has surely passed**, or until `close_session`. A broken
+    /// connection or a restart of the store must not end it earlier: other members take its shards
+    /// as soon as it is missing. It should be missing soon after its term. A store without a timer
+    /// of its own ends expired sessions in this call.
     ///
     /// # Errors
     ///
     /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
     fn read(&self, after: u64) -> Result<Changes, StoreError>;
 
-    /// Adds an entry durably at `index`, if the last index is `index - 1`. In the same atomic step, it removes all
-    /// entries whose index is below `keep_from`.
+    /// Adds an entry durably at `index`, if the last index is `index - 1`. In the same atomic step,
+    /// it removes all entries whose index is below `keep_from`.
     ///
-    /// `keep_from` is at most `index`, so the last entry always stays. The entry has 1 to [`MAX_VALUE`] bytes.
+    /// `keep_from` is at most `index`, so the last entry always stays. The entry has 1 to
+    /// [`MAX_VALUE`] bytes.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Conflict`] if the last index is any other, higher or lower. A store that retries may report a
-    /// conflict with its own first try.
+    /// [`StoreError::Conflict`] if the last index is any other, higher or lower. A store that
+    /// retries may report a conflict with its own first try.
     fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError>;
 
-    /// Stores a blob of 1 to [`MAX_VALUE`] bytes until it is removed or its session ends. It need not be durable.
+    /// Stores a blob of 1 to [`MAX_VALUE`] bytes until it is removed or its session ends. It need
+    /// not be durable.
     ///
     /// A session never uses a number for two different contents. Numbers are below 2^63.
     ///
@@ -102,48 +113,56 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Removes all blobs of the session whose number is below `below`. It is no error if there are none.
+    /// Removes all blobs of the session whose number is below `below`. It is no error if there are
+    /// none.
     ///
     /// # Errors
     ///
     /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError>;
 
-    /// Blocks until the log may have an entry above `after`, and returns `true`; or until the timeout, and returns
-    /// `false`.
+    /// Blocks until the log may have an entry above `after`, and returns `true`; or until the
+    /// timeout, and returns `false`.
     ///
-    /// It is only a hint, which shortens the time for which a moving shard is frozen or a guard waits: members also poll.
-    /// The thread that keeps the session alive spends its idle time here, so this call must not overrun the timeout. The default sleeps.
+    /// It is only a hint, which shortens the time for which a moving shard is frozen or a guard
+    /// waits: members also poll. The thread that keeps the session alive spends its idle time here,
+    /// so this call must not overrun the timeout. The default sleeps.
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         let _ = after;
         thread::sleep(timeout);
         false
     }
 
-    /// Whether the store has streams, and so implements the four methods below. The default is `false`.
+    /// Whether the store has streams, and so implements the four methods below. The default is
+    /// `false`.
     ///
     /// It must not block. A store that wraps another one has to pass on all five methods.
     fn keeps_journals(&self) -> bool {
         false
     }
 
-    /// Adds a record of 1 to [`MAX_VALUE`] bytes durably to the stream of a session, if that session lives.
+    /// Adds a record of 1 to [`MAX_VALUE`] bytes durably to the stream of a session, if that
+    /// session lives.
     ///
-    /// The holder of a durable lock waits for this call, so it should take one round trip and one sync.
+    /// The holder of a durable lock waits for this call, so it should take one round trip and one
+    /// sync.
     ///
-    /// - **The check of the session and the write are one atomic step.** Once any [`read`](Self::read) has missed a session,
-    ///   its stream never gains a record. Other members rely on that when they take over its locks.
-    /// - **Numbers** are 1, 2, 3, and so on, below 2^63. A member sends a record only after the one before it has succeeded,
-    ///   and through the same store. It never uses a number for two different contents.
+    /// - **The check of the session and the write are one atomic step.** Once any
+    ///   [`read`](Self::read) has missed a session, its stream never gains a record. Other members
+    ///   rely on that when they take over its locks.
+    /// - **Numbers** are 1, 2, 3, and so on, below 2^63. A member sends a record only after the one
+    ///   before it has succeeded, and through the same store. It never uses a number for two
+    ///   different contents.
     /// - **A repeat** is no error. It succeeds only when the record is durable.
-    /// - **Records below `keep_from`** are removed in the same step or later, and never before this record is durable.
-    ///   `keep_from` is at most `number`, so the last record always stays. If a late repeat brings back a removed record, the
-    ///   next record has to remove it again.
+    /// - **Records below `keep_from`** are removed in the same step or later, and never before this
+    ///   record is durable. `keep_from` is at most `number`, so the last record always stays. If a
+    ///   late repeat brings back a removed record, the next record has to remove it again.
     ///
     /// # Errors
     ///
-    /// [`StoreError::SessionEnded`] if the session has ended. The record may have been stored just before that, as after
-    /// [`StoreError::Unavailable`]. The default returns [`StoreError::Refused`].
+    /// [`StoreError::SessionEnded`] if the session has ended. The record may have been stored just
+    /// before that, as after [`StoreError::Unavailable`]. The default returns
+    /// [`StoreError::Refused`].
     fn append_record(
         &self,
         session: SessionId,
@@ -155,14 +174,17 @@ pub trait Store: Send + Sync + 'static {
         Err(no_streams())
     }
 
-    /// Reads the records above `after` that the stream of any session still has, each with its number, in rising order.
+    /// Reads the records above `after` that the stream of any session still has, each with its
+    /// number, in rising order.
     ///
-    /// It may stop after some MiB, so call it again until the answer is empty. It returns only records that a crash or a
-    /// failover can't undo. Records below the last `keep_from` may still be there, also with gaps.
+    /// It may stop after some MiB, so call it again until the answer is empty. It returns only
+    /// records that a crash or a failover can't undo. Records below the last `keep_from` may still
+    /// be there, also with gaps.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default returns `Refused`.
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default
+    /// returns `Refused`.
     fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let _ = (session, after);
         Err(no_streams())
@@ -174,16 +196,19 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default returns `Refused`.
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default
+    /// returns `Refused`.
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
         Err(no_streams())
     }
 
-    /// Removes the stream of a session that has ended, in one atomic step. It is no error if there is none.
+    /// Removes the stream of a session that has ended, in one atomic step. It is no error if there
+    /// is none.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default returns `Refused`.
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default
+    /// returns `Refused`.
     fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
         let _ = session;
         Err(no_streams())
@@ -228,7 +253,8 @@ impl fmt::Display for SessionId {
 /// The answer of [`Store::read`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// The index of the log's last entry, even if it is not above `after`. It is 0 if the log is empty.
+    /// The index of the log's last entry, even if it is not above `after`. It is 0 if the log is
+    /// empty.
     pub last: u64,
     /// The entries above `after` that the log still has, each with its index, in rising order.
     pub entries: Vec<(u64, Vec<u8>)>,
@@ -246,9 +272,11 @@ pub enum StoreError {
     SessionEnded,
     /// The store did not answer, or failed. The call may still take effect. Try again.
     Unavailable(Box<dyn Error + Send + Sync>),
-    /// Another try will not help until an operator acts: a wrong password, a missing permission, or foreign data.
+    /// Another try will not help until an operator acts: a wrong password, a missing permission, or
+    /// foreign data.
     ///
-    /// A member that is joining gives up at once. A member that has joined treats it like `Unavailable`.
+    /// A member that is joining gives up at once. A member that has joined treats it like
+    /// `Unavailable`.
     Refused(Box<dyn Error + Send + Sync>),
 }
 

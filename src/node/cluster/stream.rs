@@ -8,12 +8,12 @@
 //! | any | a change, or a piece of it |
 //! | 8 | the checksum of the record's number and of all before, as in `log.rs` |
 //!
-//! A change that is too long for one record takes several in a row, and counts when its last piece is there. A *base*
-//! begins with a snapshot of the whole journal. Its last piece removes all records before its first piece. A stream begins
-//! with a base.
+//! A change that is too long for one record takes several in a row, and counts when its last piece
+//! is there. A *base* begins with a snapshot of the whole journal. Its last piece removes all
+//! records before its first piece. A stream begins with a base.
 //!
-//! From these times a replay knows how long before the last record each change was made. Without them, a lock in an idle shard would
-//! get all of its TTL again at each crash.
+//! From these times a replay knows how long before the last record each change was made. Without
+//! them, a lock in an idle shard would get all of its TTL again at each crash.
 //!
 //! A change is a list of steps. Each is a byte for its kind, and bytes as in `format.rs`:
 //!
@@ -38,7 +38,8 @@ const APPLY: u8 = 0;
 const FORGET: u8 = 1;
 const PAUSE: u8 = 2;
 
-/// A base is due when the records after the last one are so many times as long, and longer than `MIN_TAIL`.
+/// A base is due when the records after the last one are so many times as long, and longer than
+/// `MIN_TAIL`.
 const TAIL_PER_BASE: usize = 2;
 const MIN_TAIL: usize = 1 << 20;
 /// Each record counts as this much longer, so that a stream of short ones has 1,024 at most.
@@ -103,7 +104,8 @@ impl Stream {
         self.tail_bytes > MIN_TAIL.max(TAIL_PER_BASE * self.base_bytes)
     }
 
-    /// Passes each record to `append`, with its number and `keep_from`. After an error the stream must not be used again.
+    /// Passes each record to `append`, with its number and `keep_from`. After an error the stream
+    /// must not be used again.
     pub(super) fn write<E>(
         &mut self,
         change: &Change,
@@ -129,7 +131,8 @@ impl Stream {
     }
 }
 
-/// Reads a stream into a new journal. The stream may grow meanwhile, and lose the records before a new base.
+/// Reads a stream into a new journal. The stream may grow meanwhile, and lose the records before a
+/// new base.
 pub(super) fn replay(
     store: &dyn Store,
     node: &Node,
@@ -140,7 +143,8 @@ pub(super) fn replay(
             "the journal of session {session} can't be read, so its shards are not served: {cause}"
         ))
     };
-    // All changes from the last base on, with their times, and the pieces of one that has not ended.
+    // All changes from the last base on, with their times, and the pieces of one that has not
+    // ended.
     let (mut changes, mut unfinished) = (Vec::new(), None::<Vec<u8>>);
     let mut last = 0;
     loop {

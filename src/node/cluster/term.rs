@@ -8,17 +8,20 @@
 //! - *Withheld*: the node still has no term, although the session is kept alive. The term runs once
 //!   the map has each of the node's shards under the new session.
 //!
-//! A term is lost when the store says that the session has ended, or when keep-alives have failed for three terms.
+//! A term is lost when the store says that the session has ended, or when keep-alives have failed
+//! for three terms.
 //!
-//! 1. The clock is read *before* each call that opens the session or keeps it alive. The store keeps the session for a
-//!    term from that call, and the node's term ends a margin earlier. A lock may have a longer TTL, but no holder is given a
-//!    deadline beyond the term. So the node has stopped granting, and no holder relies on its locks, before another member
-//!    can miss the session. A pause at any point only shortens the node's term.
-//! 2. A keep-alive succeeds only if no read has missed the session. So no shard was taken over during a lapse that ends
-//!    this way, and the locks are still the only ones on their keys.
-//! 3. A lost term never runs again. The next term would make its locks live, so it is withheld until each shard is closed
-//!    or reclaimed (`local_shards.rs`). A late answer for the old session is right, by rule 2. It can't extend the node's term
-//!    beyond the new one, since its clock reading is older.
+//! 1. The clock is read *before* each call that opens the session or keeps it alive. The store
+//!    keeps the session for a term from that call, and the node's term ends a margin earlier. A
+//!    lock may have a longer TTL, but no holder is given a deadline beyond the term. So the node
+//!    has stopped granting, and no holder relies on its locks, before another member can miss the
+//!    session. A pause at any point only shortens the node's term.
+//! 2. A keep-alive succeeds only if no read has missed the session. So no shard was taken over
+//!    during a lapse that ends this way, and the locks are still the only ones on their keys.
+//! 3. A lost term never runs again. The next term would make its locks live, so it is withheld
+//!    until each shard is closed or reclaimed (`local_shards.rs`). A late answer for the old
+//!    session is right, by rule 2. It can't extend the node's term beyond the new one, since its
+//!    clock reading is older.
 //! 4. The thread does no work on shards, so a long export can't starve the keep-alive.
 
 use std::hash::{BuildHasher, RandomState};
@@ -31,8 +34,8 @@ use crate::Timestamp;
 /// The thread notices within this time that the member has stopped.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
-/// A store that restarts may keep a session for longer than its term. But a member that is cut off must send its waiters
-/// elsewhere in the end. So it gives up so many terms after its last renewal.
+/// A store that restarts may keep a session for longer than its term. But a member that is cut off
+/// must send its waiters elsewhere in the end. So it gives up so many terms after its last renewal.
 pub(super) const TERMS_TO_TRY: u32 = 3;
 
 impl Shared {
@@ -138,12 +141,14 @@ impl Shared {
     }
 }
 
-/// The body of the thread. Between keep-alives it waits for new entries in the store, and wakes the worker.
+/// The body of the thread. Between keep-alives it waits for new entries in the store, and wakes the
+/// worker.
 pub(super) fn keep(shared: &Shared, store: &dyn Store) {
     // If the store panics, the worker has to stop too.
     scopeguard::defer! { shared.stop(ClusterError::Stopped); }
     let mut next_try = Timestamp::ZERO;
-    // The worker was woken for the entries after this one. The store would report the same entries until the worker has read them.
+    // The worker was woken for the entries after this one. The store would report the same entries
+    // until the worker has read them.
     let mut announced = None;
     loop {
         let mut state = shared.state.lock();

@@ -1,7 +1,8 @@
 //! Gives a shard a new epoch before it runs out of tokens.
 //!
-//! All shards of a node count with one counter, and a shard that opens later has at least as many tokens left. So the
-//! member watches only the gate that had the fewest at its last scan. It scans its shards again when that one is low.
+//! All shards of a node count with one counter, and a shard that opens later has at least as many
+//! tokens left. So the member watches only the gate that had the fewest at its last scan. It scans
+//! its shards again when that one is low.
 
 use std::time::Instant;
 
@@ -18,7 +19,8 @@ pub(super) struct TokenWatch {
 }
 
 impl TokenWatch {
-    /// The shards of the node that need a new epoch soon, and can get one. It scans once in an idle pause at most.
+    /// The shards of the node that need a new epoch soon, and can get one. It scans once in an idle
+    /// pause at most.
     pub(super) fn low_shards(&mut self, shared: &Shared) -> Vec<ShardInfo> {
         let (node, reserve) = (&shared.node, shared.token_reserve);
         if self

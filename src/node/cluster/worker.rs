@@ -1,8 +1,9 @@
 //! The thread that reads the log, makes the node follow it, and proposes changes.
 //!
-//! There is no leader. In each round a member reads the log and the sessions, changes a draft of the map, and appends
-//! the difference at the next index. Of members that try at once, one wins, and the others begin a new round. A member
-//! treats an unknown outcome like a lost race: it acts only on what it reads, which is durable (rule 5 of [`Store`]).
+//! There is no leader. In each round a member reads the log and the sessions, changes a draft of
+//! the map, and appends the difference at the next index. Of members that try at once, one wins,
+//! and the others begin a new round. A member treats an unknown outcome like a lost race: it acts
+//! only on what it reads, which is durable (rule 5 of [`Store`]).
 //!
 //! A member has three roles in turn:
 //!
@@ -14,21 +15,26 @@
 //!
 //! # Why a key never has two servers
 //!
-//! 1. A node serves a shard only while the log names its session as the owner, and only within its term (`term.rs`).
-//! 2. A living owner changes only by its own entry, and has frozen the shard before it (`local_shards.rs`).
-//! 3. Any other change of the owner needs a read that misses the owner's session. Its term has ended by then, never to run again, and
-//!    no holder was given a deadline beyond that term.
-//! 4. The holders of the leases in an export know deadlines within the term that the sender had at the export. That term
-//!    may outlast the target's. So the target renews its session before it imports, and rule 3 then covers these deadlines.
-//!    A shard that is `Arriving` opens without its leases only a whole term after this member first saw its blob range.
+//! 1. A node serves a shard only while the log names its session as the owner, and only within its
+//!    term (`term.rs`).
+//! 2. A living owner changes only by its own entry, and has frozen the shard before it
+//!    (`local_shards.rs`).
+//! 3. Any other change of the owner needs a read that misses the owner's session. Its term has
+//!    ended by then, never to run again, and no holder was given a deadline beyond that term.
+//! 4. The holders of the leases in an export know deadlines within the term that the sender had at
+//!    the export. That term may outlast the target's. So the target renews its session before it
+//!    imports, and rule 3 then covers these deadlines. A shard that is `Arriving` opens without its
+//!    leases only a whole term after this member first saw its blob range.
 //! 5. A member closes its session early only if it has handed over all shards, or after its term.
-//! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2 covers it.
+//! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2
+//!    covers it.
 //!
 //! # After an outage of the store
 //!
-//! The sessions of all members may have ended, although no member has failed. The first one that is back must not take
-//! the shards that the others are about to reclaim. So a member whose own term was lost or nearly over takes nothing over
-//! for a term. That only delays a takeover, so safety does not depend on it.
+//! The sessions of all members may have ended, although no member has failed. The first one that is
+//! back must not take the shards that the others are about to reclaim. So a member whose own term
+//! was lost or nearly over takes nothing over for a term. That only delays a takeover, so safety
+//! does not depend on it.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -58,7 +64,8 @@ const BUSY_POLL: Duration = Duration::from_millis(20);
 /// How long a member holds back its change for the next piece of another member's long change.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The owner of vacant shards. A member draws this number no more often than that of another member.
+/// The owner of vacant shards. A member draws this number no more often than that of another
+/// member.
 const NO_OWNER: SessionId = SessionId::new(u64::MAX >> 1).expect("it is in range");
 
 /// The call of `join`, until it is answered.
@@ -181,7 +188,8 @@ impl Worker {
         {
             return Ok(Next::Never);
         }
-        // A store that has failed may come back with another log, so the last entry is read again and compared.
+        // A store that has failed may come back with another log, so the last entry is read again
+        // and compared.
         let after = self.log.last.saturating_sub(store_has_failed.into());
         let changes = match self.store.read(after) {
             Ok(changes) => changes,
@@ -230,7 +238,8 @@ impl Worker {
         Ok(Next::Now)
     }
 
-    /// Takes the new calls. Returns whether a call of the store has failed since the last round began.
+    /// Takes the new calls. Returns whether a call of the store has failed since the last round
+    /// began.
     fn take_calls(&mut self) -> Result<bool, ClusterError> {
         let mut state = self.shared.state.lock();
         state.is_woken = false;
@@ -279,7 +288,8 @@ impl Worker {
         }
     }
 
-    /// Ends the session, if there is one, and keeps its shards for the next. A member that was leaving stops.
+    /// Ends the session, if there is one, and keeps its shards for the next. A member that was
+    /// leaving stops.
     fn give_up_term(&mut self) -> Result<(), ClusterError> {
         let term = self.shared.state.lock().term.take();
         self.former.extend(term);
@@ -301,8 +311,8 @@ impl Worker {
         }
     }
 
-    /// A store that was down may keep a session for another term. Its shards are served sooner if it is closed.
-    /// That waits until this member has reclaimed those that it still has.
+    /// A store that was down may keep a session for another term. Its shards are served sooner if
+    /// it is closed. That waits until this member has reclaimed those that it still has.
     fn close_former_sessions(&mut self) {
         if self.former.is_empty() || !self.shared.has_term_for(Duration::ZERO) {
             return;
@@ -461,7 +471,8 @@ impl Worker {
         draft.is_uneven |= !draft.servers().eq(self.log.map.servers());
         spread::withdraw_offers(&mut draft);
         tokens::raise_epochs(&mut draft, &self.tokens.low_shards(&self.shared));
-        // The shards that this member is about to reclaim look like orphans, and its load is not known yet.
+        // The shards that this member is about to reclaim look like orphans, and its load is not
+        // known yet.
         if session.local_shards.is_reclaiming() {
             return draft;
         }
@@ -493,7 +504,8 @@ impl Worker {
         let has_grace = |owner| self.grace_periods.get(&owner).is_some_and(|end| now < *end);
         // With a journal, the leases in a blob range are also in a stream.
         let is_in_transit = |blob_range| !shared.has_journal && !self.is_over(blob_range);
-        // A vacant shard names its owner's stream at once. The sweeper relies on a member being listed before that.
+        // A vacant shard names its owner's stream at once. The sweeper relies on a member being
+        // listed before that.
         let is_listed = self.log.map.members.contains_key(&session);
         spread::take_over(
             draft,
@@ -586,7 +598,8 @@ impl Worker {
     fn end_session(&mut self) {
         self.session = None;
         let term = self.shared.update(|state| state.term.take());
-        // With a shard left, the session has to run out: holders rely on their leases until the term ends.
+        // With a shard left, the session has to run out: holders rely on their leases until the
+        // term ends.
         if let Some(Term { session, .. }) = term
             && self
                 .log

@@ -1,7 +1,9 @@
-//! The thread that stores the journal's deltas in the stream of the member's session. `journaled.rs` has the protocol.
+//! The thread that stores the journal's deltas in the stream of the member's session.
+//! `journaled.rs` has the protocol.
 //!
-//! Only this thread applies anything to the member's journal, or makes it forget. It stores the same steps in the same
-//! order, so a replay of the stream gives that journal. All changes that come during one append make up the next delta.
+//! Only this thread applies anything to the member's journal, or makes it forget. It stores the
+//! same steps in the same order, so a replay of the stream gives that journal. All changes that
+//! come during one append make up the next delta.
 //!
 //! The writer has four states:
 //!
@@ -11,7 +13,8 @@
 //! 4. *Running*: it stores that delta, the worker's commands, and new deltas, until the session
 //!    ends or the worker names another.
 //!
-//! It repeats an append until the store confirms it, or the stream is given up. So a number never has two contents.
+//! It repeats an append until the store confirms it, or the stream is given up. So a number never
+//! has two contents.
 
 use std::future::{Future, poll_fn};
 use std::mem;
@@ -31,8 +34,9 @@ use crate::node::ShardError;
 /// The pause before an append is repeated. It doubles up to the worker's pause at rest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
-/// A longer delta has woken many callers. The writer lingers for a quarter of its append, so that their next locks share
-/// the next one. Otherwise they form two groups, and each waits for the append of the other.
+/// A longer delta has woken many callers. The writer lingers for a quarter of its append, so that
+/// their next locks share the next one. Otherwise they form two groups, and each waits for the
+/// append of the other.
 const LARGE_DELTA: usize = 1 << 10;
 const LONGEST_LINGER: Duration = Duration::from_micros(300);
 
@@ -61,7 +65,8 @@ impl Writer {
         loop {
             let task = self.next_task(session, stream.is_some(), &mut in_flight);
             let begin_change = || match &stream {
-                // It shares the append of the next steps, so that no caller waits for one more round trip.
+                // It shares the append of the next steps, so that no caller waits for one more
+                // round trip.
                 Some(stream) if stream.needs_base() => Change::base(&self.journal),
                 _ => Ok(Change::default()),
             };
@@ -109,7 +114,8 @@ impl Writer {
         }
     }
 
-    /// Waits for a task. The delta in flight comes before the commands, since these may forget its shards.
+    /// Waits for a task. The delta in flight comes before the commands, since these may forget its
+    /// shards.
     fn next_task(
         &self,
         session: Option<SessionId>,

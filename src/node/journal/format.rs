@@ -1,7 +1,8 @@
 //! The bytes of deltas and snapshots: format 1.
 //!
-//! `node/bytes.rs` has the frame, whose magic is `tenureJD`, and the forms. `node/export.rs` has those of a span, an entry, a lock
-//! of a space, a phase and the numbers of entries. Times are readings of the leader's clock.
+//! `node/bytes.rs` has the frame, whose magic is `tenureJD`, and the forms. `node/export.rs` has
+//! those of a span, an entry, a lock of a space, a phase and the numbers of entries. Times are
+//! readings of the leader's clock.
 //!
 //! - fingerprint of the cluster: `u128`
 //! - the journal that has cut it, and the count of its cuts; zeros in a snapshot: two `u64`
@@ -13,8 +14,8 @@
 //!     log
 //!   - a base: span, version, what is added to its times `i128`
 //!   - a row: 0 and a key that is free; 1, an entry and an option of its key's name; or 2, key,
-//!     list of entries, option of the end of its lock-delay or minimum hold, option of its name, list of
-//!     token `u64` and numbers of entries
+//!     list of entries, option of the end of its lock-delay or minimum hold, option of its name,
+//!     list of token `u64` and numbers of entries
 //!   - a lock in a space: 0 and a lock that is over; or 1 and the lock
 //!   - a holder: id, TTL, time until which it is remembered, header, list of locks that it has no
 //!     more, list of its new locks with their steps and a list of their earlier tokens `u64`, list
@@ -68,7 +69,8 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Delta, ShardError>
     delta.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))
 }
 
-/// Whether these bytes are a delta but for their magic. Unlike an entry of another kind, the journal must not continue without it.
+/// Whether these bytes are a delta but for their magic. Unlike an entry of another kind, the
+/// journal must not continue without it.
 fn has_damaged_magic(fingerprint: u128, bytes: &[u8]) -> bool {
     let rest = bytes.get(MAGIC.len()..).unwrap_or_default();
     let content = rest.get(size_of_val(&FORMAT)..).unwrap_or_default();

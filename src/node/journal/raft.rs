@@ -2,9 +2,10 @@
 
 /// The epochs of a Raft group's shards: its Raft term, plus a count of splits and merges.
 ///
-/// The Raft term alone is not enough, since a split needs a higher epoch within a term. Keep this value in the group's replicated state,
-/// and change it only when an entry is applied. A leader takes over after it has applied an entry of its own term. So it knows each
-/// split that any earlier leader has made, and its epoch is above all of theirs.
+/// The Raft term alone is not enough, since a split needs a higher epoch within a term. Keep this
+/// value in the group's replicated state, and change it only when an entry is applied. A leader
+/// takes over after it has applied an entry of its own term. So it knows each split that any
+/// earlier leader has made, and its epoch is above all of theirs.
 ///
 /// ```
 /// use tenure::node::RaftEpochs;
@@ -36,20 +37,22 @@ impl RaftEpochs {
         self.count
     }
 
-    /// Returns the epoch for the leader of that Raft term. It has to be at most [`max_epoch`](crate::Node::max_epoch).
+    /// Returns the epoch for the leader of that Raft term. It has to be at most
+    /// [`max_epoch`](crate::Node::max_epoch).
     #[must_use]
     pub const fn at(self, term: u64) -> u64 {
         self.count.saturating_add(term)
     }
 
-    /// Returns the epochs after a split, a merge, or an entry that only [raises the epoch](crate::Node::raise_epoch).
+    /// Returns the epochs after a split, a merge, or an entry that only
+    /// [raises the epoch](crate::Node::raise_epoch).
     #[must_use]
     pub const fn reshaped(self) -> Self {
         Self::new(self.count.saturating_add(1))
     }
 
-    /// Returns the epochs after the group has taken in keys that had `epoch` in another group. All are above that one, and above
-    /// the earlier ones of their Raft terms.
+    /// Returns the epochs after the group has taken in keys that had `epoch` in another group. All
+    /// are above that one, and above the earlier ones of their Raft terms.
     #[must_use]
     pub const fn above(self, epoch: u64) -> Self {
         Self::new(if self.count < epoch {

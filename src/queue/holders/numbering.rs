@@ -64,10 +64,12 @@ impl Holder {
         })
     }
 
-    /// Moves on to the numbers of this node's `epoch`, before the first entry that the node adds in a shard with a journal.
+    /// Moves on to the numbers of this node's `epoch`, before the first entry that the node adds in
+    /// a shard with a journal.
     ///
-    /// A takeover loses the entries that had not committed, but their guards live on. Their numbers follow `next_number`, or lie
-    /// in the window of an earlier epoch. If a new entry had one of them, the drop of such a guard would end it.
+    /// A takeover loses the entries that had not committed, but their guards live on. Their numbers
+    /// follow `next_number`, or lie in the window of an earlier epoch. If a new entry had one of
+    /// them, the drop of such a guard would end it.
     pub(crate) fn skip_numbers(&mut self, epoch: impl FnOnce() -> Option<u64>) {
         if !std::mem::replace(&mut self.has_skipped, true)
             && let Some(epoch) = epoch()

@@ -15,8 +15,8 @@ const FULL: usize = 16;
 /// A node with fewer entries is joined with its neighbour, unless it is the root.
 const LEAST: usize = FULL / 4;
 
-/// In the order of their starts and serial numbers. All leaves are at one depth, and a root that is no leaf has two entries
-/// or more.
+/// In the order of their starts and serial numbers. All leaves are at one depth, and a root that is
+/// no leaf has two entries or more.
 type Node<V> = Vec<Entry<V>>;
 
 /// An interval, or a subtree. A subtree has the start and the serial number of its first interval,

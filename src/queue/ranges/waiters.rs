@@ -1,7 +1,7 @@
 //! The waiters of a space, and the order in which they are served.
 //!
-//! A request is granted if no lock of another transaction excludes it, and no earlier waiter does (I7). Positions and
-//! ranges have one order of arrival.
+//! A request is granted if no lock of another transaction excludes it, and no earlier waiter does
+//! (I7). Positions and ranges have one order of arrival.
 //!
 //! There is one exception, as for the upgrade of a key. A waiter that blocks a request may itself
 //! wait for a lock of the same transaction, directly or behind other waiters. Then each would wait
@@ -148,8 +148,8 @@ impl RangeTable {
         asks.find_map(|(_, ask)| self.find_conflict(ask, |name, lock| Some((name, lock))))
     }
 
-    /// Whether the request has to pass the waiters; see the head of this file. `own` has the names of the
-    /// transaction's locks, of all kinds, if they are known.
+    /// Whether the request has to pass the waiters; see the head of this file. `own` has the names
+    /// of the transaction's locks, of all kinds, if they are known.
     pub(crate) fn has_to_pass(
         &self,
         ask: &RangeAsk,
@@ -235,7 +235,8 @@ impl RangeTable {
             .is_some()
     }
 
-    /// Adds a waiter, which has its number, and returns its group. `own` has the names of its transaction's locks.
+    /// Adds a waiter, which has its number, and returns its group. `own` has the names of its
+    /// transaction's locks.
     pub(crate) fn add_waiter(
         &mut self,
         waiter: Arc<Waiter>,
@@ -307,7 +308,8 @@ impl RangeTable {
         Some(waiter)
     }
 
-    /// A waiter that may be granted now. The caller takes it out, or calls [`retry_all`](Self::retry_all) later.
+    /// A waiter that may be granted now. The caller takes it out, or calls
+    /// [`retry_all`](Self::retry_all) later.
     pub(crate) fn next_turn(&mut self) -> Option<(Arc<Waiter>, RangeAsk)> {
         while let Some((_, id)) = self.waiters.candidates.pop_first() {
             let group = self.waiters.groups.get(&id);

@@ -1,7 +1,8 @@
 //! Outcomes in memory. One mutex guards them, so each event below is atomic.
 //!
-//! A key keeps the success with the highest token. It is *provisional* while a run with a higher token is in flight,
-//! with or without a lease, and *final* after that. Callers see only a final success.
+//! A key keeps the success with the highest token. It is *provisional* while a run with a higher
+//! token is in flight, with or without a lease, and *final* after that. Callers see only a final
+//! success.
 //!
 //! - Without a success, a caller that gets the lease runs. The key is forgotten with its last run.
 //! - With a provisional one, such a caller waits, or fails after the timeout. A success with a
@@ -9,11 +10,13 @@
 //!   runs.
 //! - With a final one, such a caller gets the outcome. No run changes it.
 //!
-//! A caller waits by keeping the key's lease and queuing for the next one. So a caller checks the timeout each time
-//! that lease expires. The run that makes the success final releases the lease, which wakes the queue.
+//! A caller waits by keeping the key's lease and queuing for the next one. So a caller checks the
+//! timeout each time that lease expires. The run that makes the success final releases the lease,
+//! which wakes the queue.
 //!
-//! Calls are numbered as they arrive. A success is for all that arrived before it became final, however short the time
-//! for which it is kept. After that time it is *overdue*: it stays for those calls alone, until the last one ends.
+//! Calls are numbered as they arrive. A success is for all that arrived before it became final,
+//! however short the time for which it is kept. After that time it is *overdue*: it stays for those
+//! calls alone, until the last one ends.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -77,7 +80,8 @@ impl<T> Outcomes<T> {
         (highest <= Some(&success.token)).then_some(success)
     }
 
-    /// Ends a run. If that makes a success final, it is kept `until` then, and the waiter's lease is returned.
+    /// Ends a run. If that makes a success final, it is kept `until` then, and the waiter's lease
+    /// is returned.
     fn end(&mut self, key: Key, token: FencingToken, until: Timestamp) -> Option<FencingToken> {
         let runs = self.runs.get_mut(&key)?;
         let waiter = runs.waiter;
@@ -111,7 +115,8 @@ impl<T> Outcomes<T> {
         self.calls.range((key, 0)..(key, number)).next().is_some()
     }
 
-    /// The first success of the key that became final after that call had arrived, if it is overdue.
+    /// The first success of the key that became final after that call had arrived, if it is
+    /// overdue.
     fn overdue_for(&self, key: Key, call: u64) -> Option<(&(Key, u64), &Success<T>)> {
         self.overdue.range((key, call + 1)..=(key, u64::MAX)).next()
     }
@@ -126,7 +131,8 @@ impl<T: Clone> Once<T> {
         (now < success.until?).then(|| self.answer(success))
     }
 
-    /// Whether the key has a provisional success. If so, the lease of `token` is released when that becomes final.
+    /// Whether the key has a provisional success. If so, the lease of `token` is released when that
+    /// becomes final.
     pub(super) fn must_wait<E>(&self, key: Key, token: FencingToken) -> Result<bool, OnceError<E>> {
         let now = self.locks.now();
         let outcomes = &mut *self.outcomes.lock();
@@ -256,7 +262,8 @@ impl<'o, T: Clone> Run<'o, T> {
         }
     }
 
-    /// The answer to the caller of a run that has finished; `None` while a later run may replace the success.
+    /// The answer to the caller of a run that has finished; `None` while a later run may replace
+    /// the success.
     pub(super) fn answer<E>(&self) -> Option<Result<T, OnceError<E>>> {
         let mut outcomes = self.once.outcomes.lock();
         let success = outcomes.winner(self.key)?;

@@ -1,17 +1,19 @@
 //! Outcomes in PostgreSQL, in the transaction of the operation itself.
 //!
-//! The table is format 1, which all later versions use. A row is written as the first step of the operation's
-//! transaction. A process with another lock manager, or with none, that begins the same operation waits for that row,
-//! and finds the outcome in it.
+//! The table is format 1, which all later versions use. A row is written as the first step of the
+//! operation's transaction. A process with another lock manager, or with none, that begins the same
+//! operation waits for that row, and finds the outcome in it.
 //!
 //! A row means that the operation is done, also if its outcome is `NULL`. Only calls with a
-//! [fingerprint](super::Once::with_fingerprint) use the column `fingerprint`. [`ADD_FINGERPRINT`] adds it to a table
-//! that lacks it.
+//! [fingerprint](super::Once::with_fingerprint) use the column `fingerprint`. [`ADD_FINGERPRINT`]
+//! adds it to a table that lacks it.
 //!
-//! A row may be visible although its commit was never answered, and a synchronous standby lacks it. So an outcome is read
-//! with `FOR KEY SHARE`, which makes the reader's commit wait for the standby too. Only a primary can do that.
+//! A row may be visible although its commit was never answered, and a synchronous standby lacks it.
+//! So an outcome is read with `FOR KEY SHARE`, which makes the reader's commit wait for the standby
+//! too. Only a primary can do that.
 //!
-//! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < now() - interval '30 days'`.
+//! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < now() - interval '30
+//! days'`.
 
 #[cfg(feature = "postgres")]
 use tokio_postgres::types::{FromSqlOwned, ToSql};
@@ -37,20 +39,21 @@ CREATE TABLE IF NOT EXISTS once_outcomes (
     PRIMARY KEY (name, key)
 )";
 
-/// Adds the column `fingerprint`, unless the table has it. Its rows stay, and match every fingerprint.
+/// Adds the column `fingerprint`, unless the table has it. Its rows stay, and match every
+/// fingerprint.
 pub const ADD_FINGERPRINT: &str =
     "ALTER TABLE once_outcomes ADD COLUMN IF NOT EXISTS fingerprint bytea";
 
-/// Begins an operation: `$1` the name of the `Once`, `$2` the key, `$3` the fencing token. Changes no row if it was
-/// done.
+/// Begins an operation: `$1` the name of the `Once`, `$2` the key, `$3` the fencing token. Changes
+/// no row if it was done.
 pub const BEGIN: &str = "\
 INSERT INTO once_outcomes (name, key, token) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING";
 
 /// The outcome of an operation that is done: `$1` the name, `$2` the key.
 pub const FIND: &str = "SELECT outcome FROM once_outcomes WHERE name = $1 AND key = $2";
 
-/// Keeps the outcome, at the end of the transaction: `$1` the name, `$2` the key, `$3` the fencing token, `$4` the
-/// outcome.
+/// Keeps the outcome, at the end of the transaction: `$1` the name, `$2` the key, `$3` the fencing
+/// token, `$4` the outcome.
 pub const FINISH: &str = "\
 INSERT INTO once_outcomes (name, key, token, outcome) VALUES ($1, $2, $3, $4)
 ON CONFLICT (name, key) DO UPDATE SET outcome = EXCLUDED.outcome";
@@ -70,25 +73,27 @@ UPDATE once_outcomes SET outcome = $4 WHERE name = $1 AND key = $2 AND token = $
 
 #[cfg(feature = "postgres")]
 impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
-    /// Runs the operation in a transaction that also keeps its outcome, in the table [`CREATE_TABLE`]. Needs the
-    /// feature `postgres`.
+    /// Runs the operation in a transaction that also keeps its outcome, in the table
+    /// [`CREATE_TABLE`]. Needs the feature `postgres`.
     ///
     /// The operation's changes in that transaction are made once, also if the process crashes or
     /// the lease expires. For its effects elsewhere, pass the token of the lease along. It must not
     /// send `COMMIT` or `ROLLBACK`.
     ///
-    /// Callers of this manager wait without a transaction. The transaction is at the level `READ COMMITTED`. Costs two
-    /// round trips and a commit if the operation is done, and nine more than the operation if not; about half of them
-    /// prepare the statements.
+    /// Callers of this manager wait without a transaction. The transaction is at the level
+    /// `READ COMMITTED`. Costs two round trips and a commit if the operation is done, and nine more
+    /// than the operation if not; about half of them prepare the statements.
     ///
-    /// An outcome is returned when it is on the disk and on the synchronous standbys, whatever `synchronous_commit` is. Run
-    /// the client's connection with [`drive`](crate::resources::postgres::drive): else a commit whose wait for a standby
-    /// is cancelled looks like a success.
+    /// An outcome is returned when it is on the disk and on the synchronous standbys, whatever
+    /// `synchronous_commit` is. Run the client's connection with
+    /// [`drive`](crate::resources::postgres::drive): else a commit whose wait for a standby is
+    /// cancelled looks like a success.
     ///
     /// # Errors
     ///
-    /// [`Failed`](OnceError::Failed) with the error of the operation or the database. If it is that of the `COMMIT`,
-    /// the operation may be done; the next call finds out. See [`OnceError`] for the others.
+    /// [`Failed`](OnceError::Failed) with the error of the operation or the database. If it is that
+    /// of the `COMMIT`, the operation may be done; the next call finds out. See [`OnceError`] for
+    /// the others.
     ///
     /// # Examples
     ///
@@ -126,7 +131,8 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         let mut new_turns = 0..NEW_TURNS;
         loop {
             let lease = self.turn(self.key(key)).await.map_err(OnceError::Acquire)?;
-            // At a higher level, the outcome of another process could not be read in the same transaction.
+            // At a higher level, the outcome of another process could not be read in the same
+            // transaction.
             let transaction = client
                 .build_transaction()
                 .isolation_level(IsolationLevel::ReadCommitted);
@@ -141,7 +147,8 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
                 None => transaction.execute(BEGIN, &[&name, &key, &token]).await,
             };
             if begun.map_err(failed)? == 0 {
-                // If the row was deleted just now, this fails: the operation must not run without a row of its own.
+                // If the row was deleted just now, this fails: the operation must not run without a
+                // row of its own.
                 let row = transaction.query_one(&find, &[&name, &key]).await;
                 let row = row.map_err(failed)?;
                 // A rollback would not wait for the standby.

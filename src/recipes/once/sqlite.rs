@@ -1,12 +1,14 @@
 //! Outcomes in SQLite, in the transaction of the operation itself.
 //!
-//! The table is format 1, which all later versions use. SQLite has one writer at a time, so no other process runs the
-//! same operation meanwhile. Set a busy timeout, or it fails at once: `PRAGMA busy_timeout = 5000`.
+//! The table is format 1, which all later versions use. SQLite has one writer at a time, so no
+//! other process runs the same operation meanwhile. Set a busy timeout, or it fails at once:
+//! `PRAGMA busy_timeout = 5000`.
 //!
-//! Only calls with a [fingerprint](super::Once::with_fingerprint) use the column `fingerprint`. The function
-//! `add_fingerprint` adds it to a table that lacks it.
+//! Only calls with a [fingerprint](super::Once::with_fingerprint) use the column `fingerprint`. The
+//! function `add_fingerprint` adds it to a table that lacks it.
 //!
-//! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < unixepoch() - 30 * 86400`.
+//! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < unixepoch() - 30 *
+//! 86400`.
 
 #[cfg(feature = "sqlite")]
 use std::sync::Arc;
@@ -36,8 +38,8 @@ CREATE TABLE IF NOT EXISTS once_outcomes (
 /// The outcome of an operation that is done: `?1` the name of the `Once`, `?2` the key.
 pub const FIND: &str = "SELECT outcome FROM once_outcomes WHERE name = ?1 AND key = ?2";
 
-/// Keeps the outcome, at the end of the transaction: `?1` the name, `?2` the key, `?3` the fencing token, `?4` the
-/// outcome.
+/// Keeps the outcome, at the end of the transaction: `?1` the name, `?2` the key, `?3` the fencing
+/// token, `?4` the outcome.
 pub const FINISH: &str =
     "INSERT INTO once_outcomes (name, key, token, outcome) VALUES (?1, ?2, ?3, ?4)";
 
@@ -49,8 +51,8 @@ const FIND_WITH_FINGERPRINT: &str =
 const FINISH_WITH_FINGERPRINT: &str = "\
 INSERT INTO once_outcomes (name, key, token, outcome, fingerprint) VALUES (?1, ?2, ?3, ?4, ?5)";
 
-/// Adds the column `fingerprint`, unless the table has it. Its rows stay, and match every fingerprint. Needs the
-/// feature `sqlite`.
+/// Adds the column `fingerprint`, unless the table has it. Its rows stay, and match every
+/// fingerprint. Needs the feature `sqlite`.
 ///
 /// # Errors
 ///
@@ -66,33 +68,37 @@ pub fn add_fingerprint(connection: &Connection) -> Result<(), Error> {
 
 #[cfg(feature = "sqlite")]
 impl<T: FromSql + ToSql> Once<T> {
-    /// Has [`run_in_sqlite`](Self::run_in_sqlite) leave the connection's commit hook alone. Needs the feature `sqlite`.
+    /// Has [`run_in_sqlite`](Self::run_in_sqlite) leave the connection's commit hook alone. Needs
+    /// the feature `sqlite`.
     ///
-    /// A rollback is still detected, and no outcome is kept. But if the operation continues after it, SQLite commits its
-    /// further writes, and does so again at each retry. So let the operation return the errors of its statements.
+    /// A rollback is still detected, and no outcome is kept. But if the operation continues after
+    /// it, SQLite commits its further writes, and does so again at each retry. So let the operation
+    /// return the errors of its statements.
     #[must_use]
     pub fn keep_commit_hook(mut self) -> Self {
         self.keeps_commit_hook = true;
         self
     }
 
-    /// Runs the operation in a transaction that also keeps its outcome, in the table [`CREATE_TABLE`]. Needs the
-    /// feature `sqlite`.
+    /// Runs the operation in a transaction that also keeps its outcome, in the table
+    /// [`CREATE_TABLE`]. Needs the feature `sqlite`.
     ///
     /// The operation's changes in that transaction are made once, also if the process crashes or
     /// the lease expires. For its effects elsewhere, pass the token of the lease along.
     ///
     /// Callers of this manager wait without a transaction. Blocks the thread.
     ///
-    /// Some errors, such as those of `ON CONFLICT ROLLBACK`, end the whole transaction. If the operation continues after
-    /// one, a commit hook refuses its further writes, and the call fails. The operation must not send `COMMIT`.
+    /// Some errors, such as those of `ON CONFLICT ROLLBACK`, end the whole transaction. If the
+    /// operation continues after one, a commit hook refuses its further writes, and the call fails.
+    /// The operation must not send `COMMIT`.
     ///
-    /// **The call replaces the connection's commit hook**, and leaves it without one. If you have a hook of your own,
-    /// use [`keep_commit_hook`](Self::keep_commit_hook).
+    /// **The call replaces the connection's commit hook**, and leaves it without one. If you have a
+    /// hook of your own, use [`keep_commit_hook`](Self::keep_commit_hook).
     ///
     /// # Errors
     ///
-    /// [`Failed`](OnceError::Failed) with the error of the operation or of SQLite. See [`OnceError`] for the others.
+    /// [`Failed`](OnceError::Failed) with the error of the operation or of SQLite. See
+    /// [`OnceError`] for the others.
     ///
     /// # Examples
     ///
@@ -138,7 +144,8 @@ impl<T: FromSql + ToSql> Once<T> {
             let running = Arc::new(());
             let veto = CommitVeto::new(connection, (!self.keeps_commit_hook).then_some(&running));
             let veto = veto.map_err(failed)?;
-            // It writes at the end in any case, and must not have read what another process changes until then.
+            // It writes at the end in any case, and must not have read what another process changes
+            // until then.
             let transaction = veto
                 .connection
                 .transaction_with_behavior(TransactionBehavior::Immediate);
@@ -156,7 +163,8 @@ impl<T: FromSql + ToSql> Once<T> {
                 .map_err(failed)?;
             let outcome = operation(&transaction, &lease).map_err(OnceError::Failed)?;
             match transaction.execute_batch("RELEASE tenure_once") {
-                // "No such savepoint": it has ended with its transaction, even if another one has begun.
+                // "No such savepoint": it has ended with its transaction, even if another one has
+                // begun.
                 Err(error) if error.sqlite_error_code() == Some(ErrorCode::Unknown) => {
                     return Err(OnceError::RolledBack);
                 }
@@ -205,8 +213,8 @@ impl<T: FromSql + ToSql> Once<T> {
 
 /// Has a commit hook in place until it is dropped.
 ///
-/// After a rollback the connection is in autocommit mode. Without the hook, each further statement of the operation
-/// would be committed without an outcome.
+/// After a rollback the connection is in autocommit mode. Without the hook, each further statement
+/// of the operation would be committed without an outcome.
 #[cfg(feature = "sqlite")]
 struct CommitVeto<'c> {
     connection: &'c mut Connection,
@@ -215,8 +223,8 @@ struct CommitVeto<'c> {
 
 #[cfg(feature = "sqlite")]
 impl<'c> CommitVeto<'c> {
-    /// Refuses commits while `running` lives; `None` installs no hook. The hook can't be removed before the commit,
-    /// since the transaction borrows the connection.
+    /// Refuses commits while `running` lives; `None` installs no hook. The hook can't be removed
+    /// before the commit, since the transaction borrows the connection.
     fn new(connection: &'c mut Connection, running: Option<&Arc<()>>) -> Result<Self, Error> {
         if let Some(running) = running.map(Arc::downgrade) {
             connection.commit_hook(Some(move || running.strong_count() > 0))?;

@@ -1,11 +1,12 @@
 //! A lock that a quorum has granted, and its renewal.
 //!
-//! A renewal asks each node to extend its lease, or to grant a new one. It succeeds under two conditions.
+//! A renewal asks each node to extend its lease, or to grant a new one. It succeeds under two
+//! conditions.
 //!
-//! 1. **A majority answers before the deadline.** Until the deadline, the old majority keeps other clients out, even if
-//!    some of its nodes are down. From then on, the new majority does.
-//! 2. **A majority are witnesses** that no other client has had the lock. This notices leases that were revoked.
-//!    Another holder would have needed one of the witnesses.
+//! 1. **A majority answers before the deadline.** Until the deadline, the old majority keeps other
+//!    clients out, even if some of its nodes are down. From then on, the new majority does.
+//! 2. **A majority are witnesses** that no other client has had the lock. This notices leases that
+//!    were revoked. Another holder would have needed one of the witnesses.
 //!
 //! The request to a node depends on its [`Part`]:
 //!
@@ -16,11 +17,13 @@
 //! - `Out`: `acquire`. The node is a witness if its token is not above the lock's: a later holder
 //!   would have raised it.
 //!
-//! If a member has lost its lease early, silent members may have lost theirs too. They are no witnesses until that node
-//! finds its lease or is a member again. A renewal that needs them fails with `Unavailable`.
+//! If a member has lost its lease early, silent members may have lost theirs too. They are no
+//! witnesses until that node finds its lease or is a member again. A renewal that needs them fails
+//! with `Unavailable`.
 //!
-//! Only a renewal that succeeds makes members of the nodes that have answered it. Renewals raise no counter, since a
-//! majority has the token forever. `tests/model/clusters/quorum_renewal.pml` checks both conditions.
+//! Only a renewal that succeeds makes members of the nodes that have answered it. Renewals raise no
+//! counter, since a majority has the token forever. `tests/model/clusters/quorum_renewal.pml`
+//! checks both conditions.
 
 use std::time::Instant;
 
@@ -30,7 +33,8 @@ use crate::FencingToken;
 
 /// A lock that a majority of nodes has granted.
 ///
-/// Dropping it does not release it: the nodes then keep it until its TTL is over. Call [`release`](Self::release).
+/// Dropping it does not release it: the nodes then keep it until its TTL is over. Call
+/// [`release`](Self::release).
 #[must_use = "the nodes keep the lock until it is released, or its TTL is over"]
 #[derive(Debug)]
 pub struct QuorumLease<N> {
@@ -66,7 +70,8 @@ impl<N: Node> QuorumLease<N> {
         lease.is_live().then_some(lease)
     }
 
-    /// The fencing token: higher than that of every lease that was granted before this one was asked for.
+    /// The fencing token: higher than that of every lease that was granted before this one was
+    /// asked for.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.token
@@ -74,7 +79,8 @@ impl<N: Node> QuorumLease<N> {
 
     /// The time until which the lock lasts if it isn't renewed.
     ///
-    /// It is a little earlier than a majority has promised, as the nodes' clocks may be faster. Managers with an authority lease may promise much less than the TTL.
+    /// It is a little earlier than a majority has promised, as the nodes' clocks may be faster.
+    /// Managers with an authority lease may promise much less than the TTL.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.until
@@ -82,8 +88,8 @@ impl<N: Node> QuorumLease<N> {
 
     /// Whether the deadline has not passed, and no renewal has found the lock lost.
     ///
-    /// While the machine is suspended, this clock is stopped. To protect a resource, let it check the
-    /// [`token`](Self::token).
+    /// While the machine is suspended, this clock is stopped. To protect a resource, let it check
+    /// the [`token`](Self::token).
     #[must_use]
     pub fn is_live(&self) -> bool {
         Instant::now() < self.until
@@ -91,20 +97,22 @@ impl<N: Node> QuorumLease<N> {
 
     /// Asks all nodes to keep the lock for its TTL from now. Its token stays.
     ///
-    /// Call it when a third of the time to the [`deadline`](Self::deadline) has passed. Nodes that had no part in the
-    /// lock replace those that have failed. It waits for a majority until the deadline, and for the other
-    /// nodes [briefly](Quorum#unresponsive-nodes).
+    /// Call it when a third of the time to the [`deadline`](Self::deadline) has passed. Nodes that
+    /// had no part in the lock replace those that have failed. It waits for a majority until the
+    /// deadline, and for the other nodes [briefly](Quorum#unresponsive-nodes).
     ///
-    /// A node that has crashed and restarted has lost its lease. If only a bare majority had granted the lock, the lock
-    /// may be lost with it. A revocation may go unnoticed if its node is now silent, or if a request of this client
-    /// reaches another node only after the next holder has come and gone. The token still protects the resource.
+    /// A node that has crashed and restarted has lost its lease. If only a bare majority had
+    /// granted the lock, the lock may be lost with it. A revocation may go unnoticed if its node is
+    /// now silent, or if a request of this client reaches another node only after the next holder
+    /// has come and gone. The token still protects the resource.
     ///
     /// # Errors
     ///
-    /// - [`Lost`](QuorumError::Lost) if the deadline has passed, or another client may have had the lock. The nodes
-    ///   have released the rest of it.
-    /// - [`Unavailable`](QuorumError::Unavailable) if too few nodes are available, or if one has lost its lease and only a
-    ///   silent one could rule out another holder. The deadline stays, and the lock may be renewed until then.
+    /// - [`Lost`](QuorumError::Lost) if the deadline has passed, or another client may have had the
+    ///   lock. The nodes have released the rest of it.
+    /// - [`Unavailable`](QuorumError::Unavailable) if too few nodes are available, or if one has
+    ///   lost its lease and only a silent one could rule out another holder. The deadline stays,
+    ///   and the lock may be renewed until then.
     ///
     /// # Cancel safety
     ///
@@ -192,7 +200,8 @@ impl<N: Node> QuorumLease<N> {
 #[derive(Clone, Copy, Debug)]
 enum Part {
     Member(Grant),
-    /// The node may have a lease whose token the client doesn't know: its answer was late, or it has restarted.
+    /// The node may have a lease whose token the client doesn't know: its answer was late, or it
+    /// has restarted.
     Unknown {
         lost_early: bool,
     },
@@ -211,8 +220,8 @@ struct Renewal<'t> {
 }
 
 impl Renewal<'_> {
-    /// Extends the node's lease or acquires a new one, and returns its token. `part` is right at each `await`, since
-    /// the future may be dropped there.
+    /// Extends the node's lease or acquires a new one, and returns its token. `part` is right at
+    /// each `await`, since the future may be dropped there.
     async fn prolong(
         &self,
         node: &impl Node,

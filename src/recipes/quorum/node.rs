@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::{AcquireError, FencingToken, LockManager, OwnerId, RenewError};
 
-/// The longest time, in nanoseconds, for which a client relies on a grant: ten years, which any `Instant` can add.
+/// The longest time, in nanoseconds, for which a client relies on a grant: ten years, which any
+/// `Instant` can add.
 const LONGEST: u64 = 10 * 365 * 24 * 3600 * 1_000_000_000;
 
 /// The bits of a claim's id that differ from node to node.
@@ -20,8 +21,8 @@ pub struct Claim {
     name: Vec<u8>,
     id: u64,
     ttl: Duration,
-    /// The nanoseconds that the node has granted. They travel in the claim, so that they pass through a [`Node`] that
-    /// only forwards its calls.
+    /// The nanoseconds that the node has granted. They travel in the claim, so that they pass
+    /// through a [`Node`] that only forwards its calls.
     granted: Arc<AtomicU64>,
 }
 
@@ -51,7 +52,8 @@ impl Claim {
         }
     }
 
-    /// The claim for one round at the node of that number. A node that is named twice sees two ids, and grants one.
+    /// The claim for one round at the node of that number. A node that is named twice sees two ids,
+    /// and grants one.
     pub(super) fn for_node(&self, number: u64) -> Self {
         Self::with_id(self.name.clone(), self.id ^ number, self.ttl)
     }
@@ -83,10 +85,12 @@ impl Claim {
         self.ttl
     }
 
-    /// Reports that the node keeps the lock only for `granted`, counted from the arrival of the request.
+    /// Reports that the node keeps the lock only for `granted`, counted from the arrival of the
+    /// request.
     ///
-    /// A [`Node`] that grants or renews for less than the [TTL](Self::ttl) must call this before it answers, on the
-    /// claim that it was given or on a clone. The implementation for [`LockManager`] does.
+    /// A [`Node`] that grants or renews for less than the [TTL](Self::ttl) must call this before it
+    /// answers, on the claim that it was given or on a clone. The implementation for
+    /// [`LockManager`] does.
     pub fn shorten_to(&self, granted: Duration) {
         let nanos = u64::try_from(granted.as_nanos()).unwrap_or(u64::MAX);
         // The node's answer orders this before the load in `safe_ttl`.
@@ -116,18 +120,19 @@ pub enum NodeError {
 
 /// A node of a [`Quorum`](super::Quorum): an independent lock manager.
 ///
-/// Implement it for a client of your own server. The answer of a node that can't be reached has to come too, as
-/// [`NodeError::Failed`]: give the client a timeout well below the TTLs. A node that grants less than the
-/// TTL has to [report it](Claim::shorten_to).
+/// Implement it for a client of your own server. The answer of a node that can't be reached has to
+/// come too, as [`NodeError::Failed`]: give the client a timeout well below the TTLs. A node that
+/// grants less than the TTL has to [report it](Claim::shorten_to).
 pub trait Node: Send + Sync {
-    /// Grants the lock, or extends it if this claim has it already. Returns the token of that lease.
+    /// Grants the lock, or extends it if this claim has it already. Returns the token of that
+    /// lease.
     fn acquire(
         &self,
         claim: &Claim,
     ) -> impl Future<Output = Result<FencingToken, NodeError>> + Send;
 
-    /// Extends the lease with that `token`, and no other one of the claim. All later leases of the lock get higher
-    /// tokens than `at_least`, also after a restart of the node.
+    /// Extends the lease with that `token`, and no other one of the claim. All later leases of the
+    /// lock get higher tokens than `at_least`, also after a restart of the node.
     fn renew(
         &self,
         claim: &Claim,
@@ -135,10 +140,12 @@ pub trait Node: Send + Sync {
         at_least: FencingToken,
     ) -> impl Future<Output = Result<(), NodeError>> + Send;
 
-    /// Returns the token of the claim's lease, or [`NodeError::Over`] if it has none. Never grants the lock.
+    /// Returns the token of the claim's lease, or [`NodeError::Over`] if it has none. Never grants
+    /// the lock.
     ///
-    /// A renewal asks this if the node's answer to the acquisition was late, or if a restart may have changed the
-    /// token. The default finds nothing. That is safe, but a lock may then be lost when a node restarts.
+    /// A renewal asks this if the node's answer to the acquisition was late, or if a restart may
+    /// have changed the token. The default finds nothing. That is safe, but a lock may then be lost
+    /// when a node restarts.
     fn find(&self, claim: &Claim) -> impl Future<Output = Result<FencingToken, NodeError>> + Send {
         let _ = claim;
         ready(Err(NodeError::Over))

@@ -55,13 +55,15 @@ pub(super) fn grace(until: Instant) -> Duration {
 /// Timeouts that need no async runtime: each is the expiry of a lease in a private manager.
 #[derive(Debug, Default)]
 pub(super) struct Timer {
-    /// Built, with its thread, when a node first fails to answer at once. A panic can't leave it inconsistent.
+    /// Built, with its thread, when a node first fails to answer at once. A panic can't leave it
+    /// inconsistent.
     locks: AssertUnwindSafe<OnceLock<Option<(Process, LockManager)>>>,
     next_key: AtomicU64,
 }
 
 impl Timer {
-    /// Resolves to `true` at that time. Resolves to `false` at once if it can't wait, as in a forked child.
+    /// Resolves to `true` at that time. Resolves to `false` at once if it can't wait, as in a
+    /// forked child.
     async fn sleep_until(&self, end: Instant) -> bool {
         let start = || Some((Process::this(), LockManager::builder().build().ok()?));
         while let Some(left) = end.checked_duration_since(Instant::now()) {
@@ -78,7 +80,8 @@ impl Timer {
         true
     }
 
-    /// Repeats a request while the node says `NotYet`, as it does while it reserves a block of tokens.
+    /// Repeats a request while the node says `NotYet`, as it does while it reserves a block of
+    /// tokens.
     pub(super) async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
         &self,
         end: Instant,
@@ -97,7 +100,8 @@ impl Timer {
 
     /// Sends the requests at once, and waits until all are answered or until `end`.
     ///
-    /// `timeout` sees the answers so far, and may limit the rest of the wait. Outstanding requests are dropped.
+    /// `timeout` sees the answers so far, and may limit the rest of the wait. Outstanding requests
+    /// are dropped.
     pub(super) async fn round<T, F: Future<Output = Result<T, NodeError>>>(
         &self,
         requests: Vec<F>,

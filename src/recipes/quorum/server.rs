@@ -13,15 +13,16 @@ use super::{Claim, Node, NodeError};
 use crate::FencingToken;
 use crate::sync::process::Process;
 
-/// A [lock server](crate::manual::server) as a node of a [`Quorum`](super::Quorum), through a connection that can be
-/// cloned.
+/// A [lock server](crate::manual::server) as a node of a [`Quorum`](super::Quorum), through a
+/// connection that can be cloned.
 ///
-/// Give the connection timeouts well below the TTLs of the locks, and no retries. A plain Redis won't do: it
-/// has no tokens. A request that meets a broken connection is sent once more, so take a connection that reconnects.
+/// Give the connection timeouts well below the TTLs of the locks, and no retries. A plain Redis
+/// won't do: it has no tokens. A request that meets a broken connection is sent once more, so take
+/// a connection that reconnects.
 ///
-/// Threads outside Tokio can [wait](super::Asking::wait) for it, or await it with another executor. The runtime in
-/// which a connection was opened has to keep running meanwhile: a `current_thread` runtime does not, outside its
-/// `block_on`.
+/// Threads outside Tokio can [wait](super::Asking::wait) for it, or await it with another executor.
+/// The runtime in which a connection was opened has to keep running meanwhile: a `current_thread`
+/// runtime does not, outside its `block_on`.
 ///
 /// # Examples
 ///
@@ -60,7 +61,8 @@ impl<C: ConnectionLike + Clone + Send + Sync> Server<C> {
         let mut connection = self.0.clone();
         let answer = in_tokio(async {
             match command.query_async(&mut connection).await {
-                // A connection reconnects only after a request has failed. All these commands are idempotent.
+                // A connection reconnects only after a request has failed. All these commands are
+                // idempotent.
                 Err(error) if error.is_io_error() || error.is_unrecoverable_error() => {}
                 answer => return answer,
             }
@@ -80,7 +82,8 @@ impl<C> fmt::Debug for Server<C> {
     }
 }
 
-/// Polls the request inside a Tokio runtime, which the Redis client needs for its sockets and timeouts.
+/// Polls the request inside a Tokio runtime, which the Redis client needs for its sockets and
+/// timeouts.
 async fn in_tokio<T>(
     request: impl Future<Output = Result<T, RedisError>>,
 ) -> Result<T, RedisError> {

@@ -41,8 +41,8 @@ pub fn without_authority_it_is_for_ever<R: Reservation>(
 ///
 /// # Errors
 ///
-/// It can be opened, or the error is not `Held`, or names no holder; the first client is disturbed; or it can't be
-/// opened when the first is closed.
+/// It can be opened, or the error is not `Held`, or names no holder; the first client is disturbed;
+/// or it can't be opened when the first is closed.
 ///
 /// ```
 /// use tenure::reservation::Memory;
@@ -109,11 +109,13 @@ pub fn a_contender_is_handed_nothing<R: Reservation>(
     })
 }
 
-/// Campaigns for a shard that another client has, with a timeout of zero, a short one and a longer one.
+/// Campaigns for a shard that another client has, with a timeout of zero, a short one and a longer
+/// one.
 ///
 /// # Errors
 ///
-/// A campaign takes longer than its timeout and [`Options::slack`], is won, or is lost with another error than `Held`.
+/// A campaign takes longer than its timeout and [`Options::slack`], is won, or is lost with another
+/// error than `Held`.
 ///
 /// ```
 /// use tenure::reservation::Memory;
@@ -156,8 +158,8 @@ pub fn patience_is_kept_to<R: Reservation>(
 ///
 /// # Errors
 ///
-/// A successor wins only when the term would have been over anyway (at each of three tries), or the client that has
-/// resigned is handed blocks.
+/// A successor wins only when the term would have been over anyway (at each of three tries), or the
+/// client that has resigned is handed blocks.
 ///
 /// ```
 /// use tenure::reservation::Memory;
@@ -295,7 +297,8 @@ pub fn authority_passes_on_after_its_term<R: Reservation>(
     Ok(())
 }
 
-/// Loses an authority to another, and asks for blocks: while the other has it, and when no client has.
+/// Loses an authority to another, and asks for blocks: while the other has it, and when no client
+/// has.
 ///
 /// # Errors
 ///
@@ -345,8 +348,8 @@ pub fn after_a_loss_nothing_is_handed_out<R: Reservation>(
 /// How often a check begins anew because its holder has slept through its own term.
 const TRIES: usize = 5;
 
-/// Runs `body` while a client has authority and keeps it alive. A failure that `body` returns counts only if the client
-/// had the authority all the time; if not, all is done again.
+/// Runs `body` while a client has authority and keeps it alive. A failure that `body` returns
+/// counts only if the client had the authority all the time; if not, all is done again.
 fn while_held<R: Reservation>(
     witness: &Witness<'_>,
     open: &(impl Fn() -> Result<R, ReservationError> + Sync),

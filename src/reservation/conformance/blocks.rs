@@ -40,8 +40,8 @@ pub fn blocks_are_as_asked_for<R: Reservation>(
 /// How often an elected client crashes, which keeps the next waiting for a term.
 const ELECTED_CRASHES: usize = 2;
 
-/// Opens a client, takes a few blocks and drops it without resigning, as a crash does; again and again. Elected
-/// clients crash twice, if in real time, and resign otherwise.
+/// Opens a client, takes a few blocks and drops it without resigning, as a crash does; again and
+/// again. Elected clients crash twice, if in real time, and resign otherwise.
 ///
 /// # Errors
 ///
@@ -81,13 +81,13 @@ pub fn blocks_rise_through_crashes<R: Reservation>(
 /// How long a thread waits for its turn before it gives the round up.
 const TURN: Duration = Duration::from_secs(1);
 
-/// Opens clients from many threads at once, as often as [`Options::rounds`] says from each, and takes a few blocks
-/// with each. Clients that can't be open at once take turns.
+/// Opens clients from many threads at once, as often as [`Options::rounds`] says from each, and
+/// takes a few blocks with each. Clients that can't be open at once take turns.
 ///
 /// # Errors
 ///
-/// A block is not above all blocks that had been handed out when it was asked for, or overlaps with another; two clients
-/// have authority at once; or no block is handed out at all.
+/// A block is not above all blocks that had been handed out when it was asked for, or overlaps with
+/// another; two clients have authority at once; or no block is handed out at all.
 ///
 /// ```
 /// use tenure::reservation::Memory;
@@ -178,8 +178,8 @@ const FEW: u64 = 16;
 ///
 /// # Errors
 ///
-/// The answer is `Exhausted` while enough tokens are left, or another one when they are not. Or a block is handed out
-/// after `Exhausted`, also after reopening. Or a block has the wrong tokens.
+/// The answer is `Exhausted` while enough tokens are left, or another one when they are not. Or a
+/// block is handed out after `Exhausted`, also after reopening. Or a block has the wrong tokens.
 ///
 /// ```
 /// use tenure::reservation::Memory;

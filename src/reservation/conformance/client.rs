@@ -1,13 +1,13 @@
 //! A client that compares each answer with those that the other clients have had.
 //!
-//! A thread may be stopped between any two instructions, and then sees an answer late. So these rules hold however
-//! late that is:
+//! A thread may be stopped between any two instructions, and then sees an answer late. So these
+//! rules hold however late that is:
 //!
 //! - A block has to be above every block that had been handed out before its own reservation began.
-//! - Two authorities overlap if both clients were given a term that is not over *now*, and neither has begun to resign.
-//!   A client that has only won a campaign has no such promise yet.
-//! - A block was handed out without authority if another client had the authority before the call began, has it after
-//!   the call returned, and has not begun to resign in between.
+//! - Two authorities overlap if both clients were given a term that is not over *now*, and neither
+//!   has begun to resign. A client that has only won a campaign has no such promise yet.
+//! - A block was handed out without authority if another client had the authority before the call
+//!   began, has it after the call returned, and has not begun to resign in between.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -205,7 +205,8 @@ impl<R: Reservation> Client<'_, '_, R> {
     fn record_term(&mut self, until: Instant) -> Answer<()> {
         let mut history = self.witness.history.lock();
         self.until = Some(until);
-        // This thread may have slept through its whole term. Then another client may have authority.
+        // This thread may have slept through its whole term. Then another client may have
+        // authority.
         if Instant::now() < until {
             if let Some(rival) = history.rival(self.number) {
                 return Err(self.witness.failure(format!(

@@ -1,4 +1,5 @@
-//! Backends that break one promise each, which the checks have to notice; and backends that keep them all.
+//! Backends that break one promise each, which the checks have to notice; and backends that keep
+//! them all.
 
 mod shard;
 

@@ -1,16 +1,18 @@
 //! One candidate's requests to etcd.
 //!
-//! Two keys make a shard. `leader` belongs to the candidate that created it. The key is attached to that candidate's lease, so
-//! etcd deletes it when the lease ends. Its create revision is a number that no other holder ever has. `mark` is the
-//! highest token that was handed out, and is attached to no lease.
+//! Two keys make a shard. `leader` belongs to the candidate that created it. The key is attached to
+//! that candidate's lease, so etcd deletes it when the lease ends. Its create revision is a number
+//! that no other holder ever has. `mark` is the highest token that was handed out, and is attached
+//! to no lease.
 //!
-//! A block is one transaction: if `leader` still has our create revision, and `mark` the revision at which we read it,
-//! then `mark` becomes the block's last token. So the transaction fails after any change of holder, however late it
-//! arrives, and two blocks never start from the same mark. If its answer is lost, it is sent again in the same form. If
-//! the first one was carried out, its revision is past: the mark is read anew, and the first block's tokens are skipped.
+//! A block is one transaction: if `leader` still has our create revision, and `mark` the revision
+//! at which we read it, then `mark` becomes the block's last token. So the transaction fails after
+//! any change of holder, however late it arrives, and two blocks never start from the same mark. If
+//! its answer is lost, it is sent again in the same form. If the first one was carried out, its
+//! revision is past: the mark is read anew, and the first block's tokens are skipped.
 //!
-//! Every step may be cancelled where it waits, and be the last one for a long time (the process may be paused). So each
-//! answer is stored in [`State`] before the next wait.
+//! Every step may be cancelled where it waits, and be the last one for a long time (the process may
+//! be paused). So each answer is stored in [`State`] before the next wait.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -26,7 +28,8 @@ use crate::reservation::remote::retry::{Fault, PAUSE, Reconnect, Retry, unavaila
 use crate::reservation::remote::{Candidate, Remote, deadline_after};
 use crate::reservation::{Block, ReservationError};
 
-/// How often the mark is read anew for one block. Only a program that writes the key by itself makes all rounds fail.
+/// How often the mark is read anew for one block. Only a program that writes the key by itself
+/// makes all rounds fail.
 const ROUNDS: u32 = 8;
 
 pub(super) struct Session {
@@ -75,7 +78,8 @@ impl Remote for Session {
 
     async fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
         let until = deadline_after(timeout);
-        // The lease of an earlier campaign. Its leadership may be lost, or may have been won without an answer.
+        // The lease of an earlier campaign. Its leadership may be lost, or may have been won
+        // without an answer.
         self.retry(Self::resign).await?;
         loop {
             let (leader, revision) = self.retry(Self::read_leader).await?;
@@ -85,8 +89,8 @@ impl Remote for Session {
                         holder: leader.name,
                     });
                 }
-                // The key is read again in any case, and once a term at least: a connection that died unnoticed
-                // delivers no event.
+                // The key is read again in any case, and once a term at least: a connection that
+                // died unnoticed delivers no event.
                 let turn = until.min(deadline_after(self.candidate.term));
                 if let Ok(Err(_)) = timeout_at(turn, self.wait_for_the_end(revision)).await {
                     // It may be watching alone that fails, and at once.
@@ -105,8 +109,8 @@ impl Remote for Session {
             return Err(ReservationError::Lost.into());
         };
         let extended = self.connection.extend_lease(lease).await;
-        // A live lease is not enough: another program may have deleted the key. And a lease that has ended took the key
-        // with it.
+        // A live lease is not enough: another program may have deleted the key. And a lease that
+        // has ended took the key with it.
         let (leader, _) = self.read_leader().await?;
         self.check_leader(leader.as_ref(), leadership)?;
         extended?.ok_or_else(|| Fault::Transient("the lease has ended".to_owned()))

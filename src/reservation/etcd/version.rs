@@ -1,7 +1,8 @@
 //! Whether a server's version keeps leases that were renewed.
 //!
-//! A former leader that was stalled (by a slow disk, say) does not know of later renewals, and has leases revoked that its
-//! successor has renewed since. Servers from 3.4.31 and 3.5.13 on ignore its requests.
+//! A former leader that was stalled (by a slow disk, say) does not know of later renewals, and has
+//! leases revoked that its successor has renewed since. Servers from 3.4.31 and 3.5.13 on ignore
+//! its requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::reservation::remote::retry::unavailable;
 /// The first releases of the minor versions that were fixed; later minor versions always were.
 const FIRST_FIXED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
-/// Asks all servers concurrently. An error is a server that may end a renewed lease early, or one that does not answer in time.
+/// Asks all servers concurrently. An error is a server that may end a renewed lease early, or one
+/// that does not answer in time.
 pub(super) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), ConnectError>> {
     let servers = Arc::new(servers);
     let mut asked = JoinSet::new();

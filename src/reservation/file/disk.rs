@@ -1,7 +1,8 @@
 //! How a file is replaced atomically and durably: [`Disk::write_new`], then [`Disk::put_in_place`].
 //!
-//! There is one whole file at any moment, the old one or the new one, whichever process is killed and whenever the
-//! machine fails. Each step is one system call, so that tests can stop between any two.
+//! There is one whole file at any moment, the old one or the new one, whichever process is killed
+//! and whenever the machine fails. Each step is one system call, so that tests can stop between any
+//! two.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -17,8 +18,8 @@ pub(crate) trait Disk {
     /// The content of a file; of a long one, enough to see that it is no mark.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
-    /// Makes a new, empty file, and removes any that was there. It gets the permissions of the file that it is to
-    /// replace, if there is one.
+    /// Makes a new, empty file, and removes any that was there. It gets the permissions of the file
+    /// that it is to replace, if there is one.
     fn create(&self, path: &Path, replaced: &Path) -> io::Result<Self::File>;
 
     fn write(&self, file: &mut Self::File, content: &[u8]) -> io::Result<()>;
@@ -40,7 +41,8 @@ pub(crate) trait Disk {
     fn write_new(&self, path: &Path, replaced: &Path, content: &[u8]) -> io::Result<()> {
         let written = self.create(path, replaced).and_then(|mut file| {
             self.write(&mut file, content)?;
-            // Before the rename: after a power failure, the name could otherwise lead to an empty file.
+            // Before the rename: after a power failure, the name could otherwise lead to an empty
+            // file.
             self.sync(&file)
         });
         written.map_err(|error| {
@@ -59,7 +61,8 @@ pub(crate) trait Disk {
         self.sync_name(path)
     }
 
-    /// Makes a file durable that is in place. Its writer may have failed or died between the rename and the sync.
+    /// Makes a file durable that is in place. Its writer may have failed or died between the rename
+    /// and the sync.
     fn sync_name(&self, path: &Path) -> io::Result<()> {
         let directory = directory_of(path);
         self.sync_directory(directory)
@@ -84,8 +87,8 @@ impl Disk for System {
     }
 
     fn create(&self, path: &Path, replaced: &Path) -> io::Result<fs::File> {
-        // A file that was left there is not written to: it could be a link to somewhere else, and once syncing it
-        // has failed, some systems forget that it has to be synced.
+        // A file that was left there is not written to: it could be a link to somewhere else, and
+        // once syncing it has failed, some systems forget that it has to be synced.
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -124,7 +127,8 @@ impl Disk for System {
     }
 }
 
-/// Gives a file the owner and the group of the one that it replaces, as far as the system lets this process.
+/// Gives a file the owner and the group of the one that it replaces, as far as the system lets this
+/// process.
 #[cfg(unix)]
 fn keep_owner(file: &fs::File, replaced: &fs::Metadata) {
     use std::os::unix::fs::{MetadataExt, fchown};

@@ -1,8 +1,8 @@
 //! The lock that keeps other processes from a file.
 //!
-//! It is a file of its own, since the other one is replaced with every mark. It stays forever: if it were removed, one
-//! process could hold the lock on the removed file, and the next on a new one. It also shows whether there ever was a
-//! mark: it is empty until the first one is durable.
+//! It is a file of its own, since the other one is replaced with every mark. It stays forever: if
+//! it were removed, one process could hold the lock on the removed file, and the next on a new one.
+//! It also shows whether there ever was a mark: it is empty until the first one is durable.
 
 use std::fs::{self, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -16,7 +16,8 @@ use super::store::failed;
 use crate::reservation::ReservationError;
 use crate::sync::process::Process;
 
-/// How long a forked child waits for its parent to end. A parent that leaves its work to the child ends within that.
+/// How long a forked child waits for its parent to end. A parent that leaves its work to the child
+/// ends within that.
 const PARENT_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The lock on a file, until it is dropped.
@@ -81,8 +82,8 @@ impl Lock {
         !self.process.is_this()
     }
 
-    /// Locks the file for this process as soon as its parent has ended or unlocked it. The lock counts as this process's once
-    /// it is signed.
+    /// Locks the file for this process as soon as its parent has ended or unlocked it. The lock
+    /// counts as this process's once it is signed.
     pub(super) fn take_over(&mut self) -> Result<(), ReservationError> {
         let until = Instant::now() + PARENT_EXIT_TIMEOUT;
         // Closes our copy of the parent's file, which would keep it locked after the parent's end.
@@ -123,8 +124,9 @@ impl Lock {
 }
 
 impl Drop for Lock {
-    /// Closing the file is not enough: a process that another thread is just starting has a copy of it, until it
-    /// runs its own program. A forked child leaves the lock alone, since it belongs to the parent.
+    /// Closing the file is not enough: a process that another thread is just starting has a copy of
+    /// it, until it runs its own program. A forked child leaves the lock alone, since it belongs to
+    /// the parent.
     fn drop(&mut self) {
         if self.process.is_this() {
             let _ = self.file.unlock();
@@ -132,9 +134,11 @@ impl Drop for Lock {
     }
 }
 
-/// Calls again for as long as signals interrupt the call: unlike reads and writes, locking does not do so itself.
+/// Calls again for as long as signals interrupt the call: unlike reads and writes, locking does not
+/// do so itself.
 ///
-/// A network file system asks its server for the lock. A signal can end the call before the answer is there.
+/// A network file system asks its server for the lock. A signal can end the call before the answer
+/// is there.
 pub(crate) fn uninterrupted(
     mut lock: impl FnMut() -> Result<(), TryLockError>,
 ) -> Result<(), TryLockError> {
@@ -159,13 +163,15 @@ fn open(path: &Path) -> io::Result<fs::File> {
 
         const FILE_SHARE_READ: u32 = 1;
         const FILE_SHARE_WRITE: u32 = 2;
-        // Not `FILE_SHARE_DELETE`, which is there by default: while the file is open, no process can remove or rename it.
+        // Not `FILE_SHARE_DELETE`, which is there by default: while the file is open, no process
+        // can remove or rename it.
         options.share_mode(FILE_SHARE_READ | FILE_SHARE_WRITE);
     }
     options.open(path)
 }
 
-/// The process that has locked it, if the file can be read: some systems don't allow it while it is locked.
+/// The process that has locked it, if the file can be read: some systems don't allow it while it is
+/// locked.
 fn holder(mut file: &fs::File, path: &Path) -> String {
     let mut text = String::new();
     let process = match file.read_to_string(&mut text) {

@@ -8,8 +8,8 @@
 //! `- the kind of file
 //! ```
 //!
-//! There is one way to write each mark, and nothing else is read: content that differs in a single bit is no mark. The
-//! checksum guards against accidents, not against forgery.
+//! There is one way to write each mark, and nothing else is read: content that differs in a single
+//! bit is no mark. The checksum guards against accidents, not against forgery.
 
 use std::hash::Hasher;
 

@@ -2,12 +2,14 @@
 //!
 //! # Rules
 //!
-//! 1. A mark is written to a file of its own, which is synced before it replaces the last one. So there is
-//!    one whole mark at any moment, whichever process is killed.
-//! 2. Tokens are handed out after the name has been synced as well: then no mark below them can come back.
-//! 3. If a step fails after which the new mark may be in force, its tokens are given up: the next block is above them.
-//! 4. The stored mark is read before each step up. If it is not the one that this store has left there, another program
-//!    writes to the file, and nothing is handed out.
+//! 1. A mark is written to a file of its own, which is synced before it replaces the last one. So
+//!    there is one whole mark at any moment, whichever process is killed.
+//! 2. Tokens are handed out after the name has been synced as well: then no mark below them can
+//!    come back.
+//! 3. If a step fails after which the new mark may be in force, its tokens are given up: the next
+//!    block is above them.
+//! 4. The stored mark is read before each step up. If it is not the one that this store has left
+//!    there, another program writes to the file, and nothing is handed out.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -29,7 +31,8 @@ pub(super) struct Store<D> {
 }
 
 impl<D: Disk> Store<D> {
-    /// Opens it. If there is no file, it begins with the mark `first`, or fails with the reason why there should be one.
+    /// Opens it. If there is no file, it begins with the mark `first`, or fails with the reason why
+    /// there should be one.
     pub(super) fn open(
         disk: D,
         path: PathBuf,
@@ -52,7 +55,8 @@ impl<D: Disk> Store<D> {
         Ok(store)
     }
 
-    /// Continues from the mark that another process has stored since. This process has taken its lock over.
+    /// Continues from the mark that another process has stored since. This process has taken its
+    /// lock over.
     pub(super) fn catch_up(&mut self) -> Result<(), ReservationError> {
         match self.stored()? {
             None => Err(self.corrupt("was removed while it was in use")),

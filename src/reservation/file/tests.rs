@@ -1,5 +1,5 @@
-//! Every step of storing a mark fails, or is the last before a kill or a power failure: no token is handed out
-//! twice (I2), and the next process can continue.
+//! Every step of storing a mark fails, or is the last before a kill or a power failure: no token is
+//! handed out twice (I2), and the next process can continue.
 
 mod model;
 

@@ -1,11 +1,13 @@
 //! One candidate's statements for its row.
 //!
-//! Each campaign has a random incarnation, and the row has that of the last winner. A candidate may extend or resign only
-//! while the row has its incarnation, and raise the mark only within the time that the row states. Each of these is one
-//! conditional statement. So a statement may be carried out late: it finds another incarnation, and the mark only rises.
+//! Each campaign has a random incarnation, and the row has that of the last winner. A candidate may
+//! extend or resign only while the row has its incarnation, and raise the mark only within the time
+//! that the row states. Each of these is one conditional statement. So a statement may be carried
+//! out late: it finds another incarnation, and the mark only rises.
 //!
-//! If the answer to a statement is lost, the statement is sent again. A second campaign finds its own incarnation and
-//! wins. A second block is above the first, and the first block's tokens are skipped.
+//! If the answer to a statement is lost, the statement is sent again. A second campaign finds its
+//! own incarnation and wins. A second block is above the first, and the first block's tokens are
+//! skipped.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -21,13 +23,16 @@ use crate::reservation::remote::{Candidate, Remote, deadline_after};
 use crate::reservation::{Block, ReservationError};
 use crate::types::HashSeed;
 
-/// Notifications may not come through (some proxies drop them), so the row is polled at this interval.
+/// Notifications may not come through (some proxies drop them), so the row is polled at this
+/// interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The authority in the row ends at a moment of the server's clock. The row is asked for again that much later.
+/// The authority in the row ends at a moment of the server's clock. The row is asked for again that
+/// much later.
 const EXPIRY_SLACK: Duration = Duration::from_millis(2);
 
-/// How often in a row a campaign may find the row free and not get it. Other candidates are faster a few times at most.
+/// How often in a row a campaign may find the row free and not get it. Other candidates are faster
+/// a few times at most.
 const ROUNDS: u32 = 16;
 
 pub(super) struct Session {
@@ -40,16 +45,18 @@ pub(super) struct Session {
 /// The last answers of the server.
 #[derive(Default)]
 pub(super) struct State {
-    /// That of the last campaign. It may be in the row even if no answer said that the campaign was won.
+    /// That of the last campaign. It may be in the row even if no answer said that the campaign was
+    /// won.
     incarnation: String,
     /// That of the last campaign that was won or resigned.
     before: String,
-    /// Whether nothing but campaigns was ever sent with the incarnation. Otherwise a resignation that is still under way
-    /// could end the authority that a later campaign has won.
+    /// Whether nothing but campaigns was ever sent with the incarnation. Otherwise a resignation
+    /// that is still under way could end the authority that a later campaign has won.
     unused: bool,
     /// Whether the last campaign was won, and no answer has shown since that the authority is over.
     leads: bool,
-    /// No mark may be below it any more. It is from an answered commit: a failover may undo a mark that was only read.
+    /// No mark may be below it any more. It is from an answered commit: a failover may undo a mark
+    /// that was only read.
     highest: i64,
 }
 
@@ -107,7 +114,8 @@ impl Remote for Session {
                 });
             }
             if !self.connection.listens() {
-                // Then the row is tried once more: a holder that resigned just before was not heard.
+                // Then the row is tried once more: a holder that resigned just before was not
+                // heard.
                 self.retry(Self::listen).await?;
                 continue;
             }

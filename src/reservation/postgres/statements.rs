@@ -1,8 +1,9 @@
-//! Every statement that is sent to `PostgreSQL`. Each changes one row, by itself: no lock is held while a
-//! client is waited for.
+//! Every statement that is sent to `PostgreSQL`. Each changes one row, by itself: no lock is held
+//! while a client is waited for.
 //!
-//! All times are the server's, and read by `clock_timestamp()`: `now()` is constant in a transaction, and a
-//! statement that waited for the row's lock checks its conditions again when it has it.
+//! All times are the server's, and read by `clock_timestamp()`: `now()` is constant in a
+//! transaction, and a statement that waited for the row's lock checks its conditions again when it
+//! has it.
 
 use crate::reservation::remote::postgres::commit::{DURABLE, confirmed};
 
@@ -16,7 +17,8 @@ pub(super) struct Statements {
     pub(super) read_row: String,
     /// `$1` shard. Returns the mark, once a failover can't lower it.
     pub(super) confirm: String,
-    /// `$1` shard, `$2` our incarnation, `$3` the one before, `$4` name, `$5` seconds, `$6` least mark. Returns the mark.
+    /// `$1` shard, `$2` our incarnation, `$3` the one before, `$4` name, `$5` seconds, `$6` least
+    /// mark. Returns the mark.
     pub(super) campaign: String,
     /// `$1` shard, `$2` our incarnation, `$3` seconds.
     pub(super) keep_alive: String,

@@ -1,7 +1,8 @@
 //! A connection to one server of an etcd cluster at a time.
 //!
-//! The client would spread its requests over all servers at random, those that never answer included. So it is given one,
-//! and the next one after each failure. Each new connection logs in anew.
+//! The client would spread its requests over all servers at random, those that never answer
+//! included. So it is given one, and the next one after each failure. Each new connection logs in
+//! anew.
 
 use std::fmt;
 use std::time::Duration;
@@ -121,10 +122,11 @@ impl Connection {
         Ok(client.max_decoding_message_size(usize::MAX))
     }
 
-    /// One keep-alive. The lease lives for as long as it says, from when the server got it. `None` if it has ended.
+    /// One keep-alive. The lease lives for as long as it says, from when the server got it. `None`
+    /// if it has ended.
     pub(crate) async fn extend_lease(&mut self, lease: i64) -> Result<Option<Duration>, Fault> {
-        // Taken out while an answer is due: if this call is cancelled before it reads the answer, a later keep-alive must
-        // not take it for its own.
+        // Taken out while an answer is due: if this call is cancelled before it reads the answer, a
+        // later keep-alive must not take it for its own.
         let open = self.stream.take().filter(|open| open.0.id() == lease);
         let (mut keeper, mut stream) = match open {
             Some(open) => open,
@@ -211,12 +213,12 @@ impl From<Error> for Fault {
     }
 }
 
-/// etcd's database has reached its quota. The same code stands for too many concurrent requests, of this client or of all,
-/// and for the limits of a proxy: those are transient.
+/// etcd's database has reached its quota. The same code stands for too many concurrent requests, of
+/// this client or of all, and for the limits of a proxy: those are transient.
 const FULL: &str = "database space exceeded";
 
-/// A user, role or password was changed since the client logged in; the next connection logs in again. The code is that
-/// of a wrong password.
+/// A user, role or password was changed since the client logged in; the next connection logs in
+/// again. The code is that of a wrong password.
 const OLD_TOKEN: &str = "revision of auth store is old";
 
 /// A user was given, and the server has none.

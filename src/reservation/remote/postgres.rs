@@ -129,15 +129,16 @@ impl Connection {
 
     /// Runs the statement unless the table is there.
     pub(crate) async fn create_table(&mut self, table: &str, statement: &str) -> Result<(), Fault> {
-        // Creating is not tried if there is one: it needs a privilege that is needed for nothing else.
+        // Creating is not tried if there is one: it needs a privilege that is needed for nothing
+        // else.
         if self.has_table(table).await? {
             return Ok(());
         }
         let client = self.client().await?;
         let created = client.batch_execute(statement).await;
         created.map_err(|error| match error.code() {
-            // Another client creates it at this moment, which `IF NOT EXISTS` doesn't cover: its row type, or
-            // a line in the catalog, is there already.
+            // Another client creates it at this moment, which `IF NOT EXISTS` doesn't cover: its
+            // row type, or a line in the catalog, is there already.
             Some(
                 &SqlState::UNIQUE_VIOLATION
                 | &SqlState::DUPLICATE_OBJECT

@@ -69,8 +69,8 @@ pub(crate) trait Reconnect {
 
 /// The owner of a connection, whose methods make one attempt each.
 ///
-/// An attempt may be cancelled at any `await`, and it may repeat one that the server carried out without its answer
-/// arriving: neither may do harm.
+/// An attempt may be cancelled at any `await`, and it may repeat one that the server carried out
+/// without its answer arriving: neither may do harm.
 pub(crate) trait Retry: Sized {
     fn connection(&mut self) -> &mut impl Reconnect;
 

@@ -1,7 +1,8 @@
 //! The runtimes on which threads that wait call the asynchronous clients.
 //!
-//! All reservations of a process share one, with one thread, however many shards there are. That thread maintains
-//! connections between calls too, so that a backend notices a server that went away before it asks again.
+//! All reservations of a process share one, with one thread, however many shards there are. That
+//! thread maintains connections between calls too, so that a backend notices a server that went
+//! away before it asks again.
 //!
 //! The store of a cluster has [`Local`] ones, which have no thread.
 
@@ -30,7 +31,8 @@ where
     block_on_runtime(&runtime().map_err(|error| no_runtime(&error))?.1, make)
 }
 
-/// A runtime that runs on the thread that waits for it, and only meanwhile. It is built at its first use.
+/// A runtime that runs on the thread that waits for it, and only meanwhile. It is built at its
+/// first use.
 #[derive(Default)]
 pub(crate) struct Local(Option<Runtime>);
 
@@ -72,8 +74,9 @@ fn no_runtime(error: &io::Error) -> ReservationError {
 
 /// Runs the future that `make` returns to its end, from any thread.
 ///
-/// Costs a thread if the caller's is inside a runtime, where blocking on a future is not allowed: the caller
-/// waits for that one instead. That blocks one thread of the caller's runtime, and never this one's.
+/// Costs a thread if the caller's is inside a runtime, where blocking on a future is not allowed:
+/// the caller waits for that one instead. That blocks one thread of the caller's runtime, and never
+/// this one's.
 fn block_on_runtime<T, F>(
     runtime: &Runtime,
     make: impl FnOnce() -> F + Send,
@@ -106,7 +109,8 @@ pub(in crate::reservation) fn spawn(task: impl Future<Output = ()> + Send + 'sta
 
 /// The runtime of this process. Never dropped, since a runtime must not be dropped inside another.
 ///
-/// A child that was forked has a copy without its thread, which nothing would ever wake: it gets one of its own.
+/// A child that was forked has a copy without its thread, which nothing would ever wake: it gets
+/// one of its own.
 fn runtime() -> io::Result<Arc<(Process, Runtime)>> {
     /// Replaced after a fork. (Not behind a lock: a thread could hold it as the process forks.)
     static RUNTIME: ArcSwapOption<(Process, Runtime)> = ArcSwapOption::const_empty();

@@ -7,11 +7,12 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 
-/// TLS to etcd or `PostgreSQL`: the certificate authorities to trust, and a client certificate if the servers ask for one.
+/// TLS to etcd or `PostgreSQL`: the certificate authorities to trust, and a client certificate if
+/// the servers ask for one.
 ///
-/// A server's certificate is always verified, and has to name the host or IP address in its `subjectAltName`. Only the
-/// given authorities are trusted. For a server with a public certificate, give the system's bundle, such as
-/// `/etc/ssl/certs/ca-certificates.crt`.
+/// A server's certificate is always verified, and has to name the host or IP address in its
+/// `subjectAltName`. Only the given authorities are trusted. For a server with a public
+/// certificate, give the system's bundle, such as `/etc/ssl/certs/ca-certificates.crt`.
 ///
 /// ```no_run
 /// use std::fs::read;
@@ -49,8 +50,8 @@ impl Tls {
     ///
     /// # Errors
     ///
-    /// [`TlsError::Certificate`] or [`TlsError::Key`] if one can't be read, and [`TlsError::Refused`] if they don't
-    /// belong together.
+    /// [`TlsError::Certificate`] or [`TlsError::Key`] if one can't be read, and
+    /// [`TlsError::Refused`] if they don't belong together.
     pub fn identity(
         self,
         certificate: impl AsRef<[u8]>,
@@ -63,7 +64,8 @@ impl Tls {
         Self::parse(self.authorities, Some(Arc::new(identity)))
     }
 
-    /// The parser's own messages are dropped: they quote the line at fault, which may be the whole key.
+    /// The parser's own messages are dropped: they quote the line at fault, which may be the whole
+    /// key.
     fn parse(authorities: Arc<[u8]>, identity: Option<Arc<Identity>>) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&authorities).unwrap_or_default());

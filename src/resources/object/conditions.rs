@@ -1,7 +1,8 @@
 //! Whether a store honours the conditions of puts.
 //!
-//! Some stores that speak the protocol of S3 ignore `If-Match` or `If-None-Match` and answer 200. No answer to a
-//! real write shows that: it takes a put that has to fail. [`verify`] tries two of them on an object of its own.
+//! Some stores that speak the protocol of S3 ignore `If-Match` or `If-None-Match` and answer 200.
+//! No answer to a real write shows that: it takes a put that has to fail. [`verify`] tries two of
+//! them on an object of its own.
 
 use std::collections::HashMap;
 use std::fmt::{self, Write};
@@ -16,7 +17,8 @@ use crate::resources::ResourceError;
 
 /// The object that the puts are tried on, in the directory of the data.
 const NAME: &str = ".tenure-conditions";
-/// The lowest fence, and no value: a program that reads all objects of a directory can read this one too.
+/// The lowest fence, and no value: a program that reads all objects of a directory can read this
+/// one too.
 const CONTENT: &[u8] = b"1";
 
 /// A store's answer to a put with a condition that does not hold.
@@ -28,7 +30,8 @@ enum Answer {
     Refused,
     /// Refused because there is no such object, or no such bucket.
     Missing,
-    /// Refused for a reason that will still be there next time: such puts are unknown, or forbidden.
+    /// Refused for a reason that will still be there next time: such puts are unknown, or
+    /// forbidden.
     Unable,
     /// A failure that says nothing of conditions.
     Failed,
@@ -57,8 +60,8 @@ impl Answer {
 
 /// Fails if the store ignores conditions; asks it once.
 ///
-/// Costs two puts that fail, and two more if the object of this module is not there yet. A store that can't be
-/// asked passes: a program that may only write some names continues as before.
+/// Costs two puts that fail, and two more if the object of this module is not there yet. A store
+/// that can't be asked passes: a program that may only write some names continues as before.
 pub(super) async fn verify<E>(
     store: &(impl ObjectStore + ?Sized),
     data: &Path,
@@ -101,7 +104,8 @@ async fn put(store: &(impl ObjectStore + ?Sized), probe: &Path, mode: PutMode) -
     Answer::of(&store.put_opts(probe, payload, mode.into()).await)
 }
 
-/// A version that no object has, in the form that S3, Azure (`e_tag`) and Google (`version`) expect.
+/// A version that no object has, in the form that S3, Azure (`e_tag`) and Google (`version`)
+/// expect.
 fn no_version() -> UpdateVersion {
     UpdateVersion {
         e_tag: Some("\"00000000000000000000000000000000\"".to_owned()),
@@ -109,9 +113,11 @@ fn no_version() -> UpdateVersion {
     }
 }
 
-/// How many bytes of a store's `Debug` text are hashed. Stores in memory would print all that they hold.
+/// How many bytes of a store's `Debug` text are hashed. Stores in memory would print all that they
+/// hold.
 const HASHED_BYTES: usize = 4096;
-/// How often a store is probed at most: some have counters in their `Debug` text, and some give no clear answer.
+/// How often a store is probed at most: some have counters in their `Debug` text, and some give no
+/// clear answer.
 const MOST_CHECKS: u32 = 64;
 /// How many stores are remembered. Some programs make a new one for each call.
 const MOST_STORES: usize = 1024;
@@ -129,8 +135,9 @@ struct Verified {
 
 /// Distinguishes one store from the next.
 ///
-/// A reference has no more than an address, and that is given to another store when this one is dropped. The `Debug`
-/// text distinguishes them: that of a cloud's store has its endpoint and bucket.
+/// A reference has no more than an address, and that is given to another store when this one is
+/// dropped. The `Debug` text distinguishes them: that of a cloud's store has its endpoint and
+/// bucket.
 struct Identity {
     key: (usize, String),
     digest: u64,

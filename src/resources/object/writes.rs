@@ -1,11 +1,12 @@
 //! Which writes an object has taken, so that a writer recognises its own.
 //!
-//! A client repeats a put if its answer is lost. If the first one was done, the store refuses the second, as if
-//! another writer had come first. So each put leaves an id in an attribute of the object, before the ids that were
-//! there already. After a refusal the writer reads the object again and looks for its id.
+//! A client repeats a put if its answer is lost. If the first one was done, the store refuses the
+//! second, as if another writer had come first. So each put leaves an id in an attribute of the
+//! object, before the ids that were there already. After a refusal the writer reads the object
+//! again and looks for its id.
 //!
-//! The ids are no part of the content. Objects without them are read and written as ever; only, a writer that is
-//! refused may then have to say that it does not know the outcome.
+//! The ids are no part of the content. Objects without them are read and written as ever; only, a
+//! writer that is refused may then have to say that it does not know the outcome.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
@@ -80,8 +81,8 @@ impl Writes {
 
 /// Whether a refused put was sent once, so that it can't have been refused because of itself.
 ///
-/// The clients of `object_store` show it in the text of their errors, and nowhere else. A text that is not theirs
-/// proves nothing.
+/// The clients of `object_store` show it in the text of their errors, and nowhere else. A text that
+/// is not theirs proves nothing.
 pub(super) fn was_sent_once(refusal: &Error) -> bool {
     let text = refusal.to_string();
     text.contains("Error performing PUT ") && !text.contains(" retries, max_retries: ")

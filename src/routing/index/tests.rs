@@ -3,7 +3,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::routing::{Record, Span};
 
-/// Few different bytes, so that words are often equal, or differ only by the zeros that fill them up.
+/// Few different bytes, so that words are often equal, or differ only by the zeros that fill them
+/// up.
 fn position() -> impl Strategy<Value = (bool, Vec<u8>)> {
     let byte = prop_oneof![8 => Just(0_u8), 1 => Just(1), 1 => Just(255)];
     (

@@ -1,16 +1,17 @@
 //! Commits the writes of all shards of a node together.
 //!
-//! `PostgreSQL` runs the statements of a connection in turn. With a commit for each shard, the last of many would time out.
-//! So swaps wait in a queue while the store is busy, and the next request takes all of them. The timeout covers only the
-//! request. The node's authority lease is renewed over another connection, and waits for none of this.
+//! `PostgreSQL` runs the statements of a connection in turn. With a commit for each shard, the last
+//! of many would time out. So swaps wait in a queue while the store is busy, and the next request
+//! takes all of them. The timeout covers only the request. The node's authority lease is renewed
+//! over another connection, and waits for none of this.
 //!
 //! - A *queued* swap is sent, or fails without effect when a request fails. If its caller is
 //!   dropped, it is not sent.
 //! - A *sent* swap is answered, or fails. After a failure, or if its caller is dropped, it may
 //!   still take effect.
 //!
-//! A journal awaits one swap at a time. So a request that leaves out the dropped ones has no name twice. Requests may
-//! overtake each other, since each write depends on the head before it.
+//! A journal awaits one swap at a time. So a request that leaves out the dropped ones has no name
+//! twice. Requests may overtake each other, since each write depends on the head before it.
 
 use std::io;
 use std::ops::Range;

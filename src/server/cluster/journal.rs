@@ -6,10 +6,11 @@
 //! - A number in 16 hexadecimal digits: a CRC-32, a byte that is 1 if the next part continues this
 //!   one, and a part of a batch.
 //!
-//! Every write is a compare-and-swap of the head. So a node that was paused can't write after another has opened the
-//! shard, and a write that arrives late or twice has no effect.
+//! Every write is a compare-and-swap of the head. So a node that was paused can't write after
+//! another has opened the shard, and a write that arrives late or twice has no effect.
 //!
-//! Only a swap that the store has acknowledged counts. A head that was only read may be one that a failover undoes.
+//! Only a swap that the store has acknowledged counts. A head that was only read may be one that a
+//! failover undoes.
 
 use std::io;
 use std::sync::Arc;
@@ -63,7 +64,8 @@ pub(super) struct Journal {
     prefix: String,
     /// The head that was last read or written. `None` if the store had none.
     pub(super) head: Option<Head>,
-    /// The `next` of the last head that was written. The store never has a lower one, unless it has lost writes.
+    /// The `next` of the last head that was written. The store never has a lower one, unless it has
+    /// lost writes.
     committed: Option<u64>,
     /// Where the present rewrite has begun.
     rewrite: u64,

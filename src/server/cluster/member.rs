@@ -24,7 +24,8 @@ pub(crate) struct Member {
     pub(super) serving: Box<[AtomicBool]>,
     /// Notified when the routes change.
     pub(super) changes: watch::Sender<()>,
-    /// Why this node serves nothing any more. It goes on running, so that no supervisor restarts it on an empty store.
+    /// Why this node serves nothing any more. It goes on running, so that no supervisor restarts it
+    /// on an empty store.
     pub(super) refusal: OnceLock<String>,
     pub(super) has_left: AtomicBool,
 }

@@ -30,8 +30,8 @@ pub struct ClusterOptions {
 }
 
 impl ClusterOptions {
-    /// The cluster of that name, whose nodes coordinate through `store`: `etcd://HOST:PORT,HOST:PORT` or
-    /// `postgres://USER@HOST/DATABASE`.
+    /// The cluster of that name, whose nodes coordinate through `store`:
+    /// `etcd://HOST:PORT,HOST:PORT` or `postgres://USER@HOST/DATABASE`.
     pub fn new(name: impl Into<String>, store: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -46,21 +46,25 @@ impl ClusterOptions {
         }
     }
 
-    /// Logs in to the store as that user. For PostgreSQL, it replaces the user and the password of the URL.
+    /// Logs in to the store as that user. For PostgreSQL, it replaces the user and the password of
+    /// the URL.
     pub fn store_user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.store.user = Some((name.into(), password.into()));
         self
     }
 
-    /// Connects to the store over TLS only, and trusts only the certificate authorities of that PEM file.
+    /// Connects to the store over TLS only, and trusts only the certificate authorities of that PEM
+    /// file.
     ///
-    /// A server's certificate has to name its host or IP address. The file is read once, at the start.
+    /// A server's certificate has to name its host or IP address. The file is read once, at the
+    /// start.
     pub fn store_ca(mut self, authorities: impl Into<PathBuf>) -> Self {
         self.store.authorities = Some(authorities.into());
         self
     }
 
-    /// Shows the store a client certificate: the PEM files of its chain and its key. It needs [`store_ca`](Self::store_ca).
+    /// Shows the store a client certificate: the PEM files of its chain and its key. It needs
+    /// [`store_ca`](Self::store_ca).
     pub fn store_identity(
         mut self,
         certificates: impl Into<PathBuf>,
@@ -70,7 +74,8 @@ impl ClusterOptions {
         self
     }
 
-    /// The `HOST:PORT` or `HOST` at which clients reach this node, if that is not the listener's address.
+    /// The `HOST:PORT` or `HOST` at which clients reach this node, if that is not the listener's
+    /// address.
     ///
     /// A node that listens on all interfaces needs it.
     pub fn announce(mut self, address: impl Into<String>) -> Self {
@@ -78,21 +83,22 @@ impl ClusterOptions {
         self
     }
 
-    /// The number of shards, from 1 to 1,024; 24 by default. The first node sets it for the cluster.
+    /// The number of shards, from 1 to 1,024; 24 by default. The first node sets it for the
+    /// cluster.
     pub fn shards(mut self, count: u16) -> Self {
         self.shards = count;
         self
     }
 
-    /// The time until others serve the shards of a failed node, in whole seconds from 2 to 3,600; 5 by default.
-    /// All nodes need the same.
+    /// The time until others serve the shards of a failed node, in whole seconds from 2 to 3,600; 5
+    /// by default. All nodes need the same.
     pub fn term(mut self, term: Duration) -> Self {
         self.term = term;
         self
     }
 
-    /// Makes all tokens of this node higher than that one, which is 2^62 at most. After the loss of a store, give all nodes
-    /// a number above every token that was granted.
+    /// Makes all tokens of this node higher than that one, which is 2^62 at most. After the loss of
+    /// a store, give all nodes a number above every token that was granted.
     pub fn tokens_above(mut self, token: u64) -> Self {
         self.tokens_above = token;
         self

@@ -1,20 +1,23 @@
 //! Serves one shard, from its opening to its hand-over.
 //!
-//! The node that serves a shard holds one lease in it, of the library's `Node`. That lease ends with the node's authority lease, moves
-//! with the shard, and can't be renewed once a move has begun. Its deadline is the keyspace's *horizon*: the keyspace
-//! answers until then, and a lock that ends by then is not written to the store.
+//! The node that serves a shard holds one lease in it, of the library's `Node`. That lease ends
+//! with the node's authority lease, moves with the shard, and can't be renewed once a move has
+//! begun. Its deadline is the keyspace's *horizon*: the keyspace answers until then, and a lock
+//! that ends by then is not written to the store.
 //!
 //! To open a shard, a node
 //!
-//! 1. reads the head of its log, and after that the lease. Reading the lease fails unless the shard is open on this node.
-//! 2. waits while the lease is that of the head's writer, and the head is not sealed. That writer may still answer, and
-//!    may have locks that the log lacks. If its node has died, the lease ended before the shard was taken over.
+//! 1. reads the head of its log, and after that the lease. Reading the lease fails unless the shard
+//!    is open on this node.
+//! 2. waits while the lease is that of the head's writer, and the head is not sealed. That writer
+//!    may still answer, and may have locks that the log lacks. If its node has died, the lease
+//!    ended before the shard was taken over.
 //! 3. swaps that head for one with its own writer ID, and reads the log.
-//! 4. replaces the lease that it has seen by its own, and only then serves. Its replies wait for its first batch, which
-//!    fails if another node has swapped the head since step 3.
+//! 4. replaces the lease that it has seen by its own, and only then serves. Its replies wait for
+//!    its first batch, which fails if another node has swapped the head since step 3.
 //!
-//! When it can't renew the lease, it stops serving, writes the locks that the log lacks, and seals the head.
-//! `tests/model/clusters/hand_over.pml` fails if one of these steps is left out.
+//! When it can't renew the lease, it stops serving, writes the locks that the log lacks, and seals
+//! the head. `tests/model/clusters/hand_over.pml` fails if one of these steps is left out.
 
 use std::io;
 use std::sync::Arc;
@@ -169,7 +172,8 @@ struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    /// Appends a batch, or seals the head. It retries for the length of an authority lease, and new commands get an error meanwhile.
+    /// Appends a batch, or seals the head. It retries for the length of an authority lease, and new
+    /// commands get an error meanwhile.
     async fn retry(&mut self, batch: Option<&[u8]>) -> Result<(), JournalError> {
         let (shards, deadline) = (
             &self.member.shards,

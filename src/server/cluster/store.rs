@@ -105,7 +105,8 @@ impl StoreConfig {
         }
     }
 
-    /// The number of writes that are sent at once. `PostgreSQL` runs them in turn, so a second one only saves a round trip.
+    /// The number of writes that are sent at once. `PostgreSQL` runs them in turn, so a second one
+    /// only saves a round trip.
     pub(super) fn concurrency(&self) -> usize {
         match &self.url {
             StoreUrl::Etcd { .. } => 8,

@@ -1,4 +1,5 @@
-//! Takes over the records of format 1. Its nodes share none of the protocol, so all must have stopped.
+//! Takes over the records of format 1. Its nodes share none of the protocol, so all must have
+//! stopped.
 //!
 //! | name below `CLUSTER/` | in format 1 |
 //! |---|---|
@@ -20,7 +21,8 @@ use crate::server::legacy::format::{Saved, decode};
 use crate::server::legacy::restore;
 use crate::server::table::Table;
 
-/// False if a node of format 1 is running. If one has crashed, this takes half of the option `term`.
+/// False if a node of format 1 is running. If one has crashed, this takes half of the option
+/// `term`.
 pub(super) async fn check_stopped(
     registry: &Registry,
     config: &ClusterConfig,

@@ -34,7 +34,8 @@ impl Upper {
     }
 }
 
-/// The [key](Upper::key) of the last part of a name such as `SCRIPT|LOAD`. It is 0 if that is too long.
+/// The [key](Upper::key) of the last part of a name such as `SCRIPT|LOAD`. It is 0 if that is too
+/// long.
 pub(super) const fn key_of(name: &str) -> u128 {
     let (name, mut letters, mut at, mut length) = (name.as_bytes(), [0; 16], 0, 0);
     while at < name.len() {
@@ -123,7 +124,8 @@ pub(super) fn unix_millis() -> i64 {
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Converts a number of units to milliseconds. As in Redis, the deadline must fit 63 bits of Unix time.
+/// Converts a number of units to milliseconds. As in Redis, the deadline must fit 63 bits of Unix
+/// time.
 pub(super) fn to_millis(number: i64, (unit, command): (i64, &str)) -> Result<i64, CommandError> {
     // The first test saves reading the clock.
     let fits = |millis: &i64| *millis < i64::MAX / 2 || millis.checked_add(unix_millis()).is_some();

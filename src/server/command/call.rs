@@ -304,7 +304,8 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// The name that `GET name` reads. A real value takes precedence over the token of another lock.
+    /// The name that `GET name` reads. A real value takes precedence over the token of another
+    /// lock.
     pub(super) fn source_of<'n>(&self, view: &mut View<'_>, name: &'n [u8]) -> &'n [u8] {
         let lock = self.node.router.lock_of(name);
         let is_token = lock.len() < name.len() && !view.exists(name) && view.holders(lock).is_ok();
@@ -324,7 +325,8 @@ pub(crate) struct Client {
     pub(crate) is_operator: bool,
     /// This node has an operator's password, or the one that forwards its commands has.
     pub(crate) needs_operator: bool,
-    /// Another node has commands of this client that are not answered yet. No command may run here before they are.
+    /// Another node has commands of this client that are not answered yet. No command may run here
+    /// before they are.
     pub(crate) is_forwarding: bool,
     pub(super) last_command: Option<&'static Command>,
     pub(super) transaction: Transaction,

@@ -122,7 +122,8 @@ pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `CLIENT KILL address`, or `CLIENT KILL filter value…`. The locks of a client outlive its connection.
+/// `CLIENT KILL address`, or `CLIENT KILL filter value…`. The locks of a client outlive its
+/// connection.
 pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
     call.check_operator()?;
     let (mut filters, mut skips_me) = (vec![], call.args.len() > 2);

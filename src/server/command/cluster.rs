@@ -19,7 +19,8 @@ fn require_cluster(call: &Call<'_>) -> CommandResult {
     }
 }
 
-/// `ASKING`, `READONLY` and `READWRITE` have no effect, since no replica serves reads, and shards move as a whole.
+/// `ASKING`, `READONLY` and `READWRITE` have no effect, since no replica serves reads, and shards
+/// move as a whole.
 pub(super) fn acknowledge(call: &mut Call<'_>) -> CommandResult {
     require_cluster(call)?;
     call.replies.ok();

@@ -37,7 +37,8 @@ pub(crate) fn dispatch(
         node.stats.commands.add(1);
     }
     next.unwrap_or_else(|CommandError(text)| {
-        // A web page can make a browser send a request to this port. The lines of its body would be commands.
+        // A web page can make a browser send a request to this port. The lines of its body would be
+        // commands.
         let is_host = name
             .get(..5)
             .is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"Host:"));
@@ -88,7 +89,8 @@ fn try_dispatch(
             .route(keys)
             .map_err(|error| transaction.reject(name, error.into()))?
     {
-        // The node that has the watches has to get the `EXEC`. `WATCH` within a transaction is an error on any node.
+        // The node that has the watches has to get the `EXEC`. `WATCH` within a transaction is an
+        // error on any node.
         let stays_remote = transaction.is_watching_remotely && command.name == "WATCH";
         match access
             .keyspace(route.shard)

@@ -61,7 +61,8 @@ impl From<LockError> for CommandError {
     }
 }
 
-/// The error for a command whose shard is not served here. `None` if a group's leader has to run it.
+/// The error for a command whose shard is not served here. `None` if a group's leader has to run
+/// it.
 pub(super) fn unserved(node: &Node, cause: Unserved, route: Route) -> Option<CommandError> {
     match (cause, &node.router.placement) {
         (Unserved::Refused(refusal), _) => Some(CommandError::of_keyspace(node, refusal)),

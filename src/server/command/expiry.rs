@@ -7,8 +7,8 @@ use super::error::{CommandError, SYNTAX};
 use crate::server::keyspace::View;
 use crate::server::table::Record;
 
-/// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`. A point in time becomes a TTL now, so later steps of the wall clock do
-/// not move it.
+/// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`. A point in time becomes a TTL now, so later
+/// steps of the wall clock do not move it.
 pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
     let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
     for word in &call.args[2..] {

@@ -1,4 +1,5 @@
-//! The requests by which a node of a group forwards a command to the leader. A transaction is queued here, and sent whole.
+//! The requests by which a node of a group forwards a command to the leader. A transaction is
+//! queued here, and sent whole.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
-//! `INFO`, `CONFIG GET` and the other commands that describe the server. The fields that Redis has mean the same here, so
-//! its exporters and dashboards read them.
+//! `INFO`, `CONFIG GET` and the other commands that describe the server. The fields that Redis has
+//! mean the same here, so its exporters and dashboards read them.
 
 use std::fmt::{Display, Write};
 
@@ -39,7 +39,8 @@ impl Replication {
         if !roles.is_leader() {
             return Self::Replica(roles.leader.filter(|leader| roles.members[leader]));
         }
-        // While a group of one grows, `WAIT` replies 0. Redisson would fail each lock if it saw a replica then.
+        // While a group of one grows, `WAIT` replies 0. Redisson would fail each lock if it saw a
+        // replica then.
         let online = roles
             .replicas()
             .filter(|&(_, is_online)| is_online && roles.quorum > 1);
@@ -241,8 +242,8 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `WAIT replicas timeout`. A write has reached a majority before its reply. So there is nothing to wait for, and the reply
-/// is the number of other nodes in a majority.
+/// `WAIT replicas timeout`. A write has reached a majority before its reply. So there is nothing to
+/// wait for, and the reply is the number of other nodes in a majority.
 pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
     integer(call.args[0])?;
     if integer(call.args[1]).map_err(|_| "ERR timeout is not an integer or out of range")? < 0 {

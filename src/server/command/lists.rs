@@ -73,7 +73,8 @@ pub(super) fn pop_blocking(call: &mut Call<'_>) -> CommandResult {
     )
 }
 
-/// `LMOVE source destination from to`, and `RPOPLPUSH source destination`. With a `B`, a timeout follows.
+/// `LMOVE source destination from to`, and `RPOPLPUSH source destination`. With a `B`, a timeout
+/// follows.
 pub(super) fn shift(call: &mut Call<'_>) -> CommandResult {
     let end = |word| match &*upper(word) {
         b"LEFT" => Ok(End::Left),

@@ -120,7 +120,8 @@ pub(super) fn publish(call: &mut Call<'_>) -> CommandResult {
     }
 }
 
-/// Replies with the subscribers of all nodes of a group. A transaction or a script can't wait, and counts those of this node.
+/// Replies with the subscribers of all nodes of a group. A transaction or a script can't wait, and
+/// counts those of this node.
 fn ask(
     call: &mut Call<'_>,
     query: Query,
@@ -182,7 +183,8 @@ pub(super) fn channels(call: &mut Call<'_>) -> CommandResult {
 
 /// `PUBSUB NUMSUB channel…` and `SHARDNUMSUB`.
 ///
-/// Some libraries grant a lock to the only subscriber of a channel. With the count of one node, each node would have a holder.
+/// Some libraries grant a lock to the only subscriber of a channel. With the count of one node,
+/// each node would have a holder.
 pub(super) fn numsub(call: &mut Call<'_>) -> CommandResult {
     if space(call) == Space::Channels && call.node.router.is_cluster() {
         return Err(NO_COUNT.into());

@@ -15,7 +15,8 @@ use crate::server::refusals::Limit;
 use crate::server::resp::{self, Replies};
 use crate::server::table::{Cursor, Entry, Kind};
 
-/// The names that `KEYS` reads between two other commands, and the most that a page of `SCAN` aims at.
+/// The names that `KEYS` reads between two other commands, and the most that a page of `SCAN` aims
+/// at.
 const STEP: usize = 1000;
 const MAX_COUNT: usize = 10 * STEP;
 
@@ -89,7 +90,8 @@ impl Search {
     }
 }
 
-/// Outside of a transaction, other commands run between its steps. It then finds each name that exists during the whole scan.
+/// Outside of a transaction, other commands run between its steps. It then finds each name that
+/// exists during the whole scan.
 pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
     let (start, mut search) = (
         Cursor::at(call.client.db.into()),
@@ -190,8 +192,9 @@ impl<'w> Options<'w> {
 
 /// Passes the entries of a page to `found`, and returns the cursor of the next.
 ///
-/// A cursor has 20 bits of a keyspace's writer, its shard, and a stripe: 50 bits, which every client can hold. Another
-/// keyspace orders its names differently, so its scan begins again. A name may then come twice, as in Redis.
+/// A cursor has 20 bits of a keyspace's writer, its shard, and a stripe: 50 bits, which every
+/// client can hold. Another keyspace orders its names differently, so its scan begins again. A name
+/// may then come twice, as in Redis.
 fn page(
     call: &Call<'_>,
     cursor: u64,
@@ -230,7 +233,8 @@ pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
     search.reply_page(next, call)
 }
 
-/// `HSCAN`, `SSCAN` and `ZSCAN`. All elements are on one page, as those of a small collection are in Redis.
+/// `HSCAN`, `SSCAN` and `ZSCAN`. All elements are on one page, as those of a small collection are
+/// in Redis.
 pub(super) fn scan_elements(call: &mut Call<'_>) -> CommandResult {
     cursor(call.args[1])?;
     let (mut view, kind) = (call.view(), collections::kind(call));
@@ -255,7 +259,8 @@ pub(super) fn scan_elements(call: &mut Call<'_>) -> CommandResult {
     search.reply_page(0, call)
 }
 
-/// `TENURE.LOCKS cursor [MATCH pattern] [COUNT count]`: as `SCAN`, with the kind, the waiters and the holders of each name.
+/// `TENURE.LOCKS cursor [MATCH pattern] [COUNT count]`: as `SCAN`, with the kind, the waiters and
+/// the holders of each name.
 pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
     let (cursor, options) = (
         cursor(call.args[0])?,

@@ -4,8 +4,8 @@
 //! - If it reaches a limit, or is refused for lack of memory or disk space or during a recovery,
 //!   its effects are undone.
 //!
-//! The interpreter has compiled scripts in a cache. Those of `SCRIPT LOAD` are in the table too, so that a client which loads
-//! them once still finds them after a restart or a failover.
+//! The interpreter has compiled scripts in a cache. Those of `SCRIPT LOAD` are in the table too, so
+//! that a client which loads them once still finds them after a restart or a failover.
 
 use std::time::Instant;
 
@@ -58,7 +58,8 @@ fn sha_of(word: &[u8]) -> Option<Sha> {
     Some(sha)
 }
 
-/// Works on the keyspace that stores scripts. A cluster has none: its clients load them at each node.
+/// Works on the keyspace that stores scripts. A cluster has none: its clients load them at each
+/// node.
 fn with_store<T>(call: &Call<'_>, work: impl FnOnce(&mut Keyspace) -> T) -> Option<T> {
     let keyspace = (!call.node.router.is_cluster()).then(|| call.access.keyspace(0).ok());
     keyspace.flatten().map(|mut keyspace| work(&mut keyspace))
@@ -139,7 +140,8 @@ impl Host for Script<'_, '_> {
     fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str> {
         let before = replies.bytes.len();
         if let Err(CommandError(text)) = self.execute(words, replies) {
-            // Redis has no such error half-way, so scripts are not written for one: `pcall` would take it for a grant.
+            // Redis has no such error half-way, so scripts are not written for one: `pcall` would
+            // take it for a grant.
             let mut stops = LockError::REFUSALS
                 .map(LockError::reply)
                 .into_iter()
@@ -231,7 +233,8 @@ impl Script<'_, '_> {
         }
     }
 
-    /// The shard of a command's keys. A script that has declared keys stays in their shard, which has one log.
+    /// The shard of a command's keys. A script that has declared keys stays in their shard, which
+    /// has one log.
     fn shard<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Result<usize, CommandError> {
         let route = self.call.node.router.route(keys);
         match route

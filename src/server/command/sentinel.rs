@@ -1,4 +1,5 @@
-//! `SENTINEL`: the queries by which clients find the leader of a group. The name of the master is that of the group.
+//! `SENTINEL`: the queries by which clients find the leader of a group. The name of the master is
+//! that of the group.
 
 use std::fmt::Display;
 use std::sync::Arc;

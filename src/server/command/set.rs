@@ -31,7 +31,8 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
             || options
                 .if_value
                 .is_some_and(|value| before.is_none_or(|held| held.value() != value));
-        // From here on a refusal is an error: a client that has sent `GET` would take nil for a grant.
+        // From here on a refusal is an error: a client that has sent `GET` would take nil for a
+        // grant.
         if is_unmet {
             false
         } else if view.is_blocked(name) {

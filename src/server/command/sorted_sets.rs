@@ -1,4 +1,5 @@
-//! Sorted sets. Semaphores and fair locks keep their holders or waiters in them, with a time as the score.
+//! Sorted sets. Semaphores and fair locks keep their holders or waiters in them, with a time as the
+//! score.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -335,8 +336,9 @@ pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `ZINTERSTORE destination count name… [WEIGHTS weight…] [AGGREGATE how]`. Fair semaphores drop expired holders with it,
-/// so the members that stay in the destination keep their tokens.
+/// `ZINTERSTORE destination count name… [WEIGHTS weight…]
+/// [AGGREGATE how]`. Fair semaphores drop expired holders with it, so the members that stay in the
+/// destination keep their tokens.
 pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
     let (mut view, destination) = (call.view(), call.args[0]);
     let count = usize::try_from(integer(call.args[1])?)

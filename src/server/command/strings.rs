@@ -1,4 +1,5 @@
-//! The string commands other than `SET`, and counters. Each string is a lock, and its value names the holder.
+//! The string commands other than `SET`, and counters. Each string is a lock, and its value names
+//! the holder.
 
 use super::arguments::{integer, milliseconds_in};
 use super::call::{Call, CommandResult};

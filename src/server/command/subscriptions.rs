@@ -62,7 +62,8 @@ impl Subscriptions {
         }
     }
 
-    /// Writes a message, unless its subscription has ended meanwhile: the client would take it for a reply.
+    /// Writes a message, unless its subscription has ended meanwhile: the client would take it for
+    /// a reply.
     pub(crate) fn write(&self, delivery: &Delivery, replies: &mut Replies) {
         let (space, name) = delivery.subscription();
         if !self.names[space as usize].contains(name) {

@@ -1,4 +1,5 @@
-//! The command table. A command is checked against its row, and is then routed, queued or run by it.
+//! The command table. A command is checked against its row, and is then routed, queued or run by
+//! it.
 
 use super::arguments::key_of;
 use super::call::{
@@ -13,8 +14,8 @@ use super::{
 /// The flags of a command that runs at once in every state of a connection.
 const ALWAYS: Flags = NO_AUTH | NO_QUEUE | SUBSCRIBER | NO_SCRIPT;
 
-/// Name, arity, keys, flags and handler. The search is linear, so the frequent commands come first. The arity of a
-/// subcommand counts the name of its command, too.
+/// Name, arity, keys, flags and handler. The search is linear, so the frequent commands come first.
+/// The arity of a subcommand counts the name of its command, too.
 #[rustfmt::skip]
 pub(super) static COMMANDS: &[Command] = &[
     row("SET",                      -3, Keys::First,           WRITE,                   set::set),

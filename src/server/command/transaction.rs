@@ -6,8 +6,8 @@
 //! | open | checked and queued | runs the queue, unless a watched key has changed |
 //! | aborted: a command was rejected | checked and dropped | is an error |
 //!
-//! `EXEC` is one access to the shards. So no other command runs meanwhile, no lock expires between the check of the watches
-//! and a command, and its effects are in one batch.
+//! `EXEC` is one access to the shards. So no other command runs meanwhile, no lock expires between
+//! the check of the watches and a command, and its effects are in one batch.
 
 use std::mem::take;
 use std::time::Instant;
@@ -52,7 +52,8 @@ impl Transaction {
         self.queued_bytes + 2 * self.watched_bytes
     }
 
-    /// The size of these words, if they fit: the queued commands and the watched keys may take as many bytes as a batch.
+    /// The size of these words, if they fit: the queued commands and the watched keys may take as
+    /// many bytes as a batch.
     fn measure(&self, words: &[&[u8]], node: &Node) -> Result<usize, CommandError> {
         let bytes = words
             .iter()
@@ -68,7 +69,8 @@ impl Transaction {
         Ok(bytes)
     }
 
-    /// Records that a command was rejected before it could run or be queued, and returns the client's error.
+    /// Records that a command was rejected before it could run or be queued, and returns the
+    /// client's error.
     pub(super) fn reject(&mut self, name: &[u8], error: CommandError) -> CommandError {
         if name.eq_ignore_ascii_case(b"EXEC") {
             *self = Self::default();
@@ -209,7 +211,8 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Whether all keys that are watched here are as they were. One whose shard has gone counts as changed.
+/// Whether all keys that are watched here are as they were. One whose shard has gone counts as
+/// changed.
 fn is_unchanged(transaction: &Transaction, access: &Access<'_>) -> Result<bool, LockError> {
     // Local watches can't be checked atomically with those at the leader.
     if transaction.is_dirty || transaction.is_watching_remotely && !transaction.watches.is_empty() {

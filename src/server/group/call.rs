@@ -16,8 +16,8 @@ use crate::server::log::Base;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     Append(AppendEntriesRequest<Types>),
-    /// An append without entries, and the nodes that the leader can't reach. Its success says only that the node follows this leader. The answer also says whether
-    /// its disk is nearly full.
+    /// An append without entries, and the nodes that the leader can't reach. Its success says only
+    /// that the node follows this leader. The answer also says whether its disk is nearly full.
     Heartbeat(AppendEntriesRequest<Types>, HashSet<u64>),
     Vote(Ballot),
     PreVote(Ballot),

@@ -32,7 +32,8 @@ pub(super) struct Report {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contact {
-    /// A node of peer protocol 2 without appendices sends no version, has no pipes, and sends no report.
+    /// A node of peer protocol 2 without appendices sends no version, has no pipes, and sends no
+    /// report.
     pub(super) version: Option<String>,
     pub(super) pipes: Option<Arc<Pipes>>,
     pub(super) report: Option<Report>,

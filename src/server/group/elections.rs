@@ -1,5 +1,5 @@
-//! Decides when this node stands for election. The timer of `openraft` is fixed: on a slow disk or link it would begin the
-//! next election before the votes of the last one have come.
+//! Decides when this node stands for election. The timer of `openraft` is fixed: on a slow disk or
+//! link it would begin the next election before the votes of the last one have come.
 //!
 //! A follower stands when its leader has been [silent](Timing::election) for too long. The nodes do
 //! so one after the other, the longest log first, since a split vote costs several syncs. A try
@@ -54,7 +54,8 @@ pub(super) async fn campaign_when_due(group: Arc<Group>) {
     loop {
         let (metrics, may_campaign) = (group.metrics(), group.may_campaign.load(Ordering::Relaxed));
         let is_leader = metrics.state == ServerState::Leader;
-        // A leader whose hand-over has failed sends no heartbeats. Only the timer of `openraft` ends that state.
+        // A leader whose hand-over has failed sends no heartbeats. Only the timer of `openraft`
+        // ends that state.
         let is_stuck = metrics
             .last_quorum_acked
             .is_some_and(|acked| acked.elapsed() > timing.hand_over());
@@ -85,7 +86,8 @@ pub(super) async fn campaign_when_due(group: Arc<Group>) {
     }
 }
 
-/// Whether a majority of each set of voters misses the leader of this node's term, and has no longer log.
+/// Whether a majority of each set of voters misses the leader of this node's term, and has no
+/// longer log.
 fn would_win(group: &Group, metrics: &RaftMetrics<Types>) -> bool {
     let last = log_end(group.store.last());
     let would_vote = |node: &&u64| {
@@ -130,7 +132,8 @@ impl Timer {
         }
     }
 
-    /// Whether only a minority follows this leader. One of its followers may reach a majority, so the leader pauses its heartbeats.
+    /// Whether only a minority follows this leader. One of its followers may reach a majority, so
+    /// the leader pauses its heartbeats.
     fn leads_a_minority(&self, timing: &Timing, metrics: &RaftMetrics<Types>) -> bool {
         let acked = metrics.last_quorum_acked.map(|acked| acked.elapsed());
         let silence = acked.or(self.voted.map(|voted| voted.elapsed()));

@@ -40,10 +40,12 @@ async fn ask(group: &Group) {
 
 async fn keep_asking(group: &Group) {
     if group.history.is_only_voter() {
-        // An old copy may be from before the group has grown. Then the other nodes call within an election.
+        // An old copy may be from before the group has grown. Then the other nodes call within an
+        // election.
         sleep(group.timing.contact()).await;
     }
-    // The node takes no part in Raft until all members have answered or failed, but for this time at most.
+    // The node takes no part in Raft until all members have answered or failed, but for this time
+    // at most.
     within(Instant::now(), || group.timing.answer(), ask(group)).await;
     group.history.has_greeted.send_replace(true);
     loop {

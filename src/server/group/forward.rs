@@ -46,7 +46,8 @@ const MAX_CLOSINGS: u32 = 3;
 const NO_LEADER: &str = "it is not the leader any more, and no other has taken over";
 const UNFINISHED: &str = "ERR the leader has failed, and the change may be unfinished: look at TENURE.GROUP STATUS, and repeat it";
 
-/// It works only while it is polled, so a client that does not read holds up its pipe. Dropping it ends a wait at the leader.
+/// It works only while it is polled, so a client that does not read holds up its pipe. Dropping it
+/// ends a wait at the leader.
 pub(crate) struct Forwarder {
     requests: mpsc::UnboundedSender<Request>,
     answers: mpsc::UnboundedReceiver<Frame>,
@@ -288,7 +289,8 @@ impl Relay {
                     if !is_settled || has_receipts || std::mem::replace(&mut has_waited, true) {
                         break (!is_settled).then(|| io::Error::other(NO_LEADER));
                     }
-                    // A leader that was asked to hand over, or to remove itself, replies afterwards.
+                    // A leader that was asked to hand over, or to remove itself, replies
+                    // afterwards.
                     replaced = sleep(group.timing.contact()).map(|()| true).boxed();
                 }
             }

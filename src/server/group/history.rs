@@ -13,7 +13,8 @@
 //! 4. When the rejoin is over, it begins a run that supersedes the lost ones.
 //! 5. A node in no group stores the first founder that it hears of, and then founds no group
 //!    itself.
-//! 5. A node in no group stores the first founder that it hears of, and then founds no group itself.
+//! 5. A node in no group stores the first founder that it hears of, and then founds no group
+//!    itself.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::io;
@@ -262,7 +263,8 @@ impl History {
         }
     }
 
-    /// Another group has called this node as its member. If this node is a group of one, it may be an old backup of that group.
+    /// Another group has called this node as its member. If this node is a group of one, it may be
+    /// an old backup of that group.
     pub(super) fn note_other_group(&self) {
         let mut state = self.state();
         if state.is_only_voter(self.node) && !std::mem::replace(&mut state.is_displaced, true) {

@@ -27,7 +27,9 @@ use crate::server::stats::Task;
 /// How long a heartbeat waits for the disk.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Serves a connection that begins with the preamble. Returns it if it carries the commands of a client, which needs `has_capacity`. Any other connection gives up its `admission` once the other side has proved to be a node.
+/// Serves a connection that begins with the preamble. Returns it if it carries the commands of a
+/// client, which needs `has_capacity`. Any other connection gives up its `admission` once the other
+/// side has proved to be a node.
 pub(crate) async fn accept<A>(
     group: &Arc<Group>,
     stream: TcpStream,
@@ -174,7 +176,8 @@ async fn serve(
         tokio::select! {
             biased;
             answered = answer(&group, call, &mut writer) => answered?,
-            // No call comes before the answer. So the other node has given up, while this one's disk is stuck.
+            // No call comes before the answer. So the other node has given up, while this one's
+            // disk is stuck.
             _ = reader.read_u8() => return Ok(()),
         }
     }
@@ -190,7 +193,8 @@ async fn answer(
     match call {
         Call::Append(request) => {
             group.on_leader_call(&request);
-            // After its next rewrite, the leader sends a snapshot instead, which frees the whole log.
+            // After its next rewrite, the leader sends a snapshot instead, which frees the whole
+            // log.
             let size = request.entries.iter().map(size).sum();
             if size > 0 && !group.log.fits(size) {
                 return Err(io::ErrorKind::StorageFull.into());
@@ -200,8 +204,8 @@ async fn answer(
         }
         Call::Heartbeat(request, _) => {
             group.on_leader_call(&request);
-            // `openraft` answers only after all earlier entries are synced, so a slow disk would depose the leader. The
-            // log's vote changes before this node supports another leader.
+            // `openraft` answers only after all earlier entries are synced, so a slow disk would
+            // depose the leader. The log's vote changes before this node supports another leader.
             let vote = to_vote(&request.vote);
             let is_following = async {
                 sleep(HEARTBEAT_TIMEOUT).await;

@@ -36,7 +36,8 @@ impl Proposer<'_> {
             let Err(error) = applied.await.map_err(io::Error::other)? else {
                 return Ok(());
             };
-            // A leader refuses writes until a majority has answered it lately. A batch may be applied twice in a row.
+            // A leader refuses writes until a majority has answered it lately. A batch may be
+            // applied twice in a row.
             if !raft.is_leader() || self.group.metrics().current_term != self.term {
                 return Err(io::Error::other(format!("it was deposed: {error}")));
             }
@@ -50,7 +51,8 @@ impl Sink for Proposer<'_> {
         self.group.log.reserve_space(needed);
     }
 
-    /// A majority may answer heartbeats and still store nothing. Then clients must not wait for ever.
+    /// A majority may answer heartbeats and still store nothing. Then clients must not wait for
+    /// ever.
     async fn commit(&mut self, batch: Vec<u8>) -> io::Result<()> {
         let (size, start, timing) = (batch.len(), Instant::now(), &self.group.timing);
         *self.group.committing.lock() = Some(start);
@@ -132,7 +134,8 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
             // Once this is applied, so is the last batch of the earlier keyspace of this term.
             proposer.commit(vec![]).await?;
         } else {
-            // `openraft` begins a term with an entry. Once that is applied, so are all earlier ones.
+            // `openraft` begins a term with an entry. Once that is applied, so are all earlier
+            // ones.
             let mut applied = group.outcomes.term.subscribe();
             let _ = applied.wait_for(|applied| *applied == term).await;
         }

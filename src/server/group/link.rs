@@ -1,7 +1,8 @@
 //! A connection to another node, for one kind of calls.
 //!
-//! A connection takes three round trips to open, and `openraft` makes new clients for each election. So a task of its own keeps
-//! each one, and opens it as soon as the node is online. A call that was given up still runs to its end.
+//! A connection takes three round trips to open, and `openraft` makes new clients for each
+//! election. So a task of its own keeps each one, and opens it as soon as the node is online. A
+//! call that was given up still runs to its end.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -250,7 +251,8 @@ impl Link {
     async fn wait_until_unconnected(&mut self) {
         let contacts = &self.shared.contacts;
         if let Some(stream) = &mut self.stream {
-            // No byte comes without a call. A node that was offline may have lost the connection without notice.
+            // No byte comes without a call. A node that was offline may have lost the connection
+            // without notice.
             tokio::select! {
                 _ = stream.read_u8() => {}
                 () = contacts.wait_until(self.node, false) => {}
@@ -266,7 +268,8 @@ impl Link {
         Ok(self.shared.dialer.connect(&address, purpose).await?.0)
     }
 
-    /// After a timeout, the next call has a new connection: TCP may back off for much longer than a partition has lasted.
+    /// After a timeout, the next call has a new connection: TCP may back off for much longer than a
+    /// partition has lasted.
     async fn exchange(&mut self, call: &Call) -> io::Result<Vec<u8>> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
@@ -296,7 +299,8 @@ impl Link {
         Ok(answer)
     }
 
-    /// The time limit of a call that begins now. Large entries on a slow link would be lost again and again with a fixed one.
+    /// The time limit of a call that begins now. Large entries on a slow link would be lost again
+    /// and again with a fixed one.
     fn limit(&self, call: &Call) -> impl FnMut() -> Duration {
         let (timing, start) = (&self.shared.dialer.timing, Instant::now());
         let mut online_for = Duration::ZERO;

@@ -8,8 +8,9 @@
 //!   commit: then it is missing.
 //! - *Missing*: batches are skipped. [`Machine::rebuild`] reads the table from the log.
 //!
-//! A snapshot is the position before a complete rewrite, and an empty table. A follower that installs one has all locks
-//! only after it has applied that rewrite. It can't be elected without those entries, since they are committed.
+//! A snapshot is the position before a complete rewrite, and an empty table. A follower that
+//! installs one has all locks only after it has applied that rewrite. It can't be elected without
+//! those entries, since they are committed.
 
 use std::io;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ pub(super) struct Machine {
     state: Arc<Mutex<State>>,
     channels: Arc<Channels>,
     pub(super) outcomes: Arc<Outcomes>,
-    /// The entries before this one were here at the start. Their messages are older than any subscription.
+    /// The entries before this one were here at the start. Their messages are older than any
+    /// subscription.
     first_new: u64,
     /// Notified when a rewrite has been applied, so that the log before it can be purged.
     pub(super) rewritten: Arc<Notify>,

@@ -199,7 +199,8 @@ async fn check_majority(group: &Group, voters: &BTreeMap<u64, BasicNode>) -> Res
     Ok(())
 }
 
-/// Refuses voters of which no majority stores entries. A node with a full or stuck disk still answers.
+/// Refuses voters of which no majority stores entries. A node with a full or stuck disk still
+/// answers.
 async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), String> {
     let is_majority = |voters: &BTreeSet<u64>, is_fit: &dyn Fn(&u64) -> bool| {
         2 * voters.iter().filter(|voter| is_fit(voter)).count() > voters.len()
@@ -232,7 +233,8 @@ async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), Stri
     stored.ok().flatten().ok_or_else(|| cause.to_owned())
 }
 
-/// Completes a change whose leader has failed half-way. Until then, the group needs a majority of the old members too.
+/// Completes a change whose leader has failed half-way. Until then, the group needs a majority of
+/// the old members too.
 pub(super) async fn finish_changes(group: &Group) {
     loop {
         sleep(Duration::from_secs(1)).await;

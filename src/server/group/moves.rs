@@ -1,7 +1,8 @@
-//! Finds members that have other addresses now, among those of `--peers`. So all nodes can move at once.
+//! Finds members that have other addresses now, among those of `--peers`. So all nodes can move at
+//! once.
 //!
-//! A node connects to such a member at its new address, and the leader stores that in the log. A wrong address does no harm,
-//! since each connection names the node that it is for.
+//! A node connects to such a member at its new address, and the leader stores that in the log. A
+//! wrong address does no harm, since each connection names the node that it is for.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

@@ -65,7 +65,8 @@ impl Peer {
             .map_err(|error| Unreachable::new(&error))
     }
 
-    /// Keeps the first entries of the request, as many as the link carries in time. Returns their bytes.
+    /// Keeps the first entries of the request, as many as the link carries in time. Returns their
+    /// bytes.
     fn cut(&self, request: &mut AppendEntriesRequest<Types>) -> usize {
         let (mut count, mut sum) = (0, 0);
         while let Some(entry) = request

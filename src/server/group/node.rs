@@ -122,7 +122,8 @@ impl Group {
         Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
     }
 
-    /// The leader sends a node no entry that removes it, so the node learns of that from the others.
+    /// The leader sends a node no entry that removes it, so the node learns of that from the
+    /// others.
     pub(super) fn is_removed(&self) -> bool {
         let members = self.members();
         let own = log_end(members.log_id().map(position));
@@ -271,7 +272,8 @@ impl Group {
                 .is_none_or(|since| since.elapsed() < limit)
     }
 
-    /// Why clients should not be sent here. A node that lacks entries can't stand in for another that restarts.
+    /// Why clients should not be sent here. A node that lacks entries can't stand in for another
+    /// that restarts.
     pub(crate) fn outage(&self) -> Option<String> {
         let leader = self.leader.borrow().as_ref().map(|leader| leader.node);
         let is_ready = leader.is_some_and(|node| match self.contacts.get(node) {

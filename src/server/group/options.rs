@@ -63,9 +63,11 @@ impl Timeouts {
 }
 
 impl GroupOptions {
-    /// The group of that name. Its nodes authenticate each other by the secret: 16 or more random characters.
+    /// The group of that name. Its nodes authenticate each other by the secret: 16 or more random
+    /// characters.
     ///
-    /// During a rotation, give two secrets with a comma between them. The node uses the first, and accepts both.
+    /// During a rotation, give two secrets with a comma between them. The node uses the first, and
+    /// accepts both.
     pub fn new(name: impl Into<String>, secret: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -75,10 +77,12 @@ impl GroupOptions {
         }
     }
 
-    /// The `HOST:PORT` of each node of a new group, this one included, at which both clients and the other nodes reach it.
+    /// The `HOST:PORT` of each node of a new group, this one included, at which both clients and
+    /// the other nodes reach it.
     ///
-    /// The group is founded once all of them run with empty directories. After that the list has no effect. A node without
-    /// it waits to be added to a group. A single address makes a group of the directory of a single server.
+    /// The group is founded once all of them run with empty directories. After that the list has no
+    /// effect. A node without it waits to be added to a group. A single address makes a group of
+    /// the directory of a single server.
     pub fn peers(mut self, addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.peers.extend(addresses.into_iter().map(Into::into));
         self
@@ -86,20 +90,22 @@ impl GroupOptions {
 
     /// The time without a heartbeat after which a follower stands for election; 900 ms by default.
     ///
-    /// A ninth of it is the interval of heartbeats. Like the other timeouts, it grows on slow disks and links. Give all
-    /// nodes the same.
+    /// A ninth of it is the interval of heartbeats. Like the other timeouts, it grows on slow disks
+    /// and links. Give all nodes the same.
     pub fn election_timeout(mut self, timeout: Duration) -> Self {
         self.timeouts.election = timeout;
         self
     }
 
-    /// The time for which a command waits for a leader, before it gets `CLUSTERDOWN`; 3 s by default.
+    /// The time for which a command waits for a leader, before it gets `CLUSTERDOWN`; 3 s by
+    /// default.
     pub fn leader_timeout(mut self, timeout: Duration) -> Self {
         self.timeouts.leader = timeout;
         self
     }
 
-    /// The time for which the leader waits for a majority to store a change, before it stops serving; 5 s by default.
+    /// The time for which the leader waits for a majority to store a change, before it stops
+    /// serving; 5 s by default.
     pub fn commit_timeout(mut self, timeout: Duration) -> Self {
         self.timeouts.commit = timeout;
         self

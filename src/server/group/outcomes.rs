@@ -1,15 +1,21 @@
-//! How a node learns the outcomes of forwarded commands when their replies are lost: from its own log.
+//! How a node learns the outcomes of forwarded commands when their replies are lost: from its own
+//! log.
 //!
-//! 1. A *session* is one client's pipe to the leader of one Raft term. Its commands run in one keyspace of that term, or not at all.
-//! 2. A command that changes anything commits in one batch with a receipt, which has its reply (`keyspace/receipts.rs`).
-//! 3. A session is *settled* once no further receipt of it can commit, and this node has applied all that have:
+//! 1. A *session* is one client's pipe to the leader of one Raft term. Its commands run in one
+//!    keyspace of that term, or not at all.
+//! 2. A command that changes anything commits in one batch with a receipt, which has its reply
+//!    (`keyspace/receipts.rs`).
+//! 3. A session is *settled* once no further receipt of it can commit, and this node has applied
+//!    all that have:
 //!    - It has applied an entry of a later term, since the terms of a log only rise.
-//!    - Or it has applied the session's [last receipt](Receipt::last). The leader of the same term logs that on request, after the
-//!      session's pipe has closed. A new connection of a node closes the pipes of its old one.
-//! 4. Then a command with a receipt has run, and gets that reply. One without has had no effect, and is sent again.
+//!    - Or it has applied the session's [last receipt](Receipt::last). The leader of the same term
+//!      logs that on request, after the session's pipe has closed. A new connection of a node
+//!      closes the pipes of its old one.
+//! 4. Then a command with a receipt has run, and gets that reply. One without has had no effect,
+//!    and is sent again.
 //!
-//! A snapshot skips receipts, so the outcomes that were open then stay unknown. `tests/model/clusters/forwarding.pml` fails if
-//! a rule is left out.
+//! A snapshot skips receipts, so the outcomes that were open then stay unknown.
+//! `tests/model/clusters/forwarding.pml` fails if a rule is left out.
 
 use std::collections::HashMap;
 use std::ops::Range;

@@ -1,7 +1,8 @@
 //! Keeps a connection to each other member, and serves theirs.
 //!
-//! It carries the [pipes](super::pipes) of forwarded clients, so a failover needs no handshake and no DNS. Both sides ping: that
-//! measures the round trip, finds a dead connection, and brings the other node's [`Report`].
+//! It carries the [pipes](super::pipes) of forwarded clients, so a failover needs no handshake and
+//! no DNS. Both sides ping: that measures the round trip, finds a dead connection, and brings the
+//! other node's [`Report`].
 
 use std::collections::HashMap;
 use std::io;

@@ -1,14 +1,17 @@
-//! Many byte streams, *pipes*, on one connection between two nodes. Only the node that has connected opens them.
+//! Many byte streams, *pipes*, on one connection between two nodes. Only the node that has
+//! connected opens them.
 //!
-//! A packet is its kind (1 byte), a pipe's number (8), a length (4), and that many bytes. A side may send a [`WINDOW`] of bytes
-//! that the other has not read yet. So a slow reader holds up its own pipe only, and takes bounded memory.
+//! A packet is its kind (1 byte), a pipe's number (8), a length (4), and that many bytes. A side
+//! may send a [`WINDOW`] of bytes that the other has not read yet. So a slow reader holds up its
+//! own pipe only, and takes bounded memory.
 //!
 //! The connection is read on Raft's thread, which also writes the control messages: a script must
 //! not delay them. The bytes of pipes are written by a task on the clients' runtime, after the
 //! ready clients have run. So many of them share a system call.
 //!
-//! One mutex guards all state, and wakers are woken after it. A pipe is *open* until either side closes it or the connection
-//! ends. Then its reader gets the bytes that have arrived, and then the end of the stream. `is_open` is cleared before the other side can learn of that.
+//! One mutex guards all state, and wakers are woken after it. A pipe is *open* until either side
+//! closes it or the connection ends. Then its reader gets the bytes that have arrived, and then the
+//! end of the stream. `is_open` is cleared before the other side can learn of that.
 
 use std::collections::HashMap;
 use std::io;
@@ -163,8 +166,8 @@ impl Pipes {
         self.has_control.notify_one();
     }
 
-    /// Carries the pipes until the connection ends, or the other side is silent for that long. Then it closes them, also if
-    /// it is cancelled. `clients` is the runtime of the pipes' users.
+    /// Carries the pipes until the connection ends, or the other side is silent for that long. Then
+    /// it closes them, also if it is cancelled. `clients` is the runtime of the pipes' users.
     pub(super) async fn run(
         self: &Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Send + 'static,

@@ -115,7 +115,8 @@ impl Rejoin {
         &latest.1
     }
 
-    /// Fixes the floor once enough voters have answered. It does not rise afterwards, or the node might never reach it.
+    /// Fixes the floor once enough voters have answered. It does not rise afterwards, or the node
+    /// might never reach it.
     pub(super) fn find_floor(&mut self, node: u64, own: &Account) {
         let sets = &self.members(own).voters;
         let is_enough = sets.iter().all(|voters| {

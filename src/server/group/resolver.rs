@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// How long a name that has addresses waits for newer ones. A later answer serves the next connection.
+/// How long a name that has addresses waits for newer ones. A later answer serves the next
+/// connection.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Default)]

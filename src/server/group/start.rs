@@ -37,7 +37,8 @@ use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Wri
 use crate::server::recovery;
 use crate::server::standalone::close_log;
 
-/// A leader without pipes takes a connection for each client. Their handshakes must leave the leader time for commands.
+/// A leader without pipes takes a connection for each client. Their handshakes must leave the
+/// leader time for commands.
 const CONCURRENT_DIALS: usize = 8;
 
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
@@ -47,7 +48,8 @@ pub(super) const SAMPLE_SECRET: &str = "16 or more random characters";
 pub(super) const PUBLIC_SECRET: &str =
     "the secret is the manual's sample, which is public: `openssl rand -hex 16` makes one";
 
-/// A follower votes for no candidate for the longest election timeout after a heartbeat. That ends before any node stands.
+/// A follower votes for no candidate for the longest election timeout after a heartbeat. That ends
+/// before any node stands.
 fn raft_config(name: &str, timing: &Timing) -> openraft::Config {
     let heartbeat = timing.heartbeat().as_millis() as u64;
     openraft::Config {
@@ -62,7 +64,8 @@ fn raft_config(name: &str, timing: &Timing) -> openraft::Config {
         enable_pre_vote: Some(true),
         broadcast_submitted_on_append: Some(true),
         backoff: Some("20ms 40ms ...320ms".to_owned()),
-        // A leader may have sent entries that its own disk has lost. In the same term, it would use their numbers again.
+        // A leader may have sent entries that its own disk has lost. In the same term, it would use
+        // their numbers again.
         enable_leader_restore: Some(false),
         // `elections.rs` has the timer.
         enable_elect: false,
@@ -291,7 +294,8 @@ async fn maintain(group: &Group, leave: oneshot::Receiver<()>) {
                 let _ = group.raft.trigger().snapshot().await;
             }
             if *group.log.capacity.borrow() != Capacity::Plenty {
-                // Raft keeps some entries for slow followers, and they may be all that fills the disk.
+                // Raft keeps some entries for slow followers, and they may be all that fills the
+                // disk.
                 let metrics = group.metrics();
                 if let Some(base) = metrics.snapshot.filter(|base| Some(*base) > metrics.purged) {
                     let _ = group.raft.trigger().purge_log(base.index).await;

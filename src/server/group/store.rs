@@ -1,4 +1,5 @@
-//! The log, as `openraft` uses it. The latest entries are in memory too, so that replication need not wait for the disk.
+//! The log, as `openraft` uses it. The latest entries are in memory too, so that replication need
+//! not wait for the disk.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;

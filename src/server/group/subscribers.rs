@@ -1,7 +1,8 @@
 //! Counts the subscribers at the other nodes.
 //!
-//! A client is subscribed at its node before it gets the reply. So of two clients that subscribe and then count, at least
-//! one sees the other, whichever node leads. Some libraries build their lock on that.
+//! A client is subscribed at its node before it gets the reply. So of two clients that subscribe
+//! and then count, at least one sees the other, whichever node leads. Some libraries build their
+//! lock on that.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
                     .links
                     .call(node, Call::Subscribers(query.clone()))
                     .await;
-                // A lock may rest on the count, so a connection that was only reset must not hide a subscriber.
+                // A lock may rest on the count, so a connection that was only reset must not hide a
+                // subscriber.
                 let is_away = group.contacts.offline_for(node) > group.timing.contact();
                 if answer.is_ok() || may_skip || is_away {
                     return answer.ok().and_then(|bytes| decode::<Counts>(&bytes).ok());

@@ -1,10 +1,12 @@
 //! The thread of Raft.
 //!
-//! A script holds the mutex of the shards, for seconds if it renews many locks, and so stops every thread that runs commands.
-//! Heartbeats must go on meanwhile: an election disconnects the clients, and libraries give up a lock whose renewal has failed.
+//! A script holds the mutex of the shards, for seconds if it renews many locks, and so stops every
+//! thread that runs commands. Heartbeats must go on meanwhile: an election disconnects the clients,
+//! and libraries give up a lock whose renewal has failed.
 //!
-//! So the tasks of `openraft`, its links and the calls of other nodes run here. **None of them takes the mutex of the shards,
-//! or waits for a task that does.** They reach the rest of the node through channels and short locks.
+//! So the tasks of `openraft`, its links and the calls of other nodes run here. **None of them
+//! takes the mutex of the shards, or waits for a task that does.** They reach the rest of the node
+//! through channels and short locks.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -45,7 +47,8 @@ impl Drop for RaftThread {
     }
 }
 
-/// Has the current runtime poll a socket. Otherwise its readiness still comes from the runtime that has accepted it.
+/// Has the current runtime poll a socket. Otherwise its readiness still comes from the runtime that
+/// has accepted it.
 pub(super) fn adopt(stream: &mut TcpStream) -> io::Result<()> {
     let socket = SockRef::from(&*stream).try_clone()?;
     socket.set_nonblocking(true)?;

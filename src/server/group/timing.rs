@@ -78,12 +78,14 @@ impl Timing {
         (2 * self.heartbeat()).min(Duration::from_millis(200))
     }
 
-    /// A leader that has not answered a ping, or not committed its batch, for this time is not ready.
+    /// A leader that has not answered a ping, or not committed its batch, for this time is not
+    /// ready.
     pub(super) fn ready(&self) -> Duration {
         Duration::from_secs(2) + self.of(2, 3)
     }
 
-    /// The silence of the leader after which a follower stands for election. Heartbeats go one at a time.
+    /// The silence of the leader after which a follower stands for election. Heartbeats go one at a
+    /// time.
     pub(super) fn election(&self) -> Duration {
         self.options.election.max(self.of(3, 0))
     }

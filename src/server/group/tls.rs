@@ -1,7 +1,7 @@
 //! TLS 1.3 between the nodes, without certificates to issue or renew.
 //!
-//! The secret and the group's name give an Ed25519 key, by PBKDF2. Each side shows it as a raw public key (RFC 7250), and
-//! accepts only the keys of its own secrets.
+//! The secret and the group's name give an Ed25519 key, by PBKDF2. Each side shows it as a raw
+//! public key (RFC 7250), and accepts only the keys of its own secrets.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

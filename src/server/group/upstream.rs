@@ -147,8 +147,8 @@ impl<'s> Upstream<'s> {
         true
     }
 
-    /// Passes on the answers that the log has, once the session is settled. Returns the number of requests that are left,
-    /// or `None` if an answer is lost.
+    /// Passes on the answers that the log has, once the session is settled. Returns the number of
+    /// requests that are left, or `None` if an answer is lost.
     pub(super) fn recover(mut self, mut answer: impl FnMut(Frame)) -> Option<usize> {
         for (numbers, mut frames) in self.session?.receipts()? {
             for _ in 0..self.received.checked_sub(numbers.start)? {

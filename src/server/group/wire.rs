@@ -1,10 +1,11 @@
 //! The protocol between nodes. They connect to the port of the clients.
 //!
-//! After the [`PREAMBLE`] comes TLS. A message is its length in 4 bytes, and postcard. The first is a [`Hello`], and its
-//! answer is a [`Description`] or the reason for a refusal.
+//! After the [`PREAMBLE`] comes TLS. A message is its length in 4 bytes, and postcard. The first is
+//! a [`Hello`], and its answer is a [`Description`] or the reason for a refusal.
 //!
-//! A message may end with an *appendix*, which earlier versions neither send nor read. That of a `Hello` and of its answer is
-//! an [`Introduction`]. That of a heartbeat and of its answer is the node's [gossip](History::gossip).
+//! A message may end with an *appendix*, which earlier versions neither send nor read. That of a
+//! `Hello` and of its answer is an [`Introduction`]. That of a heartbeat and of its answer is the
+//! node's [gossip](History::gossip).
 
 use std::io;
 use std::net::IpAddr;
@@ -75,7 +76,8 @@ pub(super) enum Purpose {
     Describe,
     /// [Calls](super::call::Call) for that node, or the pipes that the introduction asks for.
     Raft(u64),
-    /// The commands of one client, for that node as the leader. Only if one of the two has no pipes.
+    /// The commands of one client, for that node as the leader. Only if one of the two has no
+    /// pipes.
     Forward(u64),
 }
 
@@ -187,7 +189,8 @@ impl Dialer {
         Ok((stream, peer))
     }
 
-    /// Also returns the node's version. If it sends none, it has no pipes, and the connection takes calls.
+    /// Also returns the node's version. If it sends none, it has no pipes, and the connection takes
+    /// calls.
     pub(super) async fn connect_pipes(
         &self,
         address: &str,

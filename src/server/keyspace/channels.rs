@@ -1,15 +1,18 @@
 //! The subscribers of this node, and the messages that they have yet to be sent.
 //!
-//! A message goes into the [`Inbox`] of each subscriber, with the tickets of the command that has published it. So no
-//! subscriber is notified of a release that a crash could still undo. A group logs its messages instead, and each node delivers
-//! them when it applies their batch: a subscription does not depend on the leader.
+//! A message goes into the [`Inbox`] of each subscriber, with the tickets of the command that has
+//! published it. So no subscriber is notified of a release that a crash could still undo. A group
+//! logs its messages instead, and each node delivers them when it applies their batch: a
+//! subscription does not depend on the leader.
 //!
-//! The mutex of the channels is taken after that of the shards, and before that of an inbox. A connection registers its
-//! waker before it reads `has_messages` with `Acquire`. A sender stores `has_messages` with `Release` before it wakes. So either
-//! the connection sees the message, or it is woken.
+//! The mutex of the channels is taken after that of the shards, and before that of an inbox. A
+//! connection registers its waker before it reads `has_messages` with `Acquire`. A sender stores
+//! `has_messages` with `Release` before it wakes. So either the connection sees the message, or it
+//! is woken.
 //!
-//! A sender adds what it has allocated to `Stats::client_memory`, where a message counts once for all its subscribers. The
-//! connection takes that out again, and charges its own account with each message that it leaves in the inbox.
+//! A sender adds what it has allocated to `Stats::client_memory`, where a message counts once for
+//! all its subscribers. The connection takes that out again, and charges its own account with each
+//! message that it leaves in the inbox.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -102,7 +105,8 @@ struct Queue {
     deliveries: VecDeque<Delivery>,
     /// The sum of their sizes.
     size: usize,
-    /// The bytes that senders have added to the statistics since the connection has last charged its account.
+    /// The bytes that senders have added to the statistics since the connection has last charged
+    /// its account.
     unseen: usize,
 }
 

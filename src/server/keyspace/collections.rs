@@ -1,7 +1,8 @@
 //! The operations on hashes, sets, sorted sets and lists.
 //!
-//! An element gets a token when it appears, and keeps it while its value or score changes. So a holder of a reentrant lock
-//! or of a semaphore has one token from its grant to its release, however long the key lives.
+//! An element gets a token when it appears, and keeps it while its value or score changes. So a
+//! holder of a reentrant lock or of a semaphore has one token from its grant to its release,
+//! however long the key lives.
 
 use std::collections::HashSet;
 
@@ -14,7 +15,8 @@ use crate::server::table::{Db, Element, Entry, Kind, Record, rank_of};
 /// The bytes of a record beside its name and value, as far as the limits count them.
 const RECORD_HEAD: usize = 24;
 
-/// The bytes that these elements take in the log. Each repeats the name, so they can be far more than those of the request.
+/// The bytes that these elements take in the log. Each repeats the name, so they can be far more
+/// than those of the request.
 fn size_of_records(name: &[u8], elements: &[Element<'_>]) -> usize {
     let sizes = elements
         .iter()
@@ -143,7 +145,8 @@ impl Keyspace {
 }
 
 impl View<'_> {
-    /// The collection whose elements are of that kind, if the name exists. The methods below rely on this check.
+    /// The collection whose elements are of that kind, if the name exists. The methods below rely
+    /// on this check.
     pub(crate) fn collection(
         &mut self,
         name: &[u8],
@@ -175,7 +178,8 @@ impl View<'_> {
         self.keyspace.store(self.db, name, elements)
     }
 
-    /// Makes the name a collection of these elements, without a TTL. Those that it has already keep their tokens.
+    /// Makes the name a collection of these elements, without a TTL. Those that it has already keep
+    /// their tokens.
     pub(crate) fn assign(
         &mut self,
         name: &[u8],

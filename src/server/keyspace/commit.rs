@@ -18,7 +18,8 @@ const MAX_GATHERING: Duration = Duration::from_millis(1);
 
 /// Where the batches of a keyspace commit.
 pub(crate) trait Sink {
-    /// Returns when every later keyspace of this table will have the batch. After an error, the outcome is unknown.
+    /// Returns when every later keyspace of this table will have the batch. After an error, the
+    /// outcome is unknown.
     fn commit(&mut self, batch: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
 
     /// Called before a commit, with the bytes by which the log grows until it has been rewritten.
@@ -37,8 +38,8 @@ impl Sink for () {
     }
 }
 
-/// Runs until the keyspace is closed and its last batch has committed. The caller then takes it out of the shards, also
-/// after an error or a cancellation.
+/// Runs until the keyspace is closed and its last batch has committed. The caller then takes it out
+/// of the shards, also after an error or a cancellation.
 pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) -> io::Result<()> {
     let signals = shards.with(number, |keyspace| {
         (
@@ -95,8 +96,8 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
     tokio::try_join!(maintain, commit).map(drop)
 }
 
-/// Lets the clients that are ready get into the open batch, for as long as it grows. A sync takes as much CPU time as ten
-/// commands, so fewer batches are faster. It never waits for a client.
+/// Lets the clients that are ready get into the open batch, for as long as it grows. A sync takes
+/// as much CPU time as ten commands, so fewer batches are faster. It never waits for a client.
 async fn gather(shards: &Shards, number: usize, limit: Duration) {
     let size = || {
         shards.with(number, |keyspace| {

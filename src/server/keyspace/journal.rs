@@ -10,7 +10,8 @@ use crate::server::table::{BatchWriter, Copied, Cursor, Header, Table};
 
 /// A rewrite adds this many bytes to a batch, or as many as clients have added if that is more.
 const REWRITE_STEP: usize = 64 << 10;
-/// The garbage that is worth a rewrite on a disk that is nearly full, beside an eighth of the rewrite's size.
+/// The garbage that is worth a rewrite on a disk that is nearly full, beside an eighth of the
+/// rewrite's size.
 const LOW_SLACK: usize = 256 << 10;
 /// Commands wait while the open batch is larger than `BATCH`, or `LOW_BATCH` on a nearly full disk.
 /// On such a disk, a rewrite adds `LOW_PACE` times as much as clients do.
@@ -21,11 +22,13 @@ const LOW_PACE: usize = 7;
 /// How a keyspace uses its log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
-    /// Another server may have taken over unnoticed. So every command waits for a confirmation that began after it.
+    /// Another server may have taken over unnoticed. So every command waits for a confirmation that
+    /// began after it.
     pub(crate) confirms_reads: bool,
     /// The garbage, in bytes, that is not worth a rewrite.
     pub(crate) slack: usize,
-    /// The log knows where an unfinished rewrite of an earlier keyspace has begun, so this one can end it.
+    /// The log knows where an unfinished rewrite of an earlier keyspace has begun, so this one can
+    /// end it.
     pub(crate) resumes_rewrites: bool,
 }
 
@@ -152,7 +155,8 @@ impl Journal {
                 self.rewrite = Some(Cursor::default());
             }
             if let Some(cursor) = &mut self.rewrite {
-                // The effects that clients add meanwhile stay in the log. On a full disk, the next rewrite has to fit beside it.
+                // The effects that clients add meanwhile stay in the log. On a full disk, the next
+                // rewrite has to fit beside it.
                 let added = self.batch.size();
                 let ahead = if capacity == Capacity::Plenty {
                     0

@@ -1,7 +1,8 @@
 //! The leader's side of a forwarded session: it logs the replies that have to outlive it.
 //!
-//! A command that changes anything commits together with a [`Receipt`]. That has its reply, and those before it which the
-//! client's node may lack: a read can't be repeated after a later write. `group/outcomes.rs` has the protocol.
+//! A command that changes anything commits together with a [`Receipt`]. That has its reply, and
+//! those before it which the client's node may lack: a read can't be repeated after a later write.
+//! `group/outcomes.rs` has the protocol.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +11,8 @@ use crate::server::frames::{FRAME_HEAD, frame_size, write_frame_head};
 use crate::server::resp::Replies;
 use crate::server::table::Receipt;
 
-/// The bytes of replies in one receipt. If more are lost with a leader, their client is disconnected.
+/// The bytes of replies in one receipt. If more are lost with a leader, their client is
+/// disconnected.
 const MAX_RECEIPT: usize = 128 << 10;
 
 #[derive(Clone, Debug)]
@@ -18,9 +20,11 @@ pub(crate) struct Receipts {
     session: u64,
     /// The one keyspace in which the session's commands may run.
     writer: u64,
-    /// Cleared before the session is settled. It is read under the mutex of the shards, which settling takes afterwards.
+    /// Cleared before the session is settled. It is read under the mutex of the shards, which
+    /// settling takes afterwards.
     is_open: Arc<AtomicBool>,
-    /// The frames from number `first` until `end`, which are neither logged nor known to have arrived.
+    /// The frames from number `first` until `end`, which are neither logged nor known to have
+    /// arrived.
     frames: Vec<u8>,
     first: u64,
     end: u64,

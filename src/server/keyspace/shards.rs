@@ -119,7 +119,8 @@ struct Script {
 }
 
 impl Access<'_> {
-    /// The keyspace of a shard, if it is served. It then stays so during this access. The reply will depend on it.
+    /// The keyspace of a shard, if it is served. It then stays so during this access. The reply
+    /// will depend on it.
     pub(crate) fn keyspace(&self, number: usize) -> Result<RefMut<'_, Keyspace>, Unserved> {
         let cell = self.by_shard.get(number).and_then(Option::as_ref);
         let (mut keyspace, mut used) = (
@@ -174,7 +175,8 @@ impl Access<'_> {
             .for_each(|mut keyspace| keyspace.end_savepoint(is_kept));
     }
 
-    /// Sends a message to the subscribers of this node. They get it when all that this command has seen has committed.
+    /// Sends a message to the subscribers of this node. They get it when all that this command has
+    /// seen has committed.
     pub(crate) fn publish(&self, message: Message) {
         self.messages.borrow_mut().push(message);
     }
@@ -209,7 +211,8 @@ impl Access<'_> {
             .filter(|keyspace| !keyspace.is_closed)
     }
 
-    /// Ends the command. Returns the tickets of its reply, and whether the client's next command should wait too.
+    /// Ends the command. Returns the tickets of its reply, and whether the client's next command
+    /// should wait too.
     pub(crate) fn finish(self) -> (Tickets, bool) {
         let (mut tickets, mut is_congested) = (Tickets::new(), false);
         for mut keyspace in self.used() {

@@ -19,35 +19,41 @@ use crate::server::table::{
     millis_up,
 };
 
-/// While locks with a TTL are held, the time is committed this often, in milliseconds. Else a server that restarts again
-/// and again would never let them end.
+/// While locks with a TTL are held, the time is committed this often, in milliseconds. Else a
+/// server that restarts again and again would never let them end.
 const TICK: u64 = 1000;
-/// Unless a client waits, expired locks are dropped together at this interval. No command sees them meanwhile.
+/// Unless a client waits, expired locks are dropped together at this interval. No command sees them
+/// meanwhile.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The expired locks that are dropped in one step.
 const SWEEP_STEP: usize = 500;
-/// Locks that are not logged have tokens up to this far above the last committed one. The next keyspace skips as many.
+/// Locks that are not logged have tokens up to this far above the last committed one. The next
+/// keyspace skips as many.
 const UNLOGGED_TOKENS: u64 = 1 << 24;
 /// The most by which one command raises the tokens, so that a mistake does not use them up.
 const MAX_RAISE: u64 = 1 << 48;
-/// Scripts that release or renew may exceed the memory limit by one part in this many, since they often add a key.
+/// Scripts that release or renew may exceed the memory limit by one part in this many, since they
+/// often add a key.
 const RESERVE: usize = 16;
 /// The memory of a record beside its bytes, with its entry in an index.
 const RECORD_OVERHEAD: usize = 208;
 
-/// The most that a transaction, the records of one name, or the open batch at the start of a command may take. A batch is
-/// copied about ten times on its way to the disk and to two other nodes.
+/// The most that a transaction, the records of one name, or the open batch at the start of a
+/// command may take. A batch is copied about ten times on its way to the disk and to two other
+/// nodes.
 pub(crate) fn max_batch(max_memory: usize) -> usize {
     (max_memory / 16).clamp(4 << 20, 64 << 20)
 }
 
-/// The most that one command or script may write, with its renewals and releases. It is above [`max_batch`], which limits new
-/// records: a client takes its locks one by one, and renews all of them at once.
+/// The most that one command or script may write, with its renewals and releases. It is above
+/// [`max_batch`], which limits new records: a client takes its locks one by one, and renews all of
+/// them at once.
 pub(crate) fn max_changes(max_memory: usize) -> usize {
     (2 * max_batch(max_memory)).max(16 << 20)
 }
 
-/// The refusal while the open batch is full. It ends when the batch before has committed, so connections wait for that.
+/// The refusal while the open batch is full. It ends when the batch before has committed, so
+/// connections wait for that.
 pub(crate) const LOG_BEHIND: &str = "TRYAGAIN the log is behind";
 
 /// A monotonic clock.
@@ -147,7 +153,8 @@ impl Keyspace {
         keyspace
     }
 
-    /// Returns the table, and whether it equals the one that the log gives. Replies that still wait for a commit are lost.
+    /// Returns the table, and whether it equals the one that the log gives. Replies that still wait
+    /// for a commit are lost.
     pub(crate) fn end(mut self) -> (Table, bool) {
         let is_settled = self.journal.as_ref().is_none_or(Journal::is_settled);
         (
@@ -200,7 +207,8 @@ impl Keyspace {
             .is_some_and(|journal| journal.is_congested(self.capacity))
     }
 
-    /// Refuses all later commands, and drops the waiters. The effects so far still commit, with the present time.
+    /// Refuses all later commands, and drops the waiters. The effects so far still commit, with the
+    /// present time.
     pub(crate) fn close(&mut self) {
         if std::mem::replace(&mut self.is_closed, true) {
             return;
@@ -224,8 +232,8 @@ impl Keyspace {
         self.timer.notify_one();
     }
 
-    /// Serves until that reading of the clock. Until then no other server can open the table, so a lock that ends earlier
-    /// need not be logged.
+    /// Serves until that reading of the clock. Until then no other server can open the table, so a
+    /// lock that ends earlier need not be logged.
     #[cfg(any(feature = "cluster", test))]
     pub(crate) fn set_horizon(&mut self, reading: Duration) {
         if self.is_closed {
@@ -235,7 +243,8 @@ impl Keyspace {
             && let Some(journal) = &mut self.journal
         {
             self.last_token = self.last_token.saturating_add(UNLOGGED_TOKENS);
-            // Every reply waits for this first batch, which fails if a later keyspace has been opened meanwhile.
+            // Every reply waits for this first batch, which fails if a later keyspace has been
+            // opened meanwhile.
             journal.change();
         }
         let horizon = (self.origin.1 + reading.saturating_sub(self.origin.0)).as_millis() as u64;
@@ -256,7 +265,8 @@ impl Keyspace {
         if std::mem::take(&mut self.are_all_unblocked) {
             self.unblocked.extend(self.waiters.keys().cloned());
         }
-        // In order: a client that waits for several lists gets an item of the one that was filled first.
+        // In order: a client that waits for several lists gets an item of the one that was filled
+        // first.
         while !self.unblocked.is_empty() {
             for key in std::mem::take(&mut self.unblocked) {
                 self.serve_queue(&key);
@@ -646,7 +656,8 @@ impl Keyspace {
 
     fn is_tick_due(&self) -> bool {
         let age = self.millis().saturating_sub(self.table.header.time);
-        // A cluster's store keeps every write for a while. So the time is committed less often, and a failover may extend a lock by an eighth of its remaining TTL.
+        // A cluster's store keeps every write for a while. So the time is committed less often, and
+        // a failover may extend a lock by an eighth of its remaining TTL.
         let interval = match self.horizon {
             Some(horizon) => self
                 .table

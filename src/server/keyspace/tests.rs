@@ -1,4 +1,5 @@
-//! Random commands on a keyspace with a manual clock. After each commit, the log gives the same table.
+//! Random commands on a keyspace with a manual clock. After each commit, the log gives the same
+//! table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -240,7 +241,8 @@ proptest! {
     }
 }
 
-/// A name's number says which type it has. The members are large, so that a rewrite takes several batches.
+/// A name's number says which type it has. The members are large, so that a rewrite takes several
+/// batches.
 fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
     let members = [member, member + 1, member + 2].map(|byte| vec![byte; 3000]);
     let (kind, name, members) = (name % 4, &[name][..], members.each_ref().map(Vec::as_slice));

@@ -1,7 +1,7 @@
 //! Tickets hold replies back until their batches have committed.
 //!
-//! Batches commit in the order of their numbers. One mutex orders a ticket's poll and a commit: either the poll sees the
-//! commit, or the commit finds the waker.
+//! Batches commit in the order of their numbers. One mutex orders a ticket's poll and a commit:
+//! either the poll sees the commit, or the commit finds the waker.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -80,7 +80,8 @@ impl Ticket {
         self.batch == other.batch && Arc::ptr_eq(&self.commits, &other.commits)
     }
 
-    /// True when the batch has committed. False if its outcome will not be known. Only one task may poll a ticket.
+    /// True when the batch has committed. False if its outcome will not be known. Only one task may
+    /// poll a ticket.
     pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<bool> {
         let mut progress = self.commits.0.lock();
         let has_committed = progress.committed >= self.batch;

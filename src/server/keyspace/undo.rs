@@ -1,7 +1,8 @@
 //! Takes back the changes of a script that is stopped.
 //!
-//! A script runs within one access to the shards. So its effects are the end of the open batch, no waiter has been served
-//! since it began, and no other client has seen its changes. Its tokens stay used.
+//! A script runs within one access to the shards. So its effects are the end of the open batch, no
+//! waiter has been served since it began, and no other client has seen its changes. Its tokens stay
+//! used.
 
 use smallvec::SmallVec;
 
@@ -61,7 +62,8 @@ impl Savepoint {
         self.steps.push((db, undo));
     }
 
-    /// The refusal for a script that has used the reserve although it has released or renewed nothing.
+    /// The refusal for a script that has used the reserve although it has released or renewed
+    /// nothing.
     pub(super) fn refusal(&self) -> Option<LockError> {
         let is_holder =
             |record: &Record| record.kind() != Kind::Expiry && record.token() <= self.last_token;

@@ -107,8 +107,8 @@ impl Keyspace {
         }
     }
 
-    /// Ends a wait whose channel is closed. The error says whether another client or the recovery has prevented the grant. `None` if
-    /// the wait was one of an earlier keyspace.
+    /// Ends a wait whose channel is closed. The error says whether another client or the recovery
+    /// has prevented the grant. `None` if the wait was one of an earlier keyspace.
     pub(crate) fn cancel(&mut self, wait: &mut Wait) -> Option<LockError> {
         if wait.writer != self.writer {
             return None;
@@ -124,7 +124,8 @@ impl Keyspace {
         Some(cause)
     }
 
-    /// Passes the next entries of a database to `found`, about `count` of them. False if the scan is over.
+    /// Passes the next entries of a database to `found`, about `count` of them. False if the scan
+    /// is over.
     pub(crate) fn scan<'k>(
         &'k self,
         cursor: &mut Cursor,
@@ -245,7 +246,8 @@ impl<'s> View<'s> {
         !self.exists(name) && self.keyspace.is_blocked(self.db, name)
     }
 
-    /// The name's remaining TTL in milliseconds, rounded down. `None` if it has no TTL, or does not exist.
+    /// The name's remaining TTL in milliseconds, rounded down. `None` if it has no TTL, or does not
+    /// exist.
     pub(crate) fn remaining(&mut self, name: &[u8]) -> Option<i64> {
         let deadline = self.entry(name)?.deadline();
         self.keyspace.remaining(deadline)
@@ -272,8 +274,8 @@ impl<'s> View<'s> {
         Ok(keyspace.insert(db, name, value, kind, deadline))
     }
 
-    /// Sets the values of all these names, or of none. A client that writes the present value again keeps its token. Any
-    /// other holder is revoked.
+    /// Sets the values of all these names, or of none. A client that writes the present value again
+    /// keeps its token. Any other holder is revoked.
     pub(crate) fn replace(
         &mut self,
         pairs: &[[&[u8]; 2]],
@@ -330,9 +332,11 @@ impl<'s> View<'s> {
         holders.is_some_and(|entry| entry.count() == 1 && entry.first().value() == value)
     }
 
-    /// Removes the lock of the client with that value, or all that the name has. False if nothing was there.
+    /// Removes the lock of the client with that value, or all that the name has. False if nothing
+    /// was there.
     pub(crate) fn remove(&mut self, name: &[u8], value: Option<&[u8]>) -> bool {
-        // A blocked lock does not count: its client would take that as proof that it has held the lock until now.
+        // A blocked lock does not count: its client would take that as proof that it has held the
+        // lock until now.
         if self.keyspace.has_blocked() {
             self.remove_from(self.db | BLOCKED, name, value);
         }
@@ -354,8 +358,8 @@ impl<'s> View<'s> {
             .is_some_and(|token| self.keyspace.remove(db, name, token))
     }
 
-    /// Makes the lock of the client with that value last for exactly `ttl` from now, or without a TTL. False if it has
-    /// none.
+    /// Makes the lock of the client with that value last for exactly `ttl` from now, or without a
+    /// TTL. False if it has none.
     pub(crate) fn set_ttl(&mut self, name: &[u8], value: &[u8], ttl: Option<Duration>) -> bool {
         let deadline = self.keyspace.deadline(ttl);
         let renewed = self

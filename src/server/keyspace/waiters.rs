@@ -1,8 +1,9 @@
 //! The clients that wait for a lock or for an item of a list, in FIFO order for each name.
 //!
-//! The command that frees a name grants it to the next waiter, in the same batch. A request that repeats the value of a
-//! waiting one joins it: both get the same grant, so a client can retry on a new connection. For the same reason a grant is
-//! never taken back when its client turns out to be gone.
+//! The command that frees a name grants it to the next waiter, in the same batch. A request that
+//! repeats the value of a waiting one joins it: both get the same grant, so a client can retry on a
+//! new connection. For the same reason a grant is never taken back when its client turns out to be
+//! gone.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
@@ -60,7 +61,8 @@ pub(crate) struct Served {
     pub(crate) ticket: Option<Ticket>,
 }
 
-/// A client's side of a wait. The channel closes without a value if the keyspace closes: nothing was granted then.
+/// A client's side of a wait. The channel closes without a value if the keyspace closes: nothing
+/// was granted then.
 #[derive(Debug)]
 pub(crate) struct Wait {
     pub(crate) served: oneshot::Receiver<Served>,
@@ -71,8 +73,8 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    /// For a client of another node, with the state of its connection: the grant commits with a receipt. Call it before the
-    /// command ends.
+    /// For a client of another node, with the state of its connection: the grant commits with a
+    /// receipt. Call it before the command ends.
     pub(crate) fn log_grant(&self, receipts: &Receipts, db: u32, is_resp3: bool) {
         if let Some(sender) = self.sender.upgrade()
             && let Some(recipient) = &mut *sender.lock()

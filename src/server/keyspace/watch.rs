@@ -1,4 +1,5 @@
-//! Watches detect any change of a name, for `WATCH`. They are read and written under the mutex of the shards.
+//! Watches detect any change of a name, for `WATCH`. They are read and written under the mutex of
+//! the shards.
 
 use std::collections::HashMap;
 use std::sync::Arc;

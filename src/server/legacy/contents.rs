@@ -53,7 +53,8 @@ pub(crate) enum Lost {
 
 impl Contents {
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
-        // Opening the tokens would replace a missing lock file, and the next start would find nothing wrong.
+        // Opening the tokens would replace a missing lock file, and the next start would find
+        // nothing wrong.
         let opened = path
             .join(TOKENS_LOCK)
             .exists()
@@ -152,8 +153,8 @@ impl Contents {
         if !path.join(TOKENS_LOCK).try_exists()? {
             contents.add_damage(Lost::Ttls, &path.join(TOKENS_LOCK), "is missing");
         }
-        // Format 1 does not say how its server has ended. But it shows that no lock was granted after the snapshot, so
-        // none of these can have had another holder.
+        // Format 1 does not say how its server has ended. But it shows that no lock was granted
+        // after the snapshot, so none of these can have had another holder.
         let is_unchanged = of_format_1 == 1 && manifest.longest == 0 && contents.changes.is_empty();
         contents.is_final =
             snapshot.is_final || format == 1 && is_unchanged && contents.damage.is_empty();
@@ -213,7 +214,8 @@ fn journals(path: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// The highest reserved token: the third word of the file of tokens. `reservation::File` checks the rest of it.
+/// The highest reserved token: the third word of the file of tokens. `reservation::File` checks the
+/// rest of it.
 pub(crate) fn reserved(path: &Path) -> io::Result<Option<u64>> {
     let line = read(&path.join(TOKENS))?.unwrap_or_default();
     Ok(str::from_utf8(&line)

@@ -1,7 +1,7 @@
 //! The bytes of the files. A cluster of format 1 has its locks in records too.
 //!
-//! A *record* is a byte for its format, 8 bytes of a SHA-1, and a value in postcard. A *frame* is a length of 4
-//! bytes and a record.
+//! A *record* is a byte for its format, 8 bytes of a SHA-1, and a value in postcard. A *frame* is a
+//! length of 4 bytes and a record.
 //!
 //! | file | format 2 | format 1 |
 //! |---|---|---|
@@ -9,7 +9,8 @@
 //! | `longest` | a record of a [`Manifest`] | the longest TTL in decimal |
 //! | `endless-N` | a header, then frames of several changes | a frame for each [`Change`] |
 //!
-//! The header of a journal is a record of its synced length. An error within that length is damage, and one beyond it is a write that a crash has cut off.
+//! The header of a journal is a record of its synced length. An error within that length is damage,
+//! and one beyond it is a write that a crash has cut off.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -177,8 +178,8 @@ fn unframe(bytes: &[u8]) -> Option<(Vec<Change>, usize)> {
     Some((changes, length.len() + record.len()))
 }
 
-/// Whether the end of a journal without a header is the beginning of a frame. A whole change behind a damaged length is
-/// not.
+/// Whether the end of a journal without a header is the beginning of a frame. A whole change behind
+/// a damaged length is not.
 fn is_cut_off(bytes: &[u8]) -> bool {
     let Some((length, record @ [format, ..])) = bytes.split_first_chunk() else {
         return true;

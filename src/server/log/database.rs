@@ -20,12 +20,14 @@ pub(super) const ENTRIES: &str = "entries.db";
 pub(super) const WAL: &str = "entries.db-wal";
 pub(super) const MARK: &str = "synced";
 
-/// An exclusive lock saves the file of shared memory. Automatic checkpoints are off, since they drop their errors.
+/// An exclusive lock saves the file of shared memory. Automatic checkpoints are off, since they
+/// drop their errors.
 const SETTINGS: &str = "
     PRAGMA locking_mode = EXCLUSIVE; PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
     PRAGMA fullfsync = ON; PRAGMA wal_autocheckpoint = 0; PRAGMA journal_size_limit = 8388608;
     PRAGMA secure_delete = OFF; PRAGMA temp_store = MEMORY";
-/// Lets `SQLite` move pages, so that the file can shrink. It takes effect in a new file, or with a `VACUUM`.
+/// Lets `SQLite` move pages, so that the file can shrink. It takes effect in a new file, or with a
+/// `VACUUM`.
 const SHRINKABLE: &str = "PRAGMA auto_vacuum = INCREMENTAL";
 const TABLES: &str = "
     CREATE TABLE entries (position INTEGER PRIMARY KEY, bytes BLOB NOT NULL);
@@ -88,7 +90,8 @@ pub(crate) struct Found {
     pub(crate) damage: Vec<String>,
 }
 
-/// `InvalidData` means damage, which needs a repair. Any other failure has its cause outside the files, and ends with it.
+/// `InvalidData` means damage, which needs a repair. Any other failure has its cause outside the
+/// files, and ends with it.
 fn convert(folder: &Path) -> impl Fn(rusqlite::Error) -> io::Error {
     move |error| {
         let codes = error
@@ -98,7 +101,8 @@ fn convert(folder: &Path) -> impl Fn(rusqlite::Error) -> io::Error {
             Some((ErrorCode::DatabaseBusy, _)) => return in_use(folder),
             Some((ErrorCode::DiskFull, _)) => io::ErrorKind::StorageFull,
             Some((_, ffi::SQLITE_IOERR_WRITE)) => WRITE_FAILED,
-            // The statements are right, so a missing table, a wrong type or an absurd length comes from the file.
+            // The statements are right, so a missing table, a wrong type or an absurd length comes
+            // from the file.
             None
             | Some((
                 ErrorCode::DatabaseCorrupt
@@ -120,7 +124,8 @@ fn connect(folder: &Path, first: &str) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(folder.join(ENTRIES), flags)?;
     connection.busy_timeout(std::time::Duration::ZERO)?;
-    // Until the log has passed its checks, nothing may change: a checkpoint would delete data that a repair needs.
+    // Until the log has passed its checks, nothing may change: a checkpoint would delete data that
+    // a repair needs.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.execute_batch(first)?;
     connection.execute_batch(SETTINGS)?;
@@ -186,7 +191,8 @@ impl Database {
         })
     }
 
-    /// Checks the whole log. `apply` gets the entries that recovery needs, in order, as far as they can be read.
+    /// Checks the whole log. `apply` gets the entries that recovery needs, in order, as far as they
+    /// can be read.
     pub(crate) fn open(
         directory: &Directory,
         mut apply: impl FnMut(&State, &Entry) -> io::Result<()>,
@@ -259,7 +265,8 @@ impl Database {
                 .push(format!("{} {fault}, {extent}", folder.join(WAL).display()));
         }
         if let Some(mark) = found.mark.filter(|_| found.damage.is_empty()) {
-            // After a crash, the last write may be in the page cache only. This syncs it first, and then writes it again.
+            // After a crash, the last write may be in the page cache only. This syncs it first, and
+            // then writes it again.
             match connection
                 .execute_batch("PRAGMA wal_checkpoint(RESTART)")
                 .map_err(convert(folder))
@@ -291,7 +298,8 @@ impl Database {
         &self.folder
     }
 
-    /// A time that the table has surely reached by now, if this machine has not rebooted since the last write.
+    /// A time that the table has surely reached by now, if this machine has not rebooted since the
+    /// last write.
     pub(crate) fn time_now(&self) -> Option<u64> {
         self.mark
             .time_now()
@@ -395,7 +403,8 @@ impl Database {
         Ok(end)
     }
 
-    /// The entries of the range that are not purged. It stops after the entry that reaches `size` bytes.
+    /// The entries of the range that are not purged. It stops after the entry that reaches `size`
+    /// bytes.
     pub(super) fn read(&self, range: Range<u64>, mut size: usize) -> io::Result<Vec<Entry>> {
         let mut entries = vec![];
         let range = range.start.max(self.state.first())..range.end;
@@ -473,7 +482,8 @@ impl Found {
         }
     }
 
-    /// Reports a value whose checksum is wrong. `SQLite` does not report where a row is, so its bytes are searched.
+    /// Reports a value whose checksum is wrong. `SQLite` does not report where a row is, so its
+    /// bytes are searched.
     fn locate(&mut self, folder: &Path, value: &[u8]) {
         let (file, start) = (folder.join(ENTRIES), &value[..value.len().min(256)]);
         let search = |bytes: Vec<u8>| {

@@ -1,7 +1,8 @@
 //! The data directory: its lock, and the atomic replacement of its log.
 //!
-//! A new log is built in `log.tmp`, and renamed to `log.new` when it is complete. It counts once `tokens` says that the
-//! directory has format 3. A start after a crash finishes the remaining steps, or else begins again.
+//! A new log is built in `log.tmp`, and renamed to `log.new` when it is complete. It counts once
+//! `tokens` says that the directory has format 3. A start after a crash finishes the remaining
+//! steps, or else begins again.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -24,7 +25,8 @@ pub(crate) struct Directory {
 }
 
 impl Drop for Directory {
-    /// Closing the file is not enough: a child process that another thread is just starting has a copy of it.
+    /// Closing the file is not enough: a child process that another thread is just starting has a
+    /// copy of it.
     fn drop(&mut self) {
         if let Some(lock) = self
             .lock
@@ -75,7 +77,8 @@ impl Directory {
         self.rename("tokens.new", TOKENS)
     }
 
-    /// Replaces the log by the one that `build` writes into an empty directory. A former log is kept as `log.old`.
+    /// Replaces the log by the one that `build` writes into an empty directory. A former log is
+    /// kept as `log.old`.
     pub(super) fn replace_log(
         &self,
         build: impl FnOnce(&Path) -> io::Result<()>,

@@ -33,7 +33,8 @@ use crate::server::stats::{Stats, Task};
 /// Space for the commits that are under way when the disk fills, and for the growth of `SQLite`'s
 /// log.
 const MARGIN: u64 = 4 << 20;
-/// The reserve grows by this much more than it has to, so that the next write does not make it too small again.
+/// The reserve grows by this much more than it has to, so that the next write does not make it too
+/// small again.
 const HEADROOM: u64 = 1 << 20;
 /// The reserve grows and the file shrinks by this much between two commits.
 const STEP: u64 = 2 << 20;
@@ -46,7 +47,8 @@ const LEAST_PART: u64 = 4096;
 const RETAINED_FREE_BYTES: u64 = 10 << 20;
 /// A checkpoint of this much delays one commit by a few milliseconds.
 const CHECKPOINT: u64 = 500 * 4096;
-/// With plenty of disk space, the sizes are read again after about this many bytes. A commit writes a few pages at least.
+/// With plenty of disk space, the sizes are read again after about this many bytes. A commit writes
+/// a few pages at least.
 const REVIEW_AFTER: u64 = 128 << 10;
 const COMMIT_COST: u64 = 3 * 4096;
 
@@ -169,7 +171,8 @@ impl Disk {
     fn write(&mut self, writes: &[&Write]) -> io::Result<Option<io::Error>> {
         match self.database.write(writes) {
             Err(error) if self.is_full(&error) => {
-                // Then `SQLite`'s log begins again, and needs space for this transaction only. It ignores zeros at its end.
+                // Then `SQLite`'s log begins again, and needs space for this transaction only. It
+                // ignores zeros at its end.
                 self.with_reserve(|database| database.checkpoint())?;
                 let size = size_of_all(writes);
                 let _ = self.reserve.extend(
@@ -182,7 +185,8 @@ impl Disk {
         }
     }
 
-    /// Repeats a change that finds the disk full, each time with more of the reserve. `Some` if that is not enough.
+    /// Repeats a change that finds the disk full, each time with more of the reserve. `Some` if
+    /// that is not enough.
     fn with_reserve(
         &mut self,
         change: impl Fn(&mut Database) -> io::Result<()>,
@@ -205,7 +209,8 @@ impl Disk {
         }
     }
 
-    /// `SQLite` reports an exhausted quota as any other failed write. A write to the reserve distinguishes them.
+    /// `SQLite` reports an exhausted quota as any other failed write. A write to the reserve
+    /// distinguishes them.
     fn is_full(&mut self, error: &io::Error) -> bool {
         if error.kind() != WRITE_FAILED {
             return error.kind() == io::ErrorKind::StorageFull;
@@ -239,12 +244,13 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes a step towards a file without the free pages that a rewrite does not need. False if none is due.
+    /// Takes a step towards a file without the free pages that a rewrite does not need. False if
+    /// none is due.
     fn shrink(&mut self, space: Space) -> io::Result<bool> {
         let lacks_reserve = self.is_low() && self.reserve.size() < MARGIN;
         let needed = self.gauges.needed.load(Ordering::Relaxed);
-        // On a full disk, another program may take the space that the file frees. So it keeps enough for the rewrite after one
-        // that is under way, too.
+        // On a full disk, another program may take the space that the file frees. So it keeps
+        // enough for the rewrite after one that is under way, too.
         let kept = if self.has_plenty() {
             needed
         } else {

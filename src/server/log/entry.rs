@@ -1,6 +1,8 @@
-//! The types that the log stores: format 3 of the data directory. These types do not change with those of `openraft`.
+//! The types that the log stores: format 3 of the data directory. These types do not change with
+//! those of `openraft`.
 //!
-//! A stored value is a CRC-32 and then its bytes, in postcard. The checksum of an entry covers its index too.
+//! A stored value is a CRC-32 and then its bytes, in postcard. The checksum of an entry covers its
+//! index too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

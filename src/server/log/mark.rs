@@ -1,8 +1,9 @@
 //! The mark: how far the log is known to be synced.
 //!
-//! After a crash, the end of `SQLite`'s log may be torn, and `SQLite` silently stops reading at the first frame that is not
-//! whole. It does the same at a damaged frame in the middle. The mark distinguishes the two cases. It is written after each sync
-//! and before the replies, and is not synced itself. So it never claims too much, and is behind only after a loss of power.
+//! After a crash, the end of `SQLite`'s log may be torn, and `SQLite` silently stops reading at the
+//! first frame that is not whole. It does the same at a damaged frame in the middle. The mark
+//! distinguishes the two cases. It is written after each sync and before the replies, and is not
+//! synced itself. So it never claims too much, and is behind only after a loss of power.
 
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -34,7 +35,8 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
-    /// `None` if the file is missing or has another length. A loss of power may tear it, and then it claims nothing.
+    /// `None` if the file is missing or has another length. A loss of power may tear it, and then
+    /// it claims nothing.
     pub(super) fn read(path: &Path) -> io::Result<Option<Self>> {
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -56,14 +58,16 @@ impl Mark {
         file.write_all(&seal(0, self))
     }
 
-    /// A time that the table has surely reached by now. The wall clock is not used, since it may have been set.
+    /// A time that the table has surely reached by now. The wall clock is not used, since it may
+    /// have been set.
     pub(super) fn time_now(&self) -> Option<u64> {
         let elapsed = (uptime()?.as_millis() as u64).checked_sub(self.uptime)?;
         (boot()? == self.boot).then(|| self.time.saturating_add(elapsed))
     }
 }
 
-/// Names the origin of [`uptime`]: this boot of this machine, and the offset of a container's clock.
+/// Names the origin of [`uptime`]: this boot of this machine, and the offset of a container's
+/// clock.
 pub(super) fn boot() -> Option<[u8; 20]> {
     let mut id = fs::read("/proc/sys/kernel/random/boot_id").ok()?;
     id.extend(fs::read("/proc/self/timens_offsets").unwrap_or_default());

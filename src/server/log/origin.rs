@@ -1,8 +1,9 @@
 //! Distinguishes a copied directory from the original. Every call blocks.
 //!
-//! The file `origin` holds the times at which the database and its mark were created. Their copies are created later. The mark
-//! changes with each write, so a restore of only the changed files replaces it too. A snapshot of a whole disk keeps these
-//! times, and some file systems have none: then the directory passes for the original.
+//! The file `origin` holds the times at which the database and its mark were created. Their copies
+//! are created later. The mark changes with each write, so a restore of only the changed files
+//! replaces it too. A snapshot of a whole disk keeps these times, and some file systems have none:
+//! then the directory passes for the original.
 
 use std::fs;
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! The file in which a group's node stores the progress of the other nodes. Every call blocks.
 //!
-//! It changes with most heartbeats, so it is not in the database, and is synced only when a node has begun a new run. After
-//! a loss of power it may be behind, but never ahead.
+//! It changes with most heartbeats, so it is not in the database, and is synced only when a node
+//! has begun a new run. After a loss of power it may be behind, but never ahead.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};

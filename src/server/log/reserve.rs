@@ -43,8 +43,8 @@ impl Reserve {
         written.map_err(about(&self.path))
     }
 
-    /// Fills another file with zeros up to that length, with space from the reserve. Another program has hardly any time to
-    /// take it in between.
+    /// Fills another file with zeros up to that length, with space from the reserve. Another
+    /// program has hardly any time to take it in between.
     pub(super) fn extend(&mut self, path: &Path, length: u64) -> io::Result<()> {
         let (mut file, zeros) = (
             OpenOptions::new().append(true).open(path)?,
@@ -60,7 +60,8 @@ impl Reserve {
     pub(super) fn release(&mut self, size: u64) -> bool {
         let (before, file) = (self.size, OpenOptions::new().write(true).open(&self.path));
         self.size = before.saturating_sub(size);
-        // On a full disk, a file system that copies on write may refuse to cut a file, and still delete it.
+        // On a full disk, a file system that copies on write may refuse to cut a file, and still
+        // delete it.
         if file.and_then(|file| file.set_len(self.size)).is_err() {
             let _ = fs::remove_file(&self.path);
             self.size = 0;

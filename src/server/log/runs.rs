@@ -7,14 +7,16 @@ use serde::{Deserialize, Serialize};
 /// detect an old copy.
 const KEPT: usize = 64;
 
-/// How far a log is synced: the version of its state, and the index after its last entry. The pair only rises.
+/// How far a log is synced: the version of its state, and the index after its last entry. The pair
+/// only rises.
 pub(crate) type Synced = (u64, u64);
 
 /// The run of a node, and how far its log is synced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(crate) run: u64,
-    /// Random. Two runs that began with copies of one directory have the same number, and differ in this.
+    /// Random. Two runs that began with copies of one directory have the same number, and differ in
+    /// this.
     pub(crate) id: u64,
     pub(crate) synced: Synced,
 }

@@ -1,4 +1,5 @@
-//! The thread that owns the database. Requests are served in their order, and the writes that are queued commit together.
+//! The thread that owns the database. Requests are served in their order, and the writes that are
+//! queued commit together.
 
 use std::io;
 use std::ops::Range;
@@ -59,7 +60,8 @@ fn stopped() -> io::Error {
 }
 
 impl Log {
-    /// Blocks while it writes the reserve. `needed` is the first value of [`reserve_space`](Self::reserve_space).
+    /// Blocks while it writes the reserve. `needed` is the first value of
+    /// [`reserve_space`](Self::reserve_space).
     pub(crate) fn start(
         directory: Directory,
         database: Database,
@@ -99,7 +101,8 @@ impl Log {
         })
     }
 
-    /// Calls `done` on the log's thread when the write is durable, or has failed. A log that has ended drops it.
+    /// Calls `done` on the log's thread when the write is durable, or has failed. A log that has
+    /// ended drops it.
     pub(crate) fn submit(&self, write: Write, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let _ = self.requests.send(Request::Write(write, Box::new(done)));
     }
@@ -125,7 +128,8 @@ impl Log {
         self.write(Write::State(state.clone()))
     }
 
-    /// The first entries of the range that are not purged, up to about `size` bytes. It sees all earlier writes.
+    /// The first entries of the range that are not purged, up to about `size` bytes. It sees all
+    /// earlier writes.
     pub(crate) fn read(
         &self,
         range: Range<u64>,
@@ -140,12 +144,14 @@ impl Log {
         *self.shared.synced.lock()
     }
 
-    /// Sets the bytes by which the log grows until it has been rewritten. The capacity is low unless the disk has them.
+    /// Sets the bytes by which the log grows until it has been rewritten. The capacity is low
+    /// unless the disk has them.
     pub(crate) fn reserve_space(&self, needed: usize) {
         self.gauges.set_needed(needed);
     }
 
-    /// False if entries of that size may fill the disk. Their write would then hold up the deletion of others.
+    /// False if entries of that size may fill the disk. Their write would then hold up the deletion
+    /// of others.
     pub(crate) fn fits(&self, size: usize) -> bool {
         !self.capacity.borrow().is_low() || self.gauges.fits(size)
     }
@@ -169,7 +175,8 @@ impl Log {
             .unwrap_or_default()
     }
 
-    /// Finishes the queued writes, and frees the directory. Blocks. The error is the one that has ended the thread.
+    /// Finishes the queued writes, and frees the directory. Blocks. The error is the one that has
+    /// ended the thread.
     pub(crate) fn close(&self) -> io::Result<()> {
         self.gauges.is_closing.store(true, Ordering::Relaxed);
         let _ = self.requests.send(Request::Close);

@@ -1,18 +1,20 @@
 //! The limits of one run.
 //!
-//! **Time.** A hook checks the budget every few instructions, and every function written in Rust checks it too. One
-//! instruction can take time in proportion to the script's data, as a comparison of long strings does. So the period of
-//! the hook shrinks as the data grows.
+//! **Time.** A hook checks the budget every few instructions, and every function written in Rust
+//! checks it too. One instruction can take time in proportion to the script's data, as a comparison
+//! of long strings does. So the period of the hook shrinks as the data grows.
 //!
-//! Libraries take or renew any number of locks in one script, and a renewal that is stopped loses them all. So the time
-//! limit grows with the script's arguments, and with the longest reply of its commands. An endless loop does not extend it.
+//! Libraries take or renew any number of locks in one script, and a renewal that is stopped loses
+//! them all. So the time limit grows with the script's arguments, and with the longest reply of its
+//! commands. An endless loop does not extend it.
 //!
-//! **Memory.** The allocator refuses to go over the limit while Lua code runs. With that limit set, `mlua` wraps each
-//! of its operations in a protected call, which is slow. So the limit is lifted while Rust code runs, and that code
-//! has to call [`Budget::reserve`] or [`Budget::check`] as it allocates.
+//! **Memory.** The allocator refuses to go over the limit while Lua code runs. With that limit set,
+//! `mlua` wraps each of its operations in a protected call, which is slow. So the limit is lifted
+//! while Rust code runs, and that code has to call [`Budget::reserve`] or [`Budget::check`] as it
+//! allocates.
 //!
-//! **Stopping.** A stop is a Lua error, and the budget records it. Every function that catches errors checks the
-//! budget, and so raises the error again.
+//! **Stopping.** A stop is a Lua error, and the budget records it. Every function that catches
+//! errors checks the budget, and so raises the error again.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -32,12 +34,15 @@ const PERIOD: u32 = 128;
 /// The period for a script with the operator `..`, which can double the data every three
 /// instructions.
 const PERIOD_WITH_CONCAT: u32 = 16;
-/// The period times the bytes of the script's data stays below this, as long as the period is above one.
+/// The period times the bytes of the script's data stays below this, as long as the period is above
+/// one.
 const BYTES_PER_PERIOD: usize = 32 << 20;
-/// Reading the CPU time is a system call. So the start of a run is measured in wall time, for at most this long.
+/// Reading the CPU time is a system call. So the start of a run is measured in wall time, for at
+/// most this long.
 const WALL_TIME: Duration = Duration::from_millis(1);
 
-/// The start of the reason why a compilation was stopped. A syntax error starts with a position instead.
+/// The start of the reason why a compilation was stopped. A syntax error starts with a position
+/// instead.
 pub(super) const COMPILATION_STOPPED: &str = "it needed more than";
 
 /// Why a script was stopped.
@@ -177,7 +182,8 @@ impl Budget {
         self.max_period.set(period);
     }
 
-    /// Prepares for a coroutine. It keeps the period that it starts with, so that has to be the shortest.
+    /// Prepares for a coroutine. It keeps the period that it starts with, so that has to be the
+    /// shortest.
     pub(super) fn expect_coroutine(&self) {
         self.max_period.set(1);
     }

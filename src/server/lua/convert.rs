@@ -211,7 +211,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Writes a table that stands for a single value, such as `{ok = "OK"}`. Returns whether it is one.
+    /// Writes a table that stands for a single value, such as `{ok = "OK"}`. Returns whether it is
+    /// one.
     fn scalar(&mut self, table: &Table) -> Result<bool> {
         let fields = &self.run.fields;
         if let Value::String(text) = table.raw_get(&fields.err)? {

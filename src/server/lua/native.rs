@@ -1,10 +1,11 @@
 //! Lua functions that are written in Rust: their arguments, their errors, and the state of the run.
 //!
-//! The functions are made once and find the current run in a thread-local, since new closures would cost more than a
-//! short script.
+//! The functions are made once and find the current run in a thread-local, since new closures would
+//! cost more than a short script.
 //!
-//! `mlua` raises the error of a Rust function as a userdata, but scripts expect a string or a table. So a function
-//! leaves that value in [`Run::raised`], and all code that catches errors gets it from [`Call::caught`].
+//! `mlua` raises the error of a Rust function as a userdata, but scripts expect a string or a
+//! table. So a function leaves that value in [`Run::raised`], and all code that catches errors gets
+//! it from [`Call::caught`].
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -190,7 +191,8 @@ impl Call<'_> {
         Error::runtime("an error of the script")
     }
 
-    /// An error message that starts with the position of the caller, as those of Lua's libraries do.
+    /// An error message that starts with the position of the caller, as those of Lua's libraries
+    /// do.
     pub(super) fn error(&self, message: &str) -> Error {
         let caller = self.lua.inspect_stack(1, |frame| frame.source().what);
         let position = self.position().filter(|_| caller != Some("C"));
@@ -234,7 +236,8 @@ impl Call<'_> {
         })
     }
 
-    /// Turns an error that Lua has caught into the value that the script should see. Fails if the script has to stop.
+    /// Turns an error that Lua has caught into the value that the script should see. Fails if the
+    /// script has to stop.
     pub(super) fn caught(&self, error: &Value) -> Result<Value> {
         self.check()?;
         match error {
@@ -250,7 +253,8 @@ impl Call<'_> {
         }
     }
 
-    /// Replaces a position in `sandbox.lua` at the start of a message with the position in the script.
+    /// Replaces a position in `sandbox.lua` at the start of a message with the position in the
+    /// script.
     fn relocate(&self, message: &LuaString) -> Result<Value> {
         let bytes = message.as_bytes();
         let rest = bytes.strip_prefix(b"sandbox:");

@@ -1,8 +1,9 @@
 //! The patterns of Lua 5.1 (section 5.4.1 of its manual).
 //!
-//! Lua's own matcher can take exponential time, cannot be interrupted, and recurses on the C stack. This one counts its
-//! steps and keeps its choices in a list. A pattern has no alternatives or repeated groups. So the list has at most one
-//! choice for each item, and backtracking need not undo captures: the next attempt overwrites them.
+//! Lua's own matcher can take exponential time, cannot be interrupted, and recurses on the C stack.
+//! This one counts its steps and keeps its choices in a list. A pattern has no alternatives or
+//! repeated groups. So the list has at most one choice for each item, and backtracking need not
+//! undo captures: the next attempt overwrites them.
 
 use std::ops::Range;
 

@@ -5,7 +5,8 @@ use std::cell::Cell;
 /// The generator `lrand48` of POSIX. As in Redis 7.0, one fixed sequence goes on from run to run.
 pub(super) struct Random {
     shared: Cell<u64>,
-    /// The state after `math.randomseed`. Unlike in Redis it ends with the run, so it cannot steer other scripts.
+    /// The state after `math.randomseed`. Unlike in Redis it ends with the run, so it cannot steer
+    /// other scripts.
     seeded: Cell<Option<u64>>,
 }
 

@@ -13,7 +13,8 @@ use super::redis::HOST;
 use super::{bit, convert, json, redis, strings};
 use crate::server::resp::Replies;
 
-/// After a run that leaves more bytes than this, they are collected at once. They would raise the next run's limit.
+/// After a run that leaves more bytes than this, they are collected at once. They would raise the
+/// next run's limit.
 const MAX_GARBAGE: usize = 1 << 20;
 /// The bytes of a script's closure and its entries in the tables, roughly.
 const SCRIPT_OVERHEAD: usize = 384;
@@ -228,7 +229,8 @@ fn helpers(lua: &Lua) -> Result<Table> {
     Ok(helpers)
 }
 
-/// Handles an error that the script has not caught, while its stack still exists. Returns the text and the position.
+/// Handles an error that the script has not caught, while its stack still exists. Returns the text
+/// and the position.
 fn on_error(call: &Call<'_>) -> Result<Table> {
     let string = |value| call.lua.coerce_string(value);
     let text = match call.caught(call.value(0))? {

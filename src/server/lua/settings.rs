@@ -1,6 +1,7 @@
 //! The limit of nesting, and the settings that a script may change.
 
-/// How deep replies and JSON documents may nest. In a debug build each level takes 5 KiB of the stack.
+/// How deep replies and JSON documents may nest. In a debug build each level takes 5 KiB of the
+/// stack.
 pub(super) const MAX_DEPTH: usize = 64;
 
 /// The settings of `cjson`, for one run.

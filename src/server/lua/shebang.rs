@@ -2,7 +2,8 @@
 
 use super::interface::Flags;
 
-/// Returns the flags and the Lua code. The code keeps the line break, so that line numbers are those of the source.
+/// Returns the flags and the Lua code. The code keeps the line break, so that line numbers are
+/// those of the source.
 pub(super) fn split(source: &[u8]) -> Result<(Flags, &[u8]), String> {
     let mut flags = Flags::default();
     if !source.starts_with(b"#!") {

@@ -1,4 +1,5 @@
-//! The functions of `string` whose C versions can run without bound: those with patterns, and `rep`.
+//! The functions of `string` whose C versions can run without bound: those with patterns, and
+//! `rep`.
 
 use std::ops::Range;
 
@@ -136,7 +137,8 @@ fn is_true(value: &Value) -> bool {
     !matches!(value, Value::Nil | Value::Boolean(false))
 }
 
-/// One step of `string.gmatch`: returns the next offset and the captures. Without an offset it checks the arguments.
+/// One step of `string.gmatch`: returns the next offset and the captures. Without an offset it
+/// checks the arguments.
 fn next_match(call: &Call<'_>) -> Result<MultiValue> {
     let (text, pattern) = (call.string(0)?, call.string(1)?);
     let Ok(from) = usize::try_from(call.integer_or(2, -1)?) else {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::{Host, Interpreter, Limits, Outcome, sha};
 use crate::server::resp::Replies;
 
-/// Has the commands `reply <bytes>`, `protocol`, `count …`, `stop` and `panic`. It echoes all others.
+/// Has the commands `reply <bytes>`, `protocol`, `count …`, `stop` and `panic`. It echoes all
+/// others.
 struct Echo;
 
 impl Host for Echo {
@@ -52,7 +53,8 @@ fn lines(list: &str) -> impl Iterator<Item = &str> {
     list.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
-/// Checks lines of the form `script => reply` in one interpreter. A reply that ends with `…` is a prefix.
+/// Checks lines of the form `script => reply` in one interpreter. A reply that ends with `…` is a
+/// prefix.
 #[track_caller]
 fn assert_replies(is_resp3: bool, cases: &str) {
     let mut lua = without_time_limit();

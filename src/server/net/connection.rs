@@ -1,5 +1,5 @@
-//! One client's socket. It is read and written at the same time, so a client may send any number of commands before it
-//! reads a reply.
+//! One client's socket. It is read and written at the same time, so a client may send any number of
+//! commands before it reads a reply.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -83,12 +83,13 @@ pub(super) async fn serve(
     }
 }
 
-/// Discards the input until the client closes. To close a socket with unread input resets the connection, and the client
-/// would lose the replies to commands that have run.
+/// Discards the input until the client closes. To close a socket with unread input resets the
+/// connection, and the client would lose the replies to commands that have run.
 async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     stream.shutdown().await?;
     let mut discard = |context: &mut Context<'_>| poll_read(&mut stream, &mut vec![], context);
-    // An idle client may never notice the end. One that sends reads replies too, finds the end, and closes.
+    // An idle client may never notice the end. One that sends reads replies too, finds the end, and
+    // closes.
     let mut unread = timeout(LINGER_QUIET, poll_fn(&mut discard)).await??;
     while unread > 0 {
         unread = poll_fn(&mut discard).await?;
@@ -99,7 +100,8 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<(
 struct Connection<'n, S> {
     stream: S,
     session: Session<'n>,
-    /// False after the end of the input, and at a shutdown. The commands that were read are still answered.
+    /// False after the end of the input, and at a shutdown. The commands that were read are still
+    /// answered.
     is_reading: bool,
     idle_timeout: Option<Duration>,
     /// Runs while the client is idle, or leaves too many replies unread.

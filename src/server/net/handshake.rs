@@ -1,4 +1,5 @@
-//! The TLS handshake of a client. TLS keeps up to 64 KiB of an unfinished message, so it counts against the budget of clients.
+//! The TLS handshake of a client. TLS keeps up to 64 KiB of an unfinished message, so it counts
+//! against the budget of clients.
 
 use std::future::poll_fn;
 use std::io;

@@ -1,4 +1,5 @@
-//! The requests of one connection, from their first byte until they run, and the limits of their memory.
+//! The requests of one connection, from their first byte until they run, and the limits of their
+//! memory.
 //!
 //! The limits count bytes, never arguments: a library renews any number of locks in one request.
 
@@ -11,7 +12,8 @@ use crate::server::resp::{Limits, Parser};
 
 /// How far a connection reads ahead, unless the budget is tight.
 const READ_AHEAD: usize = 1 << 20;
-/// Before authentication, an argument has the limit of Redis, and a command may be as large as `HELLO` with all its options.
+/// Before authentication, an argument has the limit of Redis, and a command may be as large as
+/// `HELLO` with all its options.
 const UNAUTHENTICATED: Limits = Limits {
     argument: 16 << 10,
     command: 64 << 10,
@@ -19,7 +21,8 @@ const UNAUTHENTICATED: Limits = Limits {
 
 pub(super) struct Input<'n> {
     node: &'n Node,
-    /// Bytes that were read and not yet executed, and how many of them the next command needs at least.
+    /// Bytes that were read and not yet executed, and how many of them the next command needs at
+    /// least.
     pub(super) bytes: Vec<u8>,
     pub(super) needed: usize,
     /// Keeps its state while the next command is incomplete.

@@ -37,7 +37,8 @@ const SPARE_CONNECTIONS: u64 = 32;
 const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// Counts as a client until it is dropped. It is taken before any handshake, so that those can't use up the descriptors.
+/// Counts as a client until it is dropped. It is taken before any handshake, so that those can't
+/// use up the descriptors.
 struct Admission {
     stats: Arc<Stats>,
     is_spare: bool,

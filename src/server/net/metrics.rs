@@ -1,4 +1,5 @@
-//! Prometheus metrics, and the probes. The port has no password and no TLS, so it shows counts only: no name, value or option.
+//! Prometheus metrics, and the probes. The port has no password and no TLS, so it shows counts
+//! only: no name, value or option.
 
 use std::fmt::Write;
 use std::io;
@@ -19,7 +20,8 @@ use crate::server::stats::{Histogram, Task};
 /// No request for the metrics is longer.
 const MAX_REQUEST: usize = 8 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Concurrent connections. More wait in the backlog, so they can't use up the descriptors that locks need.
+/// Concurrent connections. More wait in the backlog, so they can't use up the descriptors that
+/// locks need.
 const MAX_CONNECTIONS: usize = 16;
 
 /// Serves the metrics until the shutdown.

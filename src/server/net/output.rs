@@ -77,7 +77,8 @@ impl<'n> Output<'n> {
         self.replies.bytes.capacity() + self.holds.capacity() * size_of::<Hold>() + stream
     }
 
-    /// Whether the replies take so much more memory since the last call that the budget has to be charged at once.
+    /// Whether the replies take so much more memory since the last call that the budget has to be
+    /// charged at once.
     pub(super) fn has_grown(&mut self) -> bool {
         let bytes = &mut self.replies.bytes;
         let has_grown = bytes.capacity() > self.capacity.max(SMALL_BACKLOG);
@@ -115,8 +116,8 @@ impl<'n> Output<'n> {
         }
     }
 
-    /// Releases the replies whose batches have committed. False if the outcome of the next one is unknown: it and all later
-    /// ones are dropped, and the connection has to close.
+    /// Releases the replies whose batches have committed. False if the outcome of the next one is
+    /// unknown: it and all later ones are dropped, and the connection has to close.
     pub(super) fn poll_commits(&mut self, context: &Context<'_>) -> bool {
         while let Some(hold) = self.holds.front_mut() {
             match hold.ticket.poll(context) {

@@ -1,7 +1,8 @@
-//! The commands of one client, in their order: runs each here, waits for it, or forwards it to the leader.
+//! The commands of one client, in their order: runs each here, waits for it, or forwards it to the
+//! leader.
 //!
-//! A command does not wait for the commit of the one before it. So its result depends on its time of arrival, also on a connection that
-//! many tasks share.
+//! A command does not wait for the commit of the one before it. So its result depends on its time
+//! of arrival, also on a connection that many tasks share.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -125,7 +126,8 @@ impl<'n> Session<'n> {
         self.apply_back_pressure();
     }
 
-    /// Within a turn, back-pressure only rises. Otherwise the turn could end with work left, and nothing to wake it.
+    /// Within a turn, back-pressure only rises. Otherwise the turn could end with work left, and
+    /// nothing to wake it.
     fn apply_back_pressure(&mut self) {
         self.output.is_tight |= self.node.budget.is_tight();
         self.must_yield |= self.node.budget.is_overdrawn() || self.is_dropped();
@@ -144,7 +146,8 @@ impl<'n> Session<'n> {
             .set(buffers + client + blocked + self.forwarding_memory());
     }
 
-    /// The memory of the requests that are on their way to the leader, and of their answers, at either node.
+    /// The memory of the requests that are on their way to the leader, and of their answers, at
+    /// either node.
     fn forwarding_memory(&self) -> usize {
         let is_polled = self.forwarded.is_empty() || !self.output.is_full();
         let forwarder = self
@@ -161,7 +164,8 @@ impl<'n> Session<'n> {
             + remote
     }
 
-    /// Call it after each addition to the output. A few bytes of requests can make any amount of replies within one turn.
+    /// Call it after each addition to the output. A few bytes of requests can make any amount of
+    /// replies within one turn.
     fn charge_growth(&mut self) {
         if self.output.has_grown() {
             self.charge();
@@ -175,7 +179,8 @@ impl<'n> Session<'n> {
         matches!(refusal, Some((Limit::ClientMemory, _)))
     }
 
-    /// Writes an error for a dropped client. False if it would be taken for the reply to a command that may have run.
+    /// Writes an error for a dropped client. False if it would be taken for the reply to a command
+    /// that may have run.
     pub(super) fn explain_drop(&mut self) -> bool {
         let is_answered = self.output.is_empty()
             && self.blocked.is_none()
@@ -213,7 +218,8 @@ impl<'n> Session<'n> {
         !self.must_yield && (self.input.can_read(self.client.authenticated) || self.is_waiting())
     }
 
-    /// Ends a wait for another client, if this one has gone, or has sent too much meanwhile, or the server shuts down.
+    /// Ends a wait for another client, if this one has gone, or has sent too much meanwhile, or the
+    /// server shuts down.
     pub(super) fn check_wait(&mut self, is_reading: bool) {
         if !self.is_waiting() {
             return;
@@ -347,7 +353,8 @@ impl<'n> Session<'n> {
                 Ok(Parsed::Incomplete(needed)) => self.input.needed = needed,
                 Ok(Parsed::Command(length)) => {
                     self.input.needed = 1;
-                    // A command that is tried again is parsed again, so an inline one must not be changed.
+                    // A command that is tried again is parsed again, so an inline one must not be
+                    // changed.
                     let mut copy;
                     let mut command = &input[done..done + length];
                     if !command.starts_with(b"*") {
@@ -603,7 +610,8 @@ impl<'n> Session<'n> {
         true
     }
 
-    /// Leaves the queue. Returns the outcome, which may be a grant that has just come, or `None` if the keyspace has closed.
+    /// Leaves the queue. Returns the outcome, which may be a grant that has just come, or `None` if
+    /// the keyspace has closed.
     fn end_wait(&self, waiting: &mut Waiting) -> Option<Served> {
         self.node.stats.waiting.subtract(1);
         // Grants are made under this mutex, so none comes after the channel is closed.

@@ -1,7 +1,8 @@
 //! TLS for clients, with a certificate that follows its files.
 //!
-//! A task reads the files by their names, and compares their contents. So it does not matter how they are replaced: in place,
-//! by a rename, or by a swap of a symbolic link. Handshakes never wait for the disk.
+//! A task reads the files by their names, and compares their contents. So it does not matter how
+//! they are replaced: in place, by a rename, or by a swap of a symbolic link. Handshakes never wait
+//! for the disk.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ use crate::server::error::{ErrorKind, ServerError};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the certificate chain and the private key, and reloads them for as long as the acceptor exists.
+/// Reads the certificate chain and the private key, and reloads them for as long as the acceptor
+/// exists.
 pub(super) fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, ServerError> {
     let files = Files([certificate.into(), key.into()]);
     let contents = files.read();
@@ -58,7 +60,8 @@ impl ResolvesServerCert for Latest {
     }
 }
 
-/// Ends when the acceptor is dropped. `checked` is the content of the files when they were last loaded or refused.
+/// Ends when the acceptor is dropped. `checked` is the content of the files when they were last
+/// loaded or refused.
 async fn reload(
     files: Files,
     mut checked: Contents,
@@ -70,7 +73,8 @@ async fn reload(
         let Ok(contents) = spawn_blocking(move || copy.read()).await else {
             return;
         };
-        // Only files that have stayed the same for an interval: half of a chain would pass for a whole one.
+        // Only files that have stayed the same for an interval: half of a chain would pass for a
+        // whole one.
         if contents == previous && contents != checked {
             match files.configure(&contents) {
                 Ok(config) => {
@@ -136,7 +140,8 @@ impl Files {
     }
 }
 
-/// The parser's own messages quote the line at fault, which is the whole key if its line breaks were lost.
+/// The parser's own messages quote the line at fault, which is the whole key if its line breaks
+/// were lost.
 fn parse<T>(
     content: &Result<Vec<u8>, String>,
     expected: &str,

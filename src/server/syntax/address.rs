@@ -44,7 +44,8 @@ impl FromStr for Address {
         }
         let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
         let (host, port) = match text.rsplit_once(':') {
-            // Redis writes IPv6 without brackets. A short number is as likely the end of the address.
+            // Redis writes IPv6 without brackets. A short number is as likely the end of the
+            // address.
             Some((host, port)) if is_ipv6(host) && is_number(port) => {
                 if port.len() < 4 && is_ipv6(text) {
                     return Err(
@@ -95,7 +96,8 @@ impl Address {
         host.trim_matches(['[', ']']).parse().ok()
     }
 
-    /// The address to listen on. Of the addresses of a name, it is the first in IPv4, which all clients try.
+    /// The address to listen on. Of the addresses of a name, it is the first in IPv4, which all
+    /// clients try.
     pub fn resolve(&self, default_port: u16) -> Result<SocketAddr, String> {
         let port = self.port.unwrap_or(default_port);
         match (&self.host, self.ip()) {
@@ -111,7 +113,8 @@ impl Address {
     }
 }
 
-/// An address that clients connect to. It is not resolved, since its name may be known to the clients only.
+/// An address that clients connect to. It is not resolved, since its name may be known to the
+/// clients only.
 pub fn parse_announce(text: &str) -> Result<Address, String> {
     let address: Address = text.parse()?;
     if address.port == Some(0) || address.ip().is_some_and(|ip| ip.is_unspecified()) {

@@ -1,4 +1,5 @@
-//! The bytes of a batch: the effects that commit together. A data directory, a group and a cluster's store all have them.
+//! The bytes of a batch: the effects that commit together. A data directory, a group and a
+//! cluster's store all have them.
 //!
 //! ```text
 //! header  format (1), flags (1), writer (8), time (8), last token (8), end of recovery wait (8)
@@ -15,7 +16,8 @@
 //!    message. With database 2 it is a receipt: all bits set (4), session (8), first frame (8), end
 //!    of the frames (8), frames.
 //!
-//! A receipt has the form of a damaged message, which versions without receipts skip. Numbers are little-endian. The storage of a batch adds the checksum.
+//! A receipt has the form of a damaged message, which versions without receipts skip. Numbers are
+//! little-endian. The storage of a batch adds the checksum.
 
 use std::fmt;
 use std::ops::Range;

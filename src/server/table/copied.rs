@@ -1,6 +1,7 @@
 //! The records that an unfinished rewrite has in the log already.
 //!
-//! The next keyspace goes on with that rewrite. A new one would need space for all records again, which a full disk lacks.
+//! The next keyspace goes on with that rewrite. A new one would need space for all records again,
+//! which a full disk lacks.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, Hasher, RandomState};

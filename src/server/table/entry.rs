@@ -7,7 +7,8 @@ use smallvec::SmallVec;
 
 use super::record::{EXPIRY_TOKEN, Kind, NEVER, Record};
 
-/// Up to this many records are searched one by one. Most collections of lock libraries have one element.
+/// Up to this many records are searched one by one. Most collections of lock libraries have one
+/// element.
 const FEW: usize = 8;
 
 /// The memory of the first node of [`Many::by_token`].

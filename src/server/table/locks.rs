@@ -15,14 +15,16 @@ use super::record::{NEVER, Record};
 /// The number of a database. Clients select those below [`BLOCKED`].
 pub(crate) type Db = u64;
 
-/// Added to a database, it names the locks that a client may or may not hold: they come from a repair, or from a crash of
-/// an earlier version. No command reads them, and their names are not granted.
+/// Added to a database, it names the locks that a client may or may not hold: they come from a
+/// repair, or from a crash of an earlier version. No command reads them, and their names are not
+/// granted.
 pub(crate) const BLOCKED: Db = 1 << 32;
 
 /// The scripts that clients have loaded, each under its SHA-1. No client can select it.
 pub(crate) const SCRIPTS: Db = BLOCKED - 1;
 
-/// The names of a database are in this many hash tables, so that growing or reading one of them is a short step.
+/// The names of a database are in this many hash tables, so that growing or reading one of them is
+/// a short step.
 pub(crate) const STRIPES: usize = 1024;
 
 /// The memory of a record beside its bytes: allocation, slot, and deadline.
@@ -368,7 +370,8 @@ impl Table {
         Some((db, database.stripes.get(stripe)?))
     }
 
-    /// Puts the next locks of a rewrite into the batch, until that has `size` bytes. True if they were the last.
+    /// Puts the next locks of a rewrite into the batch, until that has `size` bytes. True if they
+    /// were the last.
     pub(crate) fn rewrite(
         &self,
         cursor: &mut Cursor,
@@ -407,7 +410,8 @@ impl Table {
         self.logged > size + size / 8 * eighths + slack
     }
 
-    /// The bytes by which the log grows until it has been rewritten, if clients add half as much meanwhile.
+    /// The bytes by which the log grows until it has been rewritten, if clients add half as much
+    /// meanwhile.
     pub(crate) fn rewrite_space(&self) -> usize {
         // At least half of each batch of a rewrite is the rewrite's.
         let is_rewriting = self.rewritten != self.logged;

@@ -1,4 +1,5 @@
-//! A holder of a name. A server may have millions, so each is one allocation. The log has the same bytes:
+//! A holder of a name. A server may have millions, so each is one allocation. The log has the same
+//! bytes:
 //!
 //! ```text
 //! token           8 bytes, little-endian like the other numbers
@@ -9,7 +10,8 @@
 //! value
 //! ```
 //!
-//! Each element of a collection is a record too. So it has a token, and a change logs that element alone.
+//! Each element of a collection is a record too. So it has a token, and a change logs that element
+//! alone.
 //!
 //! The value depends on the kind:
 //!
@@ -141,7 +143,8 @@ impl<'e> Element<'e> {
 
 const SIGN: u64 = 1 << 63;
 
-/// Ranks are in the order of their scores, and adjacent scores have adjacent ranks. Both zeros have the same.
+/// Ranks are in the order of their scores, and adjacent scores have adjacent ranks. Both zeros have
+/// the same.
 pub(crate) fn rank_of(score: f64) -> u64 {
     let magnitude = score.abs().to_bits();
     if score < 0.0 {

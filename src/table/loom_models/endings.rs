@@ -23,8 +23,8 @@ fn a_renewal_and_a_grant_of_the_key_never_both_succeed() {
     });
 }
 
-/// A release by token against the lease's guard, which lives on. Once the key has been granted again, the guard can't
-/// renew its lease (I1, I5).
+/// A release by token against the lease's guard, which lives on. Once the key has been granted
+/// again, the guard can't renew its lease (I1, I5).
 ///
 /// Fails if a release by token unlinks the cell without killing the state first.
 #[test]
@@ -48,7 +48,8 @@ fn a_guard_renews_nothing_once_its_lease_was_released_by_token_and_granted_again
     });
 }
 
-/// A renewal into the next era against a grant of another key in the bucket, which may beat the rebuild (rule H).
+/// A renewal into the next era against a grant of another key in the bucket, which may beat the
+/// rebuild (rule H).
 ///
 /// Fails if the renewal gives up after a rebuild that has not taken place.
 #[test]
@@ -121,8 +122,8 @@ fn of_a_release_and_an_expiry_exactly_one_reports() {
 
 /// The same, with a live lease behind the one that ends.
 ///
-/// Fails if a release unlinks more than its own cell and the dead ones behind it: in the full rules, or
-/// in `release_fast` without the check of `next`.
+/// Fails if a release unlinks more than its own cell and the dead ones behind it: in the full
+/// rules, or in `release_fast` without the check of `next`.
 #[test]
 fn the_lease_behind_a_release_and_an_expiry_stays() {
     model(4, |path| {
@@ -205,8 +206,8 @@ fn two_releases_end_a_lease_once() {
 
 /// Two killers of a deeper cell, and a release that skips it: one report.
 ///
-/// Fails if a killed cell is skipped and freed without turning it `DEAD`, or if `finish_kill` reports without its
-/// CAS.
+/// Fails if a killed cell is skipped and freed without turning it `DEAD`, or if `finish_kill`
+/// reports without its CAS.
 #[test]
 fn a_skipped_kill_is_reported_once() {
     model(5, |path| {
@@ -248,13 +249,13 @@ fn an_expiry_races_a_grant_that_skips_the_cell() {
     });
 }
 
-/// Release of a cell that has just come first, because this thread or another released the one on top,
-/// against its expiry as a deeper one: one report.
+/// Release of a cell that has just come first, because this thread or another released the one on
+/// top, against its expiry as a deeper one: one report.
 ///
-/// Fails if a release loads the state before the bucket, without the fence of `state_in_order`, or without
-/// the fences between a kill's CAS on the state and its loads of the bucket. (For loom a fence is no step
-/// of its own, so the executions that it explores depend on which thread starts the other: with the releaser
-/// in the first thread, the missing fences go unnoticed.)
+/// Fails if a release loads the state before the bucket, without the fence of `state_in_order`, or
+/// without the fences between a kill's CAS on the state and its loads of the bucket. (For loom a
+/// fence is no step of its own, so the executions that it explores depend on which thread starts
+/// the other: with the releaser in the first thread, the missing fences go unnoticed.)
 #[test]
 fn an_expiry_of_a_deep_cell_races_the_release_that_finds_it_first() {
     model(3, |path| {

@@ -48,8 +48,8 @@ fn two_keys_of_one_bucket_are_both_granted() {
     });
 }
 
-/// A refusal names one grant that existed: owner, token and deadline are of one life, although the cell
-/// is given to another key meanwhile.
+/// A refusal names one grant that existed: owner, token and deadline are of one life, although the
+/// cell is given to another key meanwhile.
 ///
 /// Fails if `Held` is returned without a reload of the bucket, by `grant` or by `grant_chain`.
 #[test]
@@ -62,7 +62,8 @@ fn a_refusal_reports_one_grant() {
         a.release(&held).expect("held");
         let next = a.lease(2, 20);
         let (asked, mut b) = other.join().unwrap();
-        // A release by key kills the cell first, so a grant that gets the key may be the one that frees it.
+        // A release by key kills the cell first, so a grant that gets the key may be the one that
+        // frees it.
         let freed_by_b = path == Path::ByKey && asked.is_ok();
         assert!(
             next.handle.cell() == held.handle.cell() || freed_by_b,

@@ -15,7 +15,8 @@ fn stranger(table: &Small) -> u128 {
         .expect("15 of 16 keys")
 }
 
-/// A lease comes and goes in front of one that is being revoked: each end is reported once, and no dead cell stays (I9).
+/// A lease comes and goes in front of one that is being revoked: each end is reported once, and no
+/// dead cell stays (I9).
 ///
 /// Fails if the kill of a deeper cell leaves `CLEAR` in the word.
 #[test]
@@ -54,7 +55,8 @@ fn grants_that_read_no_cell_exclude_each_other() {
     });
 }
 
-/// A copy turns the chain round, so that the lease is in front of its mark. Its end still notifies the queue (I7).
+/// A copy turns the chain round, so that the lease is in front of its mark. Its end still notifies
+/// the queue (I7).
 ///
 /// Fails if a copy in front of a mark is `CLEAR`.
 #[test]

@@ -23,8 +23,8 @@ fn three(table: &Arc<Small>, path: Path) -> [Worker; 3] {
 /// Freeze, copy and publish by two helpers against a renewal by the old handle: the lease is found
 /// once, with the renewed deadline (I5).
 ///
-/// Fails if states are not frozen before they are copied, or if the loser of a publication frees the
-/// old chain.
+/// Fails if states are not frozen before they are copied, or if the loser of a publication frees
+/// the old chain.
 #[test]
 fn a_renewal_survives_a_move_by_two_helpers() {
     model(2, |path| {
@@ -43,8 +43,8 @@ fn a_renewal_survives_a_move_by_two_helpers() {
 
 /// The same against a release by the old handle.
 ///
-/// Fails if a release takes a frozen state for an ended lease, or if a `DONE` bucket is taken for an
-/// empty one.
+/// Fails if a release takes a frozen state for an ended lease, or if a `DONE` bucket is taken for
+/// an empty one.
 #[test]
 fn a_release_survives_a_move_by_two_helpers() {
     model(2, |path| {
@@ -111,7 +111,8 @@ fn both_children_of_a_bucket_get_their_leases() {
 
 /// Two threads move one bucket by using its keys in the new array.
 ///
-/// Fails if a parent is `DONE` before all its children are published, or if several threads free its chain.
+/// Fails if a parent is `DONE` before all its children are published, or if several threads free
+/// its chain.
 #[test]
 fn two_movers_of_one_group_agree() {
     model(4, |path| {
@@ -152,8 +153,8 @@ fn a_stale_helper_does_not_freeze_the_next_life() {
     });
 }
 
-/// Shrinking, against a grant of the held key and of another one (I1, I2): tokens rise past those of
-/// both parents.
+/// Shrinking, against a grant of the held key and of another one (I1, I2): tokens rise past those
+/// of both parents.
 ///
 /// Fails if the child's version comes from one parent only, or if only one parent is frozen.
 #[test]
@@ -207,11 +208,11 @@ fn releases_survive_a_shrinking_move() {
     });
 }
 
-/// Two movers, one of which turns the wheel: a lease that is over when it is moved is reported once,
-/// wherever it is found, and every copy is announced to the wheel.
+/// Two movers, one of which turns the wheel: a lease that is over when it is moved is reported
+/// once, wherever it is found, and every copy is announced to the wheel.
 ///
-/// Fails if killed cells are copied, if an old chain is freed without reporting its killed cells, or if
-/// states are not frozen.
+/// Fails if killed cells are copied, if an old chain is freed without reporting its killed cells,
+/// or if states are not frozen.
 #[test]
 fn an_expiry_survives_a_move() {
     model(2, |path| {

@@ -1,10 +1,10 @@
-//! Rule 8: the mark of a queue against the ends of leases, grants and moves. The queue's lock is not
-//! modelled: one thread at a time has to do with the mark.
+//! Rule 8: the mark of a queue against the ends of leases, grants and moves. The queue's lock is
+//! not modelled: one thread at a time has to do with the mark.
 
 use super::*;
 
-/// The end of a lease and the mark: the later one sees the earlier. A lease never ends without the queue's
-/// moving on, however it ends, and no wake-up is lost (I7).
+/// The end of a lease and the mark: the later one sees the earlier. A lease never ends without the
+/// queue's moving on, however it ends, and no wake-up is lost (I7).
 ///
 /// Once with the lease first in its bucket, once with another on top.
 fn one_side_notices(end: impl Fn(&mut Worker, &Lease) + Copy + Sync + Send + 'static) {
@@ -45,8 +45,8 @@ fn notices_beside(
     });
 }
 
-/// Fails if a kill does not look for a mark, or if the marking thread replaces another word than that under
-/// which it has found the lease.
+/// Fails if a kill does not look for a mark, or if the marking thread replaces another word than
+/// that under which it has found the lease.
 #[test]
 fn a_release_and_a_mark_see_each_other() {
     one_side_notices(|a, held| {
@@ -97,8 +97,8 @@ fn no_grant_passes_a_mark() {
 
 /// A mark moves with its bucket, once, while the lease before it is released.
 ///
-/// Fails if marks are not frozen, if one is skipped like a dead cell, or if the loser of a publication
-/// keeps its copy.
+/// Fails if marks are not frozen, if one is skipped like a dead cell, or if the loser of a
+/// publication keeps its copy.
 #[test]
 fn a_mark_survives_a_move() {
     model(2, |path| {
@@ -140,11 +140,11 @@ fn a_mark_is_taken_away_during_a_move() {
     });
 }
 
-/// A queue comes into being, and goes, beside plain leases of the key (inflate against deflate): a token
-/// is issued or a plain lease granted, never both at once (I1), and tokens rise (I2).
+/// A queue comes into being, and goes, beside plain leases of the key (inflate against deflate): a
+/// token is issued or a plain lease granted, never both at once (I1), and tokens rise (I2).
 ///
-/// Fails if a token is issued whatever lease the table has, if a grant does not look for a mark, or if a
-/// token is issued without a new version of the bucket.
+/// Fails if a token is issued whatever lease the table has, if a grant does not look for a mark, or
+/// if a token is issued without a new version of the bucket.
 #[test]
 fn a_queue_and_a_plain_lease_exclude_each_other() {
     model(3, |path| {
@@ -179,8 +179,8 @@ fn a_queue_and_a_plain_lease_exclude_each_other() {
     });
 }
 
-/// The table's lease goes over to the queue while its holder renews or releases it: it is in one of the
-/// two, with the deadline that the holder has seen last (I5), or it has ended.
+/// The table's lease goes over to the queue while its holder renews or releases it: it is in one of
+/// the two, with the deadline that the holder has seen last (I5), or it has ended.
 ///
 /// Fails if it is taken out in another state than it was found in.
 #[test]
@@ -216,8 +216,8 @@ fn a_lease_is_taken_over_as_it_is() {
     }
 }
 
-/// The same for a lease that is in front of its mark, which its release unlinks without reading the mark:
-/// it is released, or taken over, and never both.
+/// The same for a lease that is in front of its mark, which its release unlinks without reading the
+/// mark: it is released, or taken over, and never both.
 ///
 /// Fails if a release doesn't check the state of the cell that it has unlinked.
 #[test]

@@ -10,7 +10,8 @@ impl Worker {
     }
 }
 
-/// Raise against a grant in the same bucket: both leases live, and later tokens are above the raise (I2).
+/// Raise against a grant in the same bucket: both leases live, and later tokens are above the raise
+/// (I2).
 ///
 /// Fails if the raise takes the chain from another word than the one that it replaces.
 #[test]
@@ -30,8 +31,8 @@ fn a_grant_survives_a_raise() {
     });
 }
 
-/// Raise against the end of the lease, and the next grant of the key. If the lease is live after the raise, the next
-/// one has a token above it.
+/// Raise against the end of the lease, and the next grant of the key. If the lease is live after
+/// the raise, the next one has a token above it.
 ///
 /// Fails if the lease is checked before the raise, and not after it.
 #[test]

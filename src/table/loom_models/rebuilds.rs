@@ -22,8 +22,8 @@ fn a_revocation_survives_a_rebuild() {
     });
 }
 
-/// Rebuild against a grant, which helps with it: two rebuilders of one bucket lose neither the old lease
-/// nor the new one (I1, I2).
+/// Rebuild against a grant, which helps with it: two rebuilders of one bucket lose neither the old
+/// lease nor the new one (I1, I2).
 ///
 /// Fails if a rebuild publishes over whatever word it finds, or if the loser frees the old chain.
 #[test]
@@ -62,9 +62,9 @@ fn a_growth_takes_over_a_rebuild() {
     });
 }
 
-/// Release by the word of the grant against a rebuild, of a lease alone in its bucket: the rebuild's
-/// word is another one. No broken step was seen to fail it: a cell of another life first in the bucket
-/// again takes more steps than it has (`recycling.rs`).
+/// Release by the word of the grant against a rebuild, of a lease alone in its bucket: the
+/// rebuild's word is another one. No broken step was seen to fail it: a cell of another life first
+/// in the bucket again takes more steps than it has (`recycling.rs`).
 #[test]
 fn a_release_survives_a_rebuild() {
     model(5, |path| {

@@ -1,13 +1,13 @@
-//! Cells that live again: paused threads with old handles, stale walks, and the wheel's registrations, which
-//! outlast a life.
+//! Cells that live again: paused threads with old handles, stale walks, and the wheel's
+//! registrations, which outlast a life.
 
 use super::*;
 
 /// A deadline one era later than those of the other grants.
 const NEXT_ERA: u64 = (1 << Wide::ERA_SHIFT) + 20;
 
-/// Recycling against a paused thread with an old handle: the cell is released and granted again to the same
-/// key while another thread renews by the old handle and token (I6).
+/// Recycling against a paused thread with an old handle: the cell is released and granted again to
+/// the same key while another thread renews by the old handle and token (I6).
 ///
 /// Fails if neither life nor token are compared, or if the renewal stores the state.
 #[test]
@@ -40,8 +40,8 @@ fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
 
 /// The same with a release by the old handle.
 ///
-/// Fails if neither life nor token are compared, if a release compares only the first cell and not the
-/// version, or if `finish_kill` does not reload the state after loading the bucket.
+/// Fails if neither life nor token are compared, if a release compares only the first cell and not
+/// the version, or if `finish_kill` does not reload the state after loading the bucket.
 #[test]
 fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
     model(3, |path| {
@@ -61,8 +61,8 @@ fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
     });
 }
 
-/// A renewal that need not change anything answers with a deadline that existed: not with the offset of
-/// one life in the era of the next.
+/// A renewal that need not change anything answers with a deadline that existed: not with the
+/// offset of one life in the era of the next.
 ///
 /// Fails if the state is not loaded again after the era, or if the words of a cell are stored or
 /// loaded relaxed.
@@ -120,8 +120,9 @@ fn a_look_up_by_key_does_not_mix_two_lives() {
     });
 }
 
-/// Recycling against a stale walk: a thread looks for a key at the end of a chain. The first cell of it is
-/// released and granted to another key meanwhile; it must find the lease that is there throughout.
+/// Recycling against a stale walk: a thread looks for a key at the end of a chain. The first cell
+/// of it is released and granted to another key meanwhile; it must find the lease that is there
+/// throughout.
 ///
 /// Fails if a walk that ends without a match does not reload its bucket.
 #[test]
@@ -150,8 +151,8 @@ fn a_stale_walk_still_finds_a_held_lease() {
     });
 }
 
-/// Release by a paused thread against the expiry of its lease by a grant, and two more grants, the last of which puts its old
-/// cell first in the bucket again.
+/// Release by a paused thread against the expiry of its lease by a grant, and two more grants, the
+/// last of which puts its old cell first in the bucket again.
 ///
 /// Fails if a release compares only the first cell and not the version.
 #[test]
@@ -178,8 +179,8 @@ fn a_release_knows_its_bucket_by_the_version() {
     });
 }
 
-/// The wheel's visit to a cell that is private: filled in for a grant, by a clock that is behind. The
-/// grant succeeds, and its expiry is reported by a later visit.
+/// The wheel's visit to a cell that is private: filled in for a grant, by a clock that is behind.
+/// The grant succeeds, and its expiry is reported by a later visit.
 ///
 /// Fails if the wheel kills a cell without finding it in its bucket.
 #[test]
@@ -202,8 +203,8 @@ fn the_wheel_leaves_a_private_cell_alone() {
     });
 }
 
-/// The wheel's visit to a registration of an earlier life: it sees a deadline that existed, so that it
-/// neither ends the lease that lives in the cell now nor comes back too late for it.
+/// The wheel's visit to a registration of an earlier life: it sees a deadline that existed, so that
+/// it neither ends the lease that lives in the cell now nor comes back too late for it.
 ///
 /// Fails if the state is not loaded again after the era, or if the state or the words of a cell are
 /// stored or loaded relaxed.

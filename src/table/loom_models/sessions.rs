@@ -1,5 +1,5 @@
-//! Leases that last as long as a session (`session.rs`). The queue's lock is not modelled: one thread at a time moves such
-//! a lease to the queue.
+//! Leases that last as long as a session (`session.rs`). The queue's lock is not modelled: one
+//! thread at a time moves such a lease to the queue.
 
 use super::*;
 use crate::table::InSession;
@@ -24,8 +24,8 @@ impl Worker {
         })
     }
 
-    /// Ends the lease as its guard does, or else as the end of the session does. False if the table does not hold it any
-    /// more.
+    /// Ends the lease as its guard does, or else as the end of the session does. False if the table
+    /// does not hold it any more.
     fn end_in_session(&mut self, lease: &Lease) -> bool {
         let Name { key, hash, .. } = self.name(lease);
         let Self { table, local, path } = self;
@@ -47,7 +47,8 @@ impl Worker {
         false
     }
 
-    /// Moves the lease to the key's queue, as a thread does that has the lock of it. False if there is none.
+    /// Moves the lease to the key's queue, as a thread does that has the lock of it. False if there
+    /// is none.
     fn queue_session_lease(&mut self, raw: u128) -> bool {
         let key = Key::from_raw(raw);
         let hash = self.table.hash(key);
@@ -63,8 +64,8 @@ impl Worker {
     }
 }
 
-/// A lease ends in the table, or goes to its queue: never both, and never neither. Alone in its bucket, and behind
-/// another one.
+/// A lease ends in the table, or goes to its queue: never both, and never neither. Alone in its
+/// bucket, and behind another one.
 ///
 /// Fails if either of the two changes the state by a plain store.
 #[test]

@@ -29,7 +29,8 @@ impl Worker {
 
 /// Settling against a grant that has noted its key, with and without a resize.
 ///
-/// Fails if a note goes without a raise of its bucket, or if the key is looked for before the raise.
+/// Fails if a note goes without a raise of its bucket, or if the key is looked for before the
+/// raise.
 #[test]
 fn a_key_whose_note_is_settled_before_its_grant_is_noted_again() {
     for resizes in [false, true] {
@@ -77,7 +78,8 @@ fn a_grant_is_refused_or_found_in_the_index() {
     }
 }
 
-/// A check against a mark that is put for a lease which has just been killed: the kill does not change the bucket.
+/// A check against a mark that is put for a lease which has just been killed: the kill does not
+/// change the bucket.
 ///
 /// Fails if such a mark does not note its key.
 #[test]

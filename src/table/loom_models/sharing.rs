@@ -83,10 +83,11 @@ fn the_last_permit_is_granted_once() {
     });
 }
 
-/// An upgrade against another that wants to share the key: if the other one comes first, the lease stays as it was;
-/// if the upgrade does, the old lease is gone in the same moment.
+/// An upgrade against another that wants to share the key: if the other one comes first, the lease
+/// stays as it was; if the upgrade does, the old lease is gone in the same moment.
 ///
-/// Fails if an upgrade does not look at the other leases of the key, or leaves the old lease where it is.
+/// Fails if an upgrade does not look at the other leases of the key, or leaves the old lease where
+/// it is.
 #[test]
 fn an_upgrade_replaces_the_shared_lease() {
     model(4, |path| {
@@ -110,8 +111,8 @@ fn an_upgrade_replaces_the_shared_lease() {
     });
 }
 
-/// An upgrade against a renewal and an end of the same lease, by its token: it keeps the renewal, and does not come
-/// after the end (I4).
+/// An upgrade against a renewal and an end of the same lease, by its token: it keeps the renewal,
+/// and does not come after the end (I4).
 ///
 /// Fails if the old lease is not frozen when it is read.
 #[test]
@@ -147,10 +148,11 @@ fn an_upgrade_knows_of_what_comes_before_it() {
     }
 }
 
-/// A lease gets a weaker mode while another thread puts the mark for a waiter that would share it: one of them has the
-/// queue check the key (I7).
+/// A lease gets a weaker mode while another thread puts the mark for a waiter that would share it:
+/// one of them has the queue check the key (I7).
 ///
-/// Fails if the change does not look for a mark, or if the marking thread does not compare the mode.
+/// Fails if the change does not look for a mark, or if the marking thread does not compare the
+/// mode.
 #[test]
 fn a_weaker_mode_and_a_mark_see_each_other() {
     model(4, |path| {
@@ -169,10 +171,12 @@ fn a_weaker_mode_and_a_mark_see_each_other() {
     });
 }
 
-/// Two that share a key leave it while a third puts its mark to wait: whichever end is the last, some thread grants
-/// the key to the waiter (I7). The thread that holds the queue's lock tries, as `serve` does.
+/// Two that share a key leave it while a third puts its mark to wait: whichever end is the last,
+/// some thread grants the key to the waiter (I7). The thread that holds the queue's lock tries, as
+/// `serve` does.
 ///
-/// Fails if a kill does not look for a mark, or if the marking thread does not have the queue check the key.
+/// Fails if a kill does not look for a mark, or if the marking thread does not have the queue check
+/// the key.
 #[test]
 fn the_last_of_those_that_share_moves_the_queue_on() {
     model(2, |path| {

@@ -48,7 +48,8 @@ fn no_lease_appears_in_a_table_that_is_shut() {
     });
 }
 
-/// The same for a token of a lease that a queue holds: none is issued that was not when the table was shut.
+/// The same for a token of a lease that a queue holds: none is issued that was not when the table
+/// was shut.
 ///
 /// Fails if `issue` asks the array for its last version instead of its limit.
 #[test]
@@ -69,8 +70,8 @@ fn no_token_is_issued_in_a_table_that_is_shut() {
     });
 }
 
-/// A grant against shutting and opening: its token is of the new block, or it was seen when the table was
-/// shut. None is of what lies between the blocks (I2).
+/// A grant against shutting and opening: its token is of the new block, or it was seen when the
+/// table was shut. None is of what lies between the blocks (I2).
 ///
 /// Fails if the base of the array that opens the table is not raised to the block.
 #[test]

@@ -17,7 +17,8 @@ fn refill(worker: &mut Worker) -> u32 {
     worker.table.refill(&mut worker.local).expect("a cell")
 }
 
-/// A pop against pops and a push that bring the same batch to the top again: no cell has two owners.
+/// A pop against pops and a push that bring the same batch to the top again: no cell has two
+/// owners.
 ///
 /// Fails if the head's tag does not rise.
 #[test]

@@ -1,10 +1,12 @@
-//! The memory of labels: up to four more cache lines for each cell, at the cell's index in slabs of their own.
+//! The memory of labels: up to four more cache lines for each cell, at the cell's index in slabs of
+//! their own.
 //!
 //! Line 0 has the length of the name plus 1 (0 if there is none), the time of the grant, and the
 //! first 48 bytes. Lines 1 to 3 have 64 more bytes each.
 //!
-//! A slab is made when a name first needs it, and its pages when they are written. Like a cell's own words, these are stored
-//! with release and loaded with acquire (`cell.rs`). A reader may see the words of two lives, and so trusts no length.
+//! A slab is made when a name first needs it, and its pages when they are written. Like a cell's
+//! own words, these are stored with release and loaded with acquire (`cell.rs`). A reader may see
+//! the words of two lives, and so trusts no length.
 
 use std::sync::OnceLock;
 
@@ -109,7 +111,8 @@ impl<L: Layout> Labels<L> {
         self.line(line, cell)
     }
 
-    /// Labels a private cell. Of a name that does not fit, it keeps the length. False if there is no memory for it.
+    /// Labels a private cell. Of a name that does not fit, it keeps the length. False if there is
+    /// no memory for it.
     #[inline(always)]
     pub(super) fn write(&self, cell: u32, name: Option<&[u8]>, time: u64) -> bool {
         let Some(first) = self.line_or_new(0, cell) else {

@@ -1,4 +1,5 @@
-//! Rules 6, C and J: no cell is lost, none is given out twice, and none that is free looks like a lease.
+//! Rules 6, C and J: no cell is lost, none is given out twice, and none that is free looks like a
+//! lease.
 
 use super::*;
 use crate::sync::Ordering;

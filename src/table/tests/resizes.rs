@@ -27,7 +27,8 @@ fn a_small_array_has_three_to_sixteen_buckets_for_each_cell() {
     for (cells_out, buckets) in [(0, 32), (3, 32), (4, 64), (21, 64), (22, 128), (64, 128)] {
         let mut bench = sized(64, cells_out);
         let wants = bench.table.wants_resize();
-        // The driver starts only a resize that shrinks. An operation that needs cells starts one that grows.
+        // The driver starts only a resize that shrinks. An operation that needs cells starts one
+        // that grows.
         assert_eq!(wants, buckets < 64, "{cells_out} cells");
         bench.table.keep_sized(&mut bench.local);
         let started = buckets != 64;
@@ -138,8 +139,8 @@ fn a_bucket_that_has_moved_goes_on_above_its_last_token() {
     }
 }
 
-/// Rule 12: any thread that needs the bucket finishes the rebuild, since the one that has begun it may be
-/// slow.
+/// Rule 12: any thread that needs the bucket finishes the rebuild, since the one that has begun it
+/// may be slow.
 #[test]
 fn a_rebuild_that_another_thread_has_begun_is_finished_when_the_bucket_is_needed() {
     let mut bench = Bench::new(1);

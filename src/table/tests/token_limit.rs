@@ -43,7 +43,8 @@ fn a_table_that_is_being_shut_is_not_shut_yet() {
     assert!(bench.table.is_shut());
 }
 
-/// Whatever is allowed meanwhile: a thread may know an array from before, and a block be added to too late.
+/// Whatever is allowed meanwhile: a thread may know an array from before, and a block be added to
+/// too late.
 #[test]
 fn a_thread_that_knows_an_open_array_only_is_led_to_the_shut_one() {
     for beyond in [1, 1_000] {

@@ -1,5 +1,5 @@
-//! Rule 13: a walk may be led round in circles by cells that are used again; and a chain may be long all the
-//! same.
+//! Rule 13: a walk may be led round in circles by cells that are used again; and a chain may be
+//! long all the same.
 
 use std::thread;
 
@@ -11,8 +11,8 @@ use crate::table::cell::DEAD;
 const KEY: u128 = 1;
 const FIRST: u128 = 2;
 
-/// The result of a walk in a chain of a lease of `FIRST` and two dead cells, each behind the other, once the
-/// bucket has moved on. It is given the name of `KEY`, and the bucket's word from before.
+/// The result of a walk in a chain of a lease of `FIRST` and two dead cells, each behind the other,
+/// once the bucket has moved on. It is given the name of `KEY`, and the bucket's word from before.
 fn led_in_circles<R: Send>(
     flag: u32,
     walk: impl FnOnce(&Small, &mut Local, Name, BucketWord<Narrow>) -> R + Send,
@@ -130,7 +130,8 @@ fn copies_of_a_bucket_that_another_has_rebuilt_are_thrown_away() {
     });
 }
 
-/// More leases than any bucket has for long: as if all cells were in it, and the table not yet grown.
+/// More leases than any bucket has for long: as if all cells were in it, and the table not yet
+/// grown.
 fn grant_deep(bench: &mut Bench, keys: std::ops::Range<u128>) -> Vec<(u128, Granted)> {
     keys.map(|key| {
         bench.table.cells_out.store(0, Ordering::Relaxed);

@@ -2,9 +2,9 @@
 
 /// The hash that makes the [`Key`](super::Key) of a name of over 15 bytes, or of a tuple.
 ///
-/// Both have a frozen specification and 128 bits, so keys are the same on every platform and in every version. Two
-/// names with one key share a lock, and never lead to two holders. Choose it with
-/// [`Builder::key_hash`](crate::Builder::key_hash).
+/// Both have a frozen specification and 128 bits, so keys are the same on every platform and in
+/// every version. Two names with one key share a lock, and never lead to two holders. Choose it
+/// with [`Builder::key_hash`](crate::Builder::key_hash).
 ///
 /// ```
 /// use tenure::{KeyHash, LockManager};
@@ -23,12 +23,14 @@
 pub enum KeyHash {
     /// `SipHash-1-3`. Without the seed, no client can find two names with one key.
     ///
-    /// Keep it if clients that you don't trust choose whole names, and must not be able to block each other's keys.
+    /// Keep it if clients that you don't trust choose whole names, and must not be able to block
+    /// each other's keys.
     #[default]
     SipHash,
     /// XXH3-128 (Collet, 2020), which takes less than half the time.
     ///
-    /// Names collide by chance as rarely as with `SipHash`, but a client can construct names that do.
+    /// Names collide by chance as rarely as with `SipHash`, but a client can construct names that
+    /// do.
     Xxh3,
     // New variants go at the end: checkpoints store the position in this enum.
 }

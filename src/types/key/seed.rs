@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::sip::{self, Hash128};
 use super::{Key, KeyHash};
 
-/// The 128-bit secret of one manager, with the [`KeyHash`] that it keys. That makes the [`Key`] of a long name.
+/// The 128-bit secret of one manager, with the [`KeyHash`] that it keys. That makes the [`Key`] of
+/// a long name.
 ///
 /// A random seed per manager (the default) keeps clients from searching for names that collide.
 /// Nodes and replicas have to agree on their keys, and share one seed instead. Each table still
@@ -59,7 +60,8 @@ impl HashSeed {
         Self::new(u128::from(state.hash_one(0_u8)) | u128::from(state.hash_one(1_u8)) << 64)
     }
 
-    /// The seed's value, to be stored or sent to a replica. It does not include the [`key_hash`](Self::key_hash).
+    /// The seed's value, to be stored or sent to a replica. It does not include the
+    /// [`key_hash`](Self::key_hash).
     ///
     /// ```
     /// assert_eq!(tenure::HashSeed::new(5).get(), 5);
@@ -85,7 +87,8 @@ impl HashSeed {
         Self { hash, ..self }
     }
 
-    /// The hash that the seed is for: [`KeyHash::SipHash`], unless [another was chosen](Self::with_key_hash).
+    /// The hash that the seed is for: [`KeyHash::SipHash`], unless
+    /// [another was chosen](Self::with_key_hash).
     #[must_use]
     pub const fn key_hash(self) -> KeyHash {
         self.hash
@@ -111,7 +114,8 @@ impl HashSeed {
         }
     }
 
-    /// The same by one call, so that the path of short strings beside it stays small enough to be inlined.
+    /// The same by one call, so that the path of short strings beside it stays small enough to be
+    /// inlined.
     #[inline(always)]
     pub(super) fn hash_long(&self, bytes: &[u8]) -> u128 {
         match self.hash {
@@ -132,8 +136,9 @@ impl HashSeed {
 
     /// A hash of an identity, of which the `bits` low bits count.
     ///
-    /// The identity is often a hash already, so XXH3 does not run again. The bits that have to go are spread over the
-    /// others by multiply-shift (Dietzfelbinger and others, 1997). Two identities that differ in the low bits alone never collide.
+    /// The identity is often a hash already, so XXH3 does not run again. The bits that have to go
+    /// are spread over the others by multiply-shift (Dietzfelbinger and others, 1997). Two
+    /// identities that differ in the low bits alone never collide.
     #[inline(always)]
     pub(super) fn shorten(&self, identity: u128, bits: u32) -> u128 {
         /// The golden ratio, so that a secret such as 0 is a good factor too.

@@ -1,5 +1,6 @@
-//! 128 bits for `serde`: in hexadecimal for people, since few of their formats have numbers as wide; as an
-//! integer for machines, which those of variable length store in as few bytes as it needs.
+//! 128 bits for `serde`: in hexadecimal for people, since few of their formats have numbers as
+//! wide; as an integer for machines, which those of variable length store in as few bytes as it
+//! needs.
 
 use std::fmt;
 
@@ -57,7 +58,8 @@ impl<'de> Deserialize<'de> for Key {
 
 /// Its value, in the form of a [`Key`]: a secret, wherever it is stored.
 ///
-/// A seed for another hash than the default is refused: it would come back as one that makes other keys.
+/// A seed for another hash than the default is refused: it would come back as one that makes other
+/// keys.
 impl Serialize for HashSeed {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.key_hash() != KeyHash::SipHash {

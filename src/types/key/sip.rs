@@ -1,7 +1,8 @@
 //! `SipHash-1-3` with 128 bits of output (Aumasson and Bernstein, 2012).
 //!
-//! Checkpoints and exports store its results, so they may never change. The tests compare them with those of the crate
-//! `siphasher`. That crate buffers its input for streaming; a key is there at once, and often has a fixed length.
+//! Checkpoints and exports store its results, so they may never change. The tests compare them with
+//! those of the crate `siphasher`. That crate buffers its input for streaming; a key is there at
+//! once, and often has a fixed length.
 
 /// The two halves of a hash. As a `u128`, the first is the lower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +17,8 @@ impl From<Hash128> for u128 {
 
 /// The hash of `bytes` under `secret`.
 ///
-/// An identity has 16 bytes, and a pair of them 32. These are passed in registers, to functions without a loop.
+/// An identity has 16 bytes, and a pair of them 32. These are passed in registers, to functions
+/// without a loop.
 #[inline(always)]
 pub(super) fn hash(secret: u128, bytes: &[u8]) -> Hash128 {
     match bytes.as_chunks() {

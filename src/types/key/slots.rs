@@ -1,6 +1,7 @@
 //! Keys on a node: their slots, and their order.
 //!
-//! Exports store these keys, and all nodes have to agree on them. So nothing here may change between versions.
+//! Exports store these keys, and all nodes have to agree on them. So nothing here may change
+//! between versions.
 
 use super::{HashSeed, Key, SHORT, TAG_SHIFT, ToKey};
 
@@ -25,7 +26,8 @@ impl Key {
         let rest = if kind < 0x80 && self.0 << 8 >> (8 + KIND_SHIFT) == 0 {
             kind << KIND_SHIFT | self.0 & EXACT
         } else {
-            // Not cut off: a raw identity looks like a hash, but may differ from another in any few bits.
+            // Not cut off: a raw identity looks like a hash, but may differ from another in any few
+            // bits.
             HASHED | seed.shorten(self.0, HASHED.ilog2()) & (HASHED - 1)
         };
         Self(u128::from(TAG_IN_SLOT << 24 | slot) << SLOT_SHIFT | rest)
@@ -37,7 +39,8 @@ impl Key {
         (self.0 >> SLOT_SHIFT) as u32 ^ TAG_IN_SLOT << 24
     }
 
-    /// Whether this key, which was made from `named`, is in a slot already. A raw identity may only look so.
+    /// Whether this key, which was made from `named`, is in a slot already. A raw identity may only
+    /// look so.
     #[inline(always)]
     pub(crate) fn is_in_slot(self, named: &impl ToKey) -> bool {
         named.is_key_identity() && (self.slot() < MAX_SLOTS || self == Self::UNROUTED)

@@ -36,7 +36,8 @@ impl Key {
         Self(TAG_RANGE | space | u128::from((self.0 as u64).wrapping_add(1)))
     }
 
-    /// The number of the space, if the key has the form of a position or of a range. A raw key may have it too.
+    /// The number of the space, if the key has the form of a position or of a range. A raw key may
+    /// have it too.
     #[inline]
     pub(crate) fn space_of_lock(self) -> Option<u64> {
         let is_lock = self.0 >> (TAG_SHIFT + 1) == TAG_POSITION >> (TAG_SHIFT + 1);

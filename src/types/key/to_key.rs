@@ -8,7 +8,8 @@ use super::{HashSeed, Key};
 ///   Negative ones are keys of their own. This costs nothing.
 /// - **Byte strings**, `str`, `String`, `[u8]` and `Vec<u8>`, are their bytes: `"a"` and `b"a"[..]`
 ///   are one key, and never that of an integer. Up to 15 bytes they are exact; longer ones are
-///   hashed under the manager's seed. The [manual](crate::manual::performance#everyday-calls) has the cost.
+///   hashed under the manager's seed. The [manual](crate::manual::performance#everyday-calls) has
+///   the cost.
 /// - **`u128` and `[u8; 16]`** are raw identities, for names that are 128 bits already, such as
 ///   UUIDs. An array is read as big-endian, as `Uuid::as_u128` does. `i128` is an integer when it
 ///   fits `i64` or `u64`, and a raw identity otherwise.
@@ -55,20 +56,22 @@ pub trait ToKey {
     fn to_key(&self, seed: &HashSeed) -> Key;
 
     /// The name for people, of a manager that keeps names; see
-    /// [`introspection`](crate::Builder::introspection). Strings have themselves; others need none, since
-    /// a [`Key`] prints as what it came from.
+    /// [`introspection`](crate::Builder::introspection). Strings have themselves; others need none,
+    /// since a [`Key`] prints as what it came from.
     fn name(&self) -> Option<std::sync::Arc<str>> {
         None
     }
 
-    /// The bytes by which a node that [routes by ranges](crate::node::Routing::Ranges) orders the name. Byte strings
-    /// have themselves. A type of your own needs this if its key is made from more than 15 bytes.
+    /// The bytes by which a node that [routes by ranges](crate::node::Routing::Ranges) orders the
+    /// name. Byte strings have themselves. A type of your own needs this if its key is made from
+    /// more than 15 bytes.
     #[inline]
     fn key_bytes(&self) -> Option<&[u8]> {
         None
     }
 
-    /// Whether [`name`](Self::name) has the same bytes as [`key_bytes`](Self::key_bytes), which needs no allocation.
+    /// Whether [`name`](Self::name) has the same bytes as [`key_bytes`](Self::key_bytes), which
+    /// needs no allocation.
     #[doc(hidden)]
     #[inline]
     fn is_own_name(&self) -> bool {

@@ -1,5 +1,5 @@
-//! More than one process. Each test is its own child: it starts this program again, for itself alone, and finds out
-//! by a variable which of the two it is.
+//! More than one process. Each test is its own child: it starts this program again, for itself
+//! alone, and finds out by a variable which of the two it is.
 
 use std::env;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -111,9 +111,9 @@ fn a_full_disk_is_an_error_that_risks_no_token_and_ends_when_there_is_space() {
     }
     let (_directory, path) = used();
     let test = "a_full_disk_is_an_error_that_risks_no_token_and_ends_when_there_is_space";
-    // A process that exceeds its limit for the size of files is killed by a signal, unless it ignores the signal. The
-    // program inherits that from the shell. Then it gets an error, like that of a full disk, in the middle of a write.
-    // This works for root, too.
+    // A process that exceeds its limit for the size of files is killed by a signal, unless it
+    // ignores the signal. The program inherits that from the shell. Then it gets an error, like
+    // that of a full disk, in the middle of a write. This works for root, too.
     let mut shell = Command::new("sh");
     shell.args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""]);
     shell.arg(env::current_exe().unwrap());
@@ -245,7 +245,8 @@ fn a_child_that_was_forked_is_handed_tokens_when_its_parent_lets_go_and_not_befo
     println!("\nall was well");
 }
 
-/// As daemons do: the file is opened, so that errors are told, and then the process goes to the background.
+/// As daemons do: the file is opened, so that errors are told, and then the process goes to the
+/// background.
 #[test]
 fn a_process_that_leaves_its_file_to_a_child_and_ends_is_succeeded_by_it() {
     let Some(path) = as_child() else {

@@ -149,7 +149,8 @@ pub(super) struct Grammar {
     pub(super) random: Rng,
     /// The type that most keys have.
     family: usize,
-    /// The number of TTLs so far. They all differ: else the millisecond would decide which is longer.
+    /// The number of TTLs so far. They all differ: else the millisecond would decide which is
+    /// longer.
     ttls: i64,
     now: i64,
 }

@@ -75,7 +75,8 @@ fn random_transactions_are_answered_as_by_redis() {
     });
 }
 
-/// Each command runs between `WATCH` and `EXEC`, so one that counts as a change on one server alone is found.
+/// Each command runs between `WATCH` and `EXEC`, so one that counts as a change on one server alone
+/// is found.
 #[test]
 fn the_same_commands_count_as_a_change_of_a_watched_key() {
     let servers = Servers::start();

@@ -26,7 +26,8 @@ pub(super) const FORMS: &[&str] = &[
 
 const END: &str = "the end";
 
-/// All that has been sent to a client. The replies of Redis give their number, so the test needs no timeout.
+/// All that has been sent to a client. The replies of Redis give their number, so the test needs no
+/// timeout.
 fn received(both: &mut Both, command: &[&str]) -> [Vec<Frame>; 2] {
     let is_end = |frame: &Frame| frame.parts.last().unwrap_or(frame).body == END;
     let [redis, server] = &mut both.sides;

@@ -1,4 +1,5 @@
-//! The stores of a cluster on such servers, and when the servers fail. `tests/cluster_stores` has the rules of all stores.
+//! The stores of a cluster on such servers, and when the servers fail. `tests/cluster_stores` has
+//! the rules of all stores.
 
 use std::thread::scope;
 use std::time::Duration;

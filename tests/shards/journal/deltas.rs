@@ -192,7 +192,8 @@ fn a_log_of_format_1_opens() {
     assert_eq!((node.len(), mode("row")), (3, Some(Mode::Shared)));
 }
 
-/// Leads slots 0 and 1 as two shards. Returns a delta for a lock in each, which only the leader has applied.
+/// Leads slots 0 and 1 as two shards. Returns a delta for a lock in each, which only the leader has
+/// applied.
 fn deltas_of_two_shards() -> (Group, [Vec<u8>; 2]) {
     let group = Group::new(BY_CALLER, 0);
     group.journals[0].lead(1, 1).unwrap();
@@ -236,7 +237,8 @@ fn a_leader_that_has_missed_a_delta_closes_all_its_shards() {
     assert_eq!(group[1].shards(), []);
 }
 
-/// A takeover would drop such a lock or fail, depending on how its span is cut. Or its own delta could not be read.
+/// A takeover would drop such a lock or fail, depending on how its span is cut. Or its own delta
+/// could not be read.
 #[test]
 fn a_delta_with_a_lock_outside_of_its_shard_or_without_a_valid_token_is_refused() {
     const NAME: &[u8] = b"a name that is too long for a key";

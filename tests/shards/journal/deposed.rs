@@ -1,4 +1,5 @@
-//! What a leader does to a transaction after it was deposed, and what is left of that when it leads again.
+//! What a leader does to a transaction after it was deposed, and what is left of that when it leads
+//! again.
 
 use tenure::{Prevention, TransactionPart};
 

@@ -1,7 +1,9 @@
-//! One transaction by id under random elections: three nodes, two logs, and deposed leaders that go on working and lead again.
+//! One transaction by id under random elections: three nodes, two logs, and deposed leaders that go
+//! on working and lead again.
 //!
-//! A node applies a log only when the script says so. Until then a deposed leader grants, wounds and revokes, and commits none of it.
-//! The transaction is *fully prepared* once the true leaders have confirmed a `prepare` of each lock. From then on, each step checks I1:
+//! A node applies a log only when the script says so. Until then a deposed leader grants, wounds
+//! and revokes, and commits none of it. The transaction is *fully prepared* once the true leaders
+//! have confirmed a `prepare` of each lock. From then on, each step checks I1:
 //!
 //! 1. Its locks are held until the deadline that its heartbeats were promised.
 //! 2. No rival has durably had one of its locks since that was granted.
@@ -86,7 +88,8 @@ enum Step {
     Deliver,
 }
 
-/// Each seed leaves out some nodes, positions and kinds of steps, so that the others meet more often.
+/// Each seed leaves out some nodes, positions and kinds of steps, so that the others meet more
+/// often.
 fn script(rng: &mut Rng) -> Vec<Step> {
     let (nodes, ranges) = (rng.usize(2..=3), rng.u8(..3));
     let positions = rng.choice([&[0, 1, 2, 3][..], &[0, 1], &[0, 2]]).unwrap();
@@ -213,7 +216,8 @@ struct World {
     shards: Vec<(Range<usize>, usize)>,
     epoch: u64,
     locks: Vec<(Request, FencingToken)>,
-    /// The durable locks of rivals, except those that came after both the first `prepare` and the deadline.
+    /// The durable locks of rivals, except those that came after both the first `prepare` and the
+    /// deadline.
     stolen: Vec<(Request, FencingToken)>,
     deadline: Duration,
     is_preparing: bool,
@@ -322,7 +326,8 @@ impl World {
         }
     }
 
-    /// Takes forwarded calls to the true leaders. Their number is bounded, since each may cause another.
+    /// Takes forwarded calls to the true leaders. Their number is bounded, since each may cause
+    /// another.
     fn deliver(&self) {
         for (from, call) in self.calls.try_iter().take(60) {
             let position =

@@ -9,7 +9,8 @@ use super::*;
 
 const KEYS: u64 = 24;
 
-/// Threads that wait for nothing leave some locks. A follower has exactly those, so no change has missed its note.
+/// Threads that wait for nothing leave some locks. A follower has exactly those, so no change has
+/// missed its note.
 #[test]
 fn at_rest_a_follower_has_the_locks_of_its_leader() {
     for (routing, span) in [

@@ -21,7 +21,8 @@ pub fn kinds_and_owners(events: &mut Events) -> Vec<(EventKind, u64)> {
     drain(events).into_iter().map(both).collect()
 }
 
-/// The rest of a key's lock-delay or minimum hold, as an acquisition learns it. Zero if the key is free.
+/// The rest of a key's lock-delay or minimum hold, as an acquisition learns it. Zero if the key is
+/// free.
 #[track_caller]
 pub fn delay_of(manager: &LockManager, key: impl ToKey) -> Duration {
     match manager.try_acquire(key, 2, ms(10)) {

@@ -17,8 +17,9 @@ pub fn eventually(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-/// Runs a scenario whose threads have to be scheduled within a timeout, such as a TTL that is to be renewed. If it returns
-/// an error, they may have been late, and it runs again with twice the timeout. It asserts what holds under any schedule.
+/// Runs a scenario whose threads have to be scheduled within a timeout, such as a TTL that is to be
+/// renewed. If it returns an error, they may have been late, and it runs again with twice the
+/// timeout. It asserts what holds under any schedule.
 #[track_caller]
 pub fn with_enough_time(
     mut timeout: Duration,
@@ -30,8 +31,8 @@ pub fn with_enough_time(
     }
 }
 
-/// Lets other threads run. Beside a busy process each yield costs a whole time slice, and a sleep does not. So after a slow
-/// yield this sleeps for a while instead.
+/// Lets other threads run. Beside a busy process each yield costs a whole time slice, and a sleep
+/// does not. So after a slow yield this sleeps for a while instead.
 pub fn give_way() {
     thread_local!(static SLEEPS: Cell<u32> = const { Cell::new(0) });
     if let Some(left) = SLEEPS.get().checked_sub(1) {

@@ -1,4 +1,5 @@
-//! Servers as an operator sets them up: TLS, client certificates, and a user with a password and few rights.
+//! Servers as an operator sets them up: TLS, client certificates, and a user with a password and
+//! few rights.
 
 use std::fs;
 use std::net::TcpListener;
@@ -66,7 +67,8 @@ pub fn closed() -> (tokio::net::TcpSocket, u16) {
     (socket, port)
 }
 
-/// An etcd whose user `app` may use the keys that begin with `tenure`. Its tokens expire after two seconds.
+/// An etcd whose user `app` may use the keys that begin with `tenure`. Its tokens expire after two
+/// seconds.
 pub fn etcd(certificates: &Certificates) -> servers::Etcd {
     let key = certificates.path().join("ca.key");
     let tokens = format!("jwt,sign-method=HS256,ttl=2s,priv-key={}", key.display());

@@ -1,5 +1,5 @@
-//! Real servers for tests: etcd, PostgreSQL and Redis, each on free loopback ports, with its data in a
-//! temporary directory of its own.
+//! Real servers for tests: etcd, PostgreSQL and Redis, each on free loopback ports, with its data
+//! in a temporary directory of its own.
 //!
 //! ```text
 //! let server = Postgres::start();      // answers when this returns; gone when it is dropped
@@ -10,12 +10,13 @@
 //! ```
 //!
 //! `Postgres::shared()` and its like are for tests that harm nothing: they use the server that
-//! `TENURE_TEST_POSTGRES`, `TENURE_TEST_ETCD` or `TENURE_TEST_REDIS` names, and where none is named, one
-//! that is started for as long as any test of this process uses it. Others use such a server at the same
-//! time: take names from [`unique`].
+//! `TENURE_TEST_POSTGRES`, `TENURE_TEST_ETCD` or `TENURE_TEST_REDIS` names, and where none is
+//! named, one that is started for as long as any test of this process uses it. Others use such a
+//! server at the same time: take names from [`unique`].
 //!
-//! No server outlives its test, not even one that is killed: beside each server runs a shell that waits
-//! for the end of a pipe, which comes when the test's process is gone, and then kills the server.
+//! No server outlives its test, not even one that is killed: beside each server runs a shell that
+//! waits for the end of a pipe, which comes when the test's process is gone, and then kills the
+//! server.
 
 use std::env;
 use std::ffi::OsString;
@@ -41,8 +42,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(10);
 /// Another process may take a port between our choice and the server's start.
 const ATTEMPTS: u32 = 5;
-/// Below the ports that Linux gives to outgoing connections: one of those could take the port of a server
-/// that is down for a moment.
+/// Below the ports that Linux gives to outgoing connections: one of those could take the port of a
+/// server that is down for a moment.
 const PORTS: std::ops::Range<u16> = 15_000..32_000;
 
 /// A name that no other test uses, in this run or in another: letters, digits and underscores.
@@ -72,7 +73,8 @@ impl Etcd {
         Self(Server::Own(Own::start(Kind::Etcd, setup)))
     }
 
-    /// The same, and at [`tls_endpoint`](Self::tls_endpoint) it speaks TLS and demands a client certificate.
+    /// The same, and at [`tls_endpoint`](Self::tls_endpoint) it speaks TLS and demands a client
+    /// certificate.
     pub fn start_with_tls(certificates: &Path, arguments: &[&str]) -> Self {
         let setup = Setup {
             arguments: arguments.iter().map(ToString::to_string).collect(),
@@ -171,7 +173,8 @@ impl Postgres {
         shared(&SHARED, || Self(Server::named_or_started(Kind::Postgres)))
     }
 
-    /// A connection string, as `tokio_postgres::connect` and `str::parse::<tokio_postgres::Config>` take it.
+    /// A connection string, as `tokio_postgres::connect` and `str::parse::<tokio_postgres::Config>`
+    /// take it.
     pub fn config(&self) -> String {
         self.0.address()
     }
@@ -237,7 +240,8 @@ impl Replicated {
         format!("postgres://postgres@127.0.0.1:{primary},127.0.0.1:{standby}/postgres")
     }
 
-    /// Stops the standby, and commits on the primary alone. It leaves what an unanswered commit leaves.
+    /// Stops the standby, and commits on the primary alone. It leaves what an unanswered commit
+    /// leaves.
     pub fn commit_without_standby(&self, statements: &str) {
         self.standby.kill();
         self.primary
@@ -251,8 +255,9 @@ impl Replicated {
         self.standby.promote();
     }
 
-    /// Stops the standby and makes the call. Fails over when the call has returned, or when a commit waits for the
-    /// standby. With a bypass, the first commit of the call gets past the standby.
+    /// Stops the standby and makes the call. Fails over when the call has returned, or when a
+    /// commit waits for the standby. With a bypass, the first commit of the call gets past the
+    /// standby.
     pub fn fail_over_during<T: Send>(
         &self,
         bypass: Option<Bypass>,
@@ -330,10 +335,12 @@ pub trait Control: Sync {
     /// Ends it with SIGKILL, and its children; returns when the server is gone.
     fn kill(&self);
 
-    /// Starts it again on the same data and port, and waits until it answers. Kills it first if it runs.
+    /// Starts it again on the same data and port, and waits until it answers. Kills it first if it
+    /// runs.
     fn restart(&self);
 
-    /// Stops it where it stands, and its children, with SIGSTOP: connections stay and nothing answers.
+    /// Stops it where it stands, and its children, with SIGSTOP: connections stay and nothing
+    /// answers.
     fn pause(&self);
 
     /// Lets it go on, with SIGCONT.
@@ -365,7 +372,8 @@ macro_rules! controls {
 controls!(Etcd Postgres Redis);
 
 fn shared<T>(slot: &Mutex<Weak<T>>, start: impl FnOnce() -> T) -> Arc<T> {
-    // The lock is held during the start: a second caller waits for the server that the first one starts.
+    // The lock is held during the start: a second caller waits for the server that the first one
+    // starts.
     let mut slot = locked(slot);
     slot.upgrade().unwrap_or_else(|| {
         let server = Arc::new(start());
@@ -443,7 +451,8 @@ impl Kind {
         let path = env::var_os("PATH").unwrap_or_default();
         let mut directories: Vec<PathBuf> = env::split_paths(&path).collect();
         if self == Self::Postgres {
-            // Debian keeps its programs out of PATH, by version. initdb and postgres must be of the same.
+            // Debian keeps its programs out of PATH, by version. initdb and postgres must be of the
+            // same.
             let mut versions: Vec<PathBuf> = fs::read_dir("/usr/lib/postgresql")
                 .map(|entries| entries.flatten().map(|entry| entry.path()).collect())
                 .unwrap_or_default();
@@ -501,7 +510,8 @@ impl Kind {
         }
     }
 
-    /// The server itself, in the foreground. `ports` are one that clients use, and etcd's for peers and for TLS.
+    /// The server itself, in the foreground. `ports` are one that clients use, and etcd's for peers
+    /// and for TLS.
     fn server(self, directory: &Path, ports: [u16; 3], certificates: Option<&Path>) -> Command {
         let data = directory.join("data");
         match self {
@@ -529,7 +539,8 @@ impl Kind {
                     .args(["--listen-peer-urls", &peer])
                     .args(["--initial-advertise-peer-urls", &peer])
                     .args(["--initial-cluster", &format!("test={peer}")])
-                    // A single node elects itself after one of these; leases are not counted in them.
+                    // A single node elects itself after one of these; leases are not counted in
+                    // them.
                     .args(["--heartbeat-interval", "10", "--election-timeout", "100"]);
                 command
             }
@@ -537,8 +548,8 @@ impl Kind {
                 let mut command = self.command("postgres", directory);
                 command.arg("-D").arg(data);
                 let port = format!("port={}", ports[0]);
-                // The writes of a killed server are with the system already: fsync only guards against
-                // the machine's own end, which no test brings about.
+                // The writes of a killed server are with the system already: fsync only guards
+                // against the machine's own end, which no test brings about.
                 for setting in [
                     port.as_str(),
                     "listen_addresses=127.0.0.1",
@@ -573,7 +584,8 @@ impl Kind {
             // The test's own variables must not configure the server.
             .env_remove("PGDATA")
             .env("LC_ALL", "C")
-            // The terminal's signals to the test's group are not for the server: it is ended by the test.
+            // The terminal's signals to the test's group are not for the server: it is ended by the
+            // test.
             .process_group(0);
         for (variable, _) in env::vars_os() {
             if variable.to_string_lossy().starts_with("ETCD_") {
@@ -594,7 +606,8 @@ impl Kind {
             Self::Etcd => b"GET /health HTTP/1.0\r\n\r\n".to_vec(),
             Self::Redis => b"PING\r\n".to_vec(),
             Self::Postgres => {
-                // A startup message: its length, the protocol's version 3.0, the user and the database.
+                // A startup message: its length, the protocol's version 3.0, the user and the
+                // database.
                 let body = b"user\0postgres\0database\0postgres\0\0";
                 let length = 8 + u32::try_from(body.len()).unwrap();
                 [&length.to_be_bytes(), &196_608_u32.to_be_bytes(), &body[..]].concat()
@@ -638,7 +651,8 @@ fn demand_tls_of_postgres(data: &Path, certificates: &Path) -> std::io::Result<(
     fs::write(data.join("pg_hba.conf"), access)
 }
 
-/// The user and group that PostgreSQL runs as if the tests run as root. PostgreSQL refuses to run as root.
+/// The user and group that PostgreSQL runs as if the tests run as root. PostgreSQL refuses to run
+/// as root.
 fn user_of_postgres() -> Option<(u32, u32)> {
     if !geteuid().is_root() {
         return None;
@@ -659,7 +673,8 @@ fn user_of_postgres() -> Option<(u32, u32)> {
     Some((id("-u"), id("-g")))
 }
 
-/// A server that was started here, or one that runs already and is named by an environment variable.
+/// A server that was started here, or one that runs already and is named by an environment
+/// variable.
 #[derive(Debug)]
 enum Server {
     Own(Own),
@@ -748,7 +763,8 @@ impl Own {
         panic!("{kind:?} did not start: {}", own.log());
     }
 
-    /// On its old port. PostgreSQL refuses to start while a process of its previous life still ends.
+    /// On its old port. PostgreSQL refuses to start while a process of its previous life still
+    /// ends.
     fn run_until_it_answers(&self) -> Running {
         let begin = Instant::now();
         loop {
@@ -787,8 +803,8 @@ impl Own {
         let begin = Instant::now();
         loop {
             let answers = self.kind.answers(self.ports[0]);
-            // Checked after the answer: if another process at that port has answered, our server has ended for
-            // lack of the port.
+            // Checked after the answer: if another process at that port has answered, our server
+            // has ended for lack of the port.
             if running.has_ended() {
                 return None;
             }
@@ -855,7 +871,8 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Not through `signal`, which panics. Children are only told from others while their parent lives.
+        // Not through `signal`, which panics. Children are only told from others while their parent
+        // lives.
         if !self.has_ended() {
             let _ = kill_process(pid(self.server.id()), Signal::STOP);
             let children = children(self.server.id());

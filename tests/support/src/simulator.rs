@@ -1,57 +1,70 @@
-//! Runs one script on every subject, beside one specification. The fuzz target `simulation` runs the same.
+//! Runs one script on every subject, beside one specification. The fuzz target `simulation` runs
+//! the same.
 //!
 //! | file | job |
 //! |---|---|
 //! | `script.rs`, `layout.rs` | the steps of a run; its keys and spans |
 //! | `spec.rs`, `waits.rs`, `shortages.rs` | the specification of locks, and of requests |
-//! | `cluster.rs`, `shards.rs` | the nodes, their terms and their network; what the consensus does with them |
-//! | `logs.rs`, `durability.rs`, `failovers.rs` | the logs of journals; what they promise; changes of their leaders |
-//! | `world.rs`, `compare.rs` | time and waiters; the comparison of a subject with the specification |
+//! | `cluster.rs`, `shards.rs` | the nodes and their network; the consensus |
+//! | `logs.rs`, `durability.rs`, `failovers.rs` | journals: logs, promises, changes of leaders |
+//! | `world.rs`, `compare.rs` | time and waiters; the comparison with the specification |
 //! | `leases.rs`, `groups.rs`, `sets.rs`, `transactions.rs`, `wakers.rs` | the callers |
 //! | `replica.rs` | the steps that a `Replica` has commands for |
 //!
 //! # What a move excuses
 //!
-//! [`Subject::Moves`] and [`Subject::Still`] have to give the same answers, with tokens compared by their order. A
-//! freeze of that run lasts for any number of steps and ticks. These are the only excuses:
+//! [`Subject::Moves`] and [`Subject::Still`] have to give the same answers, with tokens compared by
+//! their order. A freeze of that run lasts for any number of steps and ticks. These are the only
+//! excuses:
 //!
 //! - No time passes between an export and its import or thaw. An import would add it to each lock.
 //! - A frozen shard refuses new requests and calls by token. They are left out of both runs.
 //! - A frozen shard answers no waiter. It is thawed in the tick in which one is due an answer.
-//! - A guard gets new locks, upgrades and downgrades only on its own node. A range is asked for within one shard, and
-//!   `acquire_all` on one node. Other such calls are left out of both runs, and such waits are cancelled before the move.
-//! - A wait renews its transaction's range when a piece of it arrives. That renewal may have to be repeated after the old
-//!   node has closed the shard, and so come late. Such a wait is cancelled too.
-//! - A waiter is told `NotServed` when the old node closes the shard. It asks the new node, in the old order.
-//! - No node sees a cycle that spans several, and without ages the victim of a cycle is not specified. A lock that
-//!   would close such a cycle is left out. If one forms in another way, the comparison ends there. So it is with a
-//!   cycle through a permit, which a timer finds.
-//! - It is not specified which of several younger holders of permits is wounded. The comparison ends there too.
+//! - A guard gets new locks, upgrades and downgrades only on its own node. A range is asked for
+//!   within one shard, and `acquire_all` on one node. Other such calls are left out of both runs,
+//!   and such waits are cancelled before the move.
+//! - A wait renews its transaction's range when a piece of it arrives. That renewal may have to be
+//!   repeated after the old node has closed the shard, and so come late. Such a wait is cancelled
+//!   too.
+//! - A waiter is told `NotServed` when the old node closes the shard. It asks the new node, in the
+//!   old order.
+//! - No node sees a cycle that spans several, and without ages the victim of a cycle is not
+//!   specified. A lock that would close such a cycle is left out. If one forms in another way, the
+//!   comparison ends there. So it is with a cycle through a permit, which a timer finds.
+//! - It is not specified which of several younger holders of permits is wounded. The comparison
+//!   ends there too.
 //!
 //! # What a fault excuses
 //!
-//! - The time between export and import is added to each lock. The locks of a transaction or session that has moved
-//!   may last for up to a TTL from any later moment.
-//! - A call is unconfirmed only if a shard that it touches is exported, a term has lapsed, or messages are lost. It may
-//!   then take effect at any later time, and a forwarded release has to.
-//! - A waiter of a shard that has moved, and is not closed yet, may make another request the victim of a cycle.
-//! - A crash or a takeover ends the locks and delays of its shards. It also loses their memory of rollbacks by id, so the node
-//!   that has granted such a lock may report it as lost.
+//! - The time between export and import is added to each lock. The locks of a transaction or
+//!   session that has moved may last for up to a TTL from any later moment.
+//! - A call is unconfirmed only if a shard that it touches is exported, a term has lapsed, or
+//!   messages are lost. It may then take effect at any later time, and a forwarded release has to.
+//! - A waiter of a shard that has moved, and is not closed yet, may make another request the victim
+//!   of a cycle.
+//! - A crash or a takeover ends the locks and delays of its shards. It also loses their memory of
+//!   rollbacks by id, so the node that has granted such a lock may report it as lost.
 //! - A transaction may be wounded for a lock whose release has not arrived.
 //!
 //! # What a journal excuses
 //!
 //! A failover after a flush counts as a move, and has the same excuses. These come on top:
 //!
-//! - A takeover adds the lag of its replica to each lock and delay. In a run that is compared, no time passes during a lag.
-//! - A lock that came and went between two cuts is in no delta. So after a failover the next leader may grant a late call by id that the end of its
-//!   transaction, or a rollback, should have stopped.
-//! - After a timeout, any later wait may fail at once. A `prepare` without an answer is repeated when the logs are at rest.
-//! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a node that did not have its locks.
+//! - A takeover adds the lag of its replica to each lock and delay. In a run that is compared, no
+//!   time passes during a lag.
+//! - A lock that came and went between two cuts is in no delta. So after a failover the next leader
+//!   may grant a late call by id that the end of its transaction, or a rollback, should have
+//!   stopped.
+//! - After a timeout, any later wait may fail at once. A `prepare` without an answer is repeated
+//!   when the logs are at rest.
+//! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a
+//!   node that did not have its locks.
 //! - A guard's wait is `NotServed` while its shard is handed over.
-//! - A trial takeover need not have a lock that its node renews, or that may have been released. It compares the mode only of a
-//!   lock with one entry. A lock that had expired at the last cut may last for the lag.
-//! - A failover without a flush ends in an empty shard, as a crash does. A transaction that has asked for a lock there may be over.
+//! - A trial takeover need not have a lock that its node renews, or that may have been released. It
+//!   compares the mode only of a lock with one entry. A lock that had expired at the last cut may
+//!   last for the lag.
+//! - A failover without a flush ends in an empty shard, as a crash does. A transaction that has
+//!   asked for a lock there may be over.
 //! - An `acquire_all` is cancelled before its node succeeds itself.
 
 mod cluster;
@@ -89,7 +102,8 @@ pub enum Subject {
     Moves,
     /// One healthy node with one shard. It runs the steps that `Moves` has run.
     Still,
-    /// `Faults` with journals, whose logs are slow and lose, repeat and damage deltas. Leaders fail with and without a flush.
+    /// `Faults` with journals, whose logs are slow and lose, repeat and damage deltas. Leaders fail
+    /// with and without a flush.
     JournaledFaults,
     /// `Moves` with journals. Leaders fail after a flush.
     JournaledMoves,

@@ -10,7 +10,8 @@ const NOBODY: u32 = 65_534;
 
 /// Runs the body of the test with that name in such a directory.
 ///
-/// A sync opens the directory, which has no permission to read. Root needs none, so it runs the test as another user.
+/// A sync opens the directory, which has no permission to read. Root needs none, so it runs the
+/// test as another user.
 pub fn in_a_directory_that_cannot_be_synced(test: &str, body: impl FnOnce(&Path)) {
     if rustix::process::geteuid().is_root() {
         // That user may not be allowed to follow the program's own path.

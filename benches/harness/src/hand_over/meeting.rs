@@ -14,7 +14,8 @@ pub const HAND_OVERS: &str = "handoffs_per_s";
 /// The rate of all turns.
 pub const TURNS: &str = "turns_per_s";
 
-/// The state that the threads or tasks share. Only the holder of the lock writes it, except `present`.
+/// The state that the threads or tasks share. Only the holder of the lock writes it, except
+/// `present`.
 #[derive(Debug)]
 pub(super) struct Meeting {
     start: Instant,

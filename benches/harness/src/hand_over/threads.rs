@@ -22,7 +22,8 @@ const TTL: Duration = Duration::from_secs(60);
 pub struct Case {
     /// Their number.
     pub threads: u64,
-    /// How long each keeps the lock once another wants it: until the other has given up spinning, or not at all.
+    /// How long each keeps the lock once another wants it: until the other has given up spinning,
+    /// or not at all.
     pub hold: Duration,
 }
 
@@ -88,9 +89,9 @@ fn block_on<F: Future>(future: F) -> F::Output {
 
 /// The contenders, each with slices of that length.
 ///
-/// A waiter of `parking_lot`'s gives its processor away a few times before it joins the queue, and is
-/// overtaken until then, `unlock_fair` or not: on a machine with other things to do, that is most of the
-/// time.
+/// A waiter of `parking_lot`'s gives its processor away a few times before it joins the queue, and
+/// is overtaken until then, `unlock_fair` or not: on a machine with other things to do, that is
+/// most of the time.
 pub fn trials(case: Case, length: Duration) -> Vec<Trial<'static>> {
     let locks = LockManager::new();
     let fair = parking_lot::Mutex::new(());

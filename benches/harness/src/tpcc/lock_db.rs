@@ -1,7 +1,9 @@
-//! `lock-db`, with Tokio's `Notify` beside it: the crate detects deadlocks, but leaves waiting to its caller.
+//! `lock-db`, with Tokio's `Notify` beside it: the crate detects deadlocks, but leaves waiting to
+//! its caller.
 //!
-//! In its favour: it has no tokens and no deadlines; a key is only a 64-bit hash; and it is not fair, so a new request
-//! may pass the waiters. Against it: a release wakes all waiters of its key, and they ask again.
+//! In its favour: it has no tokens and no deadlines; a key is only a 64-bit hash; and it is not
+//! fair, so a new request may pass the waiters. Against it: a release wakes all waiters of its key,
+//! and they ask again.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::AtomicU32;
@@ -27,7 +29,8 @@ pub(super) struct LockDb {
 
 #[derive(Default)]
 struct Signal {
-    /// Raised before a waiter asks for the lock, and read after a release: so one of the two sees the other.
+    /// Raised before a waiter asks for the lock, and read after a release: so one of the two sees
+    /// the other.
     waiters: AtomicU32,
     released: Notify,
 }

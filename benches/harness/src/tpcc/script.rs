@@ -1,8 +1,10 @@
-//! The transactions of each terminal, drawn before the run: drawing a key takes longer than locking it.
+//! The transactions of each terminal, drawn before the run: drawing a key takes longer than locking
+//! it.
 //!
-//! New-order and payment are equally likely, and lock rows in the order of the TPC-C specification, each after an
-//! intention lock on its table. Items are not sorted, so new-orders can deadlock on their stock. Unlike in TPC-C, each
-//! transaction has a random home warehouse, a customer is always chosen by number, and no order has an item twice.
+//! New-order and payment are equally likely, and lock rows in the order of the TPC-C specification,
+//! each after an intention lock on its table. Items are not sorted, so new-orders can deadlock on
+//! their stock. Unlike in TPC-C, each transaction has a random home warehouse, a customer is always
+//! chosen by number, and no order has an item twice.
 //!
 //! Keys are text of up to 25 bytes, such as `stock/12/84211` or `order_line/12/7/3042/11`.
 

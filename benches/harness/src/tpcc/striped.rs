@@ -1,12 +1,15 @@
-//! Striped mutexes over hash tables, with lock modes, a FIFO queue for each key, and Tokio's channels to wake waiters.
+//! Striped mutexes over hash tables, with lock modes, a FIFO queue for each key, and Tokio's
+//! channels to wake waiters.
 //!
-//! It is not the [`Peer`](crate::peer::Peer): queues and modes would slow that down in all rows that never wait.
+//! It is not the [`Peer`](crate::peer::Peer): queues and modes would slow that down in all rows
+//! that never wait.
 //!
-//! Its answer to deadlocks is a timeout. They are rare here, while most waits are for a warehouse and would be aborts
-//! under wait-die.
+//! Its answer to deadlocks is a timeout. They are rare here, while most waits are for a warehouse
+//! and would be aborts under wait-die.
 //!
-//! In its favour: it has no tokens, deadlines or owners, only a count of holders for each mode. So it has no upgrades,
-//! and doesn't check whether a transaction has a key already. Keys are stored without an allocation.
+//! In its favour: it has no tokens, deadlines or owners, only a count of holders for each mode. So
+//! it has no upgrades, and doesn't check whether a transaction has a key already. Keys are stored
+//! without an allocation.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -154,7 +157,8 @@ impl Striped {
         });
     }
 
-    /// Changes a lock, and grants it to the first waiters that are compatible then. Wakes them outside of the mutex.
+    /// Changes a lock, and grants it to the first waiters that are compatible then. Wakes them
+    /// outside of the mutex.
     #[inline]
     fn change(&self, ticket: Ticket, change: impl FnOnce(&mut Lock)) {
         let mut stripe = self.stripe(ticket.hash).lock();
@@ -210,7 +214,8 @@ impl Contender for Striped {
     }
 
     async fn attempt(&self, id: u64, attempt: &mut Attempt<'_>) -> Option<bool> {
-        // As `tenure`, it is not told the number of locks. This has capacity for all, and is quick to allocate.
+        // As `tenure`, it is not told the number of locks. This has capacity for all, and is quick
+        // to allocate.
         let mut held = scopeguard::guard(Vec::with_capacity(64), |held| {
             for ticket in held {
                 self.release(ticket);

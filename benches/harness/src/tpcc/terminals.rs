@@ -1,4 +1,5 @@
-//! The terminals: tasks or threads that run one transaction after the other, and what is counted of them.
+//! The terminals: tasks or threads that run one transaction after the other, and what is counted of
+//! them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -1,4 +1,5 @@
-//! The process that the user has started. It passes signals to the supervisor, and its exit code back.
+//! The process that the user has started. It passes signals to the supervisor, and its exit code
+//! back.
 
 use std::ffi::c_int;
 use std::{env, io, process, thread};

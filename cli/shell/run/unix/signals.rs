@@ -12,14 +12,16 @@ use tokio::time::timeout;
 
 use crate::shell::run::event::{Event, TICK};
 
-/// By this signal, the front notifies the supervisor of a Ctrl-C. It has no effect on a process without a handler.
+/// By this signal, the front notifies the supervisor of a Ctrl-C. It has no effect on a process
+/// without a handler.
 pub(super) const INTERRUPTED: c_int = SIGURG;
 const ASK_TO_END: [c_int; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 const OTHERS: [c_int; 3] = [SIGALRM, SIGUSR1, SIGUSR2];
 
 /// The signals to forward to the command.
 ///
-/// A signal that is ignored, as under `nohup`, must get no handler. Otherwise the command would not inherit that.
+/// A signal that is ignored, as under `nohup`, must get no handler. Otherwise the command would not
+/// inherit that.
 pub(super) fn forwarded() -> impl Iterator<Item = c_int> {
     let status = fs::read("/proc/self/status").unwrap_or_default();
     let ignored = String::from_utf8_lossy(&status)

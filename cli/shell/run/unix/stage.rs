@@ -1,4 +1,5 @@
-//! The processes that `tenure run` starts from its own program. Without `unsafe`, no code can run between `fork` and `exec`.
+//! The processes that `tenure run` starts from its own program. Without `unsafe`, no code can run
+//! between `fork` and `exec`.
 
 use std::ffi::OsString;
 use std::os::unix::process::{CommandExt, parent_id};
@@ -53,10 +54,12 @@ pub(super) fn adopt_orphans() {
 
 pub(crate) fn become_supervisor() {
     adopt_orphans();
-    // With another name, `killall -9 tenure` leaves a process that stops the command and releases the lock.
+    // With another name, `killall -9 tenure` leaves a process that stops the command and releases
+    // the lock.
     #[cfg(target_os = "linux")]
     let _ = fs::write("/proc/self/comm", "lock-supervisor");
-    // The front takes an exit code for the command's. Only a death by a signal makes it kill the command.
+    // The front takes an exit code for the command's. Only a death by a signal makes it kill the
+    // command.
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         print(panic);

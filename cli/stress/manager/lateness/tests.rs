@@ -1,6 +1,7 @@
 use super::*;
 
-/// Judges periods of a second. Each has the greatest delay of a timer and of an expiry, in milliseconds.
+/// Judges periods of a second. Each has the greatest delay of a timer and of an expiry, in
+/// milliseconds.
 fn judged(periods: &[(u64, u64)]) -> Option<Late> {
     let mut judge = Lateness::new().judge.into_inner();
     let begin = judge.since;

@@ -1,7 +1,9 @@
 //! The leader's answers to clients.
 //!
-//! The leader grants a lock in memory, and waits for the journal only if the client needs that. A deposed leader may not
-//! have noticed yet. Its grants never become durable, but it can't see its successor's locks. So a leader confirms its Raft term before it replies that a lock is live or has ended.
+//! The leader grants a lock in memory, and waits for the journal only if the client needs that. A
+//! deposed leader may not have noticed yet. Its grants never become durable, but it can't see its
+//! successor's locks. So a leader confirms its Raft term before it replies that a lock is live or
+//! has ended.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,8 @@
 //! - `Take`, in the new group's log: each replica installs the snapshot, and continues above its
 //!   epoch. The leader also leads the shard.
 //!
-//! The client carries the snapshot. It may repeat its requests after any crash, and each entry has its effect only once.
+//! The client carries the snapshot. It may repeat its requests after any crash, and each entry has
+//! its effect only once.
 
 use anyhow::Result;
 use tenure::node::RaftEpochs;

@@ -1,4 +1,5 @@
-//! Checks the locks that were acknowledged as durable. All clients are in one process, so their times come from one clock.
+//! Checks the locks that were acknowledged as durable. All clients are in one process, so their
+//! times come from one clock.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -44,7 +45,8 @@ impl fmt::Display for Violations {
 pub(super) fn check(history: &mut [Holding]) -> Violations {
     history.sort_by_key(|holding| holding.acknowledged);
     let mut found = Violations::default();
-    // For each key: the locks that are still held, and the highest token after each acknowledgement.
+    // For each key: the locks that are still held, and the highest token after each
+    // acknowledgement.
     let mut held = HashMap::<&str, Vec<&Holding>>::new();
     let mut highest = HashMap::<&str, Vec<(Instant, u64)>>::new();
     for holding in &*history {

@@ -1,4 +1,5 @@
-//! Kills leaders and followers while clients take locks and transfer money, and two splits move the keys to three groups.
+//! Kills leaders and followers while clients take locks and transfer money, and two splits move the
+//! keys to three groups.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -96,7 +97,8 @@ async fn validate(client: &mut Client, holding: &Holding) -> Result<bool> {
     is_live(client.call(&holding.covers[0], action).await)
 }
 
-/// Takes a lease, or the locks of a transaction in up to three shards. Holds them, checks them, and releases them.
+/// Takes a lease, or the locks of a transaction in up to three shards. Holds them, checks them, and
+/// releases them.
 async fn hold(client: &mut Client) -> Result<Vec<Holding>> {
     let (id, is_lease) = (fastrand::u64(..), fastrand::u8(..3) == 0);
     let (mut locks, mut refused) = (Vec::new(), None);
@@ -149,7 +151,8 @@ async fn hold(client: &mut Client) -> Result<Vec<Holding>> {
     Ok(locks)
 }
 
-/// Holds locks until the run is over. After each kill, it checks that no released lock has come back.
+/// Holds locks until the run is over. After each kill, it checks that no released lock has come
+/// back.
 async fn keep_holding(mut client: Client, progress: Arc<Progress>) -> Result<Vec<Holding>> {
     let (mut history, mut checked) = (Vec::new(), 0);
     while !progress.is_done.load(Relaxed) {
@@ -167,7 +170,8 @@ async fn keep_holding(mut client: Client, progress: Arc<Progress>) -> Result<Vec
     Ok(history)
 }
 
-/// Moves 1 between two accounts, without waiting for its locks before `prepare`. Records it in `expected` if it commits.
+/// Moves 1 between two accounts, without waiting for its locks before `prepare`. Records it in
+/// `expected` if it commits.
 async fn transfer(client: &mut Client, expected: &mut [i64; ACCOUNTS.len()]) -> Result<bool> {
     let from = fastrand::usize(..ACCOUNTS.len() - 1);
     let (to, mut transaction) = (

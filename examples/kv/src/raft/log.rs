@@ -1,7 +1,7 @@
 //! A group's log: a file of checksummed records, and a copy in memory for reading.
 //!
-//! One thread writes all records that have come in, syncs once, and then reports them as durable. A purge replaces the
-//! file. A restart reads it up to the first record that a crash has torn.
+//! One thread writes all records that have come in, syncs once, and then reports them as durable. A
+//! purge replaces the file. A restart reads it up to the first record that a crash has torn.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

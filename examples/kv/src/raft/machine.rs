@@ -1,4 +1,5 @@
-//! Adapts a [`StateMachine`] to `openraft`. The state lives in memory: a restart reads its snapshot, and applies the log again.
+//! Adapts a [`StateMachine`] to `openraft`. The state lives in memory: a restart reads its
+//! snapshot, and applies the log again.
 
 use std::io;
 use std::path::PathBuf;

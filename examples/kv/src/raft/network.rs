@@ -1,4 +1,5 @@
-//! Calls over TCP, for Raft and for clients. A connection carries one call at a time; a message follows its length.
+//! Calls over TCP, for Raft and for clients. A connection carries one call at a time; a message
+//! follows its length.
 
 use std::io;
 use std::net::SocketAddr;

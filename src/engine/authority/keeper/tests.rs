@@ -43,8 +43,8 @@ impl Reservation for Backend {
 }
 
 /// A thread reads the clock while its lease is live, and then is paused. Meanwhile the authority is
-/// lost and won again, and no operation touches the lease. The thread must not renew the lease then:
-/// another owner may have been granted the key (I5).
+/// lost and won again, and no operation touches the lease. The thread must not renew the lease
+/// then: another owner may have been granted the key (I5).
 #[test]
 fn a_delayed_thread_does_not_renew_a_lease_of_an_earlier_term() {
     let clock = ManualClock::new();
@@ -108,8 +108,8 @@ impl Wake for Parks {
     }
 }
 
-/// The keeper's thread wakes the acquisitions that have waited for the authority. Their wakers may park that
-/// thread, and so may use up a wake-up that is meant for the keeper.
+/// The keeper's thread wakes the acquisitions that have waited for the authority. Their wakers may
+/// park that thread, and so may use up a wake-up that is meant for the keeper.
 #[test]
 fn a_waker_that_parks_does_not_keep_the_next_block_away() {
     let held = Arc::new(crate::sync::AtomicBool::new(true));

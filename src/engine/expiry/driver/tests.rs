@@ -9,7 +9,8 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// While it is armed, each exact reading registers a shorter lease, and uses up the wake-up that follows.
+/// While it is armed, each exact reading registers a shorter lease, and uses up the wake-up that
+/// follows.
 #[derive(Clone, Debug)]
 struct Parks {
     time: Arc<SystemClock>,

@@ -1,4 +1,5 @@
-//! The requests of a registry to etcd. A name is a whole key, and each request is one transaction, or one for each swap.
+//! The requests of a registry to etcd. A name is a whole key, and each request is one transaction,
+//! or one for each swap.
 
 use etcd_client::{
     Compare, CompareOp, DeleteOptions, GetOptions, KvClient, Txn, TxnOp, TxnOpResponse,

@@ -9,10 +9,11 @@
 //! | `streams/<session>` | a number below which the stream has no records | |
 //! | `records/<session>/<number>` | a record | |
 //!
-//! All numbers have 16 hexadecimal digits, so keys sort by them. A session's id is also the id of its lease. The session
-//! lives while its key is there.
+//! All numbers have 16 hexadecimal digits, so keys sort by them. A session's id is also the id of
+//! its lease. The session lives while its key is there.
 //!
-//! An append is one transaction that compares `last`, so it fails if it arrives late or twice. All reads are linearizable.
+//! An append is one transaction that compares `last`, so it fails if it arrives late or twice. All
+//! reads are linearizable.
 
 mod streams;
 
@@ -100,7 +101,8 @@ impl Requests {
         {
             return Ok(false);
         }
-        // A live lease is not enough: an operator may have deleted the key, or a former leader may have answered.
+        // A live lease is not enough: an operator may have deleted the key, or a former leader may
+        // have answered.
         Ok(self.get(self.session_key(session)).await?.count() > 0)
     }
 

@@ -7,7 +7,8 @@
 //! | 8 | the last index, little-endian |
 //! | any | the entries up to that index, each after its length in LEB128 |
 //!
-//! The entries have their own checksums. Writers take a lock, and replace the whole file. Readers need no lock, and at rest read only the head.
+//! The entries have their own checksums. Writers take a lock, and replace the whole file. Readers
+//! need no lock, and at rest read only the head.
 
 use std::io::Read;
 use std::path::Path;
@@ -62,7 +63,8 @@ pub(super) fn read(path: &Path, after: u64) -> Result<Changes, StoreError> {
             .map(|(index, entry)| (index, entry.to_vec()))
             .collect();
         changes.entries.reverse();
-        // The writer may not have synced its rename yet. A member must not act on an entry that a power failure can undo.
+        // The writer may not have synced its rename yet. A member must not act on an entry that a
+        // power failure can undo.
         sync_directory(directory_of(path))?;
     }
     Ok(changes)

@@ -1,12 +1,13 @@
 //! Sessions in a directory, without a lock and without a shared clock.
 //!
-//! A session is a directory with one empty file, its heartbeat, named `<term in nanoseconds>.<count>`.
+//! A session is a directory with one empty file, its heartbeat, named
+//! `<term in nanoseconds>.<count>`.
 //!
 //! - A keep-alive renames the file to the next count.
-//! - A reader that has seen one name for a whole term, by its own clock, removes the file of that name. The file system
-//!   decides the race with a keep-alive: one of the two finds no such file.
-//! - The session has ended when its directory is gone. A reader that finds no file tries to remove the directory. That
-//!   fails if the listing has only missed the file in a rename.
+//! - A reader that has seen one name for a whole term, by its own clock, removes the file of that
+//!   name. The file system decides the race with a keep-alive: one of the two finds no such file.
+//! - The session has ended when its directory is gone. A reader that finds no file tries to remove
+//!   the directory. That fails if the listing has only missed the file in a rename.
 //!
 //! So a process that is paused at any point blocks no other one.
 

@@ -1,4 +1,5 @@
-//! Streams in a directory, without a lock. So a process that is paused at any point blocks no other one.
+//! Streams in a directory, without a lock. So a process that is paused at any point blocks no other
+//! one.
 //!
 //! A stream is a directory with the name of its session:
 //!
@@ -8,14 +9,17 @@
 //! | `open` | an empty file, until the stream is sealed |
 //! | `end.<last>` | the same file after that. Records above `last` don't count |
 //!
-//! A check of the session and a write can't be one step, so a paused writer may add a frame after its session has ended. The
-//! seal hides that frame:
+//! A check of the session and a write can't be one step, so a paused writer may add a frame after
+//! its session has ended. The seal hides that frame:
 //!
-//! 1. The writer creates `open`, checks its session, writes and syncs a frame, and checks its session again. Only then has the
-//!    append succeeded, and only then are old segments removed.
-//! 2. A reader that finds the session ended reads the segments **after** that. So it sees each append that has succeeded.
-//! 3. It renames `open` to the seal. The file system lets one reader win, and all readers stop at the winner's record.
-//! 4. A reader that finds the session alive checks it again after reading. Its records are then in any later seal.
+//! 1. The writer creates `open`, checks its session, writes and syncs a frame, and checks its
+//!    session again. Only then has the append succeeded, and only then are old segments removed.
+//! 2. A reader that finds the session ended reads the segments **after** that. So it sees each
+//!    append that has succeeded.
+//! 3. It renames `open` to the seal. The file system lets one reader win, and all readers stop at
+//!    the winner's record.
+//! 4. A reader that finds the session alive checks it again after reading. Its records are then in
+//!    any later seal.
 //!
 //! A stream that is created after the end of its session stays empty, since the first check fails.
 
@@ -39,7 +43,8 @@ const OPEN: &str = "open";
 const SEAL: &str = "end.";
 const REMOVED: &str = ".removed";
 
-/// A segment of this size gets no more frames. Old records take up to this much space, and one record more.
+/// A segment of this size gets no more frames. Old records take up to this much space, and one
+/// record more.
 const SEGMENT_BYTES: u64 = 256 << 10;
 
 /// A read starts again if another process has changed the directory under it.
@@ -50,7 +55,8 @@ type Records = Vec<(u64, Vec<u8>)>;
 #[derive(Debug)]
 pub(super) struct Streams {
     directory: PathBuf,
-    /// For each session that this store appends to. `None` before the first append, and after an error.
+    /// For each session that this store appends to. `None` before the first append, and after an
+    /// error.
     writers: Mutex<HashMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
 }
 
@@ -157,7 +163,8 @@ impl Streams {
                 (false, None) => stream.seal(&listing, content.last)?,
             };
             if is_final {
-                // The writer of a new segment, or the winner of the seal, may not have synced its name yet.
+                // The writer of a new segment, or the winner of the seal, may not have synced its
+                // name yet.
                 stream.sync()?;
                 return Ok(content.records);
             }
@@ -201,7 +208,8 @@ impl Stream {
     ) -> Result<Writer, StoreError> {
         let mut writer = writer.map_or_else(|| self.resume(sessions), Ok)?;
         sessions.check(self.session)?;
-        // After an error the last frame may not be durable, and a second sync would not say so. A repeat writes it again.
+        // After an error the last frame may not be durable, and a second sync would not say so. A
+        // repeat writes it again.
         if frame.number < writer.last || (frame.number == writer.last && writer.size.is_some()) {
             return Ok(writer);
         }
@@ -255,7 +263,8 @@ impl Stream {
         let mut options = fs::File::options();
         let file = options.append(true).create_new(size.is_none()).open(&path);
         let append = |mut file: fs::File| {
-            // No reader counts a torn frame. Were it left, each retry on a full disk would take the space that was freed.
+            // No reader counts a torn frame. Were it left, each retry on a full disk would take the
+            // space that was freed.
             file.write_all(&bytes).inspect_err(|_| {
                 _ = size.map_or_else(|| fs::remove_file(&path), |size| file.set_len(size));
             })?;
@@ -286,10 +295,12 @@ impl Stream {
         Ok(listing)
     }
 
-    /// The durable records above `after`. `None` if some are missing: the stream is damaged, or the listing is out of date.
+    /// The durable records above `after`. `None` if some are missing: the stream is damaged, or the
+    /// listing is out of date.
     fn read(&self, listing: &Listing, after: u64) -> Result<Option<Content>, StoreError> {
         let (segments, seal) = (&listing.segments, listing.seal.unwrap_or(u64::MAX));
-        // A segment may repeat the last record of the one before it, so the read begins one segment early.
+        // A segment may repeat the last record of the one before it, so the read begins one segment
+        // early.
         let starts = || segments.iter().map(|segment| segment.after);
         let latest = starts().rfind(|start| *start <= after.min(seal));
         let first = starts().rposition(|start| Some(start) < latest);
@@ -325,7 +336,8 @@ impl Stream {
         Ok((has_start && has_end).then_some(Content { records, last }))
     }
 
-    /// Step 3. Whether `last` is the final end of the stream. If not, another reader may have sealed it.
+    /// Step 3. Whether `last` is the final end of the stream. If not, another reader may have
+    /// sealed it.
     fn seal(&self, listing: &Listing, last: u64) -> Result<bool, StoreError> {
         let (open, seal) = (
             self.path.join(OPEN),

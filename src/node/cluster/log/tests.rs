@@ -129,7 +129,8 @@ fn an_offer_is_stored_as_phase_5_with_its_target() {
     assert_eq!(decode(&slots(), &bytes), Some((next, None)));
 }
 
-/// Members of earlier versions keep the last listing of a session, and so see a change that changes nothing.
+/// Members of earlier versions keep the last listing of a session, and so see a change that changes
+/// nothing.
 #[test]
 fn a_batch_is_stored_as_an_earlier_listing_of_the_first_member() {
     let mut next = slots();

@@ -1,4 +1,5 @@
-//! The statements of a registry to `PostgreSQL`. A name is a row of `tenure_cluster`, and each request is one statement.
+//! The statements of a registry to `PostgreSQL`. A name is a row of `tenure_cluster`, and each
+//! request is one statement.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,8 +20,8 @@ const GET: &str = "SELECT name, value FROM tenure_cluster WHERE name = ANY ($1)"
 
 const LIST: &str = "SELECT name, value FROM tenure_cluster WHERE starts_with(name, $1)";
 
-/// Each array has an element for each swap: `$1` the name, `$2` its old value or NULL, `$3` its new one; `$4` and `$5` another
-/// name or NULL, and its value.
+/// Each array has an element for each swap: `$1` the name, `$2` its old value or NULL, `$3` its new
+/// one; `$4` and `$5` another name or NULL, and its value.
 const SWAP: &str = "
     WITH swaps (name, old_value, new_value, other_name, other_value) AS (SELECT * FROM unnest($1, $2, $3, $4, $5)),
     inserted AS (

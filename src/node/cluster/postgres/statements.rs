@@ -1,11 +1,13 @@
-//! The statements to `PostgreSQL`. Each call is one of them, so no lock is held while a client is waited for.
+//! The statements to `PostgreSQL`. Each call is one of them, so no lock is held while a client is
+//! waited for.
 //!
-//! - **A session** lives while its row is there. A read deletes the rows whose term has passed by the server's clock. The
-//!   row's lock decides a race with a keep-alive: the read sees the new time, or the keep-alive finds no row.
-//! - **An append** first raises the cluster's `last_index` by one. That row's lock orders appends, and an append that
-//!   arrives late or twice finds another index.
-//! - **A read** that finds new entries locks the cluster's row, so its commit waits until the standby has them. Their append
-//!   may never have been answered.
+//! - **A session** lives while its row is there. A read deletes the rows whose term has passed by
+//!   the server's clock. The row's lock decides a race with a keep-alive: the read sees the new
+//!   time, or the keep-alive finds no row.
+//! - **An append** first raises the cluster's `last_index` by one. That row's lock orders appends,
+//!   and an append that arrives late or twice finds another index.
+//! - **A read** that finds new entries locks the cluster's row, so its commit waits until the
+//!   standby has them. Their append may never have been answered.
 //!
 //! No index has the column that a keep-alive changes, so its updates stay within their page.
 
@@ -40,7 +42,8 @@ const KEEP_ALIVE: &str = "
 const CLOSE: &str =
     "DELETE FROM tenure_cluster_sessions WHERE cluster = $1 AND session = $2 RETURNING DURABLE";
 
-/// No member could renew its session while the server was down, so a term counts from the server's start at the earliest.
+/// No member could renew its session while the server was down, so a term counts from the server's
+/// start at the earliest.
 const READ: &str = "
     WITH ended AS (
         DELETE FROM tenure_cluster_sessions WHERE cluster = $1 AND session = ANY (ARRAY(
@@ -56,7 +59,8 @@ const READ: &str = "
         ARRAY(SELECT session FROM tenure_cluster_sessions WHERE cluster = $1 EXCEPT SELECT session FROM ended),
         (TABLE confirmed)";
 
-/// `$2` the index, `$3` the entry, `$4` the first index to keep, `$5` the channel. Returns a row if it has appended.
+/// `$2` the index, `$3` the entry, `$4` the first index to keep, `$5` the channel. Returns a row if
+/// it has appended.
 const APPEND: &str = "
     WITH begun AS (
         INSERT INTO tenure_clusters (cluster, last_index) SELECT $1, 1 WHERE $2 = 1
@@ -88,7 +92,8 @@ pub(super) struct Statements {
     has_tables: bool,
     /// The same for the table of records, which a schema may lack until a journal needs it.
     has_records: bool,
-    /// The last index, if it was read since the connection listens and no notification has been taken since.
+    /// The last index, if it was read since the connection listens and no notification has been
+    /// taken since.
     watched: Option<u64>,
 }
 

@@ -2,7 +2,8 @@ use super::super::map::Membership;
 use super::super::restarts::Suspicion;
 use super::*;
 
-/// The owners after member 1 has written a takeover of three shards in that phase. The members 2 and 3 may be dead.
+/// The owners after member 1 has written a takeover of three shards in that phase. The members 2
+/// and 3 may be dead.
 fn successors(phase: Phase, suspects: &[(u64, Suspicion)]) -> Vec<u64> {
     let session = |number| SessionId::new(number).unwrap();
     let member = |number: u64| Membership {

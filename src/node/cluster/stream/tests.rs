@@ -18,7 +18,8 @@ fn node(clock: &ManualClock) -> Node {
     node.locks(locks).build().unwrap()
 }
 
-/// A stream with a lock of an hour in slot 0, and 50 minutes later one in slot 1. The first shard may leave at once.
+/// A stream with a lock of an hour in slot 0, and 50 minutes later one in slot 1. The first shard
+/// may leave at once.
 fn records(leaves: bool) -> Vec<Vec<u8>> {
     let clock = ManualClock::new();
     let (node, mut records) = (node(&clock), Vec::new());

@@ -1,8 +1,9 @@
 //! A disk that forgets content that was not synced, and fails or stops at any step.
 //!
-//! After a power failure, a file has the content that was synced last, or the content that was written since, or half of
-//! it. Of the changes to a directory since it was synced, any may have become durable and any not, each as a whole. After
-//! a sync has failed, another one of the same file does not help.
+//! After a power failure, a file has the content that was synced last, or the content that was
+//! written since, or half of it. Of the changes to a directory since it was synced, any may have
+//! become durable and any not, each as a whole. After a sync has failed, another one of the same
+//! file does not help.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,12 +1,16 @@
 //! Commits that a failover to a synchronous standby keeps.
 //!
-//! The primary commits locally, and then waits for the standby. If that wait is cut short, the commit is visible to all
-//! sessions, and the standby may never get it. So a statement has to follow three rules before a caller acts on its result:
+//! The primary commits locally, and then waits for the standby. If that wait is cut short, the
+//! commit is visible to all sessions, and the standby may never get it. So a statement has to
+//! follow three rules before a caller acts on its result:
 //!
 //! 1. It has the condition [`DURABLE`], so that its commit waits.
-//! 2. Its connection is run by [`drive`], so that a commit whose wait was cancelled is not answered.
-//! 3. It writes or locks a row, since a transaction that only reads waits for nothing. `FOR KEY SHARE` is enough, and blocks no update. The standby gets commits in order, so it then has all that the statement has read. A second statement
-//!    would not do: a failover may come between the two.
+//! 2. Its connection is run by [`drive`], so that a commit whose wait was cancelled is not
+//!    answered.
+//! 3. It writes or locks a row, since a transaction that only reads waits for nothing.
+//!    `FOR KEY SHARE` is enough, and blocks no update. The standby gets commits in order, so it
+//!    then has all that the statement has read. A second statement would not do: a failover may
+//!    come between the two.
 
 use std::future::poll_fn;
 
@@ -14,12 +18,15 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::error::DbError;
 use tokio_postgres::{AsyncMessage, Connection, Error};
 
-/// An SQL condition that is always true, and has its transaction wait for the disk and the synchronous standbys.
+/// An SQL condition that is always true, and has its transaction wait for the disk and the
+/// synchronous standbys.
 ///
-/// It sets `synchronous_commit` to `on`, unless it is `remote_apply`, and lets warnings through to [`drive`]. Both hold until
-/// the transaction ends, whatever the role, a reload of the configuration or a pooler does to the session.
+/// It sets `synchronous_commit` to `on`, unless it is `remote_apply`, and lets warnings through to
+/// [`drive`]. Both hold until the transaction ends, whatever the role, a reload of the
+/// configuration or a pooler does to the session.
 ///
-/// Only a transaction that writes or locks a row waits. Add `FOR KEY SHARE` to a `SELECT` whose rows must outlast a failover.
+/// Only a transaction that writes or locks a row waits. Add `FOR KEY SHARE` to a `SELECT` whose
+/// rows must outlast a failover.
 ///
 /// ```
 /// use tenure::resources::postgres::DURABLE;
@@ -39,10 +46,12 @@ pub(crate) fn confirmed(select: &str) -> String {
 
 /// Runs a connection, and closes it if a commit has stopped waiting for a synchronous standby.
 ///
-/// After a cancel request, `PostgreSQL` answers such a commit with success and a warning, which only the connection sees. With
-/// this function in place of `connection.await`, the commit fails as if its answer was lost.
+/// After a cancel request, `PostgreSQL` answers such a commit with success and a warning, which
+/// only the connection sees. With this function in place of `connection.await`, the commit fails as
+/// if its answer was lost.
 ///
-/// Returns that warning, or `None` after the client was dropped. All other notices and notifications go to `on_message`.
+/// Returns that warning, or `None` after the client was dropped. All other notices and
+/// notifications go to `on_message`.
 ///
 /// # Errors
 ///
@@ -70,7 +79,8 @@ where
 {
     while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
         match message? {
-            // The warning has no code of its own, and its text is translated. The rest of the answer is still unread.
+            // The warning has no code of its own, and its text is translated. The rest of the
+            // answer is still unread.
             AsyncMessage::Notice(warning) if warning.routine() == Some("SyncRepWaitForLSN") => {
                 return Ok(Some(warning));
             }

@@ -1,8 +1,8 @@
 //! Finds the server to connect to, over TLS or not.
 //!
-//! The client would try the hosts in turn, and wait forever for one that accepts the connection and then says nothing. So
-//! each host is dialed by itself, in the order given. The next one is dialed when one fails or takes long, and the first
-//! that accepts wins.
+//! The client would try the hosts in turn, and wait forever for one that accepts the connection and
+//! then says nothing. So each host is dialed by itself, in the order given. The next one is dialed
+//! when one fails or takes long, and the first that accepts wins.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -62,7 +62,8 @@ impl Servers {
         }
     }
 
-    /// With `sslmode=prefer`, the default, a server could decline TLS and then ask for the password.
+    /// With `sslmode=prefer`, the default, a server could decline TLS and then ask for the
+    /// password.
     #[cfg(feature = "postgres-tls")]
     pub(crate) fn require_tls(&mut self, tls: &crate::reservation::Tls) {
         self.config
@@ -80,10 +81,11 @@ impl Servers {
         self.connector = connector(tls);
     }
 
-    /// Connects to a server that can be written to: a standby answers too, and may be the first to do so.
+    /// Connects to a server that can be written to: a standby answers too, and may be the first to
+    /// do so.
     ///
-    /// If `allows_standby`, any server will do while there is none, as in the middle of a failover. Writes there fail, and
-    /// connect again.
+    /// If `allows_standby`, any server will do while there is none, as in the middle of a failover.
+    /// Writes there fail, and connect again.
     pub(super) async fn dial(
         &self,
         topic: &str,
@@ -112,7 +114,8 @@ impl Servers {
         limit: Duration,
     ) -> Result<Link, Vec<Failure>> {
         let hosts = by_host(&self.config);
-        // Silent hosts leave a third of the limit for a second round, which dials all hosts within a quarter.
+        // Silent hosts leave a third of the limit for a second round, which dials all hosts within
+        // a quarter.
         let head_start = limit / 4 / u32::try_from(hosts.len()).unwrap_or(u32::MAX);
         let until = Instant::now()
             + if hosts.len() > 1 {
@@ -148,7 +151,8 @@ fn is_refused_login((_, error): &Failure) -> bool {
     code.is_some_and(|code| code.code().starts_with("28"))
 }
 
-/// One configuration for each host. An inconsistent one stays whole, so that the client reports its fault.
+/// One configuration for each host. An inconsistent one stays whole, so that the client reports its
+/// fault.
 fn by_host(all: &Config) -> Vec<Config> {
     let (hosts, addresses, ports) = (all.get_hosts(), all.get_hostaddrs(), all.get_ports());
     let count = hosts.len().max(addresses.len());
@@ -210,7 +214,8 @@ fn without_hosts(all: &Config) -> Config {
     config
 }
 
-/// The first host and its port, for errors. In a URL with an unescaped `@`, the host has a part of the password.
+/// The first host and its port, for errors. In a URL with an unescaped `@`, the host has a part of
+/// the password.
 fn address(config: &Config) -> String {
     let host = match (config.get_hosts().first(), config.get_hostaddrs().first()) {
         (Some(Host::Tcp(name)), _) => redact(name),

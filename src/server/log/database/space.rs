@@ -4,7 +4,8 @@ use std::{fs, io};
 
 use super::{Database, ENTRIES, PAGE, SHRINKABLE, convert};
 
-/// A file of an earlier version becomes shrinkable by a copy of its content. Commits wait for that, so it has to be small.
+/// A file of an earlier version becomes shrinkable by a copy of its content. Commits wait for that,
+/// so it has to be small.
 const MAX_CONVERSION: u64 = 4 << 20;
 
 /// In bytes.
@@ -54,7 +55,8 @@ impl Database {
         read().map_err(convert(&self.folder))
     }
 
-    /// Copies `SQLite`'s log into the file, so that the log's space is used again. The file gets its present size.
+    /// Copies `SQLite`'s log into the file, so that the log's space is used again. The file gets
+    /// its present size.
     pub(crate) fn checkpoint(&self) -> io::Result<()> {
         let copied = self
             .connection

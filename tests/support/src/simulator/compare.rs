@@ -177,7 +177,8 @@ impl World {
         }
     }
 
-    /// A node does not list a range while a piece of it is not served. Only a snapshot shows a renewal of the others.
+    /// A node does not list a range while a piece of it is not served. Only a snapshot shows a
+    /// renewal of the others.
     fn follow_hidden_renewals(&mut self) {
         for at in 0..self.spec.locks.len() {
             let lock = &self.spec.locks[at];
@@ -199,7 +200,8 @@ impl World {
         }
     }
 
-    /// Takes over what unconfirmed calls have done, as far as their doubts allow, and ends what has expired.
+    /// Takes over what unconfirmed calls have done, as far as their doubts allow, and ends what has
+    /// expired.
     fn resolve_doubts(&mut self, seen: &Seen) {
         self.follow_hidden_renewals();
         let (now, units) = (self.spec.now, self.spec.units);
@@ -232,7 +234,8 @@ impl World {
                 entry.mode = mode;
             }
         }
-        // A lock that was given up and is still there can have its transaction wounded. It stays to explain that.
+        // A lock that was given up and is still there can have its transaction wounded. It stays to
+        // explain that.
         let is_unexplained = |lock: &&Lock| {
             let is_upgraded =
                 |request: &Request| request.upgrades.is_some_and(|(id, _)| id == lock.id);
@@ -292,7 +295,8 @@ impl World {
 
     fn compare(&mut self, seen: &Seen) {
         let (now, units) = (self.spec.now, self.spec.units);
-        // A node lists its piece of a range while another piece moves, unless the term of that one is over.
+        // A node lists its piece of a range while another piece moves, unless the term of that one
+        // is over.
         for lock in &self.spec.locks {
             let unit = units[lock.unit];
             if !self.spec.is_listed(lock)
@@ -338,7 +342,8 @@ impl World {
         }
     }
 
-    /// Returns the lock that a node has listed. It may also list what it has in shards that it does not serve.
+    /// Returns the lock that a node has listed. It may also list what it has in shards that it does
+    /// not serve.
     fn expected_lock(&self, node: usize, target: Target, token: FencingToken) -> Option<&Lock> {
         let units = self.spec.units;
         if self
@@ -361,7 +366,8 @@ impl World {
         lock
     }
 
-    /// Compares the entries, the delays, and all that old nodes still have. That reads their whole tables.
+    /// Compares the entries, the delays, and all that old nodes still have. That reads their whole
+    /// tables.
     pub(crate) fn compare_snapshots(&mut self) {
         let now = self.spec.now;
         let mut delays = [now; KEYS];
@@ -435,7 +441,8 @@ impl World {
         Some(())
     }
 
-    /// Takes and releases enough other keys for the table to grow, three times. That must reuse the cells (I9).
+    /// Takes and releases enough other keys for the table to grow, three times. That must reuse the
+    /// cells (I9).
     pub(crate) fn crowd(&mut self) -> Option<()> {
         self.spec.setting.max_leases.is_none().then_some(())?;
         let locks = &self.cluster.hosts[0].locks;

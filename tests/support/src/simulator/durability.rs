@@ -1,8 +1,10 @@
-//! What a journal promises: the steps of its logs, the callers that wait for it, and trial takeovers.
+//! What a journal promises: the steps of its logs, the callers that wait for it, and trial
+//! takeovers.
 //!
-//! In a *trial* a new node takes over a shard from a replica's snapshot, and the run goes on without that node. It has to
-//! have the locks that the specification had at the last cut that has committed. They end no earlier, and later by no more than the
-//! lag of the replica. A trial also follows each acknowledgement, and has to have what was acknowledged.
+//! In a *trial* a new node takes over a shard from a replica's snapshot, and the run goes on
+//! without that node. It has to have the locks that the specification had at the last cut that has
+//! committed. They end no earlier, and later by no more than the lag of the replica. A trial also
+//! follows each acknowledgement, and has to have what was acknowledged.
 
 use std::cell::RefMut;
 use std::ops::Range;
@@ -276,8 +278,8 @@ impl World {
         self.note("flush acknowledged");
     }
 
-    /// Repeats a `prepare` after a rest of the logs. It fails at once after a timeout, and a node refuses a forwarded one until that is
-    /// durable. Each shard of a range may do so in turn.
+    /// Repeats a `prepare` after a rest of the logs. It fails at once after a timeout, and a node
+    /// refuses a forwarded one until that is durable. Each shard of a range may do so in turn.
     pub(crate) fn repeat_prepare(&self, mut prepare: impl FnMut() -> Answer) -> Answer {
         let (mut answer, shards) = (prepare(), 0..self.cluster.shards.len());
         for _ in (0..=shards.end).filter(|_| self.spec.setting.has_journals) {
@@ -300,7 +302,8 @@ impl World {
         self.note_if(!locks.is_empty(), "durable prepare");
     }
 
-    /// Checks that these locks would survive their leader, until that tick or else until their deadline.
+    /// Checks that these locks would survive their leader, until that tick or else until their
+    /// deadline.
     fn check_durable(&self, locks: &[Lock], until: Option<u64>) {
         let now = self.spec.now;
         for old in locks {
@@ -429,7 +432,8 @@ impl World {
         self.try_holders(&trial);
     }
 
-    /// A transaction by id prepares after a takeover just if all its locks are there. Its end, or a session's, releases them.
+    /// A transaction by id prepares after a takeover just if all its locks are there. Its end, or a
+    /// session's, releases them.
     fn try_holders(&mut self, trial: &Trial) {
         let (committed, mut events) = (self.logs().committed.clone(), vec![]);
         for client in self.clients.iter().flatten() {

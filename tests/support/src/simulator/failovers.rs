@@ -1,9 +1,11 @@
 //! Changes of the leader of a shard with a journal.
 //!
-//! After a flush, the specification takes a failover for a move whose export is as old as the lag of the new leader.
+//! After a flush, the specification takes a failover for a move whose export is as old as the lag
+//! of the new leader.
 //!
-//! Without one, the new leader has an earlier state, which a trial compares (`durability.rs`). The holders of the locks that it
-//! lacks have to be told. The specification can't go back in time. So the log then forgets the shard, as in a crash without a journal.
+//! Without one, the new leader has an earlier state, which a trial compares (`durability.rs`). The
+//! holders of the locks that it lacks have to be told. The specification can't go back in time. So
+//! the log then forgets the shard, as in a crash without a journal.
 
 use tenure::{DurableError, ShardState};
 
@@ -132,7 +134,8 @@ impl World {
         );
         self.strand(&units);
         self.place(at, to, Stage::Open);
-        // Unlike an export, a hand-over has not stopped the time. A lock may have expired before any cut has read it.
+        // Unlike an export, a hand-over has not stopped the time. A lock may have expired before
+        // any cut has read it.
         for lock in self
             .spec
             .locks
@@ -168,7 +171,8 @@ impl World {
         self.follow(&units);
     }
 
-    /// The old leader learns of the new one from the log. Until then it grants, and nothing of that becomes durable.
+    /// The old leader learns of the new one from the log. Until then it grants, and nothing of that
+    /// becomes durable.
     fn depose_by_delta(&mut self, at: usize, to: usize) {
         let Shard {
             units, node, log, ..
@@ -182,7 +186,8 @@ impl World {
         self.cluster.shards[at].node = to;
         let moment = self.moment();
         self.logs().cut(&self.cluster, &moment, (log, node));
-        // The delta of the old leader commits after the first one of the new leader, or in a later step.
+        // The delta of the old leader commits after the first one of the new leader, or in a later
+        // step.
         while !self.logs().has_epoch(log, units.start, self.cluster.epoch) {
             let mut logs = self.logs();
             logs.advance(&self.cluster, &moment, (log, to))
@@ -202,7 +207,8 @@ impl World {
         }
     }
 
-    /// The next leader takes over from one that has closed or crashed with changes that had not committed.
+    /// The next leader takes over from one that has closed or crashed with changes that had not
+    /// committed.
     pub(crate) fn succeed_with_loss(&mut self, at: usize, to: usize, handing: Handing) {
         let Shard {
             units, node, log, ..
@@ -261,7 +267,8 @@ impl World {
         self.follow(&units);
     }
 
-    /// The shards of a node that has crashed get new leaders. `at_rest` says for each shard whether its journal was.
+    /// The shards of a node that has crashed get new leaders. `at_rest` says for each shard whether
+    /// its journal was.
     pub(crate) fn succeed_crashed(&mut self, node: usize, failover: Failover, at_rest: &[bool]) {
         let shards: Vec<_> = (0..at_rest.len())
             .filter(|&at| self.leader(at).1 == node)

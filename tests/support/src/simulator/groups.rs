@@ -1,4 +1,5 @@
-//! Callers that hold several locks together: sessions, transactions and `acquire_all`, by guard or by id.
+//! Callers that hold several locks together: sessions, transactions and `acquire_all`, by guard or
+//! by id.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -38,7 +39,8 @@ pub(crate) struct Client {
     pub(crate) targets: Vec<Target>,
     pub(crate) savepoints: Vec<Mark>,
     pub(crate) grants: Vec<Grant>,
-    /// Its calls by id go to the nodes that have granted its locks, not to those that have them now.
+    /// Its calls by id go to the nodes that have granted its locks, not to those that have them
+    /// now.
     pub(crate) calls_old_nodes: bool,
     /// It has waited since its last keep-alive, so its node may have renewed its locks.
     pub(crate) has_waited: bool,
@@ -259,7 +261,8 @@ impl World {
             GroupCall::Abort => self.abandon(at),
             _ if self.waiters.contains_key(&Caller::Group(at)) => return None,
             GroupCall::KeepAlive if self.spec.setting.has_journals && SESSIONS.contains(&at) => {
-                // The comparison after each step notes the keys that have a queue. That would hide a heartbeat without a note.
+                // The comparison after each step notes the keys that have a queue. That would hide
+                // a heartbeat without a note.
                 let shards = 0..self.cluster.shards.len();
                 shards.clone().for_each(|shard| self.rest(shard));
                 self.keep_alive(at);
@@ -482,7 +485,8 @@ impl World {
             .for_each(|lock| lock.doubt.renewal = ttl);
     }
 
-    /// After a slow move or a crash, the parts of a group may have different deadlines, and later take the latest.
+    /// After a slow move or a crash, the parts of a group may have different deadlines, and later
+    /// take the latest.
     pub(crate) fn loosen_groups(&mut self, units: &Range<usize>) {
         let by_id = self
             .clients
@@ -505,7 +509,8 @@ impl World {
         }
     }
 
-    /// What callers do by themselves, so that their locks do not depend on when a node renews or tells them.
+    /// What callers do by themselves, so that their locks do not depend on when a node renews or
+    /// tells them.
     pub(crate) fn react(&mut self) {
         self.gather();
         for at in 0..SET {

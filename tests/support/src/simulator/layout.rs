@@ -1,8 +1,8 @@
 //! The keys of a run, their names and their spans.
 //!
-//! The key space has [`UNITS`] units, and a shard is a range of them. A unit is a slot, or the keys between two bounds.
-//! Each unit has a short name and one of 40 bytes. One space has [`POSITIONS`] positions. Under `Routing::Ranges` two of
-//! them are in each unit; otherwise all are in the first.
+//! The key space has [`UNITS`] units, and a shard is a range of them. A unit is a slot, or the keys
+//! between two bounds. Each unit has a short name and one of 40 bytes. One space has [`POSITIONS`]
+//! positions. Under `Routing::Ranges` two of them are in each unit; otherwise all are in the first.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -17,7 +17,8 @@ pub const UNITS: usize = 4;
 pub const KEYS: usize = 2 * UNITS;
 pub const POSITIONS: usize = 2 * UNITS;
 
-/// The first key of each unit under `Routing::Ranges`. The last two differ only after the 15 bytes that a `Key` holds.
+/// The first key of each unit under `Routing::Ranges`. The last two differ only after the 15 bytes
+/// that a `Key` holds.
 const BOUNDS: [&str; UNITS + 1] = ["", "a", "tenants/0000000001/1", "tenants/0000000001/2", ""];
 
 /// What a lock is on: a key, or the positions from the first to the last.

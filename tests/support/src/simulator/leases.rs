@@ -603,7 +603,8 @@ impl World {
         self.note_if(!resolved.is_empty(), "lost() resolves");
     }
 
-    /// Notes which locks the slots have entered. Gives up the guard of an entry that has expired before its lease.
+    /// Notes which locks the slots have entered. Gives up the guard of an entry that has expired
+    /// before its lease.
     pub(crate) fn update_slots(&mut self) {
         for slot in self.leases.iter_mut().flatten() {
             let entered = self
@@ -632,8 +633,8 @@ impl World {
         }
     }
 
-    /// Waits for the journal of a lease, by its guard or else by its token. Also returns the node that is asked, the lock, and
-    /// whether that is in force.
+    /// Waits for the journal of a lease, by its guard or else by its token. Also returns the node
+    /// that is asked, the lock, and whether that is in force.
     pub(crate) fn durable_lease(&self, from: usize) -> Option<(Durable, usize, u64, bool)> {
         let is_current = |slot: &Slot| {
             let token = slot.token.map(FencingToken::get);
@@ -656,7 +657,8 @@ impl World {
         Some((durable, node, slot.lock, is_live))
     }
 
-    /// Asks after each lease in these units that their new leader lacks. Its guard must not say that it is live.
+    /// Asks after each lease in these units that their new leader lacks. Its guard must not say
+    /// that it is live.
     pub(crate) fn ask_for_lost_leases(&self, units: &Range<usize>) -> Vec<(Target, Durable)> {
         let ask = |slot: &Slot| {
             let (target, name) = (Target::Key(slot.key), &self.cluster.layout.names[slot.key]);

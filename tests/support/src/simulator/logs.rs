@@ -1,9 +1,11 @@
 //! The embedder's replicated logs, with a journal for each of them on each node.
 //!
-//! A delta is cut, committed and applied in separate steps. One more replica, the *witness*, applies each entry when it
-//! commits, and never leads. Each cut is remembered with the specification of that moment, as a [`Moment`].
+//! A delta is cut, committed and applied in separate steps. One more replica, the *witness*,
+//! applies each entry when it commits, and never leads. Each cut is remembered with the
+//! specification of that moment, as a [`Moment`].
 //!
-//! A replica counts times from its own apply. Its *lag* is the time from the cut of a unit's newest delta until then.
+//! A replica counts times from its own apply. Its *lag* is the time from the cut of a unit's newest
+//! delta until then.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -170,7 +172,8 @@ impl Logs {
         in_flight.is_some_and(|proposal| proposal.is_first)
     }
 
-    /// Cuts and proposes a delta, or proposes a lost one again. Returns whether the replica is at rest.
+    /// Cuts and proposes a delta, or proposes a lost one again. Returns whether the replica is at
+    /// rest.
     pub(crate) fn cut(
         &mut self,
         cluster: &Cluster,
@@ -459,7 +462,8 @@ impl Logs {
         }
     }
 
-    /// Does the next thing that brings a leader to rest: an apply, a commit or a cut. `None` if it is at rest.
+    /// Does the next thing that brings a leader to rest: an apply, a commit or a cut. `None` if it
+    /// is at rest.
     pub(crate) fn advance(
         &mut self,
         cluster: &Cluster,

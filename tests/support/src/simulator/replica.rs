@@ -1,4 +1,5 @@
-//! A `Replica` beside the specification. It takes the steps that it has commands for, and no command waits.
+//! A `Replica` beside the specification. It takes the steps that it has commands for, and no
+//! command waits.
 
 use std::collections::BTreeMap;
 

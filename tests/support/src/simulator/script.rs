@@ -1,6 +1,8 @@
-//! A script: the options of a run and its steps, decoded from bytes. All lengths are in ticks of 1 ms.
+//! A script: the options of a run and its steps, decoded from bytes. All lengths are in ticks of 1
+//! ms.
 //!
-//! A step names slots, not earlier steps, and is skipped where it does not apply. So any part of a script is a script.
+//! A step names slots, not earlier steps, and is skipped where it does not apply. So any part of a
+//! script is a script.
 
 use std::ops::Range;
 
@@ -150,7 +152,8 @@ pub enum Change {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Handing {
     Close,
-    /// After a flush, it learns of its successor from the log. Without one, its last delta commits after the takeover.
+    /// After a flush, it learns of its successor from the log. Without one, its last delta commits
+    /// after the takeover.
     Late,
     /// The shard goes into the other log.
     OtherLog,
@@ -266,7 +269,8 @@ impl Script {
         let kinds: Vec<_> = (0..4)
             .flat_map(|kind| vec![kind; weights[kind] * [3, 3, 1, 1][kind]])
             .collect();
-        // The steps of the logs are read from the other end, so that all subjects get the same other steps.
+        // The steps of the logs are read from the other end, so that all subjects get the same
+        // other steps.
         let reversed: Vec<_> = bytes.iter().rev().copied().collect();
         let mut of_logs = Decoder {
             bytes: &reversed,

@@ -1,7 +1,7 @@
 //! The caller of `acquire_all`. To the specification, it asks for one key after the other.
 //!
-//! It asks for the next key when it is polled. So its grant is first explained with the other answers of the same call,
-//! and the poll comes after that.
+//! It asks for the next key when it is polled. So its grant is first explained with the other
+//! answers of the same call, and the poll comes after that.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -74,7 +74,8 @@ impl World {
         client.map_or(&[], |client| &client.targets)
     }
 
-    /// Polls an `acquire_all` that is new or was granted a key. It goes on up to the first key that is in use.
+    /// Polls an `acquire_all` that is new or was granted a key. It goes on up to the first key that
+    /// is in use.
     pub(crate) fn gather(&mut self) -> Option<()> {
         let (group, waiter) = (self.gathering()?, self.waiters.get_mut(&GATHERER)?);
         (self.spec.request(GATHERER).is_none() && !waiter.is_stranded).then_some(())?;

@@ -356,7 +356,8 @@ impl World {
         Some(())
     }
 
-    /// Whether a new request or a call by token has to be left out, since only the run with moves would refuse it.
+    /// Whether a new request or a call by token has to be left out, since only the run with moves
+    /// would refuse it.
     pub(crate) fn is_left_out(&self, target: Target) -> bool {
         self.subject == Subject::Moves && !self.spec.is_served(target)
     }

@@ -1,4 +1,5 @@
-//! The specification of waits that any of several holders can end: for a slot within `max_keys`, and for a permit.
+//! The specification of waits that any of several holders can end: for a slot within `max_keys`,
+//! and for a permit.
 
 use super::layout::Target;
 use super::script::Caller;
@@ -6,7 +7,8 @@ use super::spec::Spec;
 use super::waits::{Request, Waits};
 
 impl Spec {
-    /// Whether a request waits at the limit. One that has other locks does not: it might wait for itself.
+    /// Whether a request waits at the limit. One that has other locks does not: it might wait for
+    /// itself.
     pub(crate) fn waits_for_slot(&self, request: &Request) -> bool {
         let is_first = |group| self.groups[&group].members.is_empty();
         self.has_line
@@ -25,15 +27,16 @@ impl Spec {
             && self.is_full(request, Waits::Possible)
     }
 
-    /// Whether a grant takes the slot that is due to an earlier waiter. A key's next waiter inherits its slot.
+    /// Whether a grant takes the slot that is due to an earlier waiter. A key's next waiter
+    /// inherits its slot.
     pub(crate) fn passes_line(&self, request: &Request) -> bool {
         let is_passed =
             |other: &Request| other.is_in_line && other.id < request.id && !self.is_kept_out(other);
         self.vacated & request.target.cover() == 0 && self.requests.iter().any(is_passed)
     }
 
-    /// The requests that can never go on, among those that `counts` accepts. One that waits for a permit is stuck only
-    /// if all holders are.
+    /// The requests that can never go on, among those that `counts` accepts. One that waits for a
+    /// permit is stuck only if all holders are.
     pub(crate) fn stuck(&self, waits: Waits, counts: impl Fn(&Request) -> bool) -> Vec<u64> {
         let mut stuck: Vec<_> = self
             .requests
@@ -58,7 +61,8 @@ impl Spec {
         stuck.iter().map(|request| request.id).collect()
     }
 
-    /// Notes which requests wait for a slot after a call. Checks the waits that have to end within a third of a TTL.
+    /// Notes which requests wait for a slot after a call. Checks the waits that have to end within
+    /// a third of a TTL.
     pub(crate) fn check_shortages(&mut self) {
         let delayed = (0..self.delays.len()).filter(|&key| self.delays[key].latest > self.now);
         self.vacated = delayed.map(|key| Target::Key(key).cover()).sum();

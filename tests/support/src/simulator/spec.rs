@@ -1,6 +1,8 @@
-//! The specification: which locks exist, and until when. It is the same for all subjects, and never calls one.
+//! The specification: which locks exist, and until when. It is the same for all subjects, and never
+//! calls one.
 //!
-//! It has one table for the whole cluster. Of shards it knows only where each unit is, and whether it is served.
+//! It has one table for the whole cluster. Of shards it knows only where each unit is, and whether
+//! it is served.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +27,8 @@ pub(crate) struct Entry {
     pub(crate) exported: u64,
 }
 
-/// What unconfirmed calls may still do to a lock. The specification follows the subject within these bounds.
+/// What unconfirmed calls may still do to a lock. The specification follows the subject within
+/// these bounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Doubt {
     pub(crate) may_end: bool,
@@ -52,7 +55,8 @@ pub(crate) struct Lock {
     /// A node renews it, so the deadline that it reports is below the real end.
     pub(crate) is_automatic: bool,
     pub(crate) has_moved: bool,
-    /// From then on only the time of a move keeps this range, and its old node may have forgotten it.
+    /// From then on only the time of a move keeps this range, and its old node may have forgotten
+    /// it.
     pub(crate) known_until: u64,
     pub(crate) doubt: Doubt,
     /// The subject did not list it when it was last asked.
@@ -84,7 +88,8 @@ pub(crate) struct Group {
     pub(crate) owner: u64,
     pub(crate) ttl: u64,
     pub(crate) age: Option<u64>,
-    /// The deadline of a session or a set on its own node, or the end of a transaction's automatic renewal.
+    /// The deadline of a session or a set on its own node, or the end of a transaction's automatic
+    /// renewal.
     pub(crate) until: u64,
     /// The doubt that each of its locks has; see [`Doubt::renewal`].
     pub(crate) renewal: u64,
@@ -137,7 +142,8 @@ pub(crate) struct Spec {
     /// They wait on a node that has yet to close their shard, and may close a cycle there.
     pub(crate) stranded: Vec<Request>,
     pub(crate) delays: [Delay; KEYS],
-    /// The locks that the present call has ended. A waiter may meet the limit before all of them have gone.
+    /// The locks that the present call has ended. A waiter may meet the limit before all of them
+    /// have gone.
     pub(crate) ended: usize,
     /// The points at which the present call may have ended a lock or a delay.
     pub(crate) vacated: u16,
@@ -262,14 +268,16 @@ impl Spec {
         self.units_of(target).iter().all(Unit::serves_holders)
     }
 
-    /// Whether its holder has to get a confirmation. A divided range may have to wait for the close of the old shard.
+    /// Whether its holder has to get a confirmation. A divided range may have to wait for the close
+    /// of the old shard.
     pub(crate) fn must_confirm(&self, target: Target) -> bool {
         let units = self.units_of(target);
         self.may_confirm(target)
             && (units.len() == 1 || units.iter().all(|unit| unit.former.is_none()))
     }
 
-    /// Whether the node of this lock tells its state. Calls for a range wait while another piece of it is not served.
+    /// Whether the node of this lock tells its state. Calls for a range wait while another piece of
+    /// it is not served.
     pub(crate) fn is_listed(&self, lock: &Lock) -> bool {
         !self
             .units_of(lock.target)
@@ -361,7 +369,8 @@ impl Spec {
         self.end(Some(self.now + 1), |lock| lock.target == Target::Key(key));
     }
 
-    /// Ends all that is past its deadline (I4). A lock in doubt stays until its shard is served and can tell.
+    /// Ends all that is past its deadline (I4). A lock in doubt stays until its shard is served and
+    /// can tell.
     pub(crate) fn expire(&mut self) {
         let (now, units) = (self.now, self.units);
         let is_running = |lock: &Lock| match units[lock.unit].state {

@@ -372,7 +372,8 @@ impl World {
         })
     }
 
-    /// Calls the parts of a transaction by id, each with the locks that are expected there. Some calls are repeated.
+    /// Calls the parts of a transaction by id, each with the locks that are expected there. Some
+    /// calls are repeated.
     pub(crate) fn call_parts(
         &self,
         at: usize,
@@ -627,7 +628,8 @@ impl World {
         });
     }
 
-    /// Passes all locks on to a new guard, if they have all left for one node. That has a savepoint from before.
+    /// Passes all locks on to a new guard, if they have all left for one node. That has a savepoint
+    /// from before.
     fn resume(
         &mut self,
         at: usize,
@@ -657,7 +659,8 @@ impl World {
         };
         (node != client.node && are_closed && have_left && !self.spec.locks.iter().any(is_leaving))
             .then_some(())?;
-        // Without forwarding, `take_moved` also has the locks that a rollback could not release. They may be over.
+        // Without forwarding, `take_moved` also has the locks that a rollback could not release.
+        // They may be over.
         (old.tokens().count() == members.len()).then_some(())?;
         let (moved, locks) = (old.take_moved(), &self.cluster.hosts[node].locks);
         let mut new = locks.transaction(owner, ttl(length)).into_owned();

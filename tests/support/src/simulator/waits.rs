@@ -1,8 +1,8 @@
 //! The specification of requests: which of them may be granted, refused or wounded.
 //!
-//! One call can answer many waiters. The specification does not predict these answers. It looks for an order in which
-//! each of them is allowed, and after which nothing is left to do: no waiter can be granted, no cycle is left, and no
-//! wait is against the rule of prevention.
+//! One call can answer many waiters. The specification does not predict these answers. It looks for
+//! an order in which each of them is allowed, and after which nothing is left to do: no waiter can
+//! be granted, no cycle is left, and no wait is against the rule of prevention.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use crate::lock_modes::{both, covers, may_be_beside};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
-    /// Becomes the id of its entry, and of its lock if that is new. Ids rise in the order of arrival.
+    /// Becomes the id of its entry, and of its lock if that is new. Ids rise in the order of
+    /// arrival.
     pub(crate) id: u64,
     pub(crate) caller: Caller,
     pub(crate) target: Target,
@@ -218,8 +219,8 @@ impl Spec {
             .collect()
     }
 
-    /// The requests that come first (I7). The waiters of a key take turns, after its upgrades. In a space, only those
-    /// count that exclude it.
+    /// The requests that come first (I7). The waiters of a key take turns, after its upgrades. In a
+    /// space, only those count that exclude it.
     pub(crate) fn waiters_before(&self, request: &Request, waits: Waits) -> Vec<&Request> {
         let is_before = |other: &&Request| match request.target {
             _ if other.id == request.id || request.passes.unwrap_or(waits == Waits::Certain) => {
@@ -262,7 +263,8 @@ impl Spec {
             }
     }
 
-    /// Whether the shard is at its limit. The subject may or may not count delays and divided ranges.
+    /// Whether the shard is at its limit. The subject may or may not count delays and divided
+    /// ranges.
     pub(crate) fn is_full(&self, request: &Request, waits: Waits) -> bool {
         let shard = self.units_of(request.target)[0].shard;
         let locks = self
@@ -332,8 +334,8 @@ impl Spec {
                 .any(|other| is_foreign(other) && is_in_cycle(other))
     }
 
-    /// Adds a request. In a space it has to pass the waiters if one in its way waits for a lock of the same
-    /// transaction. It may if any waiter there does, or if it is in a cycle.
+    /// Adds a request. In a space it has to pass the waiters if one in its way waits for a lock of
+    /// the same transaction. It may if any waiter there does, or if it is in a cycle.
     pub(crate) fn ask(&mut self, mut request: Request) {
         if !request.target.is_key() {
             let is_stuck = |other: &&Request| {
@@ -377,7 +379,8 @@ impl Spec {
         } else if request.target.is_key() {
             // It also waits for the holders that keep out the waiters before it.
             holders.extend(before.iter().flat_map(|other| self.holders_against(other)));
-            // A waiter for a permit may count all holders, even if it lacks only its turn or a slot.
+            // A waiter for a permit may count all holders, even if it lacks only its turn or a
+            // slot.
             if before
                 .iter()
                 .chain([&request])
@@ -415,7 +418,8 @@ impl Spec {
         self.setting.prevention == Some(Prevention::WoundWait) && self.requests.iter().any(wounds)
     }
 
-    /// Whether a waiter for a permit may wound any of several transactions. It stops when enough permits are free.
+    /// Whether a waiter for a permit may wound any of several transactions. It stops when enough
+    /// permits are free.
     pub(crate) fn may_choose_a_wound(&self) -> bool {
         self.setting.prevention == Some(Prevention::WoundWait)
             && self.requests.iter().any(|request| {
@@ -437,7 +441,8 @@ impl Spec {
         self.end(None, |lock| lock.group == Some(group) && lock.is_missing);
     }
 
-    /// Grants a request, if it is its turn and its token is above all earlier ones of what it covers (I2).
+    /// Grants a request, if it is its turn and its token is above all earlier ones of what it
+    /// covers (I2).
     pub(crate) fn grant(&mut self, request: &Request, token: u64) -> Option<()> {
         if self.enterable(request).next().is_some() {
             return self.enter(request, token);
@@ -526,7 +531,8 @@ impl Spec {
             || request.group.is_some_and(|group| self.is_over(group))
     }
 
-    /// Whether the transaction of this request may be the one that gives way. Among those with ages it is the youngest.
+    /// Whether the transaction of this request may be the one that gives way. Among those with ages
+    /// it is the youngest.
     fn may_be_victim(&self, request: &Request) -> bool {
         let age = |request: &Request| request.group.and_then(|group| self.groups[&group].age);
         let is_older = |other: &Request| {

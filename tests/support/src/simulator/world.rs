@@ -218,7 +218,8 @@ impl World {
         history.truncate(self.comparable.unwrap_or(usize::MAX));
         let mut tokens = BTreeSet::new();
         for record in &mut history {
-            // A wound on one node does not reach a wait on another. The commit that follows tells of it.
+            // A wound on one node does not reach a wait on another. The commit that follows tells
+            // of it.
             record
                 .answers
                 .retain(|&(_, answer)| answer != Answer::Aborted);
@@ -328,7 +329,8 @@ impl World {
         self.settle(event.into_iter().collect());
     }
 
-    /// Before an intention lock, other transactions come and go at its key, so that the lock may be held in a lane.
+    /// Before an intention lock, other transactions come and go at its key, so that the lock may be
+    /// held in a lane.
     fn make_busy(&self, request: &Request) {
         let setting = &self.spec.setting;
         let is_intention = matches!(
@@ -391,7 +393,8 @@ impl World {
         Some(Event::Answered(caller, answer))
     }
 
-    /// The token of a lock that the node has granted for this request, whatever it has told the caller.
+    /// The token of a lock that the node has granted for this request, whatever it has told the
+    /// caller.
     pub(crate) fn untold_grant(&self, request: &Request) -> Option<u64> {
         let holders = self
             .holders(
@@ -515,7 +518,8 @@ impl World {
         }
     }
 
-    /// Takes the waiters of these units out of the specification: another node serves them from now on.
+    /// Takes the waiters of these units out of the specification: another node serves them from now
+    /// on.
     pub(crate) fn strand(&mut self, units: &Range<usize>) {
         // An export leaves out the keys of an unfinished `acquire_all`.
         if let Some(group) = self.gathering() {
@@ -613,7 +617,8 @@ impl World {
 
     /// Time passes, the terms are renewed, and the wheels turn.
     pub(crate) fn pass(&mut self, ticks: u64) {
-        // It is not specified whether an `acquire_all` keeps its keys through a lapse. A stranded one is not polled.
+        // It is not specified whether an `acquire_all` keeps its keys through a lapse. A stranded
+        // one is not polled.
         let mut units = self
             .wanted_keys()
             .iter()

@@ -143,7 +143,8 @@ pub fn no_durable_lock_is_lost_or_revived_while_members_crash_under_load(fixture
             let goal = promises.load(Ordering::SeqCst) + 100;
             eventually(|| (promises.load(Ordering::SeqCst) >= goal).then_some(()));
             crash(members.remove(0));
-            // It returns after the dead member's term, in the middle of the take-over and the spread.
+            // It returns after the dead member's term, in the middle of the take-over and the
+            // spread.
             members.push(join(fixture, &next.to_string()));
             *nodes.lock().unwrap() = nodes_of(&members);
             eventually(|| (members[0].0.routes().members().len() == 2).then_some(()));

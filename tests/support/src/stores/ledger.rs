@@ -1,4 +1,5 @@
-//! A client that takes and frees durable locks, and checks each answer against what it was promised.
+//! A client that takes and frees durable locks, and checks each answer against what it was
+//! promised.
 
 use std::thread;
 use std::time::Duration;

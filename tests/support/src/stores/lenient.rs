@@ -1,4 +1,5 @@
-//! A store that keeps each session for longer than any test takes. So a short term may lapse, but is never lost.
+//! A store that keeps each session for longer than any test takes. So a short term may lapse, but
+//! is never lost.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -146,7 +146,8 @@ pub fn the_longest_records_and_many_short_ones_are_read_in_order(fixture: &impl 
     }
 }
 
-/// Appends without a pause until the session has ended. `end` returns once a read has missed the session.
+/// Appends without a pause until the session has ended. `end` returns once a read has missed the
+/// session.
 fn races_its_end(
     store: &impl Store,
     reader: &impl Store,

@@ -1,10 +1,12 @@
 //! The requests for streams.
 //!
-//! An append is one transaction that compares the session's key. The end of a lease deletes that key through the same log, so
-//! the two have an order. It also demands that the stream has no record from its number on, so a repeat changes nothing.
+//! An append is one transaction that compares the session's key. The end of a lease deletes that
+//! key through the same log, so the two have an order. It also demands that the stream has no
+//! record from its number on, so a repeat changes nothing.
 //!
-//! etcd keeps deleted keys in its index until a compaction, and a request for a range walks over them. So no request here
-//! covers the records that were removed: the key `streams/<session>` says where the others begin.
+//! etcd keeps deleted keys in its index until a compaction, and a request for a range walks over
+//! them. So no request here covers the records that were removed: the key `streams/<session>` says
+//! where the others begin.
 
 use etcd_client::{
     Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse,
@@ -24,7 +26,8 @@ const MOST_RECORDS: usize = 128;
 pub(super) struct Cache {
     /// The session of the last append, and the number below which its records are removed.
     removed: Option<(SessionId, u64)>,
-    /// How many records the next read asks for, going by the sizes in the last one. `None` after a failure.
+    /// How many records the next read asks for, going by the sizes in the last one. `None` after a
+    /// failure.
     page: Option<usize>,
 }
 

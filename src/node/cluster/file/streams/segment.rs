@@ -1,6 +1,7 @@
 //! One file of a stream: format 1.
 //!
-//! It begins with `tenureCS` and the format, in one byte. Frames follow, whose numbers are little-endian:
+//! It begins with `tenureCS` and the format, in one byte. Frames follow, whose numbers are
+//! little-endian:
 //!
 //! | bytes | what |
 //! |---|---|
@@ -11,10 +12,12 @@
 //! | 8 | a checksum of the four fields above |
 //! | any | the record |
 //!
-//! The writer syncs each frame before it begins the next, and leaves the file after an error. So only the last frame can be
-//! torn. A bad frame with a good head after it is damage. Damage to the last frame alone looks like a torn write.
+//! The writer syncs each frame before it begins the next, and leaves the file after an error. So
+//! only the last frame can be torn. A bad frame with a good head after it is damage. Damage to the
+//! last frame alone looks like a torn write.
 //!
-//! The checksums are keyed by the session, so that an old block of another stream is never taken for a frame.
+//! The checksums are keyed by the session, so that an old block of another stream is never taken
+//! for a frame.
 
 use siphasher::sip::SipHasher13;
 

@@ -1,11 +1,13 @@
 //! The statements for streams.
 //!
-//! **An append locks its session's row** `FOR KEY SHARE` until it has committed. That blocks no keep-alive. If the append has
-//! the lock first, a read skips the row and lists the session, and a close waits. If the row is deleted first, the append finds
-//! none. So a read misses a session only after its last record has committed.
+//! **An append locks its session's row** `FOR KEY SHARE` until it has committed. That blocks no
+//! keep-alive. If the append has the lock first, a read skips the row and lists the session, and a
+//! close waits. If the row is deleted first, the append finds none. So a read misses a session only
+//! after its last record has committed.
 //!
-//! An append takes no lock once the term has passed, since appends in a row could keep every read from ending the session. A
-//! keep-alive may still renew that session, so the answer is not that it has ended.
+//! An append takes no lock once the term has passed, since appends in a row could keep every read
+//! from ending the session. A keep-alive may still renew that session, so the answer is not that it
+//! has ended.
 //!
 //! A repeat and a read lock a row too, so their commits wait until the standby has the records.
 
@@ -22,7 +24,8 @@ const TABLE: &str = "tenure_cluster_records";
 
 // In each statement, `$1` is the cluster and `$2` the session.
 
-/// `$3` the number, `$4` the record, `$5` the first number to keep. Says whether it is stored, and whether the term has passed.
+/// `$3` the number, `$4` the record, `$5` the first number to keep. Says whether it is stored, and
+/// whether the term has passed.
 const APPEND: &str = "
     WITH live AS (
         SELECT FROM tenure_cluster_sessions
@@ -114,7 +117,8 @@ impl Statements {
         self.query_records(REMOVE, &[int(&session)]).await.map(drop)
     }
 
-    /// Only an append creates the table, so that a role without `CREATE` can continue without a journal.
+    /// Only an append creates the table, so that a role without `CREATE` can continue without a
+    /// journal.
     async fn query_records(
         &mut self,
         statement: &str,
