@@ -345,7 +345,8 @@ impl Decoder<'_> {
                     ..
                 },
             ) => vec![Step::OpenSession(session, key, self.begin()), step],
-            Step::AcquireAll(..) => vec![Step::Group(SET, GroupCall::Finish), step], // Two transactions take a permit and another key in opposite orders.
+            Step::AcquireAll(..) => vec![Step::Group(SET, GroupCall::Finish), step],
+            // Two transactions take a permit and another key in opposite orders.
             Step::Lock(slot, begin, semaphore, permit @ Mode::Permit { .. }, _)
                 if self.one_in(4) =>
             {
