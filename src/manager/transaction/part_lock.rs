@@ -31,7 +31,8 @@ use crate::sync::wake::wake_all;
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
 impl<'n> TransactionPart<'n> {
-    /// Waits until `key` can be locked in that mode, and locks it, like [`Transaction::lock`].
+    /// Waits until `key` can be locked in that mode, and locks it, like
+    /// [`Transaction::lock`](crate::Transaction::lock).
     ///
     /// A part asks for one lock at a time; further ones wait for their turn. A repeated request
     /// gets the same token.
@@ -68,8 +69,8 @@ impl<'n> TransactionPart<'n> {
         PartLock::new(*self, LockSpec { key, mode, target }, position)
     }
 
-    /// Like [`lock`](Self::lock), for a range of a space; see [`Transaction::lock_range`]. The
-    /// position 5 is `5..=5`.
+    /// Like [`lock`](Self::lock), for a range of a space; see
+    /// [`Transaction::lock_range`](crate::Transaction::lock_range). The position 5 is `5..=5`.
     pub fn lock_range(
         &self,
         space: &Space,
