@@ -20,7 +20,7 @@ use super::options::Launch;
 use super::scripts::eval;
 use super::{
     Array, Client, Number, PROGRAM, Server, encoded, eventually, is_error, metric, own_address,
-    text,
+    text, wait_until,
 };
 
 const CAP: &str = "ulimit -v 524288";
@@ -66,35 +66,40 @@ impl Capped {
         });
     }
 
+    /// The offenders are `count` clients that send these bytes.
+    fn survives_many(&self, count: usize, bytes: &str) {
+        self.survives(|| self.connect_many(count, bytes));
+    }
+
     fn wait_for_a_drop(&self) {
-        eventually(|| (metric(&self.metrics, DROPS) > 0.0).then_some(()));
+        wait_until(|| metric(&self.metrics, DROPS) > 0.0);
     }
 }
 
 fn connect_many(server: &Server, count: usize, bytes: &str) -> Vec<Client> {
     let connect = |_| {
         let mut client = server.client();
-        let _ = client.replies.get_mut().write_all(bytes.as_bytes());
+        let _ = client.write(bytes);
         client
     };
     (0..count).map(connect).collect()
 }
 
 fn wait_until_free(metrics: &str) {
-    eventually(|| (metric(metrics, MEMORY) < 1.0).then_some(()));
+    wait_until(|| metric(metrics, MEMORY) < 1.0);
 }
 
 /// The holder also stores a value of 60 kB, as `large`. Each of its renewals has to succeed.
 fn while_a_holder_renews(mut holder: Client, work: impl FnOnce() + Send) {
     // It fails on a server without passwords.
     holder.ask("AUTH secret");
-    assert_eq!(holder.ask(&format!("SET large {}", value())), text("OK"));
+    holder.assert_ok(&format!("SET large {}", value()));
     holder.token("TENURE.LOCK job me PX 600000");
     thread::scope(|scope| {
         let (work, mut is_done) = (scope.spawn(work), false);
         while !is_done {
             is_done = work.is_finished();
-            assert_eq!(holder.ask("TENURE.RENEW job me PX 600000"), Number(1));
+            holder.assert_reply("TENURE.RENEW job me PX 600000", 1);
             thread::sleep(Duration::from_millis(10));
         }
     });
@@ -117,17 +122,16 @@ fn the_largest_client_is_dropped_with_an_error_and_a_line_in_the_log() {
     let limit = metric(&capped.metrics, "tenure_client_memory_limit_bytes");
     assert_eq!(limit.to_string(), (48 << 20).to_string());
     let mut largest = capped.connect_many(1, &unfinished(250, 60_000)).remove(0);
-    eventually(|| (memory() > 15e6).then_some(()));
+    wait_until(|| memory() > 15e6);
     // They fit into the budget, but not beside the largest one.
     let others = capped.connect_many(6, &unfinished(100, 60_000));
     assert!(is_error(&largest.read(), "OOM the buffers of all clients"));
     assert!(largest.is_closed());
     for mut other in others {
-        let end = other.replies.get_mut().write_all(b"$0\r\n\r\n");
-        end.expect("it is connected");
+        other.write("$0\r\n\r\n").expect("it is connected");
         assert_eq!(other.read(), Number(0));
     }
-    let address = largest.replies.get_ref().local_addr().expect("connected");
+    let address = largest.address();
     let log = capped.launch.log();
     let line = log
         .lines()
@@ -140,50 +144,42 @@ fn the_largest_client_is_dropped_with_an_error_and_a_line_in_the_log() {
 
 #[test]
 fn six_hundred_unfinished_commands_share_the_budget() {
-    let capped = Capped::start(&[]);
-    capped.survives(|| capped.connect_many(600, &unfinished(17, 60_000)));
+    Capped::start(&[]).survives_many(600, &unfinished(17, 60_000));
 }
 
 #[test]
 fn the_arguments_of_unfinished_commands_count() {
-    let capped = Capped::start(&[]);
     // Their bytes alone would fit.
-    capped.survives(|| capped.connect_many(16, &unfinished(300_000, 0)));
+    Capped::start(&[]).survives_many(16, &unfinished(300_000, 0));
 }
 
 #[test]
 fn ten_thousand_clients_without_a_password_share_the_budget() {
-    let capped = Capped::start(&["--password", "secret"]);
-    capped.survives(|| capped.connect_many(10_000, &unfinished(4, 16_000)));
+    Capped::start(&["--password", "secret"]).survives_many(10_000, &unfinished(4, 16_000));
 }
 
 #[test]
 fn ten_thousand_names_of_clients_share_the_budget() {
-    let capped = Capped::start(&[]);
-    capped
-        .survives(|| capped.connect_many(10_000, &encoded(&format!("CLIENT SETNAME {}", value()))));
+    Capped::start(&[]).survives_many(10_000, &encoded(&format!("CLIENT SETNAME {}", value())));
 }
 
 #[test]
 fn open_transactions_share_the_budget() {
-    let capped = Capped::start(&[]);
     let queue = encoded(&format!("SET name {}", value())).repeat(120);
-    capped.survives(|| capped.connect_many(80, &format!("MULTI\r\n{queue}")));
+    Capped::start(&[]).survives_many(80, &format!("MULTI\r\n{queue}"));
 }
 
 #[test]
 fn watches_share_the_budget() {
-    let capped = Capped::start(&[]);
     let watches = (0..120).map(|number| encoded(&format!("WATCH {number}{}", value())));
     let watches: String = watches.collect();
-    capped.survives(|| capped.connect_many(80, &watches));
+    Capped::start(&[]).survives_many(80, &watches);
 }
 
 #[test]
 fn waiting_commands_share_the_budget() {
-    let capped = Capped::start(&[]);
     let wait = encoded(&format!("TENURE.LOCK job {} PX 1000 WAIT 600000", value()));
-    capped.survives(|| capped.connect_many(10_000, &wait));
+    Capped::start(&[]).survives_many(10_000, &wait);
 }
 
 #[test]
@@ -192,21 +188,20 @@ fn a_reply_of_60_mb_is_refused() {
     while_a_holder_renews(capped.server.client(), || {
         for mut client in capped.connect_many(12, &format!("MGET{}\r\n", " large".repeat(1000))) {
             assert!(is_error(&client.read(), "OOM the reply"));
-            assert_eq!(client.ask("EXISTS large"), Number(1));
+            client.assert_reply("EXISTS large", 1);
         }
     });
 }
 
 #[test]
 fn unread_replies_share_the_budget() {
-    let capped = Capped::start(&[]);
-    capped.survives(|| capped.connect_many(24, &format!("MGET{}\r\n", " large".repeat(350))));
+    Capped::start(&[]).survives_many(24, &format!("MGET{}\r\n", " large".repeat(350)));
 }
 
 #[test]
 fn unread_replies_of_scripts_share_the_budget() {
     let capped = Capped::start(&["--script-time-limit", "60s"]);
-    let script = "local all, it = {}, redis.call('get', 'large') for i = 1, 1000 do all[i] = it end return all";
+    let script = "local all, value = {}, redis.call('get', 'large') for i = 1, 1000 do all[i] = value end return all";
     let request = |_| {
         let mut client = capped.server.client();
         client.send(&eval(script, "0"));
@@ -220,10 +215,8 @@ fn unread_replies_of_scripts_share_the_budget() {
 fn clients_that_read_their_long_pipelines_are_slowed_down_and_not_dropped() {
     let capped = Capped::start(&[]);
     while_a_holder_renews(capped.server.client(), || {
-        let (clients, value) = (
-            capped.connect_many(20, &"GET large\r\n".repeat(500)),
-            value(),
-        );
+        let clients = capped.connect_many(20, &"GET large\r\n".repeat(500));
+        let value = value();
         thread::scope(|scope| {
             for mut client in clients {
                 let expected = text(&value);
@@ -258,7 +251,7 @@ fn one_large_message_reaches_two_thousand_subscribers() {
         subscriber.read();
     }
     let publish = format!("PUBLISH news {}", value());
-    assert_eq!(capped.server.client().ask(&publish), Number(2000));
+    capped.server.client().assert_reply(&publish, 2000);
     let message = Array(["message", "news", &value()].map(text).into());
     assert!(
         subscribers
@@ -280,7 +273,7 @@ fn one_script_can_not_fill_the_inboxes_of_all_subscribers() {
     let timeout = Some(Duration::from_secs(300));
     let stream = publisher.replies.get_ref();
     stream.set_read_timeout(timeout).expect("not zero");
-    assert_eq!(publisher.ask(&eval(script, "0")), Number(1));
+    publisher.assert_reply(&eval(script, "0"), 1);
     capped.wait_for_a_drop();
     drop(subscribers);
     wait_until_free(&capped.metrics);
@@ -347,7 +340,7 @@ fn forty_clients_of_a_follower_that_read_nothing_stop_no_node() {
     let [leader, follower, _] = group.roles();
     group.wait_until_ready(follower);
     while_a_holder_renews(group.client(follower), || {
-        let server = group.nodes[follower].as_ref().expect("it runs");
+        let server = group.server(follower);
         let offenders = connect_many(server, 40, &"GET large\r\n".repeat(2000));
         for client in &offenders {
             let stream = client.replies.get_ref();

@@ -8,15 +8,21 @@ use std::thread;
 use std::time::Duration;
 
 use super::options::{Launch, flags};
-use super::{PROGRAM, Server, eventually};
+use super::{PROGRAM, Server, eventually, wait_until};
 
 const TLS: [&str; 4] = ["--tls-cert", "live/cert.pem", "--tls-key", "live/key.pem"];
 const REFUSED: &str = "the former certificate stays in use";
 
 /// Creates that directory with `cert.pem` and `key.pem`.
 pub(super) fn issue(directory: &Path) {
-    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=test \
-                   -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem";
+    issue_with(directory, "ec -pkeyopt ec_paramgen_curve:P-256");
+}
+
+pub(super) fn issue_with(directory: &Path, key: &str) {
+    let request = format!(
+        "req -x509 -newkey {key} -nodes -days 2 -subj /CN=test \
+         -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem"
+    );
     fs::create_dir(directory).expect("a directory");
     let mut openssl = Command::new("openssl");
     let made = openssl.args(request.split(' ')).current_dir(directory);
@@ -34,12 +40,8 @@ fn launch() -> Launch {
 /// Whether a client that trusts only the certificate of that pair is served.
 fn presents(launch: &Launch, server: &Server, pair: &str) -> bool {
     let mut client = Command::new(PROGRAM);
-    client.args([
-        "locks",
-        "--server",
-        &server.address.to_string(),
-        "--ca-file",
-    ]);
+    client.args(["locks", "--server", &server.address.to_string()]);
+    client.arg("--ca-file");
     let output = client.arg(launch.path(pair).join("cert.pem")).output();
     output.expect("it starts").status.success()
 }
@@ -61,7 +63,7 @@ fn a_swap_of_a_symbolic_link_is_followed() {
     let server = launch.start();
     assert!(presents(&launch, &server, "old"));
     fs::rename(launch.path("live/..next"), launch.path("live/..data")).expect("renamed");
-    eventually(|| presents(&launch, &server, "new").then_some(()));
+    wait_until(|| presents(&launch, &server, "new"));
     assert!(!presents(&launch, &server, "old"));
     server.end();
     assert_eq!(launch.log().matches("reloaded").count(), 1);
@@ -80,7 +82,7 @@ fn a_bad_pair_is_logged_once_and_the_former_one_serves_until_it_is_mended() {
     install("old", "key.pem");
     let server = launch.start();
     let stays_after = |cause: &str| {
-        eventually(|| launch.log().contains(cause).then_some(()));
+        wait_until(|| launch.log().contains(cause));
         assert!(presents(&launch, &server, "old"));
     };
     install("new", "cert.pem");
@@ -93,7 +95,7 @@ fn a_bad_pair_is_logged_once_and_the_former_one_serves_until_it_is_mended() {
     fs::write(root.join("live/key.pem"), mangled).expect("written");
     stays_after("not valid PEM");
     install("new", "key.pem");
-    eventually(|| presents(&launch, &server, "new").then_some(()));
+    wait_until(|| presents(&launch, &server, "new"));
     let log = launch.log();
     assert_eq!(log.matches(REFUSED).count(), 3, "{log}");
     assert!(!log.contains("hunter2"), "{log}");

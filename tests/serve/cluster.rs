@@ -6,9 +6,15 @@ use std::time::{Duration, Instant};
 
 use tenure_test_support::servers::{Etcd, Postgres, unique};
 
+use super::options::{Launch, command_line};
 use super::scripts::{FILL, eval};
 use super::transactions::transact;
-use super::{Array, Client, Error, Nil, Number, Reply, Server, text};
+use super::{Array, Client, Error, Nil, Number, Reply, Server, assert_error_has, text, wait_until};
+
+/// A node of that cluster. `more` has further flags, separated by spaces.
+pub(super) fn node(name: &str, store: &str, more: &str) -> Launch {
+    command_line(more).flags(&["--cluster", name, "--store", store])
+}
 
 /// The reply of a node that serves all shards, or will do so soon.
 pub(super) fn ask(client: &mut Client, command: &str) -> Reply {
@@ -29,13 +35,8 @@ pub(super) fn ask(client: &mut Client, command: &str) -> Reply {
 pub(super) fn take(server: &Server) -> Vec<Reply> {
     let (mut client, ttls) = (server.client(), ["", " PX 30000", " PX 3600000"]);
     let take = |number: usize| {
-        assert_eq!(
-            ask(
-                &mut client,
-                &format!("SET lock-{number} mine NX{}", ttls[number % 3])
-            ),
-            text("OK")
-        );
+        let set = format!("SET lock-{number} mine NX{}", ttls[number % 3]);
+        assert_eq!(ask(&mut client, &set), text("OK"));
         ask(&mut client, &format!("TENURE.TOKEN lock-{number} mine"))
     };
     (0..20).map(take).collect()
@@ -58,25 +59,8 @@ pub(super) fn check(server: &Server, tokens: &[Reply]) {
 }
 
 fn locks_survive_moves_and_crashes(store: &str) {
-    let (directory, name) = (
-        tempfile::tempdir().expect("a directory"),
-        unique("a/cluster"),
-    );
-    let start = || {
-        Server::start(
-            directory.path(),
-            &[
-                "--cluster",
-                &name,
-                "--store",
-                store,
-                "--shards",
-                "4",
-                "--term",
-                "3",
-            ],
-        )
-    };
+    let name = unique("a/cluster");
+    let start = || node(&name, store, "--shards 4 --term 3").start();
     let first = start();
     let tokens = take(&first);
     // A batch of more than a megabyte has several parts, and makes a rewrite due.
@@ -84,22 +68,17 @@ fn locks_survive_moves_and_crashes(store: &str) {
     let commands: Vec<_> = (0..30)
         .map(|number| format!("SET {{large}}{} {number}{value}", number % 2))
         .collect();
-    assert!(matches!(
-        transact(
-            &mut client,
-            &commands.iter().map(String::as_str).collect::<Vec<_>>()
-        ),
-        Array(_)
-    ));
-    assert_eq!(client.ask("DEL {large}0"), Number(1));
+    let commands: Vec<_> = commands.iter().map(String::as_str).collect();
+    assert!(matches!(transact(&mut client, &commands), Array(_)));
+    client.assert_reply("DEL {large}0", 1);
 
-    client.pipeline(FILL.into_iter().map(String::from));
+    client.pipeline(FILL);
     let field = client.ask("TENURE.TOKEN {k}hash a");
     let stray = eval(
         "for i = 0, 19 do redis.call('get', 'lock-' .. i) end",
         "1 lock-0",
     );
-    assert!(matches!(client.ask(&stray), Error(why) if why.contains("non local key")));
+    assert_error_has(&client.ask(&stray), "non local key");
     assert_eq!(
         client.ask(&stray.replace("1 lock-0", "0")),
         Nil,
@@ -107,7 +86,7 @@ fn locks_survive_moves_and_crashes(store: &str) {
     );
 
     let count = client.ask("PUBSUB NUMSUB lock");
-    assert!(matches!(count, Error(why) if why.contains("own subscribers only")));
+    assert_error_has(&count, "own subscribers only");
 
     let second = start();
     first.end();
@@ -154,25 +133,12 @@ fn locks_survive_moves_and_crashes_in_etcd() {
 
 #[test]
 fn a_lock_that_ends_within_the_term_moves_with_its_shard() {
-    let (etcd, name, directory) = (
-        Etcd::shared(),
-        unique("cluster"),
-        tempfile::tempdir().expect("a directory"),
-    );
-    let options = [
-        "--cluster",
-        &name,
-        "--store",
-        &etcd.endpoint(),
-        "--shards",
-        "1",
-        "--term",
-        "120",
-    ];
-    let first = Server::start(directory.path(), &options);
+    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let start = || node(&name, &etcd.endpoint(), "--shards 1 --term 120").start();
+    let first = start();
     ask(&mut first.client(), "SET stored a");
     let token = first.client().ask("TENURE.LOCK short a PX 60000");
-    let second = Server::start(directory.path(), &options);
+    let second = start();
     first.end();
     assert_eq!(ask(&mut second.client(), "TENURE.TOKEN short a"), token);
 }
@@ -181,13 +147,7 @@ fn a_lock_that_ends_within_the_term_moves_with_its_shard() {
 fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
     let (etcd, name) = (Etcd::shared(), unique("cluster"));
     let store = etcd.endpoint().replace("http://", "etcd://");
-    let directory = tempfile::tempdir().expect("a directory");
-    let start = || {
-        Server::start(
-            directory.path(),
-            &["--cluster", &name, "--store", &store, "--shards", "2"],
-        )
-    };
+    let start = || node(&name, &store, "--shards 2").start();
     let first = start();
     let (mut client, mut other) = (first.client(), first.client());
     // One in each shard.
@@ -204,14 +164,10 @@ fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
     );
 
     for name in names {
-        assert_eq!(client.ask(&format!("WATCH {name}")), text("OK"));
+        client.assert_ok(&format!("WATCH {name}"));
     }
     let second = start();
-    let began = Instant::now();
-    while second.client().ask("DBSIZE") != Number(1) {
-        assert!(began.elapsed() < Duration::from_secs(60), "no shard moves");
-        thread::sleep(Duration::from_millis(20));
-    }
+    wait_until(|| second.client().ask("DBSIZE") == Number(1));
     second.end();
     for name in names {
         assert_eq!(ask(&mut other, &format!("GET {name}")), text("mine"));
@@ -223,41 +179,23 @@ fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
 #[test]
 fn a_node_with_other_settings_is_refused() {
     let (etcd, name) = (Etcd::shared(), unique("cluster"));
-    let store = etcd.endpoint();
-    let node = |flags: &[&str]| {
-        super::options::flags(&["--cluster", &name, "--store", &store]).flags(flags)
-    };
-    let _first = node(&["--password", "secret"]).start();
-    node(&["--password", "secret", "--token-suffix", ":fence"])
-        .exits(1, r#"has the token suffix ":token""#);
-    node(&["--password", "secret", "--term", "9"]).exits(1, "--term: the cluster has a term of 5s");
-    node(&[]).exits(1, "the other nodes run with passwords");
+    let node = |more| node(&name, &etcd.endpoint(), more);
+    let _first = node("--password secret").start();
+    node("--password secret --token-suffix :fence").exits(1, r#"has the token suffix ":token""#);
+    node("--password secret --term 9").exits(1, "--term: the cluster has a term of 5s");
+    node("").exits(1, "the other nodes run with passwords");
 }
 
 #[test]
 fn a_redirect_to_an_ipv6_address_has_no_brackets() {
     let (etcd, name) = (Etcd::shared(), unique("cluster"));
-    let store = etcd.endpoint();
-    let node = |address| {
-        super::options::flags(&[
-            "--cluster",
-            &name,
-            "--store",
-            &store,
-            "--shards",
-            "1",
-            "--announce",
-            address,
-        ])
-        .start()
-    };
-    let first = node("[::1]:7001");
+    let node = |more| node(&name, &etcd.endpoint(), more).start();
+    let first = node("--shards 1 --announce [::1]:7001");
     ask(&mut first.client(), "GET foo");
-    let second = node("[::1]:7002");
-    assert_eq!(
-        second.client().ask("GET foo"),
-        Error("MOVED 12182 ::1:7001".to_owned())
-    );
+    let second = node("--shards 1 --announce [::1]:7002");
+    second
+        .client()
+        .assert_reply("GET foo", Error("MOVED 12182 ::1:7001".to_owned()));
     assert!(
         matches!(second.client().ask("COMMAND INFO GET"), Array(all) if matches!(&all[..], [Array(fields)] if fields.len() == 10))
     );

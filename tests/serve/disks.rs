@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use super::group::Group;
 use super::upgrade::released;
 use super::{
-    Client, Nil, Number, PROGRAM, Reply, Server, eventually, is_error, metric, own_address, text,
+    Client, Nil, Number, PROGRAM, Reply, Server, is_error, metric, own_address, text, wait_until,
 };
 
 const MIB: u64 = 1 << 20;
@@ -19,9 +19,18 @@ struct Volume {
     /// It keeps the namespace, and ends with its input.
     process: Child,
     path: PathBuf,
+    /// The mount point, if it is removed with the volume.
+    directory: Option<tempfile::TempDir>,
 }
 
 impl Volume {
+    fn new(mebibytes: u64) -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut volume = Self::mount(directory.path(), mebibytes);
+        volume.directory = Some(directory);
+        volume
+    }
+
     fn mount(path: &Path, mebibytes: u64) -> Self {
         fs::create_dir_all(path).expect("a directory");
         let script =
@@ -35,23 +44,21 @@ impl Volume {
             .expect("unshare is there");
         let output = BufReader::new(process.stdout.take().expect("it is piped"));
         assert!(output.lines().next().is_some(), "no volume can be mounted");
-        let path = path.to_owned();
-        Self { process, path }
+        Self {
+            process,
+            path: path.to_owned(),
+            directory: None,
+        }
     }
 
     /// The command line that runs the program in the volume's namespace.
     fn enter(&self, program: &str) -> Vec<String> {
+        let enter = "nsenter --preserve-credentials --user --mount --target".split(' ');
         let process = self.process.id().to_string();
-        let words = [
-            "nsenter",
-            "--preserve-credentials",
-            "--user",
-            "--mount",
-            "--target",
-            &process,
-            program,
-        ];
-        words.map(String::from).into()
+        enter
+            .chain([&*process, program])
+            .map(String::from)
+            .collect()
     }
 
     fn command(&self, program: &str) -> Command {
@@ -84,19 +91,11 @@ impl Volume {
 
     fn resize(&self, mebibytes: u64) {
         let mut mount = self.command("mount");
-        mount.args([
-            "--options-mode",
-            "ignore",
-            "-o",
-            &format!("remount,size={mebibytes}m"),
-        ]);
-        assert!(
-            mount
-                .arg(&self.path)
-                .status()
-                .expect("mount is there")
-                .success()
-        );
+        mount.args(["--options-mode", "ignore", "-o"]);
+        mount
+            .arg(format!("remount,size={mebibytes}m"))
+            .arg(&self.path);
+        assert!(mount.status().expect("mount is there").success());
     }
 
     /// Another program takes all free space.
@@ -115,11 +114,6 @@ impl Drop for Volume {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
-}
-
-fn with_volume(mebibytes: u64, test: impl FnOnce(&Volume)) {
-    let directory = tempfile::tempdir().expect("a directory");
-    test(&Volume::mount(directory.path(), mebibytes));
 }
 
 /// A release writes the name, so long names make it as large as the grant.
@@ -146,143 +140,130 @@ fn lock_until_full(client: &mut Client, step: usize) -> usize {
 }
 
 fn await_space(mut ask: impl FnMut(&str) -> Reply) {
-    eventually(|| (ask("SET new a PX 1000") == text("OK")).then_some(()));
+    wait_until(|| ask("SET new a PX 1000") == text("OK"));
 }
 
 #[test]
 fn the_space_of_flushed_locks_is_reclaimed() {
-    with_volume(48, |volume| {
-        let server = volume.start(PROGRAM);
-        let mut client = server.client();
-        for step in [250, 10] {
-            assert!(lock_until_full(&mut client, step) > 2500);
-            assert_eq!(client.ask("FLUSHALL"), text("OK"));
-            await_space(|command| client.ask(command));
-            eventually(|| (volume.used() < 16 * MIB).then_some(()));
-        }
-    });
+    let volume = Volume::new(48);
+    let server = volume.start(PROGRAM);
+    let mut client = server.client();
+    for step in [250, 10] {
+        assert!(lock_until_full(&mut client, step) > 2500);
+        client.assert_ok("FLUSHALL");
+        await_space(|command| client.ask(command));
+        wait_until(|| volume.used() < 16 * MIB);
+    }
 }
 
 #[test]
 fn the_file_shrinks_on_a_disk_with_plenty_of_space_too() {
-    with_volume(400, |volume| {
-        let server = volume.start(PROGRAM);
-        let mut client = server.client();
-        client.pipeline((0..10_000).map(|number| format!("SET {} a", name(number))));
-        assert!(volume.used() > 40 * MIB);
-        assert_eq!(client.ask("FLUSHALL"), text("OK"));
-        eventually(|| (volume.used() < 16 * MIB).then_some(()));
-    });
+    let volume = Volume::new(400);
+    let server = volume.start(PROGRAM);
+    let mut client = server.client();
+    client.pipeline((0..10_000).map(|number| format!("SET {} a", name(number))));
+    assert!(volume.used() > 40 * MIB);
+    client.assert_ok("FLUSHALL");
+    wait_until(|| volume.used() < 16 * MIB);
 }
 
 #[test]
 fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
-    with_volume(48, |volume| {
-        let server = volume.start(PROGRAM);
-        let mut client = server.client();
-        let count = lock_until_full(&mut client, 100);
-        let for_each = |client: &mut Client, command: &str, numbers: std::ops::Range<usize>| {
-            let replies =
-                client.pipeline(numbers.map(|number| command.replace('@', &name(number))));
-            assert_eq!(
-                replies.iter().find(|reply| **reply != Number(1)),
-                None,
-                "{command}"
-            );
-        };
-        for _ in 0..4 {
-            volume.fill();
-            for_each(&mut client, "TENURE.RENEW @ a PX 3600000", 0..count);
-        }
-        server.kill();
-        let server = volume.start(PROGRAM);
-        let mut client = server.client();
-        for_each(&mut client, "TENURE.UNLOCK @ a", 0..count / 2);
-        await_space(|command| client.ask(command));
+    let volume = Volume::new(48);
+    let server = volume.start(PROGRAM);
+    let mut client = server.client();
+    let count = lock_until_full(&mut client, 100);
+    let for_each = |client: &mut Client, command: &str, numbers: std::ops::Range<usize>| {
+        let replies = client.pipeline(numbers.map(|number| command.replace('@', &name(number))));
         assert_eq!(
-            client.ask(&format!("SET {} b NX", name(count - 1))),
-            Nil,
-            "I1"
+            replies.iter().find(|reply| **reply != Number(1)),
+            None,
+            "{command}"
         );
-        for_each(&mut client, "TENURE.UNLOCK @ a", count / 2..count);
-    });
+    };
+    for _ in 0..4 {
+        volume.fill();
+        for_each(&mut client, "TENURE.RENEW @ a PX 3600000", 0..count);
+    }
+    server.kill();
+    let server = volume.start(PROGRAM);
+    let mut client = server.client();
+    for_each(&mut client, "TENURE.UNLOCK @ a", 0..count / 2);
+    await_space(|command| client.ask(command));
+    assert_eq!(
+        client.ask(&format!("SET {} b NX", name(count - 1))),
+        Nil,
+        "I1"
+    );
+    for_each(&mut client, "TENURE.UNLOCK @ a", count / 2..count);
 }
 
 #[test]
 fn a_program_that_takes_all_free_space_at_once_does_not_drain_the_reserve() {
-    with_volume(16, |volume| {
-        let server = volume.start(PROGRAM);
-        let mut client = server.client();
-        let command = |verb: &str, number| format!("TENURE.{verb} {number:040} a PX 600000");
-        client.pipeline((0..200).map(|number| command("LOCK", number)));
-        for round in 0..3000 {
-            volume.fill();
-            let renewed =
-                client.pipeline((0..20).map(|number| command("RENEW", (round + number) % 200)));
-            assert_eq!(renewed, vec![Number(1); 20], "round {round}");
-        }
-    });
+    let volume = Volume::new(16);
+    let server = volume.start(PROGRAM);
+    let mut client = server.client();
+    let command = |verb: &str, number| format!("TENURE.{verb} {number:040} a PX 600000");
+    client.pipeline((0..200).map(|number| command("LOCK", number)));
+    for round in 0..3000 {
+        volume.fill();
+        let renewed =
+            client.pipeline((0..20).map(|number| command("RENEW", (round + number) % 200)));
+        assert_eq!(renewed, vec![Number(1); 20], "round {round}");
+    }
 }
 
 #[test]
 fn commands_that_a_disk_without_any_space_refuses_are_counted() {
-    with_volume(16, |volume| {
-        let metrics = own_address();
-        let server = Server::start_by(
-            volume.command(PROGRAM),
-            &volume.path,
-            &["--metrics", &metrics, "--max-memory", "1g"],
-        );
-        volume.fill();
-        let (mut large, value) = (server.client(), "v".repeat(60_000));
-        let pairs: Vec<_> = (0..150).map(|number| format!("{number} {value}")).collect();
-        large.send(&format!("MSET {}", pairs.join(" ")));
-        eventually(|| (metric(&metrics, "tenure_disk_low") > 0.0).then_some(()));
-        assert!(is_error(&server.client().ask("DEL job"), "MISCONF"));
-        assert!(metric(&metrics, "tenure_refusals_total{limit=\"disk\"}") > 0.0);
-        // The command that has filled the disk is stored once there is space.
-        volume.resize(64);
-        assert_eq!(large.read(), text("OK"));
-    });
+    let volume = Volume::new(16);
+    let metrics = own_address();
+    let server = Server::start_by(
+        volume.command(PROGRAM),
+        &volume.path,
+        &["--metrics", &metrics, "--max-memory", "1g"],
+    );
+    volume.fill();
+    let (mut large, value) = (server.client(), "v".repeat(60_000));
+    let pairs: Vec<_> = (0..150).map(|number| format!("{number} {value}")).collect();
+    large.send(&format!("MSET {}", pairs.join(" ")));
+    wait_until(|| metric(&metrics, "tenure_disk_low") > 0.0);
+    server.client().assert_error("DEL job", "MISCONF");
+    assert!(metric(&metrics, "tenure_refusals_total{limit=\"disk\"}") > 0.0);
+    // The command that has filled the disk is stored once there is space.
+    volume.resize(64);
+    assert_eq!(large.read(), text("OK"));
 }
 
 #[test]
 fn the_space_of_expired_locks_is_reclaimed_without_any_command() {
-    with_volume(48, |volume| {
-        let server = volume.start(PROGRAM);
-        let mut client = server.client();
-        let count = lock_until_full(&mut client, 100);
-        client.pipeline(
-            (0..count).map(|number| format!("PEXPIRE {} {}", name(number), 1000 + number)),
-        );
-        eventually(|| (volume.used() < 16 * MIB).then_some(()));
-        await_space(|command| client.ask(command));
-        assert!(lock_until_full(&mut client, 100) > count / 10 * 8);
-    });
+    let volume = Volume::new(48);
+    let server = volume.start(PROGRAM);
+    let mut client = server.client();
+    let count = lock_until_full(&mut client, 100);
+    client.pipeline((0..count).map(|number| format!("PEXPIRE {} {}", name(number), 1000 + number)));
+    wait_until(|| volume.used() < 16 * MIB);
+    await_space(|command| client.ask(command));
+    assert!(lock_until_full(&mut client, 100) > count / 10 * 8);
 }
 
 #[test]
 fn the_space_of_a_volume_that_the_last_release_has_filled_is_reclaimed() {
     for is_flushed in [true, false] {
-        with_volume(48, |volume| {
-            let old = volume.start(&released());
-            let count = lock_until_full(&mut old.client(), 10);
-            if is_flushed {
-                assert_eq!(old.client().ask("FLUSHALL"), text("OK"));
-            }
-            old.kill();
-            let server = volume.start(PROGRAM);
-            let mut client = server.client();
-            if !is_flushed {
-                assert_eq!(
-                    client.ask(&format!("TENURE.RENEW {} a PX 600000", name(count - 1))),
-                    Number(1)
-                );
-                assert_eq!(client.ask("FLUSHALL"), text("OK"));
-            }
-            await_space(|command| client.ask(command));
-            eventually(|| (volume.used() < 16 * MIB).then_some(()));
-        });
+        let volume = Volume::new(48);
+        let old = volume.start(&released());
+        let count = lock_until_full(&mut old.client(), 10);
+        if is_flushed {
+            old.client().assert_ok("FLUSHALL");
+        }
+        old.kill();
+        let server = volume.start(PROGRAM);
+        let mut client = server.client();
+        if !is_flushed {
+            client.assert_reply(&format!("TENURE.RENEW {} a PX 600000", name(count - 1)), 1);
+            client.assert_ok("FLUSHALL");
+        }
+        await_space(|command| client.ask(command));
+        wait_until(|| volume.used() < 16 * MIB);
     }
 }
 
@@ -310,7 +291,7 @@ fn lock_in_group(group: &Group, count: usize) -> usize {
 fn await_space_at_all_nodes(group: &Group) {
     await_space(|command| group.ask(0, command));
     for node in 0..3 {
-        eventually(|| (metric(&group.metrics[node], "tenure_disk_low") < 1.0).then_some(()));
+        wait_until(|| group.metric(node, "tenure_disk_low") < 1.0);
         group.wait_until_ready(node);
     }
 }
@@ -319,7 +300,7 @@ fn await_space_at_all_nodes(group: &Group) {
 fn the_space_of_a_group_is_reclaimed() {
     let (group, _volumes) = group_on([24; 3]);
     assert!(lock_in_group(&group, 1000) < 1000);
-    assert_eq!(group.ask(0, "FLUSHALL"), text("OK"));
+    group.assert_ok(0, "FLUSHALL");
     await_space_at_all_nodes(&group);
 }
 
@@ -328,11 +309,11 @@ fn a_follower_whose_disk_was_too_small_for_the_locks_catches_up_when_they_have_e
     let (mut group, _volumes) = group_on([200, 200, 16]);
     group.elect(0);
     assert_eq!(lock_in_group(&group, 400), 400);
-    assert_eq!(group.ask(0, "FLUSHALL"), text("OK"));
+    group.assert_ok(0, "FLUSHALL");
     await_space_at_all_nodes(&group);
-    assert_eq!(group.ask(0, "SET job a"), text("OK"));
+    group.assert_ok(0, "SET job a");
     group.take(0).kill();
-    assert_eq!(group.ask(2, "GET job"), text("a"));
+    group.assert_reply(2, "GET job", "a");
 }
 
 /// File systems with quotas can't be mounted everywhere. This reports a full volume as they do.
@@ -348,28 +329,22 @@ const QUOTA: &str = r"
 #[test]
 fn an_exhausted_quota_is_a_full_disk_and_does_not_stop_the_server() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (source, library) = (
-        directory.path().join("quota.c"),
-        directory.path().join("quota.so"),
-    );
+    let source = directory.path().join("quota.c");
+    let library = directory.path().join("quota.so");
     fs::write(&source, QUOTA).expect("written");
     let built = Command::new("cc")
         .args(["-shared", "-fPIC", "-o"])
         .args([&library, &source])
         .status();
     assert!(built.expect("a C compiler is there").success());
-    with_volume(24, |volume| {
-        let mut program = volume.command(PROGRAM);
-        program.env("LD_PRELOAD", &library);
-        let server = Server::start_by(program, &volume.path, &[]);
-        let mut client = server.client();
-        volume.fill();
-        let count = lock_until_full(&mut client, 10);
-        assert_eq!(
-            client.ask(&format!("TENURE.UNLOCK {} a", name(count - 1))),
-            Number(1)
-        );
-        fs::remove_file(volume.file("ballast")).expect("removed");
-        await_space(|command| client.ask(command));
-    });
+    let volume = Volume::new(24);
+    let mut program = volume.command(PROGRAM);
+    program.env("LD_PRELOAD", &library);
+    let server = Server::start_by(program, &volume.path, &[]);
+    let mut client = server.client();
+    volume.fill();
+    let count = lock_until_full(&mut client, 10);
+    client.assert_reply(&format!("TENURE.UNLOCK {} a", name(count - 1)), 1);
+    fs::remove_file(volume.file("ballast")).expect("removed");
+    await_space(|command| client.ask(command));
 }

@@ -14,7 +14,7 @@ use tenure::server::{
 use tokio::runtime::{Builder, Runtime};
 
 use super::group::SECRET as GROUP_SECRET;
-use super::{Client, Error, Nil, Number, Text, eventually, is_error, own_address, text};
+use super::{Client, Nil, Number, eventually, is_error, own_address, text, wait_until};
 
 const SECRET: &str = "hunter2";
 
@@ -34,6 +34,16 @@ fn start(runtime: &Runtime, directory: &Path) -> Result<Server, ServerError> {
     runtime.block_on(builder(Storage::directory(directory)).start())
 }
 
+/// The founders of a group at these addresses.
+pub(super) fn group_builders(directory: &Path, addresses: &[String; 3]) -> [ServerBuilder; 3] {
+    [0, 1, 2].map(|node| {
+        let options = GroupOptions::new("test", GROUP_SECRET).peers(addresses);
+        let storage = Storage::group(directory.join(node.to_string()), options);
+        let address: SocketAddr = addresses[node].parse().expect("an address");
+        Server::builder(storage).listen(address)
+    })
+}
+
 fn client(server: &Server) -> Client {
     Client::connect(server.local_addr())
 }
@@ -50,10 +60,10 @@ fn two_servers_in_one_process_share_nothing() {
             .block_on(builder(Storage::in_memory()).start())
             .expect("it starts")
     });
-    assert_eq!(client(&one).ask("SET lock a NX PX 60000"), text("OK"));
-    assert_eq!(client(&other).ask("SET lock b NX PX 60000"), text("OK"));
+    client(&one).assert_ok("SET lock a NX PX 60000");
+    client(&other).assert_ok("SET lock b NX PX 60000");
     runtime.block_on(one.shutdown()).expect("it stops");
-    assert_eq!(client(&other).ask("GET lock"), text("b"));
+    client(&other).assert_reply("GET lock", "b");
 }
 
 #[test]
@@ -81,10 +91,8 @@ fn a_current_thread_runtime_serves_waiters_and_saves_locks() {
 #[test]
 fn a_shutdown_frees_addresses_and_directory_for_a_restart() {
     let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
-    let (data, socket) = (
-        directory.path().join("data"),
-        directory.path().join("socket"),
-    );
+    let data = directory.path().join("data");
+    let socket = directory.path().join("socket");
     let builder = builder(Storage::directory(&data))
         .unix_socket(&socket, None)
         .metrics(([127, 0, 0, 1], 0))
@@ -97,7 +105,7 @@ fn a_shutdown_frees_addresses_and_directory_for_a_restart() {
             .expect("it starts");
         assert_eq!(server.recovery_wait(), Duration::ZERO);
         let (mut holder, mut waiter) = (client(&server), client(&server));
-        assert_eq!(holder.ask("EXISTS lock"), Number((round > 0).into()));
+        holder.assert_reply("EXISTS lock", Number((round > 0).into()));
         let token = holder.token("TENURE.LOCK lock mine PX 600000");
         assert!(round == 0 || token == last, "the token never changes");
         last = token;
@@ -107,24 +115,16 @@ fn a_shutdown_frees_addresses_and_directory_for_a_restart() {
         );
 
         waiter.send("TENURE.LOCK lock other PX 1000 WAIT 600000");
-        eventually(|| {
-            matches!(holder.ask("INFO"), Text(info) if info.contains("blocked_clients:1\r"))
-                .then_some(())
-        });
+        holder.wait_for_waiters(1);
         let metrics = server.metrics_addr().expect("they are served");
-        let [_idle, mut scraper] =
-            [(); 2].map(|()| TcpStream::connect(metrics).expect("it listens"));
-        scraper
-            .write_all(b"GET /metrics HTTP/1.1\r\n\r\n")
-            .expect("connected");
-        let mut reply = String::new();
-        scraper.read_to_string(&mut reply).expect("text");
+        let _idle = TcpStream::connect(metrics).expect("it listens");
+        let reply = super::http_get(&metrics.to_string(), "/metrics");
         assert!(reply.contains("\ntenure_locks 1\n"), "{reply}");
 
         runtime.block_on(server.shutdown()).expect("saved");
         assert!(is_closed(holder) && is_closed(waiter) && !socket.exists());
     }
-    eventually(|| (runtime.metrics().num_alive_tasks() == 0).then_some(()));
+    wait_until(|| runtime.metrics().num_alive_tasks() == 0);
 }
 
 /// The client is still sending when the server closes the connection.
@@ -152,7 +152,7 @@ fn a_pipelining_client_gets_the_reply_of_every_grant_at_a_shutdown() {
             };
             (0..u64::MAX).find(|&at| requests.write_all(batch(at).as_bytes()).is_err())
         });
-        eventually(|| (observer.ask("EXISTS lock-5-0") == Number(1)).then_some(()));
+        wait_until(|| observer.ask("EXISTS lock-5-0") == Number(1));
         let shutdown = runtime.spawn(server.shutdown());
         assert!(is_closed(observer));
         // Time for the server to close the other connection too.
@@ -168,9 +168,9 @@ fn a_pipelining_client_gets_the_reply_of_every_grant_at_a_shutdown() {
         received.len() / "+OK\r\n".len()
     });
     let server = start(&runtime, directory.path()).expect("it starts again");
-    assert_eq!(
-        client(&server).ask("DBSIZE"),
-        Number(i64::try_from(acknowledged).expect("in range"))
+    client(&server).assert_reply(
+        "DBSIZE",
+        Number(i64::try_from(acknowledged).expect("in range")),
     );
 }
 
@@ -179,42 +179,36 @@ fn dropping_the_handle_shuts_down_gracefully() {
     let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
     let server = start(&runtime, directory.path()).expect("it starts");
     let mut holder = client(&server);
-    assert_eq!(holder.ask("SET lock mine NX PX 600000"), text("OK"));
+    holder.assert_ok("SET lock mine NX PX 600000");
     drop(server);
     assert!(is_closed(holder));
-    eventually(|| (runtime.metrics().num_alive_tasks() == 0).then_some(()));
+    wait_until(|| runtime.metrics().num_alive_tasks() == 0);
     let server = start(&runtime, directory.path()).expect("it starts again");
     assert_eq!(server.recovery_wait(), Duration::ZERO);
-    assert_eq!(client(&server).ask("GET lock"), text("mine"));
+    client(&server).assert_reply("GET lock", "mine");
 }
 
 #[test]
 fn a_cancelled_start_is_no_crash() {
     let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
     let server = start(&runtime, directory.path()).expect("it starts");
-    assert_eq!(
-        client(&server).ask("SET lock mine NX PX 600000"),
-        text("OK")
-    );
+    client(&server).assert_ok("SET lock mine NX PX 600000");
     runtime.block_on(server.shutdown()).expect("saved");
     {
         let _runtime = runtime.enter();
         let started = pin!(builder(Storage::directory(directory.path())).start());
         let _ = started.poll(&mut Context::from_waker(Waker::noop()));
     }
-    eventually(|| (runtime.metrics().num_alive_tasks() == 0).then_some(()));
+    wait_until(|| runtime.metrics().num_alive_tasks() == 0);
     let server = start(&runtime, directory.path()).expect("it starts again");
-    assert_eq!(client(&server).ask("GET lock"), text("mine"));
+    client(&server).assert_reply("GET lock", "mine");
 }
 
 #[test]
 fn a_runtime_that_ends_first_costs_no_lock() {
     let (first, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
     let server = start(&first, directory.path()).expect("it starts");
-    assert_eq!(
-        client(&server).ask("SET lock mine NX PX 600000"),
-        text("OK")
-    );
+    client(&server).assert_ok("SET lock mine NX PX 600000");
     drop(first);
     let second = runtime();
     let error = second.block_on(server.shutdown()).expect_err("too late");
@@ -231,12 +225,10 @@ fn a_group_whose_runtime_ends_first_restarts_at_once() {
     let addresses = [own_address(), own_address(), own_address()];
     for expected in [text("OK"), Nil, Nil] {
         let runtime = runtime();
-        let nodes = [0, 1, 2].map(|node| {
-            let options = GroupOptions::new("test", GROUP_SECRET).peers(&addresses);
-            let storage = Storage::group(directory.path().join(node.to_string()), options);
-            let address: SocketAddr = addresses[node].parse().expect("an address");
-            let start = Server::builder(storage).listen(address).start();
-            runtime.block_on(start).expect("the directory is free")
+        let nodes = group_builders(directory.path(), &addresses).map(|builder| {
+            runtime
+                .block_on(builder.start())
+                .expect("the directory is free")
         });
         let reply = eventually(|| {
             Some(client(&nodes[0]).ask("SET lock mine NX PX 600000"))
@@ -253,24 +245,15 @@ fn a_damaged_directory_is_refused_until_it_is_repaired() {
     let path = directory.path();
     let server = start(&runtime, path).expect("it starts");
     let before = client(&server).token("TENURE.LOCK lock mine PX 1");
-    assert_eq!(
-        repair(path, Duration::ZERO, None)
-            .expect_err("it runs")
-            .kind(),
-        ErrorKind::InUse
-    );
+    let refusal = |why| repair(path, Duration::ZERO, None).expect_err(why).kind();
+    assert_eq!(refusal("it runs"), ErrorKind::InUse);
     runtime.block_on(server.shutdown()).expect("saved");
 
     fs::remove_dir_all(path.join("log")).expect("removed");
     let error = start(&runtime, path).expect_err("tokens would restart");
     assert_eq!(error.kind(), ErrorKind::Damaged);
     assert!(error.to_string().contains("--repair"), "{error}");
-    assert_eq!(
-        repair(path, Duration::ZERO, None)
-            .expect_err("no bound")
-            .kind(),
-        ErrorKind::Damaged
-    );
+    assert_eq!(refusal("no bound"), ErrorKind::Damaged);
     let report = repair(path, Duration::ZERO, Some(before.cast_unsigned())).expect("repaired");
     assert!(report.contains("entries.db is missing"), "{report}");
     let server = start(&runtime, path).expect("it starts");
@@ -288,7 +271,7 @@ fn credentials_are_required_and_never_shown() {
         .users([("ann", "old"), ("ann", "new")]);
     assert!(!format!("{builder:?}").contains(SECRET));
     let server = runtime.block_on(builder.start()).expect("it starts");
-    assert!(matches!(client(&server).ask("GET lock"), Error(why) if why.starts_with("NOAUTH")));
+    client(&server).assert_error("GET lock", "NOAUTH");
     for (credentials, is_accepted) in [
         (SECRET, true),
         ("ann old", true),
@@ -324,44 +307,26 @@ fn a_bad_option_is_a_typed_error_that_says_what_to_do() {
         assert!(shown.contains(advice) && !shown.contains(SECRET), "{shown}");
         assert!(!data.exists(), "{option}");
     };
-    for (builder, option, advice) in [
-        (good().password(""), "password", "give one"),
-        (good().password("hunter2\n"), "password", "remove it"),
-        (good().password("${PASSWORD}"), "password", "placeholder"),
-        (good().users([("", ""); 0]), "user", "add one"),
-        (
-            good().users([("ann", "a"), (SECRET, "")]),
-            "user",
-            "user 2 of 2",
-        ),
-        (
-            good().users([("default", "a")]).password(SECRET),
-            "user",
-            "keep one",
-        ),
-        (good().max_clients(0), "max-clients", "raise it"),
-        #[cfg(unix)]
-        (good().unix_socket("", None), "unix-socket", "name a file"),
-        (good().max_argument(0), "max-argument", "raise it"),
-        (
-            good().snapshot_every(Duration::ZERO),
-            "snapshot-every",
-            "raise it",
-        ),
-        (
-            good().unix_socket(&missing, Some(660)),
-            "unix-socket-mode",
-            "octal",
-        ),
-        (builder(Storage::directory("")), "data", "empty"),
-        (builder(Storage::directory("~/locks")), "data", "plain path"),
-        (
-            builder(Storage::directory("$DATA/locks")),
-            "data",
-            "plain path",
-        ),
-    ] {
-        refuses(builder, InvalidOption, option, advice);
+    let invalid = |builder, option, advice| refuses(builder, InvalidOption, option, advice);
+    invalid(good().password(""), "password", "give one");
+    invalid(good().password("hunter2\n"), "password", "remove it");
+    invalid(good().password("${PASSWORD}"), "password", "placeholder");
+    invalid(good().users([("", ""); 0]), "user", "add one");
+    let second_is_empty = good().users([("ann", "a"), (SECRET, "")]);
+    invalid(second_is_empty, "user", "user 2 of 2");
+    let default_twice = good().users([("default", "a")]).password(SECRET);
+    invalid(default_twice, "user", "keep one");
+    invalid(good().max_clients(0), "max-clients", "raise it");
+    #[cfg(unix)]
+    invalid(good().unix_socket("", None), "unix-socket", "name a file");
+    invalid(good().max_argument(0), "max-argument", "raise it");
+    let no_interval = good().snapshot_every(Duration::ZERO);
+    invalid(no_interval, "snapshot-every", "raise it");
+    let decimal_mode = good().unix_socket(&missing, Some(660));
+    invalid(decimal_mode, "unix-socket-mode", "octal");
+    invalid(builder(Storage::directory("")), "data", "empty");
+    for path in ["~/locks", "$DATA/locks"] {
+        invalid(builder(Storage::directory(path)), "data", "plain path");
     }
     refuses(good().listen(address), Listen, "listen", "can't listen");
     refuses(good().metrics(address), Listen, "metrics", "can't listen");
@@ -400,12 +365,7 @@ fn a_bad_option_is_a_typed_error_that_says_what_to_do() {
             (cluster().shards(0), "shards", "from 1 to"),
             (cluster().term(Duration::from_secs(1)), "term", "from 2 to"),
         ] {
-            refuses(
-                builder(Storage::cluster(cluster)),
-                InvalidOption,
-                option,
-                advice,
-            );
+            invalid(builder(Storage::cluster(cluster)), option, advice);
         }
     }
 }
@@ -419,7 +379,7 @@ fn the_largest_limits_mean_no_limit() {
         .max_argument(usize::MAX)
         .max_waiting(usize::MAX);
     let server = runtime.block_on(builder.start()).expect("it starts");
-    assert_eq!(client(&server).ask("SET lock mine"), text("OK"));
+    client(&server).assert_ok("SET lock mine");
     runtime.block_on(server.shutdown()).expect("saved");
 }
 
@@ -447,10 +407,8 @@ fn a_node_hands_its_locks_to_another_one_in_the_same_process() {
             .expect("it joins")
     };
     let first = start();
-    assert_eq!(
-        ask(&mut client(&first), "SET lock mine NX PX 600000"),
-        text("OK")
-    );
+    let granted = ask(&mut client(&first), "SET lock mine NX PX 600000");
+    assert_eq!(granted, text("OK"));
     let second = start();
     runtime.block_on(first.shutdown()).expect("it leaves");
     assert_eq!(ask(&mut client(&second), "GET lock"), text("mine"));
@@ -468,5 +426,5 @@ fn a_check_needs_no_runtime_and_leaves_a_running_server_alone() {
         (error.kind(), error.option()),
         (ErrorKind::Tls, Some("tls-cert"))
     );
-    assert_eq!(client(&server).ask("SET lock a"), text("OK"));
+    client(&server).assert_ok("SET lock a");
 }

@@ -5,7 +5,7 @@ use tenure_test_support::servers::{Bypass, Postgres, Replicated};
 
 use super::cluster::{ask, postgres_url};
 use super::options::{Launch, flags};
-use super::{Nil, eventually, text};
+use super::{Nil, text, wait_until};
 
 /// No keep-alive is due during a test, and a lock of an hour is still written.
 const TERM: &str = "600";
@@ -89,7 +89,7 @@ fn the_loss_of_a_head_that_was_only_read_does_not_stop_a_node() {
     server.psql(&[&move_head(1), refuse]);
     let mut launch = node(&postgres_url(&server), "2");
     let second = launch.start();
-    eventually(|| launch.log().contains("can't be opened").then_some(()));
+    wait_until(|| launch.log().contains("can't be opened"));
     let allow = "ALTER TABLE tenure_cluster DROP CONSTRAINT away";
     server.psql(&["BEGIN", allow, &move_head(-1), "COMMIT"]);
     assert_eq!(ask(&mut second.client(), "SET job b NX"), Nil);

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use super::group::Group;
 use super::transactions::transact;
-use super::{Array, Client, Nil, Number, Reply, eventually, http_get, is_error, metric, text};
+use super::{Array, Client, Nil, Number, Reply, http_get, is_error, text, wait_until};
 
 /// Counts to the next number in each of these ways, with reads between. Every reply shows how often
 /// the command has run.
@@ -16,7 +16,7 @@ fn count(client: &mut Client, name: &str, way: usize, last: i64) -> Option<i64> 
     let (replies, expected): (Vec<Reply>, _) = match way {
         0 => (vec![client.ask(&incr)], vec![Number(next)]),
         1 => (
-            client.pipeline([get.clone(), incr, get].into_iter()),
+            client.pipeline([get.clone(), incr, get]),
             vec![
                 text(&last.to_string()),
                 Number(next),
@@ -44,17 +44,15 @@ fn commands_under_way_run_once_and_their_clients_stay_connected_when_leaders_are
         let (is_over, done) = (AtomicBool::new(false), AtomicI64::new(0));
         let progress = |steps| {
             let end = done.load(Ordering::Relaxed) + steps;
-            eventually(|| (done.load(Ordering::Relaxed) > end).then_some(()));
+            wait_until(|| done.load(Ordering::Relaxed) > end);
         };
         thread::scope(|scope| {
             scopeguard::defer!(is_over.store(true, Ordering::Relaxed));
             for number in 0..12 {
-                let (mut client, name) = (
-                    group.client([one, other][number % 2]),
-                    format!("{round}-{number}"),
-                );
+                let mut client = group.client([one, other][number % 2]);
+                let name = format!("{round}-{number}");
                 let (is_over, done) = (&is_over, &done);
-                assert_eq!(group.ask(leader, &format!("SET {name} 0")), text("OK"));
+                group.assert_ok(leader, &format!("SET {name} 0"));
                 scope.spawn(move || {
                     let mut last = 0;
                     while !is_over.load(Ordering::Relaxed) {
@@ -83,16 +81,16 @@ fn a_waiter_gets_the_item_that_a_killed_leader_has_given_it() {
         let [leader, one, other] = group.roles();
         let (mut waiter, mut pusher) = (group.client(one), group.client(leader));
         waiter.send("BLPOP queue 0");
-        eventually(|| (metric(&group.metrics[leader], "tenure_waiting") > 0.0).then_some(()));
+        wait_until(|| group.metric(leader, "tenure_waiting") > 0.0);
         let signal = |group: &Group, signal| {
             for node in [one, other] {
-                group.nodes[node].as_ref().expect("it runs").signal(signal);
+                group.server(node).signal(signal);
             }
         };
         let last_entry = group.status(leader, "last_entry");
         signal(&group, Signal::STOP);
         pusher.send("RPUSH queue first");
-        eventually(|| (group.status(leader, "last_entry") != last_entry).then_some(()));
+        wait_until(|| group.status(leader, "last_entry") != last_entry);
         group.take(leader).kill();
         signal(&group, Signal::CONT);
         group.ask(other, "RPUSH queue second");
@@ -119,32 +117,27 @@ fn a_waiter_waits_on_when_its_node_has_lost_the_connection_to_the_leader() {
     let mut waiter = group.client(follower);
     waiter.send("BLPOP queue 0");
     let wait_for = |is_waiting| {
-        eventually(|| {
-            ((metric(&group.metrics[leader], "tenure_waiting") > 0.0) == is_waiting).then_some(())
-        });
+        wait_until(|| (group.metric(leader, "tenure_waiting") > 0.0) == is_waiting);
     };
     wait_for(true);
-    let paused = group.nodes[follower].as_ref().expect("it runs");
+    let paused = group.server(follower);
     paused.signal(Signal::STOP);
     wait_for(false);
-    assert_eq!(group.ask(leader, "RPUSH queue a b"), Number(2));
+    group.assert_reply(leader, "RPUSH queue a b", 2);
     paused.signal(Signal::CONT);
     assert_eq!(waiter.read(), Array(vec![text("queue"), text("a")]));
-    assert_eq!(waiter.ask("LRANGE queue 0 -1"), Array(vec![text("b")]));
+    waiter.assert_reply("LRANGE queue 0 -1", Array(vec![text("b")]));
 }
 
 #[test]
 fn the_clients_of_other_nodes_do_not_count_against_the_leaders_limit() {
-    let mut group = Group::new();
-    for node in 0..3 {
-        group.start(node, &["--max-clients", "40"]);
-    }
+    let group = Group::new().found_with(&["--max-clients", "40"]);
     let [_, one, other] = group.roles();
     let mut clients: Vec<_> = (0..60)
         .map(|number| group.client([one, other][number % 2]))
         .collect();
     for (client, number) in clients.iter_mut().zip(1..) {
-        assert_eq!(client.ask("INCR count"), Number(number));
+        client.assert_reply("INCR count", number);
     }
 }
 
@@ -157,11 +150,7 @@ fn a_node_without_a_leader_is_not_ready_and_keeps_no_subscribers() {
     group.take(other).kill();
     group.take(leader).kill();
     assert!(subscriber.is_closed());
-    assert!(is_error(
-        &group.client(alone).ask("SUBSCRIBE news"),
-        "CLUSTERDOWN"
-    ));
-    assert!(http_get(&group.metrics[alone], "/readyz").contains("503"));
+    group.assert_no_service(alone, "SUBSCRIBE news");
     group.start(other, &[]);
     group.wait_until_ready(alone);
     assert!(matches!(
@@ -173,10 +162,7 @@ fn a_node_without_a_leader_is_not_ready_and_keeps_no_subscribers() {
 /// No election comes before the test times out.
 #[test]
 fn a_follower_reports_a_lost_leader_long_before_it_stands_for_election() {
-    let mut group = Group::new();
-    for node in 0..3 {
-        group.start(node, &["--election-timeout", "60s"]);
-    }
+    let mut group = Group::new().found_with(&["--election-timeout", "60s"]);
     let [leader, follower, _] = group.roles();
     group.wait_until_ready(follower);
     let mut client = group.client(follower);
@@ -184,8 +170,8 @@ fn a_follower_reports_a_lost_leader_long_before_it_stands_for_election() {
     assert_eq!(link(), "up");
     let lost = group.take(leader);
     lost.signal(Signal::STOP);
-    eventually(|| (http_get(&group.metrics[follower], "/readyz").contains("503")).then_some(()));
+    wait_until(|| http_get(&group.metrics[follower], "/readyz").contains("503"));
     lost.kill();
-    eventually(|| (link() == "down").then_some(()));
+    wait_until(|| link() == "down");
     assert_eq!(group.status(follower, "leader"), group.addresses[leader]);
 }

@@ -15,8 +15,8 @@ use super::options::flags;
 use super::scripts::{FILL, contents, eval, load};
 use super::transactions::transact;
 use super::{
-    Array, Client, Error, Nil, Number, PROGRAM, Reply, Server, Text, eventually, http_get,
-    is_error, metric, own_address, text,
+    Array, Client, Nil, Number, PROGRAM, Reply, Server, Text, assert_error_has, eventually,
+    http_get, is_error, metric, own_address, text, wait_until,
 };
 
 pub(super) const SECRET: &str = "0123456789abcdef";
@@ -47,10 +47,12 @@ impl Group {
         Self::new().found()
     }
 
-    pub(super) fn found(mut self) -> Self {
-        for node in 0..3 {
-            self.start(node, &[]);
-        }
+    pub(super) fn found(self) -> Self {
+        self.found_with(&[])
+    }
+
+    pub(super) fn found_with(mut self, options: &[&str]) -> Self {
+        (0..3).for_each(|node| self.start(node, options));
         self.leader();
         self
     }
@@ -61,14 +63,8 @@ impl Group {
 
     pub(super) fn start(&mut self, node: usize, more: &[&str]) {
         let peers = self.addresses[..3].join(",");
-        let mut options = vec![
-            "--listen",
-            &self.addresses[node],
-            "--metrics",
-            &self.metrics[node],
-            "--group",
-            "test",
-        ];
+        let mut options = vec!["--group", "test", "--listen", &self.addresses[node]];
+        options.extend(["--metrics", &self.metrics[node]]);
         for (name, value) in [("--peers", &*peers), ("--group-secret", SECRET)] {
             options.extend([name, value].into_iter().filter(|_| !more.contains(&name)));
         }
@@ -93,8 +89,27 @@ impl Group {
         self.nodes[node].take().expect("it runs")
     }
 
+    /// Shuts the node down, and starts it with these options.
+    pub(super) fn restart(&mut self, node: usize, more: &[&str]) {
+        self.take(node).end();
+        self.start(node, more);
+    }
+
+    pub(super) fn server(&self, node: usize) -> &Server {
+        self.nodes[node].as_ref().expect("it runs")
+    }
+
     pub(super) fn client(&self, node: usize) -> Client {
-        self.nodes[node].as_ref().expect("it runs").client()
+        self.server(node).client()
+    }
+
+    pub(super) fn metric(&self, node: usize, name: &str) -> f64 {
+        metric(&self.metrics[node], name)
+    }
+
+    /// A field of the status that is the index of an entry.
+    fn entry(&self, node: usize, field: &str) -> u64 {
+        self.status(node, field).parse().expect("a number")
     }
 
     pub(super) fn status(&self, node: usize, field: &str) -> String {
@@ -102,9 +117,8 @@ impl Group {
     }
 
     pub(super) fn leader(&self) -> usize {
-        let serves = |node: &usize| {
-            self.nodes[*node].is_some() && metric(&self.metrics[*node], "tenure_shards") > 0.0
-        };
+        let serves =
+            |node: &usize| self.nodes[*node].is_some() && self.metric(*node, "tenure_shards") > 0.0;
         eventually(|| (0..5).find(serves))
     }
 
@@ -115,11 +129,14 @@ impl Group {
     }
 
     pub(super) fn wait_until_ready(&self, node: usize) {
-        eventually(|| {
-            http_get(&self.metrics[node], "/readyz")
-                .contains("200 OK")
-                .then_some(())
-        });
+        wait_until(|| http_get(&self.metrics[node], "/readyz").contains("200 OK"));
+    }
+
+    /// The node refuses the command for want of a leader, and is not ready.
+    #[track_caller]
+    pub(super) fn assert_no_service(&self, node: usize, command: &str) {
+        self.client(node).assert_error(command, "CLUSTERDOWN");
+        assert!(http_get(&self.metrics[node], "/readyz").contains("503"));
     }
 
     /// The reply once there is a leader.
@@ -129,20 +146,27 @@ impl Group {
         })
     }
 
+    #[track_caller]
+    pub(super) fn assert_reply(&self, node: usize, command: &str, expected: impl Into<Reply>) {
+        assert_eq!(self.ask(node, command), expected.into(), "{command}");
+    }
+
+    #[track_caller]
+    pub(super) fn assert_ok(&self, node: usize, command: &str) {
+        self.assert_reply(node, command, "OK");
+    }
+
+    /// The command `TENURE.GROUP`, with that verb and the node's address.
+    pub(super) fn command(&self, verb: &str, node: usize) -> String {
+        format!("TENURE.GROUP {verb} {}", self.addresses[node])
+    }
+
     /// Makes the node the leader, by graceful restarts of the others.
     pub(super) fn elect(&mut self, node: usize) {
         while self.leader() != node {
             let leader = self.leader();
-            let last = self
-                .status(leader, "last_entry")
-                .parse::<u64>()
-                .expect("a number");
-            eventually(|| {
-                self.status(node, "applied_entry")
-                    .parse::<u64>()
-                    .ok()
-                    .filter(|applied| *applied >= last)
-            });
+            let last = self.entry(leader, "last_entry");
+            wait_until(|| self.status(node, "applied_entry").parse().ok() >= Some(last));
             // Then the node is the only one that the leader can hand over to.
             let third = 3 - leader - node;
             self.take(third).end();
@@ -167,24 +191,20 @@ fn a_lock_survives_its_leader_and_then_all_nodes() {
     let mut group = Group::founded();
     let [leader, one, other] = group.roles();
     let mut holder = group.client(one);
-    assert_eq!(holder.ask("SET report me NX PX 30000"), text("OK"));
+    holder.assert_ok("SET report me NX PX 30000");
     let token = holder.token("TENURE.TOKEN report me");
     let renewal = format!("TENURE.RENEW report me PX 30000 TOKEN {token}");
     group.take(leader).kill();
-    assert_eq!(group.ask(other, "SET report you NX PX 30000"), Nil);
+    group.assert_reply(other, "SET report you NX PX 30000", Nil);
     assert_eq!(holder.ask(&renewal), Number(1), "on the same connection");
-    assert_eq!(holder.ask(&format!("{renewal}0")), Number(0));
+    holder.assert_reply(&format!("{renewal}0"), 0);
 
     group.take(one).kill();
     group.take(other).kill();
     group.start(other, &[]);
-    assert!(is_error(
-        &group.client(other).ask("SET report you NX"),
-        "CLUSTERDOWN"
-    ));
-    assert!(http_get(&group.metrics[other], "/readyz").contains("503"));
+    group.assert_no_service(other, "SET report you NX");
     group.start(leader, &[]);
-    assert_eq!(group.ask(leader, &renewal), Number(1));
+    group.assert_reply(leader, &renewal, 1);
     group.wait_until_ready(leader);
     assert!(
         matches!(group.ask(other, "TENURE.LOCK new a PX 100"), Number(next) if next > token),
@@ -201,23 +221,13 @@ fn a_follower_keeps_the_order_and_the_state_of_a_connection() {
         "SET a 0", "PING", "SELECT 2", "SET a 2", "NO-SUCH", "GET 'a'", "MULTI", "SELECT 0",
         "GET a", "EXEC", "GET a", "ECHO x", "DBSIZE",
     ];
-    let replies = client.pipeline(
-        commands
-            .into_iter()
-            .cycle()
-            .take(100 * commands.len())
-            .map(String::from),
-    );
-    let expected = direct.pipeline(commands.into_iter().map(String::from));
+    let replies = client.pipeline(commands.repeat(100));
+    let expected = direct.pipeline(commands);
     assert_eq!(
         expected[9..11],
         [Array(vec![text("OK"), text("0")]), text("0")]
     );
-    assert!(
-        replies
-            .chunks(commands.len())
-            .all(|chunk| chunk == expected)
-    );
+    assert_eq!(replies, vec![expected; 100].concat());
 
     for (is_changed, is_unwatched, expected) in [
         (true, false, Nil),
@@ -244,7 +254,7 @@ fn waiters_and_connections_go_on_when_the_leader_shuts_down_and_watches_fail() {
     let token = holder.token("TENURE.LOCK job a PX 600000");
     watcher.ask("WATCH job");
     waiter.send("TENURE.LOCK job b PX 600000 WAIT 25000");
-    eventually(|| (metric(&group.metrics[leader], "tenure_waiting") > 0.0).then_some(()));
+    wait_until(|| group.metric(leader, "tenure_waiting") > 0.0);
     group.take(leader).end();
     assert_ne!(
         group.status(one, "leader"),
@@ -252,7 +262,7 @@ fn waiters_and_connections_go_on_when_the_leader_shuts_down_and_watches_fail() {
         "without an election timeout"
     );
     assert_eq!(transact(&mut watcher, &["DEL job"]), Nil);
-    assert_eq!(holder.ask("TENURE.UNLOCK job a"), Number(1));
+    holder.assert_reply("TENURE.UNLOCK job a", 1);
     assert!(matches!(waiter.read(), Number(next) if next > token));
 }
 
@@ -272,15 +282,16 @@ fn a_leader_without_a_majority_answers_nothing_and_forgets_what_did_not_commit()
     paused.signal(Signal::STOP);
     group.start(one, &[]);
     group.start(other, &[]);
-    assert_eq!(group.ask(one, "SET doubtful b NX"), text("OK"));
+    group.assert_ok(one, "SET doubtful b NX");
     paused.signal(Signal::CONT);
     group.nodes[leader] = Some(paused);
     group.elect(leader);
-    assert_eq!(
-        group.ask(leader, "MGET kept doubtful"),
-        Array(vec![text("a"), text("b")])
+    group.assert_reply(
+        leader,
+        "MGET kept doubtful",
+        Array(vec![text("a"), text("b")]),
     );
-    assert_eq!(group.ask(leader, "TENURE.UNLOCK doubtful a"), Number(0));
+    group.assert_reply(leader, "TENURE.UNLOCK doubtful a", 0);
 }
 
 #[test]
@@ -290,10 +301,10 @@ fn a_node_that_has_missed_a_compaction_gets_all_locks_and_no_released_one() {
     let (mut client, value) = (group.client(leader), "v".repeat(20_000));
     client.ask("SET released a");
     client.ask("SET kept a");
-    eventually(|| (metric(&group.metrics[behind], "tenure_locks") > 1.0).then_some(()));
+    wait_until(|| group.metric(behind, "tenure_locks") > 1.0);
     group.take(behind).kill();
     client.ask("DEL released");
-    while metric(&group.metrics[leader], "tenure_compactions_total") < 2.0 {
+    while group.metric(leader, "tenure_compactions_total") < 2.0 {
         (0..50).for_each(|number| {
             client.token(&format!("TENURE.LOCK lock{number} {value} PX 600000"));
         });
@@ -301,19 +312,16 @@ fn a_node_that_has_missed_a_compaction_gets_all_locks_and_no_released_one() {
     group.start(behind, &[]);
     group.wait_until_ready(behind);
     assert!(
-        metric(&group.metrics[behind], "tenure_memory_bytes") > 1e6,
+        group.metric(behind, "tenure_memory_bytes") > 1e6,
         "it is ready without the locks"
     );
     group.elect(behind);
-    assert_eq!(
-        group.ask(behind, "MGET released kept"),
-        Array(vec![Nil, text("a")])
-    );
-    assert_eq!(group.ask(behind, "DBSIZE"), Number(51));
+    group.assert_reply(behind, "MGET released kept", Array(vec![Nil, text("a")]));
+    group.assert_reply(behind, "DBSIZE", 51);
     group.take(behind).kill();
     group.start(behind, &[]);
     group.elect(behind);
-    assert_eq!(group.ask(behind, "DBSIZE"), Number(51));
+    group.assert_reply(behind, "DBSIZE", 51);
 }
 
 #[test]
@@ -321,45 +329,31 @@ fn a_node_with_a_wiped_disk_has_no_vote_until_it_is_replaced() {
     let mut group = Group::founded();
     let [leader, wiped, behind] = group.roles();
     group.take(behind).kill();
-    assert_eq!(group.ask(leader, "SET job a NX"), text("OK"));
+    group.assert_ok(leader, "SET job a NX");
     group.take(leader).kill();
     group.take(wiped).kill();
     fs::remove_dir_all(group.data(wiped)).expect("removed");
     group.start(wiped, &[]);
     group.start(behind, &[]);
     // These two would be a majority without the lock.
-    assert!(is_error(
-        &group.client(behind).ask("SET job b NX"),
-        "CLUSTERDOWN"
-    ));
+    group
+        .client(behind)
+        .assert_error("SET job b NX", "CLUSTERDOWN");
     assert_eq!(group.status(wiped, "role"), "outsider");
 
     group.start(leader, &[]);
-    let address = group.addresses[wiped].clone();
-    assert!(
-        matches!(group.ask(behind, &format!("TENURE.GROUP ADD {address}")), Error(why) if why.contains("REPLACE"))
-    );
-    assert_eq!(
-        group.ask(behind, &format!("TENURE.GROUP REPLACE {address}")),
-        text("OK")
-    );
+    assert_error_has(&group.ask(behind, &group.command("ADD", wiped)), "REPLACE");
+    group.assert_ok(behind, &group.command("REPLACE", wiped));
     group.take(leader).kill();
-    assert_eq!(group.ask(wiped, "GET job"), text("a"));
+    group.assert_reply(wiped, "GET job", "a");
 }
 
 #[test]
 fn a_group_grows_to_five_and_loses_its_founders() {
     let mut group = Group::founded();
-    assert_eq!(group.ask(0, "SET job a NX"), text("OK"));
-    let change = |group: &Group, at, verb: &str, node: usize| {
-        group.ask(
-            at,
-            &format!("TENURE.GROUP {verb} {}", group.addresses[node]),
-        )
-    };
-    assert!(
-        matches!(change(&group, 0, "ADD", 3), Error(why) if why.contains("start the new node first"))
-    );
+    group.assert_ok(0, "SET job a NX");
+    let change = |group: &Group, at, verb: &str, node| group.ask(at, &group.command(verb, node));
+    assert_error_has(&change(&group, 0, "ADD", 3), "start the new node first");
     for node in [3, 4] {
         group.start(node, &[]);
         assert_eq!(change(&group, 0, "ADD", node), text("OK"));
@@ -372,17 +366,15 @@ fn a_group_grows_to_five_and_loses_its_founders() {
         matches!(&slots[..], [Array(range)] if range.len() == 2 + 5).then_some(())
     });
     let replace = format!("REPLACE {}", group.addresses[0]);
-    assert!(
-        matches!(change(&group, 0, &replace, 4), Error(why) if why.contains("a member already"))
-    );
+    assert_error_has(&change(&group, 0, &replace, 4), "a member already");
     for node in 0..3 {
         assert_eq!(change(&group, 4, "REMOVE", node), text("OK"));
         group.take(node).end();
     }
     assert_eq!(change(&group, 3, &replace, 4), text("OK"), "as if repeated");
-    assert_eq!(group.ask(3, "GET job"), text("a"));
+    group.assert_reply(3, "GET job", "a");
     assert_eq!(change(&group, 4, "REMOVE", 3), text("OK"));
-    assert!(matches!(change(&group, 4, "REMOVE", 4), Error(why) if why.contains("no majority")));
+    assert_error_has(&change(&group, 4, "REMOVE", 4), "no majority");
 }
 
 #[test]
@@ -404,13 +396,10 @@ fn a_node_with_another_secret_group_or_setting_is_refused() {
         }
         group.start(3, options);
         if options[0] == "--peers" {
-            assert_eq!(group.ask(3, "SET own a"), text("OK"));
+            group.assert_ok(3, "SET own a");
         }
         let reply = group.ask(0, &format!("TENURE.GROUP ADD {own}"));
-        assert!(
-            matches!(&reply, Error(why) if why.contains(cause)),
-            "{reply:?}"
-        );
+        assert_error_has(&reply, cause);
         group.take(3).kill();
     }
     let data = group.data(3);
@@ -426,16 +415,15 @@ fn a_node_with_another_secret_group_or_setting_is_refused() {
 #[test]
 fn the_secret_is_rotated_by_rolling_restarts() {
     let (mut group, new) = (Group::founded(), "fedcba9876543210");
-    assert_eq!(group.ask(0, "SET job a NX"), text("OK"));
+    group.assert_ok(0, "SET job a NX");
     for secrets in [
         format!("{SECRET},{new}"),
         format!("{new},{SECRET}"),
         new.to_owned(),
     ] {
         for node in 0..3 {
-            group.take(node).end();
-            group.start(node, &["--group-secret", &secrets]);
-            assert_eq!(group.ask(node, "GET job"), text("a"));
+            group.restart(node, &["--group-secret", &secrets]);
+            group.assert_reply(node, "GET job", "a");
         }
     }
 }
@@ -455,22 +443,16 @@ fn a_single_server_becomes_a_group_and_a_last_node_a_single_server() {
     let own = group.addresses[0].clone();
     for node in 0..3 {
         group.start(node, &["--peers", &own]);
-        assert_eq!(
-            group.ask(0, &format!("TENURE.GROUP ADD {}", group.addresses[node])),
-            text("OK")
-        );
+        group.assert_ok(0, &group.command("ADD", node));
     }
     group.take(0).kill();
-    assert_eq!(group.ask(1, "TENURE.TOKEN job a"), Number(token));
+    group.assert_reply(1, "TENURE.TOKEN job a", token);
 
     // With its old command and a new disk, the first node must not found the group again.
     let old = group.directory.path().join("old");
     fs::rename(group.data(0), &old).expect("renamed");
     group.start(0, &["--peers", &own]);
-    assert!(is_error(
-        &group.client(0).ask("SET job b NX"),
-        "CLUSTERDOWN"
-    ));
+    group.client(0).assert_error("SET job b NX", "CLUSTERDOWN");
 
     group.nodes.clear();
     fs::remove_dir_all(group.data(0))
@@ -480,13 +462,10 @@ fn a_single_server_becomes_a_group_and_a_last_node_a_single_server() {
         .flags(&["--repair", "1ms"])
         .exits(0, "This is a single server now");
     let single = Server::start(&group.data(0), &[]);
-    assert!(
-        single
-            .client()
-            .token("TENURE.LOCK other a PX 100 WAIT 30000")
-            > token,
-        "I2"
-    );
+    let next = single
+        .client()
+        .token("TENURE.LOCK other a PX 100 WAIT 30000");
+    assert!(next > token, "I2");
     assert!(
         matches!(single.client().ask("INFO"), Text(info) if info.contains("tenure_unconfirmed:1"))
     );
@@ -499,12 +478,9 @@ fn a_member_moves_to_another_address_with_its_directory() {
     group.take(moved).end();
     fs::rename(group.data(moved), group.data(3)).expect("renamed");
     group.start(3, &[]);
-    let replace = format!(
-        "TENURE.GROUP REPLACE {} {}",
-        group.addresses[moved], group.addresses[3]
-    );
-    assert_eq!(group.ask(leader, &replace), text("OK"));
-    assert_eq!(group.ask(3, "SET job a NX"), text("OK"));
+    let replace = group.command(&format!("REPLACE {}", group.addresses[moved]), 3);
+    group.assert_ok(leader, &replace);
+    group.assert_ok(3, "SET job a NX");
 }
 
 #[test]
@@ -513,29 +489,11 @@ fn a_new_node_has_all_locks_before_it_votes() {
     let (leader, value) = (group.leader(), "v".repeat(60_000));
     // Few entries with many bytes.
     let locks = (0..200).map(|number| format!("SET lock{number} {value}"));
-    assert!(
-        group
-            .client(leader)
-            .pipeline(locks)
-            .iter()
-            .all(|reply| *reply == text("OK"))
-    );
-    let last = group
-        .status(leader, "last_entry")
-        .parse::<u64>()
-        .expect("a number");
+    assert_eq!(group.client(leader).pipeline(locks), vec![text("OK"); 200]);
+    let last = group.entry(leader, "last_entry");
     group.start(3, &[]);
-    assert_eq!(
-        group.ask(leader, &format!("TENURE.GROUP ADD {}", group.addresses[3])),
-        text("OK")
-    );
-    assert!(
-        group
-            .status(3, "last_entry")
-            .parse::<u64>()
-            .expect("a number")
-            > last
-    );
+    group.assert_ok(leader, &group.command("ADD", 3));
+    assert!(group.entry(3, "last_entry") > last);
 }
 
 #[test]
@@ -543,17 +501,13 @@ fn collections_scripts_and_scans_survive_the_leader() {
     let mut group = Group::founded();
     let [leader, one, other] = group.roles();
     let mut client = group.client(one);
-    client.pipeline(FILL.into_iter().map(String::from));
-    let (before, sha) = (
-        contents(&mut client),
-        load(&mut client, "return redis.call('incr', KEYS[1])"),
-    );
+    client.pipeline(FILL);
+    let before = contents(&mut client);
+    let sha = load(&mut client, "return redis.call('incr', KEYS[1])");
     client.ask("SELECT 2");
     client.pipeline((0..300).map(|number| format!("SET lock{number} x")));
     let (cursor, _) = page(&mut client, "SCAN 0 COUNT 150");
-    eventually(|| {
-        (group.client(other).field("INFO", "db2") == "keys=300,expires=0,avg_ttl=0").then_some(())
-    });
+    wait_until(|| group.client(other).field("INFO", "db2") == "keys=300,expires=0,avg_ttl=0");
 
     group.take(leader).kill();
     group.ask(one, "DBSIZE");
@@ -572,10 +526,7 @@ fn collections_scripts_and_scans_survive_the_leader() {
         "it begins again"
     );
     assert_eq!(contents(&mut client), before);
-    assert_eq!(
-        group.ask(other, &format!("EVALSHA {sha} 1 {{k}}counter")),
-        Number(8)
-    );
+    group.assert_reply(other, &format!("EVALSHA {sha} 1 {{k}}counter"), 8);
 }
 
 #[test]
@@ -589,8 +540,8 @@ fn subscribers_at_all_nodes_are_counted_and_stay_subscribed_through_a_failover()
     let counted = |count| Array(vec![text("news"), Number(count)]);
     let message = |body| Array(["message", "news", body].map(text).into());
     for node in nodes {
-        assert_eq!(group.ask(node, "PUBSUB NUMSUB news"), counted(3));
-        assert_eq!(group.ask(node, "PUBLISH news before"), Number(3));
+        group.assert_reply(node, "PUBSUB NUMSUB news", counted(3));
+        group.assert_reply(node, "PUBLISH news before", 3);
         assert_eq!(
             subscribers.each_mut().map(Client::read),
             ["before"; 3].map(message)
@@ -619,9 +570,9 @@ fn a_subscriber_is_disconnected_if_its_node_has_missed_messages() {
     let [leader, follower, _] = group.roles();
     let (mut subscriber, mut client) = (group.client(follower), group.client(leader));
     subscriber.ask("SUBSCRIBE news");
-    let paused = group.nodes[follower].as_ref().expect("it runs");
+    let paused = group.server(follower);
     let value = "v".repeat(60_000);
-    let compactions = || metric(&group.metrics[leader], "tenure_compactions_total");
+    let compactions = || group.metric(leader, "tenure_compactions_total");
     let compact = |client: &mut Client, times: f64| {
         let end = compactions() + times;
         while compactions() < end {

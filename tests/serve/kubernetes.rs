@@ -6,7 +6,7 @@
 use std::fs;
 
 use super::options::{Launch, flags};
-use super::{Client, Nil, Server, eventually, http_get, is_error, own_address, text};
+use super::{Client, Nil, Server, eventually, http_get, is_error, own_address, text, wait_until};
 
 const PAGE: &str = include_str!("../../docs/server/kubernetes.md");
 
@@ -85,13 +85,13 @@ impl Pod {
     }
 
     fn wait_until_ready(&self) {
-        eventually(|| self.passes("readiness").then_some(()));
+        wait_until(|| self.passes("readiness"));
     }
 
     fn client(&self) -> Client {
         let mut client = self.process.client();
-        assert!(is_error(&client.ask("GET job"), "NOAUTH"));
-        assert_eq!(client.ask("AUTH password-0123456789abcdef"), text("OK"));
+        client.assert_error("GET job", "NOAUTH");
+        client.assert_ok("AUTH password-0123456789abcdef");
         client
     }
 }

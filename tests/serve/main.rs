@@ -39,6 +39,7 @@ mod stores;
 mod transactions;
 mod upgrade;
 
+use std::fmt::Display;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -59,8 +60,28 @@ enum Reply {
 
 use Reply::{Array, Error, Nil, Number, Text};
 
+impl From<i64> for Reply {
+    fn from(number: i64) -> Self {
+        Number(number)
+    }
+}
+
+impl From<&str> for Reply {
+    fn from(value: &str) -> Self {
+        text(value)
+    }
+}
+
 fn text(text: &str) -> Reply {
     Text(text.to_owned())
+}
+
+#[track_caller]
+fn assert_error_has(reply: &Reply, part: &str) {
+    assert!(
+        matches!(reply, Error(why) if why.contains(part)),
+        "{reply:?}"
+    );
 }
 
 fn is_error(reply: &Reply, code: &str) -> bool {
@@ -78,6 +99,11 @@ fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
         assert!(began.elapsed().as_secs() < 60, "it does not happen");
         thread::sleep(Duration::from_millis(20));
     }
+}
+
+#[track_caller]
+fn wait_until(mut is_done: impl FnMut() -> bool) {
+    eventually(|| is_done().then_some(()));
 }
 
 /// A command, whose words are separated by spaces, as an array of the protocol.
@@ -104,11 +130,12 @@ impl Client {
         }
     }
 
+    fn write(&mut self, bytes: &str) -> std::io::Result<()> {
+        self.replies.get_mut().write_all(bytes.as_bytes())
+    }
+
     fn send(&mut self, command: &str) {
-        let stream = self.replies.get_mut();
-        stream
-            .write_all(encoded(command).as_bytes())
-            .expect("it is connected");
+        self.write(&encoded(command)).expect("it is connected");
     }
 
     fn read(&mut self) -> Reply {
@@ -138,13 +165,30 @@ impl Client {
         self.read()
     }
 
+    #[track_caller]
+    fn assert_reply(&mut self, command: &str, expected: impl Into<Reply>) {
+        assert_eq!(self.ask(command), expected.into(), "{command:.200}");
+    }
+
+    #[track_caller]
+    fn assert_ok(&mut self, command: &str) {
+        self.assert_reply(command, "OK");
+    }
+
+    /// The reply is an error that starts with `code`.
+    #[track_caller]
+    fn assert_error(&mut self, command: &str, code: &str) {
+        let reply = self.ask(command);
+        assert!(is_error(&reply, code), "{command:.200}: {reply:?}");
+    }
+
     /// Sends all commands before it reads a reply.
-    fn pipeline(&mut self, commands: impl Iterator<Item = String>) -> Vec<Reply> {
-        let text: String = commands.map(|command| command + "\r\n").collect();
-        self.replies
-            .get_mut()
-            .write_all(text.as_bytes())
-            .expect("it is connected");
+    fn pipeline(&mut self, commands: impl IntoIterator<Item: Display>) -> Vec<Reply> {
+        let lines = commands
+            .into_iter()
+            .map(|command| command.to_string() + "\r\n");
+        let text: String = lines.collect();
+        self.write(&text).expect("it is connected");
         text.lines().map(|_| self.read()).collect()
     }
 
@@ -167,6 +211,17 @@ impl Client {
         value.unwrap_or_default().to_owned()
     }
 
+    #[track_caller]
+    fn wait_for_waiters(&mut self, count: usize) {
+        wait_until(|| self.field("INFO", "blocked_clients") == count.to_string());
+    }
+
+    /// The client's address, as the server sees it.
+    fn address(&self) -> String {
+        let address = self.replies.get_ref().local_addr();
+        address.expect("it is connected").to_string()
+    }
+
     fn token(&mut self, command: &str) -> i64 {
         match self.ask(command) {
             Number(token) => token,
@@ -178,36 +233,53 @@ impl Client {
 struct Server {
     process: Child,
     address: SocketAddr,
+    /// The data directory, if it is removed with the server.
+    directory: Option<tempfile::TempDir>,
 }
 
 impl Server {
+    fn in_memory() -> Self {
+        Self::temporary(&["--in-memory"])
+    }
+
+    /// A server with a directory of its own.
+    fn temporary(options: &[&str]) -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut server = Self::start(directory.path(), options);
+        server.directory = Some(directory);
+        server
+    }
+
     fn start(data: &Path, options: &[&str]) -> Self {
         Self::start_by(Command::new(PROGRAM), data, options)
     }
 
     /// `program` ends with the path of a `tenure`.
     fn start_by(mut program: Command, data: &Path, options: &[&str]) -> Self {
-        let mut process = program
-            .args(["serve", "--listen", "127.0.0.1:0", "--data"])
-            .arg(data)
-            .args(options)
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the program is there");
+        program.args(["serve", "--listen", "127.0.0.1:0", "--data"]);
+        program.arg(data).args(options).stdout(Stdio::piped());
+        Self::spawn(&mut program).expect("it says where it listens")
+    }
+
+    /// The server, or the exit code and the standard output of a process that did not listen.
+    fn spawn(program: &mut Command) -> Result<Self, (Option<i32>, String)> {
+        let mut process = program.spawn().expect("the program is there");
         let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
-        let address = lines
-            .find_map(|line| {
-                let line = line.expect("text");
-                Some(
-                    line.strip_prefix("listening on ")?
-                        .parse()
-                        .expect("an address"),
-                )
-            })
-            .expect("it says where it listens");
-        // Read on, so that the server can write.
-        thread::spawn(move || lines.for_each(drop));
-        Self { process, address }
+        let mut output = String::new();
+        while let Some(Ok(line)) = lines.next() {
+            if let Some(address) = line.strip_prefix("listening on ") {
+                let address = address.parse().expect("an address");
+                // Read on, so that the server can write.
+                thread::spawn(move || lines.for_each(drop));
+                return Ok(Self {
+                    process,
+                    address,
+                    directory: None,
+                });
+            }
+            output += &line;
+        }
+        Err((process.wait().expect("it has ended").code(), output))
     }
 
     fn client(&self) -> Client {
@@ -270,178 +342,155 @@ fn metric(address: &str, name: &str) -> f64 {
     value.unwrap_or_else(|| panic!("no {name} in {text}"))
 }
 
-fn with_server(options: &[&str], test: impl FnOnce(&Server)) {
-    let directory = tempfile::tempdir().expect("a directory");
-    test(&Server::start(directory.path(), options));
-}
-
 /// The recipe of most clients: `SET … NX PX`, and a script that deletes.
 #[test]
 fn a_lock_is_taken_and_released_by_its_value() {
-    with_server(&["--in-memory"], |server| {
-        let (mut a, mut b) = (server.client(), server.client());
-        assert_eq!(a.ask("SET lock mine NX PX 60000"), text("OK"));
-        assert_eq!(b.ask("SET lock yours NX PX 60000"), Nil);
-        assert_eq!(b.ask("GET lock"), text("mine"));
-        assert!(matches!(a.ask("PTTL lock"), Number(59_000..=60_000)));
-        let delete = scripts::load(
-            &mut a,
-            "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0",
-        );
-        assert_eq!(b.ask(&format!("EVALSHA {delete} 1 lock yours")), Number(0));
-        assert_eq!(a.ask(&format!("EVALSHA {delete} 1 lock mine")), Number(1));
-        assert_eq!(b.ask("SET lock yours NX EX 60"), text("OK"));
-        assert_eq!(a.ask("SELECT 1"), text("OK"));
-        assert_eq!(a.ask("SET lock mine NX"), text("OK"), "another database");
-        assert_eq!(a.ask("TTL lock"), Number(-1));
-        assert_eq!(a.ask("TTL none"), Number(-2));
-        assert!(matches!(a.ask("EVAL x"), Error(why) if why.contains("wrong number")));
-    });
+    let server = Server::in_memory();
+    let (mut a, mut b) = (server.client(), server.client());
+    a.assert_ok("SET lock mine NX PX 60000");
+    b.assert_reply("SET lock yours NX PX 60000", Nil);
+    b.assert_reply("GET lock", "mine");
+    assert!(matches!(a.ask("PTTL lock"), Number(59_000..=60_000)));
+    let delete = scripts::load(
+        &mut a,
+        "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0",
+    );
+    b.assert_reply(&format!("EVALSHA {delete} 1 lock yours"), 0);
+    a.assert_reply(&format!("EVALSHA {delete} 1 lock mine"), 1);
+    b.assert_ok("SET lock yours NX EX 60");
+    a.assert_ok("SELECT 1");
+    assert_eq!(a.ask("SET lock mine NX"), text("OK"), "another database");
+    a.assert_reply("TTL lock", -1);
+    a.assert_reply("TTL none", -2);
+    assert_error_has(&a.ask("EVAL x"), "wrong number");
 }
 
 /// A token rises with each holder, and stays the same when the holder renews the lock.
 #[test]
 fn a_client_that_knows_of_tokens_can_ask_for_its_own() {
-    with_server(&["--in-memory"], |server| {
-        let mut client = server.client();
-        let mut last = 0;
-        for value in ["a", "b", "c"] {
-            assert_eq!(
-                client.ask(&format!("SET lock {value} PX 60000")),
-                text("OK")
-            );
-            let token = client.token(&format!("TENURE.TOKEN lock {value}"));
-            assert!(token > last, "I2");
-            last = token;
-            let both = Array(vec![text(value), text(&token.to_string())]);
-            assert_eq!(client.ask("MGET lock lock:token"), both);
-            assert_eq!(
-                client.ask(&format!("SET lock {value} XX PX 90000")),
-                text("OK")
-            );
-            assert_eq!(client.ask("GET lock:token"), text(&token.to_string()));
-        }
-        assert_eq!(client.ask("TENURE.TOKEN lock a"), Nil);
-        assert_eq!(client.ask("MGET none none:token"), Array(vec![Nil, Nil]));
-    });
+    let server = Server::in_memory();
+    let mut client = server.client();
+    let mut last = 0;
+    for value in ["a", "b", "c"] {
+        client.assert_ok(&format!("SET lock {value} PX 60000"));
+        let token = client.token(&format!("TENURE.TOKEN lock {value}"));
+        assert!(token > last, "I2");
+        last = token;
+        let both = Array(vec![text(value), text(&token.to_string())]);
+        client.assert_reply("MGET lock lock:token", both);
+        client.assert_ok(&format!("SET lock {value} XX PX 90000"));
+        client.assert_reply("GET lock:token", text(&token.to_string()));
+    }
+    client.assert_reply("TENURE.TOKEN lock a", Nil);
+    client.assert_reply("MGET none none:token", Array(vec![Nil, Nil]));
 }
 
 #[test]
 fn a_real_lock_comes_before_the_token_of_another() {
-    with_server(&["--in-memory"], |server| {
-        let mut client = server.client();
-        let token = client.token("TENURE.LOCK refresh:token mine PX 60000");
-        for other in ["DEL refresh", "SADD refresh member", "SET refresh other"] {
-            client.ask(other);
-            assert_eq!(client.ask("GET refresh:token"), text("mine"));
-            let both = Array(vec![text("mine"), text(&token.to_string())]);
-            assert_eq!(client.ask("MGET refresh:token refresh:token:token"), both);
-        }
-    });
+    let server = Server::in_memory();
+    let mut client = server.client();
+    let token = client.token("TENURE.LOCK refresh:token mine PX 60000");
+    for other in ["DEL refresh", "SADD refresh member", "SET refresh other"] {
+        client.ask(other);
+        client.assert_reply("GET refresh:token", "mine");
+        let both = Array(vec![text("mine"), text(&token.to_string())]);
+        client.assert_reply("MGET refresh:token refresh:token:token", both);
+    }
 }
 
 #[test]
 fn the_body_of_an_http_request_is_not_executed() {
-    with_server(&["--in-memory"], |server| {
-        server.client().ask("SET lock mine");
-        for head in [
-            "POST / HTTP/1.0",
-            "PUT / HTTP/1.1\r\nHost: localhost",
-            "GET / HTTP/1.1\r\nhost:localhost",
-        ] {
-            let mut browser = server.client().replies.into_inner();
-            let request = format!("{head}\r\n\r\nFLUSHALL\r\nQUIT\r\n");
-            browser
-                .write_all(request.as_bytes())
-                .expect("it is connected");
-            assert_eq!(std::io::read_to_string(browser).expect("it is closed"), "");
-            assert_eq!(server.client().ask("GET lock"), text("mine"));
-        }
-    });
+    let server = Server::in_memory();
+    server.client().ask("SET lock mine");
+    for head in [
+        "POST / HTTP/1.0",
+        "PUT / HTTP/1.1\r\nHost: localhost",
+        "GET / HTTP/1.1\r\nhost:localhost",
+    ] {
+        let mut browser = server.client().replies.into_inner();
+        let request = format!("{head}\r\n\r\nFLUSHALL\r\nQUIT\r\n");
+        browser
+            .write_all(request.as_bytes())
+            .expect("it is connected");
+        assert_eq!(std::io::read_to_string(browser).expect("it is closed"), "");
+        server.client().assert_reply("GET lock", "mine");
+    }
 }
 
 /// A waiting client gets the lock when it is released, when its holder shortens it, and when it
 /// expires.
 #[test]
 fn waiting_clients_are_granted_in_order() {
-    with_server(&["--in-memory"], |server| {
-        let mut holder = server.client();
-        let mut last = holder.token("TENURE.LOCK lock 0 PX 60000");
-        let mut waiting: Vec<Client> = (1..=4)
-            .map(|number| {
-                let mut client = server.client();
-                client.send(&format!("TENURE.LOCK lock {number} PX 60000 WAIT 30000"));
-                while !matches!(holder.ask("INFO"), Text(info) if info.contains(&format!("blocked_clients:{number}\r"))) {
-                    thread::sleep(Duration::from_millis(1));
-                }
-                client
-            })
-            .collect();
-        // This one has gone: it must not be granted the lock.
-        drop(waiting.remove(1));
-        for (number, end) in [
-            (1, "DEL lock"),
-            (3, "PEXPIRE lock 50"),
-            (4, "TENURE.UNLOCK lock 3"),
-        ] {
-            assert!(holder.ask(end) == Number(1), "{end}");
-            let mut next = waiting.remove(0);
-            let Number(token) = next.read() else {
-                panic!("{number}");
-            };
-            assert!(token > last, "I2");
-            last = token;
-            assert_eq!(holder.ask("GET lock"), text(&number.to_string()));
-        }
-        let mut patient = server.client();
-        assert_eq!(patient.ask("TENURE.LOCK lock 5 PX 1000 WAIT 30"), Nil);
-        assert_eq!(patient.ask("TENURE.LOCK lock 5 PX 1000"), Nil);
-    });
+    let server = Server::in_memory();
+    let mut holder = server.client();
+    let mut last = holder.token("TENURE.LOCK lock 0 PX 60000");
+    let mut waiting: Vec<Client> = (1..=4)
+        .map(|number| {
+            let mut client = server.client();
+            client.send(&format!("TENURE.LOCK lock {number} PX 60000 WAIT 30000"));
+            holder.wait_for_waiters(number);
+            client
+        })
+        .collect();
+    // This one has gone: it must not be granted the lock.
+    drop(waiting.remove(1));
+    for (number, end) in [
+        (1, "DEL lock"),
+        (3, "PEXPIRE lock 50"),
+        (4, "TENURE.UNLOCK lock 3"),
+    ] {
+        assert!(holder.ask(end) == Number(1), "{end}");
+        let mut next = waiting.remove(0);
+        let Number(token) = next.read() else {
+            panic!("{number}");
+        };
+        assert!(token > last, "I2");
+        last = token;
+        holder.assert_reply("GET lock", text(&number.to_string()));
+    }
+    let mut patient = server.client();
+    patient.assert_reply("TENURE.LOCK lock 5 PX 1000 WAIT 30", Nil);
+    patient.assert_reply("TENURE.LOCK lock 5 PX 1000", Nil);
 }
 
 #[test]
 fn locks_can_be_shared() {
-    with_server(&["--in-memory"], |server| {
-        let mut client = server.client();
-        let readers =
-            ["a", "b"].map(|reader| format!("TENURE.LOCK table {reader} PX 60000 SHARED"));
-        for reader in &readers {
-            client.token(reader);
-        }
-        assert_eq!(client.ask("SET table c NX PX 60000"), Nil);
-        assert_eq!(client.ask("TENURE.UNLOCK table a"), Number(1));
-        assert_eq!(client.ask("TENURE.LOCK table c PX 60000"), Nil);
-        assert_eq!(client.ask("TENURE.UNLOCK table b"), Number(1));
-        assert_eq!(client.ask("EXISTS table"), Number(0));
-        for value in ["a", "b", "c"] {
-            let answer = client.ask(&format!("TENURE.LOCK pool {value} PX 60000 PERMITS 2"));
-            assert_eq!(answer == Nil, value == "c");
-        }
-        assert_eq!(client.ask("DEL pool"), Number(1));
-        assert_eq!(client.ask("DBSIZE"), Number(0));
-    });
+    let server = Server::in_memory();
+    let mut client = server.client();
+    let readers = ["a", "b"].map(|reader| format!("TENURE.LOCK table {reader} PX 60000 SHARED"));
+    for reader in &readers {
+        client.token(reader);
+    }
+    client.assert_reply("SET table c NX PX 60000", Nil);
+    client.assert_reply("TENURE.UNLOCK table a", 1);
+    client.assert_reply("TENURE.LOCK table c PX 60000", Nil);
+    client.assert_reply("TENURE.UNLOCK table b", 1);
+    client.assert_reply("EXISTS table", 0);
+    for value in ["a", "b", "c"] {
+        let answer = client.ask(&format!("TENURE.LOCK pool {value} PX 60000 PERMITS 2"));
+        assert_eq!(answer == Nil, value == "c");
+    }
+    client.assert_reply("DEL pool", 1);
+    client.assert_reply("DBSIZE", 0);
 }
 
 #[test]
 fn a_request_that_is_repeated_while_it_waits_gets_the_same_grant() {
-    with_server(&[], |server| {
-        let [mut holder, mut first, mut other, mut again] = [(); 4].map(|()| server.client());
-        holder.token("TENURE.LOCK job holder PX 60000");
-        for (count, (client, value)) in [(&mut first, "a"), (&mut other, "b"), (&mut again, "a")]
-            .into_iter()
-            .enumerate()
-        {
-            client.send(&format!("TENURE.LOCK job {value} PX 60000 WAIT 30000"));
-            eventually(|| {
-                (holder.field("INFO", "blocked_clients") == (count + 1).to_string()).then_some(())
-            });
-        }
-        holder.ask("TENURE.UNLOCK job holder");
-        let token = holder.token("TENURE.TOKEN job a");
-        assert_eq!([first.read(), again.read()], [Number(token), Number(token)]);
-        assert_eq!(holder.ask("TENURE.UNLOCK job a"), Number(1));
-        assert!(matches!(other.read(), Number(next) if next > token));
-    });
+    let server = Server::temporary(&[]);
+    let [mut holder, mut first, mut other, mut again] = [(); 4].map(|()| server.client());
+    holder.token("TENURE.LOCK job holder PX 60000");
+    for (count, (client, value)) in [(&mut first, "a"), (&mut other, "b"), (&mut again, "a")]
+        .into_iter()
+        .enumerate()
+    {
+        client.send(&format!("TENURE.LOCK job {value} PX 60000 WAIT 30000"));
+        holder.wait_for_waiters(count + 1);
+    }
+    holder.ask("TENURE.UNLOCK job holder");
+    let token = holder.token("TENURE.TOKEN job a");
+    assert_eq!([first.read(), again.read()], [Number(token), Number(token)]);
+    holder.assert_reply("TENURE.UNLOCK job a", 1);
+    assert!(matches!(other.read(), Number(next) if next > token));
 }
 
 #[test]
@@ -449,19 +498,19 @@ fn a_lock_that_changed_hands_is_its_last_holders_after_crashes() {
     let directory = tempfile::tempdir().expect("a directory");
     let server = Server::start(directory.path(), &[]);
     let mut client = server.client();
-    assert_eq!(client.ask("SET a one NX PX 60000"), text("OK"));
-    assert_eq!(client.ask("SET b one NX"), text("OK"));
-    assert_eq!(client.ask("DELIFEQ a one"), Number(1));
-    assert_eq!(client.ask("SET a two NX"), text("OK"));
-    assert_eq!(client.ask("DELIFEQ b one"), Number(1));
-    assert_eq!(client.ask("SET b two NX"), text("OK"));
+    client.assert_ok("SET a one NX PX 60000");
+    client.assert_ok("SET b one NX");
+    client.assert_reply("DELIFEQ a one", 1);
+    client.assert_ok("SET a two NX");
+    client.assert_reply("DELIFEQ b one", 1);
+    client.assert_ok("SET b two NX");
     assert_eq!(client.ask("SET b three"), text("OK"), "SET replaces");
     server.kill();
     for _ in 0..3 {
         let server = Server::start(directory.path(), &[]);
         let mut client = server.client();
-        assert_eq!(client.ask("GET a"), text("two"));
-        assert_eq!(client.ask("GET b"), text("three"));
+        client.assert_reply("GET a", "two");
+        client.assert_reply("GET b", "three");
         server.kill();
     }
 }
@@ -485,148 +534,87 @@ fn a_graceful_shutdown_keeps_all_locks() {
     let server = Server::start(directory.path(), &[]);
     let mut client = server.client();
     for number in 0..500 {
-        assert_eq!(
-            client.ask(&format!("SET lock{number} v{number} NX PX 60000")),
-            text("OK")
-        );
+        client.assert_ok(&format!("SET lock{number} v{number} NX PX 60000"));
     }
     let token = client.token("TENURE.LOCK shared mine PX 60000 SHARED");
     server.end();
     let server = Server::start(directory.path(), &[]);
     let mut client = server.client();
-    assert_eq!(client.ask("DBSIZE"), Number(501));
-    assert_eq!(client.ask("GET lock499"), text("v499"));
-    assert_eq!(client.ask("SET lock0 other NX PX 60000"), Nil);
+    client.assert_reply("DBSIZE", 501);
+    client.assert_reply("GET lock499", "v499");
+    client.assert_reply("SET lock0 other NX PX 60000", Nil);
     assert!(
         client.token("TENURE.LOCK shared yours PX 60000 SHARED") > token,
         "I2"
     );
-    assert_eq!(
-        client.ask("SET new mine NX PX 60000"),
-        text("OK"),
-        "at once"
-    );
+    // Without a recovery wait.
+    client.assert_ok("SET new mine NX PX 60000");
 }
 
 #[test]
 fn a_client_has_to_authenticate_if_there_are_passwords() {
     let options = ["--in-memory", "--password", "secret", "--user", "ann:other"];
-    with_server(&options, |server| {
-        let mut client = server.client();
-        assert!(matches!(client.ask("GET lock"), Error(why) if why.starts_with("NOAUTH")));
-        assert!(matches!(client.ask("HELLO 3"), Error(why) if why.starts_with("NOAUTH")));
-        assert!(matches!(client.ask("AUTH guess"), Error(why) if why.starts_with("WRONGPASS")));
-        assert!(
-            matches!(client.ask("AUTH ann secret"), Error(why) if why.starts_with("WRONGPASS"))
-        );
-        assert_eq!(client.ask("AUTH ann other"), text("OK"));
-        assert_eq!(client.ask("GET lock"), Nil);
-        let mut other = server.client();
-        assert!(matches!(other.ask("HELLO 2 AUTH default secret"), Array(_)));
-        assert_eq!(other.ask("GET lock"), Nil);
-    });
+    let server = Server::temporary(&options);
+    let mut client = server.client();
+    client.assert_error("GET lock", "NOAUTH");
+    client.assert_error("HELLO 3", "NOAUTH");
+    client.assert_error("AUTH guess", "WRONGPASS");
+    client.assert_error("AUTH ann secret", "WRONGPASS");
+    client.assert_ok("AUTH ann other");
+    client.assert_reply("GET lock", Nil);
+    let mut other = server.client();
+    assert!(matches!(other.ask("HELLO 2 AUTH default secret"), Array(_)));
+    other.assert_reply("GET lock", Nil);
 }
 
 /// Quick refusals, after which the other clients go on.
 #[test]
 fn input_beyond_the_limits_is_refused() {
-    let options = [
-        "--in-memory",
-        "--max-argument",
-        "1000",
-        "--max-clients",
-        "3",
-    ];
-    with_server(&options, |server| {
-        let mut client = server.client();
-        let long = "a".repeat(1_001);
-        for bad in [
-            format!("*1\r\n${}\r\n", 1_001),
-            "*99999999\r\n".to_owned(),
-            "*1\r\n!".to_owned(),
-        ] {
-            let mut other = server.client();
-            let stream = other.replies.get_mut();
-            stream.write_all(bad.as_bytes()).expect("it is connected");
-            assert!(
-                matches!(other.read(), Error(why) if why.contains("Protocol error")),
-                "{bad}"
-            );
-            let mut rest = vec![];
-            other.replies.read_to_end(&mut rest).expect("it is closed");
-            assert!(rest.is_empty());
-        }
-        assert_eq!(
-            client.ask(&format!("ECHO {}", &long[1..])),
-            text(&long[1..])
-        );
-        let others: Vec<Client> = (0..2).map(|_| server.client()).collect();
-        while !matches!(client.ask("INFO"), Text(info) if info.contains("connected_clients:3\r")) {
-            thread::sleep(Duration::from_millis(1));
-        }
-        assert!(matches!(server.client().read(), Error(why) if why.contains("max number")));
-        drop(others);
-        for bad in [
-            "SET lock a PX 0",
-            "SET lock a PX x",
-            "SET lock a NX XX",
-            "SELECT 16",
-            "GET",
-        ] {
-            assert!(matches!(client.ask(bad), Error(_)), "{bad}");
-        }
-    });
+    let options = ["--in-memory", "--max-argument=1000", "--max-clients=3"];
+    let server = Server::temporary(&options);
+    let mut client = server.client();
+    let long = "a".repeat(1_001);
+    for bad in [
+        format!("*1\r\n${}\r\n", 1_001),
+        "*99999999\r\n".to_owned(),
+        "*1\r\n!".to_owned(),
+    ] {
+        let mut other = server.client();
+        other.write(&bad).expect("it is connected");
+        assert_error_has(&other.read(), "Protocol error");
+        let mut rest = vec![];
+        other.replies.read_to_end(&mut rest).expect("it is closed");
+        assert!(rest.is_empty());
+    }
+    client.assert_reply(&format!("ECHO {}", &long[1..]), text(&long[1..]));
+    let others: Vec<Client> = (0..2).map(|_| server.client()).collect();
+    wait_until(|| client.field("INFO", "connected_clients") == "3");
+    assert_error_has(&server.client().read(), "max number");
+    drop(others);
+    for bad in [
+        "SET lock a PX 0",
+        "SET lock a PX x",
+        "SET lock a NX XX",
+        "SELECT 16",
+        "GET",
+    ] {
+        assert!(matches!(client.ask(bad), Error(_)), "{bad}");
+    }
 }
 
 /// `redis-cli` through TLS, and the metrics for Prometheus.
 #[test]
 fn clients_can_connect_with_tls_and_the_metrics_count_them() {
     let directory = tempfile::tempdir().expect("a directory");
-    let path = |name: &str| {
-        directory
-            .path()
-            .join(name)
-            .to_str()
-            .expect("text")
-            .to_owned()
-    };
-    let (certificate, key) = (path("cert.pem"), path("key.pem"));
-    let made = Command::new("openssl")
-        .args([
-            "req",
-            "-x509",
-            "-newkey",
-            "rsa:2048",
-            "-nodes",
-            "-days",
-            "2",
-            "-subj",
-            "/CN=localhost",
-        ])
-        .args(["-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"])
-        .args(["-keyout", &key, "-out", &certificate])
-        .stderr(Stdio::null())
-        .status()
-        .expect("openssl is installed");
-    assert!(made.success());
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let (certificate, key) = (path("tls/cert.pem"), path("tls/key.pem"));
+    certificates::issue_with(&directory.path().join("tls"), "rsa:2048");
     let metrics = own_address();
-    let tls = [
-        "--tls-cert",
-        &certificate,
-        "--tls-key",
-        &key,
-        "--metrics",
-        &metrics,
-    ];
-    let server = Server::start(&directory.path().join("data"), &tls);
+    let tls = ["--tls-cert", &certificate, "--tls-key", &key];
+    let server = Server::temporary(&[&tls[..], &["--metrics", &metrics]].concat());
+    let port = server.address.port().to_string();
     let said = Command::new("redis-cli")
-        .args([
-            "--tls",
-            "--cacert",
-            &certificate,
-            "-p",
-            &server.address.port().to_string(),
-        ])
+        .args(["--tls", "--cacert", &certificate, "-p", &port])
         .args(["SET", "lock", "mine", "NX", "PX", "60000"])
         .output()
         .expect("redis-cli is installed");

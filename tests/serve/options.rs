@@ -4,16 +4,14 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::thread;
 
 use super::certificates::issue;
-use super::{Error, PROGRAM, Server, eventually, text};
+use super::{Error, PROGRAM, Server, eventually, text, wait_until};
 
 const SECRET: &str = "hunter2";
 
@@ -28,14 +26,9 @@ impl Launch {
     pub(super) fn after(prelude: &str) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let mut command = Command::new("/bin/sh");
+        let script = format!("{prelude}\nexec \"$@\"");
         command
-            .args([
-                "-c",
-                &format!("{prelude}\nexec \"$@\""),
-                "sh",
-                PROGRAM,
-                "serve",
-            ])
+            .args(["-c", &script, "sh", PROGRAM, "serve"])
             .env_clear()
             .env("TENURE_LISTEN", "127.0.0.1:0")
             .env("HOME", directory.path().join("home"))
@@ -75,21 +68,7 @@ impl Launch {
 
     /// The server, or the exit code and the output of a process that did not listen.
     pub(super) fn run(&mut self) -> Result<Server, (Option<i32>, String)> {
-        let mut process = self.command.spawn().expect("a shell");
-        let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
-        let mut output = String::new();
-        while let Some(Ok(line)) = lines.next() {
-            if let Some(address) = line.strip_prefix("listening on ") {
-                let address = address.parse().expect("an address");
-                thread::spawn(move || lines.for_each(drop));
-                return Ok(Server { process, address });
-            }
-            output += &line;
-        }
-        Err((
-            process.wait().expect("it has ended").code(),
-            output + &self.log(),
-        ))
+        Server::spawn(&mut self.command).map_err(|(code, output)| (code, output + &self.log()))
     }
 
     pub(super) fn start(&mut self) -> Server {
@@ -109,7 +88,7 @@ impl Launch {
     /// The server asks for a password, and accepts the first credentials and not the second.
     fn admits(mut self, accepted: &[&str], refused: &[&str]) {
         let server = self.start();
-        assert!(matches!(server.client().ask("GET lock"), Error(why) if why.starts_with("NOAUTH")));
+        server.client().assert_error("GET lock", "NOAUTH");
         for credentials in accepted.iter().chain(refused) {
             let reply = server.client().ask(&format!("AUTH {credentials}"));
             assert_eq!(
@@ -123,6 +102,11 @@ impl Launch {
 
 pub(super) fn flags(flags: &[&str]) -> Launch {
     Launch::after("").flags(flags)
+}
+
+/// The flags of a line, which are separated by spaces.
+pub(super) fn command_line(line: &str) -> Launch {
+    flags(&line.split_whitespace().collect::<Vec<_>>())
 }
 
 fn variable(name: &str, value: impl AsRef<OsStr>) -> Launch {
@@ -215,14 +199,7 @@ fn a_doubt_about_credentials_stops_the_start() {
 
 #[test]
 fn a_user_can_have_two_passwords_during_a_rotation() {
-    let mut launch = file("user = ['a:old', 'a:new']");
-    let server = launch.start();
-    for password in ["old", "new"] {
-        assert_eq!(
-            server.client().ask(&format!("AUTH a {password}")),
-            text("OK")
-        );
-    }
+    file("user = ['a:old', 'a:new']").admits(&["a old", "a new"], &[]);
 }
 
 #[test]
@@ -258,7 +235,7 @@ fn unrelated_variables_do_not_stop_the_start() {
     launch
         .command
         .envs(names.split(' ').map(|name| (name, "tcp://hunter2")));
-    assert_eq!(launch.start().client().ask("PING"), text("PONG"));
+    launch.start().client().assert_reply("PING", "PONG");
     let log = launch.log();
     assert!(log.contains("TENURE_DATA_DIR is ignored"), "{log}");
     assert!(!log.contains("PORT") && !log.contains(SECRET), "{log}");
@@ -344,29 +321,15 @@ fn an_error_about_the_store_shows_no_secret() {
     // It never answers.
     let store = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let at = store.local_addr().expect("it is bound");
-    for (url, code, expected) in [
-        (
-            format!("pg://ann:hunter2@{at}/locks"),
-            2,
-            "pg://***@127.0.0.1",
-        ),
-        (format!("etcd://ann:hunter2@{at}"), 2, "not supported"),
-        (format!("postgres://ann:a@hunter2@{at}"), 2, "%40"),
-        (
-            format!("postgres://{at}?password=a&hunter2=b"),
-            2,
-            "percent-encode",
-        ),
-        ("postgres://ann:hunter2/locks".to_owned(), 2, "port"),
-        ("user=ann password=a hunter2=b".to_owned(), 2, "quote"),
-        (
-            format!("postgres://ann:hunter2@{at}/locks"),
-            1,
-            "--store postgres://***@127.0.0.1",
-        ),
-    ] {
-        flags(&["--cluster", "name", "--store", &url]).exits(code, expected);
-    }
+    let with = |url: &str| super::cluster::node("name", url, "");
+    with(&format!("pg://ann:hunter2@{at}/locks")).exits(2, "pg://***@127.0.0.1");
+    with(&format!("etcd://ann:hunter2@{at}")).exits(2, "not supported");
+    with(&format!("postgres://ann:a@hunter2@{at}")).exits(2, "%40");
+    with(&format!("postgres://{at}?password=a&hunter2=b")).exits(2, "percent-encode");
+    with("postgres://ann:hunter2/locks").exits(2, "port");
+    with("user=ann password=a hunter2=b").exits(2, "quote");
+    with(&format!("postgres://ann:hunter2@{at}/locks"))
+        .exits(1, "--store postgres://***@127.0.0.1");
 }
 
 #[cfg(feature = "cli")]
@@ -395,15 +358,9 @@ fn a_server_starts_with_ordinary_spellings() {
         .file("max-argument = '1k'")
         .variable("TENURE_IN_MEMORY", "1");
     let server = launch.start();
-    let longest = "a".repeat(1024);
-    assert_eq!(
-        server.client().ask(&format!("ECHO {longest}")),
-        text(&longest)
-    );
-    assert!(matches!(
-        server.client().ask(&format!("ECHO {longest}a")),
-        Error(_)
-    ));
+    let (mut client, longest) = (server.client(), "a".repeat(1024));
+    client.assert_reply(&format!("ECHO {longest}"), &*longest);
+    assert!(matches!(client.ask(&format!("ECHO {longest}a")), Error(_)));
     assert!(!launch.path("tenure-data").exists());
 }
 
@@ -423,18 +380,11 @@ fn a_host_is_announced_with_the_port_of_the_listener() {
     use tenure_test_support::servers::{Etcd, unique};
 
     let etcd = Etcd::shared();
-    let (name, store) = (
-        unique("announce"),
-        etcd.endpoint().replace("http:", "etcd:"),
+    let mut launch = super::cluster::node(
+        &unique("announce"),
+        &etcd.endpoint().replace("http:", "etcd:"),
+        "--shards=1 --announce=localhost",
     );
-    let mut launch = flags(&[
-        "--cluster",
-        &name,
-        "--store",
-        &store,
-        "--shards=1",
-        "--announce=localhost",
-    ]);
     let server = launch.start();
     let nodes = format!("{:?}", server.client().ask("CLUSTER NODES"));
     assert!(
@@ -449,15 +399,9 @@ fn the_store_can_be_a_connection_string() {
     use tenure_test_support::servers::{Postgres, unique};
 
     let postgres = Postgres::shared();
-    let mut launch = flags(&[
-        "--cluster",
-        &unique("string"),
-        "--store",
-        &postgres.config(),
-        "--shards=1",
-    ]);
+    let mut launch = super::cluster::node(&unique("string"), &postgres.config(), "--shards=1");
     let server = launch.start();
-    eventually(|| (server.client().ask("SET lock mine PX 1000") == text("OK")).then_some(()));
+    wait_until(|| server.client().ask("SET lock mine PX 1000") == text("OK"));
 }
 
 #[test]
@@ -481,29 +425,18 @@ fn connections_to_the_metrics_leave_descriptors_for_clients() {
     let mut launch = Launch::after("ulimit -n 64").flags(&["--metrics", "127.0.0.1:0"]);
     let server = launch.start();
     let address = eventually(|| {
-        Some(
-            launch
-                .log()
-                .split_once("http://")?
-                .1
-                .split_once('/')?
-                .0
-                .to_owned(),
-        )
+        let log = launch.log();
+        Some(log.split_once("http://")?.1.split_once('/')?.0.to_owned())
     });
     let connect = || TcpStream::connect(&address).expect("it listens");
     let silent: Vec<_> = (0..100).map(|_| connect()).collect();
     let mut clients: Vec<_> = (0..4).map(|_| server.client()).collect();
     for client in &mut clients {
-        assert_eq!(client.ask("SET lock mine PX 60000"), text("OK"));
+        client.assert_ok("SET lock mine PX 60000");
     }
     assert!(!launch.log().contains("no client can connect"));
     drop(silent);
-    let (mut scraper, mut reply) = (connect(), String::new());
-    scraper
-        .write_all(b"GET /metrics?a=b HTTP/1.1\r\n\r\n")
-        .expect("it is connected");
-    scraper.read_to_string(&mut reply).expect("text");
+    let reply = super::http_get(&address, "/metrics?a=b");
     assert!(
         reply.starts_with("HTTP/1.1 200") && !reply.contains("mine"),
         "{reply}"
@@ -521,11 +454,11 @@ fn a_released_file_of_options_is_read_also_as_windows_saves_it() {
         let server = launch.start();
         let mut client = server.client();
         for command in ["AUTH 1234", "SELECT 2", "SET lock mine PX 600000"] {
-            assert_eq!(client.ask(command), text("OK"));
+            client.assert_ok(command);
         }
         assert!(matches!(client.ask("SELECT 3"), Error(_)));
         let token = client.token("TENURE.TOKEN lock mine");
-        assert_eq!(client.ask("GET lock/fence"), text(&token.to_string()));
+        client.assert_reply("GET lock/fence", text(&token.to_string()));
         assert!(launch.path("locks/tokens").exists() && launch.path("socket").exists());
         file(content).admits(
             &["billing a-long-password", "reports with:colons"],
@@ -630,85 +563,46 @@ fn a_check_fails_as_a_start_does() {
     issue(&one);
     issue(&other);
     let (one, other) = (one.display(), other.display());
-    for (line, code, expected) in [
-        ("--threads|0", 2, "--threads"),
-        ("--config|missing", 1, "--config missing"),
-        ("--password-file|missing", 1, "--password-file"),
-        ("--password-optional", 2, "no password"),
-        (
-            "--password|hunter2|--operator-password|hunter2",
-            2,
-            "same password",
-        ),
-        (
-            "--user|operator:a|--operator-password|hunter2",
-            2,
-            "rename it",
-        ),
-        ("--leader-timeout|1s", 2, "--group is required"),
-        (
-            &format!("{group}|--election-timeout|900"),
-            2,
-            "--election-timeout: 900s",
-        ),
-        (
-            &format!("{group}|--leader-timeout|0"),
-            2,
-            "--leader-timeout: 0ns",
-        ),
-        (
-            &format!("{group}|--commit-timeout|1h"),
-            2,
-            "--commit-timeout: 3600s",
-        ),
-        (&format!("{group}|--group-secret|{sample}"), 1, "sample"),
-        (
-            "--tls-cert|missing|--tls-key|missing",
-            1,
-            "--tls-cert missing",
-        ),
-        (
-            &format!("--tls-cert|{one}/cert.pem|--tls-key|{other}/key.pem"),
-            1,
-            "with the key",
-        ),
-        (
-            &format!("--listen|{address}|--metrics|{address}"),
-            1,
-            "--metrics: can't listen",
-        ),
-        ("--data|log/data", 1, "a directory"),
-        ("--unix-socket|log", 1, "--unix-socket: can't listen"),
-        (
-            "--unix-socket|missing/socket",
-            1,
-            "--unix-socket: can't listen",
-        ),
-        (
-            &format!("--unix-socket|{long}"),
-            1,
-            "--unix-socket: can't listen",
-        ),
-    ] {
+    let fails = |line: &str, code, expected| {
         let words: Vec<_> = line.split('|').collect();
         flags(&words).exits(code, expected);
         flags(&words).flags(&["--check"]).exits(code, expected);
+    };
+    fails("--threads|0", 2, "--threads");
+    fails("--config|missing", 1, "--config missing");
+    fails("--password-file|missing", 1, "--password-file");
+    fails("--password-optional", 2, "no password");
+    let operator = "--operator-password|hunter2";
+    fails(
+        &format!("--password|hunter2|{operator}"),
+        2,
+        "same password",
+    );
+    fails(&format!("--user|operator:a|{operator}"), 2, "rename it");
+    fails("--leader-timeout|1s", 2, "--group is required");
+    for (timeout, expected) in [
+        ("--election-timeout|900", "--election-timeout: 900s"),
+        ("--leader-timeout|0", "--leader-timeout: 0ns"),
+        ("--commit-timeout|1h", "--commit-timeout: 3600s"),
+    ] {
+        fails(&format!("{group}|{timeout}"), 2, expected);
+    }
+    fails(&format!("{group}|--group-secret|{sample}"), 1, "sample");
+    let missing = "--tls-cert|missing|--tls-key|missing";
+    fails(missing, 1, "--tls-cert missing");
+    let mismatched = format!("--tls-cert|{one}/cert.pem|--tls-key|{other}/key.pem");
+    fails(&mismatched, 1, "with the key");
+    let twice = format!("--listen|{address}|--metrics|{address}");
+    fails(&twice, 1, "--metrics: can't listen");
+    fails("--data|log/data", 1, "a directory");
+    for path in ["log", "missing/socket", &long] {
+        let line = format!("--unix-socket|{path}");
+        fails(&line, 1, "--unix-socket: can't listen");
     }
     flags(&["--check", "--repair", "1h"]).exits(2, "--repair");
     flags(&["--check", "--listen", ":0"]).exits(0, "set a password");
-    flags(&[
-        "--check",
-        "--listen=:0",
-        "--password=a",
-        "--password-optional",
-    ])
-    .exits(0, "optional off");
+    command_line("--check --listen=:0 --password=a --password-optional").exits(0, "optional off");
     #[cfg(feature = "cluster")]
-    flags(&[
-        "--check",
-        "--listen=:0",
-        "--cluster=name",
-        "--store=etcd://127.0.0.1:1",
-    ])
-    .exits(1, "--announce");
+    command_line("--check --listen=:0 --cluster=name --store=etcd://127.0.0.1:1")
+        .exits(1, "--announce");
 }

@@ -1,7 +1,6 @@
 //! Locks on a majority of real servers.
 
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
 
 use redis::aio::{ConnectionManager, ConnectionManagerConfig};
@@ -9,7 +8,7 @@ use rustix::process::Signal;
 use tenure::recipes::{Quorum, QuorumError, Server as Node};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{Nil, Server, Text, text};
+use super::{Nil, Server, wait_until};
 
 const TTL: Duration = Duration::from_secs(20);
 
@@ -21,7 +20,7 @@ fn three_servers_agree_on_a_token_and_one_may_be_lost() {
         let data = directory.path().join(number.to_string());
         if number > 0 {
             let server = Server::start(&data, &[]);
-            assert_eq!(server.client().ask("SET other x PX 1"), text("OK"));
+            server.client().assert_ok("SET other x PX 1");
             server.end();
         }
         Server::start(&data, &[])
@@ -83,9 +82,7 @@ fn start(directory: &Path, number: usize, options: &[&str]) -> Server {
         &directory.join(number.to_string()),
         &[&listen, options].concat(),
     );
-    while std::os::unix::net::UnixStream::connect(&socket).is_err() {
-        thread::sleep(Duration::from_millis(5));
-    }
+    wait_until(|| std::os::unix::net::UnixStream::connect(&socket).is_ok());
     server
 }
 
@@ -203,10 +200,7 @@ fn connections_that_were_closed_as_idle_are_replaced() {
     let quorum = quorum_at(three.urls([0, 1, 2]), &three.runtime);
     let idle = || {
         for server in &three.servers {
-            while !matches!(server.client().ask("INFO"), Text(info) if info.contains("connected_clients:1\r"))
-            {
-                thread::sleep(Duration::from_millis(100));
-            }
+            wait_until(|| server.client().field("INFO", "connected_clients") == "1");
         }
     };
     let lock = three.run(quorum.try_acquire("other", LONG)).expect("free");

@@ -2,19 +2,20 @@
 //! time.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use super::options::flags;
 use super::scripts::eval;
 use super::transactions::transact;
 use super::{
-    Array, Client, Nil, Number, PROGRAM, Server, eventually, is_error, metric, own_address, text,
+    Array, Client, Nil, Number, PROGRAM, Reply, Server, eventually, is_error, metric, own_address,
+    text,
 };
 
 /// The files of a directory, recursively.
@@ -62,27 +63,17 @@ fn released(name: &str) -> TempDir {
 
 /// Runs a command that has to end by itself. The error is its message.
 fn run(data: &Path, options: &[&str]) -> Result<(), String> {
-    let mut process = Command::new(PROGRAM)
-        .args(["serve", "--listen", "127.0.0.1:0", "--data"])
-        .arg(data)
-        .args(options)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program is there");
-    let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
-    let serves = lines.any(|line| line.expect("text").starts_with("listening"));
-    if serves {
-        process.kill().expect("it runs");
+    let launch = flags(&["--data", data.to_str().expect("text")]);
+    match launch.flags(options).run() {
+        Ok(_) => panic!("it has started with {:?}", files(data)),
+        Err((Some(0), _)) => Ok(()),
+        Err((_, why)) => Err(why),
     }
-    let output = process.wait_with_output().expect("it has ended");
-    assert!(!serves, "it has started with {:?}", files(data));
-    let why = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(why)
-    }
+}
+
+/// The reply of a server that is started for this command alone.
+fn ask_once(data: &TempDir, command: &str) -> Reply {
+    Server::start(data.path(), &[]).client().ask(command)
 }
 
 /// Returns a new token, when the recovery wait is over.
@@ -111,11 +102,7 @@ fn assert_unconfirmed(client: &mut Client, name: &str) {
         ("SET @ a XX PX 100", Nil),
         ("SET @ a IFEQ a PX 100", Nil),
     ] {
-        assert_eq!(
-            client.ask(&command.replace('@', name)),
-            expected,
-            "{command}"
-        );
+        client.assert_reply(&command.replace('@', name), expected);
     }
     client.ask(&format!("WATCH {name}"));
     assert!(is_error(&transact(client, &["PING"]), "LOADING"));
@@ -136,8 +123,7 @@ fn assert_unconfirmed(client: &mut Client, name: &str) {
         ),
         "TENURE.LOCK @ c PX 100 WAIT 10",
     ] {
-        let reply = client.ask(&command.replace('@', name));
-        assert!(is_error(&reply, "LOADING"), "{command}: {reply:?}");
+        client.assert_error(&command.replace('@', name), "LOADING");
     }
 }
 
@@ -169,19 +155,17 @@ fn after_any_restart_held_locks_keep_their_tokens_and_all_others_are_granted_at_
         let token = server.client().token("TENURE.LOCK released a PX 3600000");
         assert!(token > last, "I2");
         last = token;
-        assert_eq!(server.client().ask("TENURE.UNLOCK released a"), Number(1));
+        server.client().assert_reply("TENURE.UNLOCK released a", 1);
         stop(server);
         server = Server::start(data.path(), &[]);
         let mut client = server.client();
-        assert_eq!(client.ask("GET released"), Nil);
-        assert_eq!(
-            client.ask(&format!(
-                "TENURE.RENEW job a PX 9000 TOKEN {first} ATLEAST 1"
-            )),
-            Number(0)
+        client.assert_reply("GET released", Nil);
+        client.assert_reply(
+            &format!("TENURE.RENEW job a PX 9000 TOKEN {first} ATLEAST 1"),
+            0,
         );
-        assert_eq!(client.ask("TTL endless"), Number(-1));
-        assert_eq!(client.ask("TENURE.LOCK pool c PX 9000 PERMITS 2"), Nil);
+        client.assert_reply("TTL endless", -1);
+        client.assert_reply("TENURE.LOCK pool c PX 9000 PERMITS 2", Nil);
         for (holder, token) in &held {
             assert_eq!(client.token(&format!("TENURE.TOKEN {holder}")), *token);
         }
@@ -189,7 +173,7 @@ fn after_any_restart_held_locks_keep_their_tokens_and_all_others_are_granted_at_
             "TENURE.RENEW job b PX 3600000 TOKEN {} ATLEAST 1",
             held[0].1
         );
-        assert_eq!(client.ask(&renewal), Number(1));
+        client.assert_reply(&renewal, 1);
     }
 }
 
@@ -203,7 +187,7 @@ fn the_time_for_which_a_server_is_down_counts_and_no_lock_ends_early() {
     server.kill();
     thread::sleep(Duration::from_millis(1100));
     let server = Server::start(data.path(), &[]);
-    assert_eq!(server.client().ask("GET short"), Nil);
+    server.client().assert_reply("GET short", Nil);
     server
         .client()
         .token("TENURE.LOCK long b PX 100 WAIT 30000");
@@ -212,18 +196,13 @@ fn the_time_for_which_a_server_is_down_counts_and_no_lock_ends_early() {
 
 #[test]
 fn a_log_is_compacted_while_clients_go_on_and_survives_a_kill_at_that_time() {
-    let (data, metrics, value) = (
-        tempfile::tempdir().expect("a directory"),
-        own_address(),
-        "v".repeat(2000),
-    );
+    let data = tempfile::tempdir().expect("a directory");
+    let metrics = own_address();
+    let value = "v".repeat(2000);
     for run_number in 0..3 {
         let server = Server::start(data.path(), &["--metrics", &metrics]);
         let mut client = server.client();
-        assert_eq!(
-            client.ask("DBSIZE"),
-            Number(if run_number == 0 { 0 } else { 500 })
-        );
+        client.assert_reply("DBSIZE", Number(if run_number == 0 { 0 } else { 500 }));
         while metric(&metrics, "tenure_compactions_total") < 2.0 {
             let tokens = client.pipeline(
                 (0..500).map(|number| format!("TENURE.LOCK lock{number} {value} PX 600000")),
@@ -245,7 +224,7 @@ fn used_directory(stop: fn(Server)) -> (TempDir, i64) {
     let server = Server::start(data.path(), &[]);
     let mut client = server.client();
     for number in 0..100 {
-        assert_eq!(client.ask(&format!("SET lock{number:02} a NX")), text("OK"));
+        client.assert_ok(&format!("SET lock{number:02} a NX"));
     }
     let token = client.token("TENURE.TOKEN lock99 a");
     stop(server);
@@ -287,14 +266,8 @@ fn one_bad_bit_stops_the_start_with_its_offset_and_the_repair_keeps_the_other_lo
         let fault = why
             .lines()
             .find(|line| line.contains(&format!("{} is damaged", file.display())));
-        let offset = fault.and_then(|line| {
-            line.split_once("at offset ")?
-                .1
-                .split(' ')
-                .next()?
-                .parse::<usize>()
-                .ok()
-        });
+        let offset = fault.and_then(|line| line.split_once("at offset ")?.1.split(' ').next());
+        let offset = offset.and_then(|number| number.parse::<usize>().ok());
         assert!(
             offset.is_some_and(|offset| (offset..offset + 10_000).contains(&bit)),
             "{bit}: {why}"
@@ -308,17 +281,13 @@ fn one_bad_bit_stops_the_start_with_its_offset_and_the_repair_keeps_the_other_lo
         let mut client = server.client();
         assert!(await_service(&mut client) > token, "I2");
         for number in (0..kept).filter(|number| *number != 10) {
-            assert!(
-                is_error(&client.ask(&format!("SET lock{number:02} b NX")), "LOADING"),
-                "{number}"
-            );
+            client.assert_error(&format!("SET lock{number:02} b NX"), "LOADING");
         }
         assert_unconfirmed(&mut client, "lock09");
-        assert_eq!(client.ask("DEL lock09"), Number(0));
+        client.assert_reply("DEL lock09", 0);
         server.kill();
-        Server::start(data.path(), &[])
-            .client()
-            .token("TENURE.LOCK lock09 b PX 100");
+        let granted = ask_once(&data, "TENURE.LOCK lock09 b PX 100");
+        assert!(matches!(granted, Number(_)), "{granted:?}");
     }
 }
 
@@ -381,7 +350,7 @@ fn a_flipped_bit_anywhere_is_refused_or_costs_no_lock() {
                 .join(name_of(&logs[random.usize(..logs.len())]));
             flip(&file, |bytes| random.usize(..bytes.len()));
             let options = ["--data", data.path().to_str().expect("text")];
-            match super::options::flags(&options).run() {
+            match flags(&options).run() {
                 Ok(server) => {
                     let values = server
                         .client()
@@ -406,12 +375,7 @@ fn a_torn_end_is_no_damage() {
     )
     .expect("written");
     flip(&data.path().join("log/synced"), |_| 9);
-    assert_eq!(
-        Server::start(data.path(), &[])
-            .client()
-            .token("TENURE.TOKEN lock99 a"),
-        token
-    );
+    assert_eq!(ask_once(&data, "TENURE.TOKEN lock99 a"), Number(token));
 }
 
 #[test]
@@ -429,13 +393,8 @@ fn tokens_of_a_released_server_do_not_restart_when_their_files_are_removed() {
         &["--repair", "1", "--tokens-above", "5000000000"],
     )
     .expect("as advised");
-    assert!(
-        Server::start(data.path(), &[])
-            .client()
-            .token("TENURE.TOKEN endless a")
-            > 5_000_000_000,
-        "I2"
-    );
+    let token = ask_once(&data, "TENURE.TOKEN endless a");
+    assert!(matches!(token, Number(5_000_000_001..)), "I2");
 }
 
 #[test]
@@ -448,10 +407,7 @@ fn a_migration_that_was_interrupted_is_finished_or_repeated() {
         if is_marked {
             fs::rename(source.path().join("tokens"), data.path().join("tokens")).expect("renamed");
         }
-        assert_eq!(
-            Server::start(data.path(), &[]).client().ask("GET endless"),
-            text("a")
-        );
+        assert_eq!(ask_once(&data, "GET endless"), text("a"));
         assert!(!data.path().join("locks").exists());
     }
 }
@@ -468,18 +424,10 @@ fn a_directory_in_use_is_neither_served_twice_nor_repaired() {
 
 #[test]
 fn data_files_are_private() {
-    let (parent, old) = (
-        tempfile::tempdir().expect("a directory"),
-        released("terminated"),
-    );
+    let parent = tempfile::tempdir().expect("a directory");
+    let old = released("terminated");
     let new = parent.path().join("data");
-    let mode = |path: &Path| {
-        fs::metadata(path)
-            .expect("it is there")
-            .permissions()
-            .mode()
-            & 0o777
-    };
+    let mode = |path: &Path| fs::metadata(path).expect("it is there").mode() & 0o777;
     for data in [&*new, old.path()] {
         Server::start(data, &[])
             .client()
@@ -497,7 +445,7 @@ fn a_released_server_that_was_shut_down_has_left_all_its_locks() {
     for _ in 0..2 {
         let server = Server::start(data.path(), &[]);
         let mut client = server.client();
-        assert_eq!(client.ask("DBSIZE"), Number(4));
+        client.assert_reply("DBSIZE", 4);
         for lock in ["hour a", "endless a", "shared a", "shared b", "pool a"] {
             assert!(
                 client.token(&format!("TENURE.TOKEN {lock}")) > 1 << 30,
@@ -505,11 +453,11 @@ fn a_released_server_that_was_shut_down_has_left_all_its_locks() {
             );
         }
         assert!(matches!(client.ask("TTL hour"), Number(3_000..=3_600)));
-        assert_eq!(client.ask("TTL endless"), Number(-1));
+        client.assert_reply("TTL endless", -1);
         client.token("TENURE.LOCK pool b PX 600000 PERMITS 2");
-        assert_eq!(client.ask("TENURE.LOCK pool c PX 100 PERMITS 2"), Nil);
+        client.assert_reply("TENURE.LOCK pool c PX 100 PERMITS 2", Nil);
         client.ask("SELECT 3");
-        assert_eq!(client.ask("GET other"), text("a"));
+        client.assert_reply("GET other", "a");
         server.end();
     }
 }
@@ -520,23 +468,22 @@ fn a_released_server_that_was_killed_has_left_its_locks_and_its_wait() {
     let server = Server::start(data.path(), &[]);
     let mut client = server.client();
     assert!(await_service(&mut client) > 2 << 30, "I2");
-    assert_eq!(client.ask("GET endless"), text("b"));
+    client.assert_reply("GET endless", "b");
     for name in ["hour", "shared", "pool"] {
         assert_unconfirmed(&mut client, name);
     }
 
     let data = released("killed-early");
     let server = Server::start(data.path(), &[]);
-    assert_eq!(
-        server.client().ask("MGET endless released"),
-        Array(vec![text("a"), Nil])
-    );
+    server
+        .client()
+        .assert_reply("MGET endless released", Array(vec![text("a"), Nil]));
     assert_unconfirmed(&mut server.client(), "hour");
     server.end();
     run(data.path(), &["--repair", "1"]).expect("it shortens the wait");
     let server = Server::start(data.path(), &[]);
     await_service(&mut server.client());
-    assert_eq!(server.client().ask("GET endless"), text("a"));
+    server.client().assert_reply("GET endless", "a");
 }
 
 #[test]
@@ -579,11 +526,7 @@ fn a_write_that_fails_stops_the_server_and_is_not_acknowledged() {
         none,
     )
     .expect("it is a child");
-    let queued = client.pipeline(
-        ["MULTI", "SET lost a", "DEL kept"]
-            .into_iter()
-            .map(String::from),
-    );
+    let queued = client.pipeline(["MULTI", "SET lost a", "DEL kept"]);
     assert_eq!(queued[2], text("QUEUED"));
     client.send("EXEC");
     assert!(client.is_closed());
@@ -592,9 +535,7 @@ fn a_write_that_fails_stops_the_server_and_is_not_acknowledged() {
         Some(1)
     );
     assert_eq!(
-        Server::start(data.path(), &[])
-            .client()
-            .ask("MGET kept lost"),
+        ask_once(&data, "MGET kept lost"),
         Array(vec![text("a"), Nil])
     );
 }

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::group::Group;
 use super::options::flags;
 use super::upgrade::released;
-use super::{Error, Nil, Number, PROGRAM, Server, eventually, http_get, is_error, metric, text};
+use super::{Nil, Number, PROGRAM, Server, assert_error_has, http_get, wait_until};
 
 const RESTORES: &str = "tenure_failures_total{task=\"restore\"}";
 
@@ -33,10 +33,8 @@ fn copy(from: &Path, to: &Path) {
 
 /// Copies the directory of a node, which is paused meanwhile if it runs.
 fn back_up(group: &Group, node: usize) -> PathBuf {
-    let (backup, server) = (
-        group.data(node).with_extension("backup"),
-        &group.nodes[node],
-    );
+    let backup = group.data(node).with_extension("backup");
+    let server = &group.nodes[node];
     let signal = |signal| server.as_ref().map(|server| server.signal(signal));
     signal(Signal::STOP);
     // A write that is under way ends first.
@@ -70,9 +68,7 @@ fn settle(group: &Group, nodes: &[usize]) {
     for _ in 0..5 {
         let last = group.status(leader, "last_entry").parse::<u64>().ok();
         for node in nodes {
-            eventually(|| {
-                (group.status(*node, "applied_entry").parse().ok() >= last).then_some(())
-            });
+            wait_until(|| group.status(*node, "applied_entry").parse().ok() >= last);
         }
         sleep(Duration::from_millis(200));
     }
@@ -81,9 +77,7 @@ fn settle(group: &Group, nodes: &[usize]) {
 /// Each refusal comes after 3 s, in which an election would be over.
 fn assert_no_service(group: &Group, nodes: &[usize]) {
     for node in nodes {
-        let reply = group.client(*node).ask("SET job b NX");
-        assert!(is_error(&reply, "CLUSTERDOWN"), "I1: {reply:?}");
-        assert!(http_get(&group.metrics[*node], "/readyz").contains("503"));
+        group.assert_no_service(*node, "SET job b NX");
     }
 }
 
@@ -95,7 +89,7 @@ fn lock(group: &Group, node: usize) -> i64 {
 }
 
 fn assert_held(group: &Group, node: usize, token: i64) {
-    assert_eq!(group.ask(node, "TENURE.TOKEN job a"), Number(token));
+    group.assert_reply(node, "TENURE.TOKEN job a", token);
     assert_eq!(group.ask(node, "SET job b NX"), Nil, "I1");
 }
 
@@ -107,7 +101,7 @@ fn nodes_that_are_wiped_in_turn_found_no_second_group() {
         group.take(node).end();
         fs::remove_dir_all(group.data(node)).expect("removed");
         group.start(node, &[]);
-        eventually(|| (!group.status(node, "waiting").is_empty() || node == 2).then_some(()));
+        wait_until(|| !group.status(node, "waiting").is_empty() || node == 2);
     }
     assert_no_service(&group, &[0]);
     (0..3).for_each(|node| group.take(node).kill());
@@ -219,8 +213,7 @@ fn two_restored_nodes_of_five_that_meet_first_do_not_vouch_for_each_other() {
     let mut group = Group::founded();
     for node in [3, 4] {
         group.start(node, &[]);
-        let add = format!("TENURE.GROUP ADD {}", group.addresses[node]);
-        assert_eq!(group.ask(0, &add), text("OK"));
+        group.assert_ok(0, &group.command("ADD", node));
     }
     let all = [0, 1, 2, 3, 4];
     settle(&group, &all);
@@ -251,7 +244,7 @@ fn a_restored_node_does_not_follow_a_leader_that_it_has_helped_to_depose() {
     let paused = group.take(deposed);
     paused.signal(Signal::STOP);
     group.leader();
-    eventually(|| (group.status(other, "leader") != group.addresses[deposed]).then_some(()));
+    wait_until(|| group.status(other, "leader") != group.addresses[deposed]);
     let token = lock(&group, group.leader());
     group.take(other).kill();
     group.take(restored).kill();
@@ -287,14 +280,14 @@ fn a_follower_that_is_found_behind_is_logged_counted_and_refilled() {
         group.take(restored).kill();
         restore(&group, restored, &backup, Backup::Snapshot);
         group.start(restored, &[]);
-        eventually(|| (metric(&group.metrics[restored], "tenure_locks") > 49.0).then_some(()));
+        wait_until(|| group.metric(restored, "tenure_locks") > 49.0);
         let warning = format!("{} has lost changes", group.addresses[restored]);
         assert!(group.log(leader).contains(&warning));
         assert!(before.contains(&format!("{RESTORES} 0")));
-        assert!(metric(&group.metrics[leader], RESTORES) > 0.0);
+        assert!(group.metric(leader, RESTORES) > 0.0);
         group.wait_until_ready(restored);
         group.take(leader).kill();
-        assert_eq!(group.ask(restored, "DBSIZE"), Number(50));
+        group.assert_reply(restored, "DBSIZE", 50);
     }
 }
 
@@ -332,10 +325,7 @@ fn a_group_moves_to_new_disks_as_a_whole_or_if_the_operator_vouches_for_the_copi
         }
         if running == 2 {
             let reply = group.client(0).ask("GET job");
-            assert!(
-                matches!(&reply, Error(why) if why.contains("delete the file log/origin")),
-                "{reply:?}"
-            );
+            assert_error_has(&reply, "delete the file log/origin");
             for node in 0..2 {
                 group.take(node).end();
                 fs::remove_file(group.data(node).join("log/origin")).expect("removed");
@@ -345,7 +335,7 @@ fn a_group_moves_to_new_disks_as_a_whole_or_if_the_operator_vouches_for_the_copi
         assert_held(&group, 0, token);
         for node in 0..running {
             group.wait_until_ready(node);
-            assert!(metric(&group.metrics[node], RESTORES) < 1.0);
+            assert!(group.metric(node, RESTORES) < 1.0);
         }
     }
 }
@@ -379,12 +369,11 @@ fn a_copy_from_before_the_group_has_grown_does_not_serve_by_itself() {
     let single = group.data(3);
     copy(&group.data(0), &single);
     group.start(0, &options);
-    assert_eq!(group.ask(0, "GET other"), text("a"));
+    group.assert_reply(0, "GET other", "a");
     let alone = back_up(&group, 0);
     for node in [1, 2] {
         group.start(node, &options);
-        let add = format!("TENURE.GROUP ADD {}", group.addresses[node]);
-        assert_eq!(group.ask(0, &add), text("OK"));
+        group.assert_ok(0, &group.command("ADD", node));
     }
     let token = lock(&group, 0);
     settle(&group, &[0, 1, 2]);

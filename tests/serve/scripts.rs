@@ -2,7 +2,7 @@
 //! Real time.
 
 use super::transactions::transact;
-use super::{Array, Client, Nil, Number, Reply, Server, Text, is_error, text, with_server};
+use super::{Array, Client, Nil, Number, Reply, Server, Text, is_error, text};
 
 /// `EVAL` of a script. The test's client splits commands at spaces.
 pub(super) fn eval(script: &str, rest: &str) -> String {
@@ -76,9 +76,9 @@ fn a_script_that_is_stopped_leaves_no_effect_in_the_table_in_the_log_or_with_oth
         &["--script-memory", "8m", "--max-memory", "64m"],
     );
     let [mut client, mut watcher, mut waiter, mut subscriber] = [(); 4].map(|()| server.client());
-    client.pipeline(FILL.into_iter().map(String::from));
+    client.pipeline(FILL);
     waiter.send("TENURE.LOCK {k}lock b PX 60000 WAIT 60000");
-    super::eventually(|| (client.field("INFO", "blocked_clients") == "1").then_some(()));
+    client.wait_for_waiters(1);
     let before = contents(&mut client);
     watcher.ask("WATCH {k}lock {k}hash");
     subscriber.ask("SUBSCRIBE news");
@@ -125,7 +125,7 @@ fn a_script_that_is_stopped_leaves_no_effect_in_the_table_in_the_log_or_with_oth
         );
     }
     drop(waiter);
-    super::eventually(|| (client.field("INFO", "blocked_clients") == "0").then_some(()));
+    client.wait_for_waiters(0);
     let before = contents(&mut client);
     server.kill();
     assert_eq!(
@@ -136,32 +136,21 @@ fn a_script_that_is_stopped_leaves_no_effect_in_the_table_in_the_log_or_with_oth
 
 #[test]
 fn neither_a_pipeline_nor_a_transaction_of_slow_scripts_blocks_other_clients() {
-    with_server(
-        &[
-            "--in-memory",
-            "--threads",
-            "1",
-            "--script-time-limit",
-            "20ms",
-        ],
-        |server| {
-            let (mut slow, mut other) = (server.client(), server.client());
-            let script = "EVAL \"while redis.call('exists', 'go') == 0 do end return 1\" 0\r\n";
-            std::io::Write::write_all(slow.replies.get_mut(), script.repeat(200).as_bytes())
-                .expect("it is connected");
-            assert!(is_error(&slow.read(), "ERR"));
-            let endless = eval("while true do end", "0");
-            let Array(replies) = transact(&mut other, &[endless.as_str(); 20]) else {
-                panic!("it has run")
-            };
-            assert!(
-                is_error(&replies[19], "ERR the transaction has taken too long"),
-                "{replies:?}"
-            );
-            other.ask("SET go 1");
-            assert!((1..200).any(|_| slow.read() == Number(1)));
-        },
+    let server = Server::temporary(&["--in-memory", "--threads=1", "--script-time-limit=20ms"]);
+    let (mut slow, mut other) = (server.client(), server.client());
+    let script = "EVAL \"while redis.call('exists', 'go') == 0 do end return 1\" 0\r\n";
+    slow.write(&script.repeat(200)).expect("it is connected");
+    assert!(is_error(&slow.read(), "ERR"));
+    let endless = eval("while true do end", "0");
+    let Array(replies) = transact(&mut other, &[endless.as_str(); 20]) else {
+        panic!("it has run")
+    };
+    assert!(
+        is_error(&replies[19], "ERR the transaction has taken too long"),
+        "{replies:?}"
     );
+    other.ask("SET go 1");
+    assert!((1..200).any(|_| slow.read() == Number(1)));
 }
 
 #[test]
@@ -169,110 +158,93 @@ fn collections_and_loaded_scripts_survive_a_crash_with_their_tokens() {
     let data = tempfile::tempdir().expect("a directory");
     let server = Server::start(data.path(), &[]);
     let mut client = server.client();
-    client.pipeline(FILL.into_iter().map(String::from));
-    let (before, sha) = (
-        contents(&mut client),
-        load(&mut client, "return redis.call('incr', KEYS[1])"),
-    );
+    client.pipeline(FILL);
+    let before = contents(&mut client);
+    let sha = load(&mut client, "return redis.call('incr', KEYS[1])");
     assert_eq!(before.len(), 6);
     server.kill();
 
     let server = Server::start(data.path(), &[]);
     let (mut client, run) = (server.client(), format!("EVALSHA {sha} 1 {{k}}counter"));
     assert_eq!(contents(&mut client), before);
-    assert_eq!(
-        client.ask("ZRANGE {k}zset 0 -1 WITHSCORES"),
-        Array(["b", "1", "a", "2"].map(text).into())
+    client.assert_reply(
+        "ZRANGE {k}zset 0 -1 WITHSCORES",
+        Array(["b", "1", "a", "2"].map(text).into()),
     );
-    assert_eq!(client.ask(&run), Number(8));
+    client.assert_reply(&run, 8);
     client.ask("FLUSHALL");
-    assert_eq!(client.ask(&run), Number(1));
+    client.assert_reply(&run, 1);
     client.ask("SCRIPT FLUSH");
     server.kill();
-    assert!(is_error(
-        &Server::start(data.path(), &[]).client().ask(&run),
-        "NOSCRIPT"
-    ));
+    Server::start(data.path(), &[])
+        .client()
+        .assert_error(&run, "NOSCRIPT");
 }
 
 #[test]
 fn a_field_or_member_keeps_its_token_until_it_is_removed_and_the_next_one_is_higher() {
-    with_server(&["--in-memory"], |server| {
-        let mut client = server.client();
-        for (add, again, remove) in [
-            ("HINCRBY k @ 1", "HINCRBY k @ 1", "HDEL k @"),
-            ("SADD k @", "SADD k @", "SREM k @"),
-            ("ZADD k 1 @", "ZADD k 2 @", "ZREMRANGEBYSCORE k 2 2"),
-            ("ZADD k 1 @", "ZINTERSTORE k 2 k k", "ZREM k @"),
-        ] {
-            client.ask("DEL k");
-            client.ask(&add.replace('@', "other"));
-            let mut last = client.token("TENURE.TOKEN k other");
-            for _ in 0..2 {
-                client.ask(&add.replace('@', "me"));
-                let token = client.token("TENURE.TOKEN k me");
-                assert!(token > std::mem::replace(&mut last, token), "I2");
-                client
-                    .pipeline([again.replace('@', "me"), "PEXPIRE k 60000".to_owned()].into_iter());
-                assert_eq!(client.ask("TENURE.TOKEN k me"), Number(token), "{again}");
-                client.ask(&remove.replace('@', "me"));
-                assert_eq!(client.ask("TENURE.TOKEN k me"), Nil);
-            }
+    let server = Server::in_memory();
+    let mut client = server.client();
+    for (add, again, remove) in [
+        ("HINCRBY k @ 1", "HINCRBY k @ 1", "HDEL k @"),
+        ("SADD k @", "SADD k @", "SREM k @"),
+        ("ZADD k 1 @", "ZADD k 2 @", "ZREMRANGEBYSCORE k 2 2"),
+        ("ZADD k 1 @", "ZINTERSTORE k 2 k k", "ZREM k @"),
+    ] {
+        client.ask("DEL k");
+        client.ask(&add.replace('@', "other"));
+        let mut last = client.token("TENURE.TOKEN k other");
+        for _ in 0..2 {
+            client.ask(&add.replace('@', "me"));
+            let token = client.token("TENURE.TOKEN k me");
+            assert!(token > std::mem::replace(&mut last, token), "I2");
+            client.pipeline([again.replace('@', "me"), "PEXPIRE k 60000".to_owned()]);
+            assert_eq!(client.ask("TENURE.TOKEN k me"), Number(token), "{again}");
+            client.ask(&remove.replace('@', "me"));
+            client.assert_reply("TENURE.TOKEN k me", Nil);
         }
-    });
+    }
 }
 
 #[test]
 fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
-    with_server(&["--in-memory", "--max-memory", "1m"], |server| {
-        let mut client = server.client();
-        let acquire = "redis.pcall('hincrby', KEYS[1], 'me', 1); return redis.call('pexpire', KEYS[1], 60000)";
-        let mut acquire =
-            (0..).map(|number| client.ask(&eval(acquire, &format!("1 lock{number}"))));
-        assert!(
-            is_error(
-                &acquire
-                    .find(|reply| *reply != Number(1))
-                    .expect("it is endless"),
-                "OOM"
-            ),
-            "`pcall` does not hide it"
-        );
-        let value = "v".repeat(2000);
-        for command in [
-            "HSET lock0 you",
-            "HSET lock0 me",
-            "RPUSH list",
-            "ZADD zset 1",
-            "MSET a 1 b",
-        ] {
-            assert!(
-                is_error(&client.ask(&format!("{command} {value}")), "OOM"),
-                "{command}"
-            );
-        }
-        let semaphore = "redis.call('zremrangebyscore', KEYS[1], 0, 1); redis.call('zadd', KEYS[1], 2, ARGV[1])";
-        assert!(is_error(
-            &client.ask(&eval(semaphore, &format!("1 zset {value}"))),
-            "OOM"
-        ));
-        assert_eq!(client.ask("EXISTS list zset a"), Number(0));
-        assert_eq!(client.ask("HINCRBY lock0 me 1000"), Number(1001));
-        let release =
-            "redis.call('hincrby', KEYS[1], 'me', -1); return redis.call('set', KEYS[2], ARGV[1])";
-        let mut replies = (0..)
-            .map(|number| client.ask(&eval(release, &format!("2 lock0 latch{number} {value}"))));
-        let released = replies
-            .position(|reply| reply != text("OK"))
-            .expect("it is endless");
-        assert!(
-            (20..40).contains(&released),
-            "the reserve is a sixteenth: {released}"
-        );
-        assert_eq!(
-            client.ask("HGET lock0 me"),
-            text(&(1001 - released).to_string()),
-            "the last one is undone"
-        );
-    });
+    let server = Server::temporary(&["--in-memory", "--max-memory", "1m"]);
+    let mut client = server.client();
+    let acquire =
+        "redis.pcall('hincrby', KEYS[1], 'me', 1); return redis.call('pexpire', KEYS[1], 60000)";
+    let mut acquire = (0..).map(|number| client.ask(&eval(acquire, &format!("1 lock{number}"))));
+    let refusal = acquire.find(|reply| *reply != Number(1));
+    let refusal = refusal.expect("it is endless");
+    assert!(is_error(&refusal, "OOM"), "`pcall` does not hide it");
+    let value = "v".repeat(2000);
+    for command in [
+        "HSET lock0 you",
+        "HSET lock0 me",
+        "RPUSH list",
+        "ZADD zset 1",
+        "MSET a 1 b",
+    ] {
+        client.assert_error(&format!("{command} {value}"), "OOM");
+    }
+    let semaphore =
+        "redis.call('zremrangebyscore', KEYS[1], 0, 1); redis.call('zadd', KEYS[1], 2, ARGV[1])";
+    client.assert_error(&eval(semaphore, &format!("1 zset {value}")), "OOM");
+    client.assert_reply("EXISTS list zset a", 0);
+    client.assert_reply("HINCRBY lock0 me 1000", 1001);
+    let release =
+        "redis.call('hincrby', KEYS[1], 'me', -1); return redis.call('set', KEYS[2], ARGV[1])";
+    let mut replies =
+        (0..).map(|number| client.ask(&eval(release, &format!("2 lock0 latch{number} {value}"))));
+    let released = replies
+        .position(|reply| reply != text("OK"))
+        .expect("it is endless");
+    assert!(
+        (20..40).contains(&released),
+        "the reserve is a sixteenth: {released}"
+    );
+    assert_eq!(
+        client.ask("HGET lock0 me"),
+        text(&(1001 - released).to_string()),
+        "the last one is undone"
+    );
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tenure_test_support::secured::{self, Certificates, PASSWORD};
 
-use super::cluster::{check, postgres_url, take};
-use super::options::{Launch, flags};
+use super::cluster::{self, check, postgres_url, take};
+use super::options::{Launch, command_line, flags};
 
 /// The flags with which a node trusts that authority, and shows its client certificate.
 pub(super) fn tls_flags(certificates: &Certificates) -> String {
@@ -16,8 +16,7 @@ pub(super) fn tls_flags(certificates: &Certificates) -> String {
 
 /// The user of etcd may use the keys that begin with `tenure`.
 fn node(store: &str, more: &str) -> Launch {
-    let all = format!("--cluster tenure-test --shards 4 --term 2 --store {store} {more}");
-    flags(&all.split_whitespace().collect::<Vec<_>>())
+    cluster::node("tenure-test", store, &format!("--shards 4 --term 2 {more}"))
 }
 
 fn keeps_its_locks_through_a_crash(node: impl Fn() -> Launch) {
@@ -61,8 +60,7 @@ fn a_node_uses_an_etcd_with_tls_and_a_password() {
         node(&store, &format!("{tls} --store-user app")).variable("TENURE_STORE_PASSWORD", PASSWORD)
     });
     let files = "--cluster tenure-files --store-file url --store-user-file user --store-password-file password";
-    let words: Vec<_> = files.split(' ').chain(tls.split(' ')).collect();
-    let launch = flags(&words).flags(&["--shards", "4"]).with("url", &store);
+    let launch = command_line(&format!("{files} {tls} --shards 4")).with("url", &store);
     let mut launch = launch.with("user", "app\n").with("password", PASSWORD);
     take(&launch.start());
     // An authority turns TLS on, whatever the scheme is.
@@ -99,50 +97,15 @@ fn credentials_for_the_store_that_are_incomplete_or_unreadable_stop_the_start() 
     ] {
         node(&store, "").exits(1, "--store-ca: TLS to the store needs it");
     }
-    for (more, code, expected) in [
-        (
-            "--store-user ann:hunter2".to_owned(),
-            2,
-            "--store-password is required",
-        ),
-        (
-            "--store-password hunter2".to_owned(),
-            2,
-            "--store-user is required",
-        ),
-        (
-            "--store-user ann --store-password a hunter2".to_owned(),
-            2,
-            "part of a password",
-        ),
-        (
-            "--store-ca a --store-cert b".to_owned(),
-            2,
-            "--store-key is required",
-        ),
-        (
-            "--store-cert b --store-key c".to_owned(),
-            2,
-            "--store-ca is required",
-        ),
-        ("--store-ca missing".to_owned(), 1, "--store-ca missing: "),
-        (
-            format!("--store-ca {path}/ca.key"),
-            1,
-            "ca.key: the file has no certificate",
-        ),
-        (
-            format!("{tls} --store-key {path}/ca.pem"),
-            1,
-            "no unencrypted private key",
-        ),
-        (
-            format!("{tls} --store-key {path}/ca.key"),
-            1,
-            "can't be used with that key",
-        ),
-    ] {
-        node(&format!("etcd://{address}"), &more).exits(code, expected);
-    }
+    let with = |more: &str| node(&format!("etcd://{address}"), more);
+    with("--store-user ann:hunter2").exits(2, "--store-password is required");
+    with("--store-password hunter2").exits(2, "--store-user is required");
+    with("--store-user ann --store-password a hunter2").exits(2, "part of a password");
+    with("--store-ca a --store-cert b").exits(2, "--store-key is required");
+    with("--store-cert b --store-key c").exits(2, "--store-ca is required");
+    with("--store-ca missing").exits(1, "--store-ca missing: ");
+    with(&format!("--store-ca {path}/ca.key")).exits(1, "ca.key: the file has no certificate");
+    with(&format!("{tls} --store-key {path}/ca.pem")).exits(1, "no unencrypted private key");
+    with(&format!("{tls} --store-key {path}/ca.key")).exits(1, "can't be used with that key");
     flags(&["--in-memory", "--store-ca", "ca.pem"]).exits(2, "--store is required");
 }

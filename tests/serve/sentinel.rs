@@ -3,13 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::SocketAddr;
 
-use tenure::server::{GroupOptions, Server, Storage};
-
-use super::group::{Group, SECRET};
+use super::embedded::group_builders;
+use super::group::Group;
 use super::{
-    Array, Client, Nil, Number, Reply, Text, eventually, is_error, own_address, text, with_server,
+    Array, Client, Nil, Number, Reply, Server, Text, eventually, own_address, text, wait_until,
 };
 
 const ADDRESS: &str = "SENTINEL get-master-addr-by-name test";
@@ -92,9 +90,9 @@ fn each_node_names_the_leader_the_replicas_and_the_other_sentinels() {
     let (host, port) = host_and_port(&group, leader);
     for node in 0..3 {
         let mut client = group.client(node);
-        assert_eq!(client.ask(ADDRESS), address(&group, leader));
+        client.assert_reply(ADDRESS, address(&group, leader));
         let master = client.ask("SENTINEL MASTER test");
-        assert_eq!(client.ask("SENTINEL MASTERS"), Array(vec![master.clone()]));
+        client.assert_reply("SENTINEL MASTERS", Array(vec![master.clone()]));
         let master = fields(master);
         let names = ["name", "ip", "port", "flags", "quorum"];
         assert_eq!(
@@ -123,7 +121,7 @@ fn each_node_names_the_leader_the_replicas_and_the_other_sentinels() {
         );
         for (peer, sentinel) in sentinels {
             assert_eq!(sentinel["flags"], "sentinel");
-            assert_eq!(group.ask(peer, "SENTINEL MYID"), text(&sentinel["runid"]));
+            group.assert_reply(peer, "SENTINEL MYID", text(&sentinel["runid"]));
         }
     }
 
@@ -143,23 +141,19 @@ fn each_node_names_the_leader_the_replicas_and_the_other_sentinels() {
 fn other_names_and_other_servers_are_refused() {
     let group = Group::founded();
     let mut client = group.client(group.roles()[1]);
-    assert_eq!(client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME TEST"), Nil);
+    client.assert_reply("SENTINEL GET-MASTER-ADDR-BY-NAME TEST", Nil);
     for question in ["MASTER", "REPLICAS", "SENTINELS", "CKQUORUM", "FAILOVER"] {
-        let reply = client.ask(&format!("SENTINEL {question} other"));
-        assert!(is_error(&reply, "ERR No such master"), "{reply:?}");
+        client.assert_error(&format!("SENTINEL {question} other"), "ERR No such master");
     }
     for word in ["GET-MASTER-ADDR-", "GET-MASTER-ADDR-BY-NAMES", ""] {
-        let reply = client.ask(&format!("SENTINEL {word} test"));
-        assert!(is_error(&reply, "ERR unknown subcommand"), "{reply:?}");
+        client.assert_error(&format!("SENTINEL {word} test"), "ERR unknown subcommand");
     }
     assert!(items(client.ask("SENTINEL HELP")).contains(&text("SENTINEL MASTERS")));
 
-    with_server(&["--in-memory"], |server| {
-        for command in [ADDRESS, "SENTINEL MASTERS", "SENTINEL FAILOVER test"] {
-            let reply = server.client().ask(command);
-            assert!(is_error(&reply, "ERR unknown command"), "{reply:?}");
-        }
-    });
+    let server = Server::in_memory();
+    for command in [ADDRESS, "SENTINEL MASTERS", "SENTINEL FAILOVER test"] {
+        server.client().assert_error(command, "ERR unknown command");
+    }
 }
 
 #[test]
@@ -172,7 +166,7 @@ fn only_a_leader_with_a_majority_says_that_it_is_the_master() {
             .map(|name| client.field("INFO replication", name))
     };
     let (host, port) = host_and_port(&group, leader);
-    assert_eq!(replica.ask("SET lock mine NX"), text("OK"));
+    replica.assert_ok("SET lock mine NX");
     assert_eq!(replication(&mut replica), ["slave", host, port, "up"]);
     let port = Number(port.parse().expect("a number"));
     assert_eq!(
@@ -185,7 +179,7 @@ fn only_a_leader_with_a_majority_says_that_it_is_the_master() {
     assert_eq!(role_in_hello(&mut master), text("master"));
 
     group.take(other).kill();
-    eventually(|| (master.field("INFO", "connected_slaves") == "1").then_some(()));
+    wait_until(|| master.field("INFO", "connected_slaves") == "1");
     let (host, port) = host_and_port(&group, one);
     let line = master.field("INFO", "slave0");
     assert!(line.starts_with(&format!("ip={host},port={port},state=online")));
@@ -201,13 +195,13 @@ fn only_a_leader_with_a_majority_says_that_it_is_the_master() {
     expect_event(&mut events, "+sdown", &event);
     // From then on, it reports to no client that the other sentinels are down.
     for command in ["SENTINEL SENTINELS test", "SENTINEL MASTER test", ADDRESS] {
-        assert!(is_error(&master.ask(command), "CLUSTERDOWN"), "{command}");
+        master.assert_error(command, "CLUSTERDOWN");
     }
-    eventually(|| (replication(&mut master) == ["slave", "?", "0", "down"]).then_some(()));
+    wait_until(|| replication(&mut master) == ["slave", "?", "0", "down"]);
     assert_eq!(items(master.ask("ROLE"))[3], text("connect"));
     assert_eq!(role_in_hello(&mut master), text("replica"));
-    assert_eq!(master.ask("SENTINEL MASTERS"), Array(vec![]));
-    assert!(is_error(&master.ask("SENTINEL CKQUORUM test"), "NOQUORUM"));
+    master.assert_reply("SENTINEL MASTERS", Array(vec![]));
+    master.assert_error("SENTINEL CKQUORUM test", "NOQUORUM");
 }
 
 #[test]
@@ -222,7 +216,7 @@ fn the_survivors_announce_a_new_leader_and_the_return_of_the_old_one() {
     let replica = format!("slave {} {from} @ test {to}", group.addresses[old]);
     for (node, events) in [one, other].into_iter().zip(&mut subscribers) {
         expect_event(events, "+switch-master", &format!("test {from} {to}"));
-        assert_eq!(group.ask(node, ADDRESS), address(&group, new));
+        group.assert_reply(node, ADDRESS, address(&group, new));
         expect_event(events, "+sdown", &replica);
         for kind in ["REPLICAS", "SENTINELS"] {
             assert!(listed(&group, node, kind)[&old]["flags"].contains("s_down"));
@@ -254,7 +248,7 @@ fn a_new_member_is_announced_by_its_host_name() {
     group.start(3, &[]);
     group.addresses[3] = format!("localhost:{port}");
     let add = format!("TENURE.GROUP ADD localhost:{port}");
-    eventually(|| (group.ask(leader, &add) == text("OK")).then_some(()));
+    wait_until(|| group.ask(leader, &add) == text("OK"));
     let rest = format!("localhost {port} @ test {}", words(&group, leader));
     let replica = format!("slave localhost:{port} {rest}");
     expect_event(&mut events, "+slave", &replica);
@@ -267,12 +261,12 @@ fn a_failover_at_a_follower_moves_the_leadership_with_its_locks() {
     let group = Group::founded();
     let [old, follower, _] = settled(&group);
     let mut client = group.client(old);
-    assert_eq!(client.ask("SET lock mine NX"), text("OK"));
-    assert_eq!(group.ask(follower, "SENTINEL FAILOVER test"), text("OK"));
+    client.assert_ok("SET lock mine NX");
+    group.assert_ok(follower, "SENTINEL FAILOVER test");
     let new = eventually(|| Some(group.leader()).filter(|leader| *leader != old));
-    eventually(|| (client.ask(ADDRESS) == address(&group, new)).then_some(()));
+    wait_until(|| client.ask(ADDRESS) == address(&group, new));
     assert_eq!(client.field("INFO", "role"), "slave");
-    assert_eq!(client.ask("GET lock"), text("mine"));
+    client.assert_reply("GET lock", "mine");
 }
 
 #[test]
@@ -280,22 +274,18 @@ fn sentinels_need_the_password_and_a_failover_needs_the_operator() {
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let addresses = [own_address(), own_address(), own_address()];
-    let nodes = [0, 1, 2].map(|node| {
-        let options = GroupOptions::new("test", SECRET).peers(&addresses);
-        let storage = Storage::group(directory.path().join(node.to_string()), options);
-        let builder = Server::builder(storage)
-            .listen(addresses[node].parse::<SocketAddr>().expect("an address"))
+    let nodes = group_builders(directory.path(), &addresses).map(|builder| {
+        let builder = builder
             .password("for-clients")
             .operator_password("for-operators");
         runtime.block_on(builder.start()).expect("it starts")
     });
     for node in &nodes {
         let mut client = Client::connect(node.local_addr());
-        assert!(is_error(&client.ask(ADDRESS), "NOAUTH"));
+        client.assert_error(ADDRESS, "NOAUTH");
         client.ask("AUTH for-clients");
-        eventually(|| matches!(client.ask(ADDRESS), Array(_)).then_some(()));
-        let reply = client.ask("SENTINEL FAILOVER test");
-        assert!(is_error(&reply, "NOPERM"), "{reply:?}");
+        wait_until(|| matches!(client.ask(ADDRESS), Array(_)));
+        client.assert_error("SENTINEL FAILOVER test", "NOPERM");
     }
     eventually(|| {
         let mut operators = nodes.iter().map(|node| Client::connect(node.local_addr()));

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::eventually;
 use super::options::{Launch, flags};
-use super::{Error, Server, text};
+use super::{Server, assert_error_has};
 
 fn send(process: &Child, signal: Signal) {
     kill_process(Pid::from_child(process), signal).expect("it was not waited for");
@@ -17,15 +17,15 @@ fn send(process: &Child, signal: Signal) {
 
 fn start_with_a_lock(launch: &mut Launch) -> Server {
     let server = launch.start();
-    assert_eq!(server.client().ask("SET lock mine PX 600000"), text("OK"));
+    server.client().assert_ok("SET lock mine PX 600000");
     server
 }
 
 /// The next server has the lock, and does not wait as after a crash.
 fn check_saved(launch: &mut Launch) {
     let server = launch.start();
-    assert_eq!(server.client().ask("GET lock"), text("mine"));
-    assert_eq!(server.client().ask("SET new mine NX PX 1000"), text("OK"));
+    server.client().assert_reply("GET lock", "mine");
+    server.client().assert_ok("SET new mine NX PX 1000");
 }
 
 /// Every write to it fails.
@@ -48,7 +48,7 @@ fn a_server_survives_a_hangup_and_the_signals_of_users() {
             assert_eq!(server.process.try_wait().expect("a child"), None);
             launch.log().find(name)
         });
-        assert_eq!(server.client().ask("GET lock"), text("mine"));
+        server.client().assert_reply("GET lock", "mine");
     }
     send(&server.process, Signal::XFSZ);
     server.end();
@@ -121,8 +121,8 @@ fn a_log_that_cannot_be_written_stops_no_work() {
     launch.command.stderr(closed_pipe());
     let server = launch.start();
     let mut first = server.client();
-    assert_eq!(first.ask("PING"), text("PONG"));
+    first.assert_reply("PING", "PONG");
     // This refusal is logged before it is sent.
-    assert!(matches!(server.client().read(), Error(why) if why.contains("max number")));
+    assert_error_has(&server.client().read(), "max number");
     server.end();
 }

@@ -9,50 +9,29 @@ use std::time::Duration;
 use tenure_test_support::servers::{Control, Etcd, Postgres};
 use tokio::runtime::Runtime;
 
-use super::cluster::{ask, check, postgres_url, take};
-use super::options::{Launch, flags};
-use super::{Nil, Number, Server, eventually, http_get, is_error, own_address, text};
+use super::cluster::{self, ask, check, postgres_url, take};
+use super::options::Launch;
+use super::{Nil, Number, Server, eventually, http_get, is_error, own_address, text, wait_until};
 
 fn node(store: &str) -> Launch {
-    flags(&[
-        "--cluster",
-        "test",
-        "--store",
-        store,
-        "--shards",
-        "4",
-        "--term",
-        "2",
-    ])
+    cluster::node("test", store, "--shards 4 --term 2")
 }
 
 fn revision(etcd: &Etcd) -> i64 {
     Runtime::new().expect("a runtime").block_on(async {
-        let mut client = etcd_client::Client::connect([etcd.endpoint()], None)
-            .await
-            .expect("it runs");
-        client
-            .get("any", None)
-            .await
-            .expect("it runs")
-            .header()
-            .expect("a header")
-            .revision()
+        let client = etcd_client::Client::connect([etcd.endpoint()], None).await;
+        let got = client.expect("it runs").get("any", None).await;
+        got.expect("it runs").header().expect("a header").revision()
     })
 }
 
 #[test]
 fn a_node_starts_if_the_first_etcd_is_down_and_writes_nothing_for_idle_or_short_locks() {
     let etcd = Etcd::start();
-    let server = flags(&[
-        "--cluster",
-        "test",
-        "--store",
-        &format!("etcd://{},{}", own_address(), &etcd.endpoint()[7..]),
-    ])
-    .start();
+    let store = format!("etcd://{},{}", own_address(), &etcd.endpoint()[7..]);
+    let server = cluster::node("test", &store, "").start();
     let mut client = server.client();
-    eventually(|| (client.field("CLUSTER INFO", "cluster_state") == "ok").then_some(()));
+    wait_until(|| client.field("CLUSTER INFO", "cluster_state") == "ok");
     for number in 0..100 {
         ask(&mut client, &format!("SET lock{number} a NX PX 3600000"));
     }
@@ -72,7 +51,7 @@ fn locks_outlast_an_outage_of_the_store_and_a_shutdown_during_one_is_reported() 
     let mut server = launch.start();
     let tokens = take(&server);
     etcd.kill();
-    eventually(|| is_error(&server.client().ask("GET lock-0"), "CLUSTERDOWN").then_some(()));
+    wait_until(|| is_error(&server.client().ask("GET lock-0"), "CLUSTERDOWN"));
     etcd.restart();
     check(&server, &tokens);
 
@@ -122,27 +101,20 @@ fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections
     primary.psql(&["CREATE ROLE locks LOGIN; GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO locks"]);
     primary.psql(&["REVOKE CREATE ON SCHEMA public FROM PUBLIC"]);
     let standby = primary.standby();
-    let [first, second] = [&standby, &primary].map(|server| {
-        postgres_url(server)
-            .split(['@', '/'])
-            .nth(3)
-            .expect("a host")
-            .to_owned()
-    });
+    let [first, second] = [&standby, &primary].map(|server| format!("127.0.0.1:{}", server.port()));
     let server = node(&format!("postgres://locks@{first},{second}/postgres")).start();
     take(&server);
     let connections = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'locks'";
-    eventually(|| (primary.psql(&[connections]) == "3").then_some(()));
+    wait_until(|| primary.psql(&[connections]) == "3");
 }
 
 /// A node with that many shards, when all of them are served. Its term outlasts the pauses of a
 /// busy machine.
 fn serving(store: &str, shards: &str) -> (Launch, Server) {
-    let mut launch = flags(&["--cluster", "test", "--store", store, "--shards", shards])
-        .flags(&["--term", "30"]);
+    let mut launch = cluster::node("test", store, &format!("--shards {shards} --term 30"));
     let server = launch.start();
     let mut client = server.client();
-    eventually(|| (client.field("CLUSTER INFO", "cluster_state") == "ok").then_some(()));
+    wait_until(|| client.field("CLUSTER INFO", "cluster_state") == "ok");
     (launch, server)
 }
 

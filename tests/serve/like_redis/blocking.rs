@@ -1,6 +1,9 @@
 //! Blocking pops: which client gets which item.
 
+use std::time::Instant;
+
 use super::grammar::Grammar;
+use super::reply::Frame;
 use super::{Both, Servers, assert_none, difference, words};
 
 pub(super) const POPS: &[&str] = &[
@@ -22,15 +25,9 @@ const WRITES: &[&str] = &[
 
 /// Returns when both servers have that many blocked clients.
 fn await_blocked(control: &mut Both, count: usize) {
-    let (line, began) = (
-        format!("blocked_clients:{count}\\r"),
-        std::time::Instant::now(),
-    );
-    while !control
-        .ask(&["INFO", "clients"])
-        .iter()
-        .all(|reply| reply.body.contains(&line))
-    {
+    let (line, began) = (format!("blocked_clients:{count}\\r"), Instant::now());
+    let has_line = |reply: &Frame| reply.body.contains(&line);
+    while !control.ask(&["INFO", "clients"]).iter().all(has_line) {
         assert!(began.elapsed().as_secs() < 60, "not {count} are blocked");
     }
 }

@@ -55,10 +55,8 @@ fn every_command_is_compared_or_is_an_exception() {
         let words = words(&command);
         compared.extend([words[0].to_owned(), words[..words.len().min(2)].join("|")]);
     }
-    let (commands, exceptions) = (
-        commands(&Servers::start()),
-        [NOT_IN_REDIS, OF_ONE_SERVER].concat(),
-    );
+    let commands = commands(&Servers::start());
+    let exceptions = [NOT_IN_REDIS, OF_ONE_SERVER].concat();
     let left: Vec<_> = commands
         .iter()
         .filter(|name| !compared.contains(*name) && !is_among(&exceptions, name))
