@@ -15,18 +15,22 @@ use std::time::{Duration, Instant};
 use tenure::reservation::{Block, ConnectError, Reservation, ReservationError};
 use tenure_test_support::servers::Control;
 
+/// How long the authority of a client lasts.
+pub(crate) const TERM: Duration = Duration::from_secs(2);
+/// The time limit of a call.
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(1200);
+
 /// A server, one shard on it, and how to open clients of that shard.
 pub(crate) trait Backend: Sync {
     type Client: Reservation + Debug;
 
-    /// Opens a client with that name.
+    /// Opens a client with that name, [`TERM`] and [`TIMEOUT`].
     fn open(&self, name: &str) -> Result<Self::Client, ReservationError>;
 
-    /// How long its clients' authority lasts.
-    fn term(&self) -> Duration;
+    /// Opens a client that reaches the server through that port. Its term outlasts the test.
+    fn open_through(&self, port: u16) -> Self::Client;
 
-    /// The time limit of a call.
-    fn timeout(&self) -> Duration;
+    fn port(&self) -> u16;
 
     fn server(&self) -> &dyn Control;
 }
@@ -39,64 +43,44 @@ pub(crate) fn backend_error(error: ConnectError) -> ReservationError {
     }
 }
 
-/// Defines the tests that are the same for every backend. The calling module imports `authority`,
-/// and has the functions `own`, `shared` and `through`.
+/// Defines the tests that are the same for every backend. The calling module imports `authority`.
+/// Its function `own` makes a shard on a new server, and `shared` one on the shared server.
 macro_rules! backend_tests {
     () => {
-        #[test]
-        fn blocks_rise_over_restarts_of_server_and_client() {
-            authority::blocks_rise_over_restarts(&own());
-        }
-
-        #[test]
-        fn a_server_that_does_not_answer_is_unavailable_until_it_does() {
-            authority::a_server_that_does_not_answer_is_unavailable(&own());
-        }
-
-        #[test]
-        fn a_contender_waits_for_a_resignation_and_no_longer() {
-            authority::a_contender_waits_for_a_resignation(&shared());
-        }
-
-        #[test]
-        fn a_silent_holder_keeps_the_shard_for_its_term() {
-            authority::a_silent_holder_keeps_the_shard_for_its_term(&shared());
-        }
-
-        #[test]
-        fn a_lost_answer_skips_tokens_and_hands_none_out_twice() {
-            let shard = shared();
-            authority::a_lost_answer_skips_tokens(shard.port(), through(&shard));
-        }
-
-        #[test]
-        fn a_connection_that_falls_silent_is_replaced() {
-            let shard = shared();
-            authority::a_silent_connection_is_replaced(shard.port(), through(&shard));
-        }
-
-        #[test]
-        fn a_lost_resignation_is_repeated() {
-            let shard = own();
-            let open = || through(&shard)(shard.port());
-            authority::a_lost_resignation_is_repeated(shard.server(), open);
-        }
-
-        #[test]
-        fn it_works_from_inside_a_runtime() {
-            authority::it_works_from_inside_a_runtime(&shared());
-        }
-
-        #[test]
-        fn blocks_of_four_contending_candidates_are_disjoint_and_rise() {
-            authority::stress(&own(), Duration::from_secs(8));
+        authority::backend_tests! {
+            blocks_rise_over_restarts: own,
+            a_server_that_does_not_answer_is_unavailable: own,
+            a_contender_waits_for_a_resignation: shared,
+            a_silent_holder_keeps_the_shard_for_its_term: shared,
+            a_lost_answer_skips_tokens: shared,
+            a_silent_connection_is_replaced: shared,
+            a_lost_resignation_is_repeated: own,
+            it_works_from_inside_a_runtime: shared,
+            blocks_of_four_contending_candidates_are_disjoint_and_rise: own,
         }
     };
+    ($($scenario:ident: $shard:ident,)+) => {$(
+        #[test]
+        fn $scenario() {
+            authority::$scenario(&$shard());
+        }
+    )+};
 }
 pub(crate) use backend_tests;
 
-pub(crate) fn is_corrupt<T>(answer: &Result<T, ReservationError>) -> bool {
-    matches!(answer, Err(ReservationError::Corrupt { .. }))
+#[track_caller]
+pub(crate) fn assert_corrupt<T: Debug>(answer: &Result<T, ReservationError>) {
+    let is_corrupt = matches!(answer, Err(ReservationError::Corrupt { .. }));
+    assert!(is_corrupt, "{answer:?}");
+}
+
+/// Returns the reason.
+#[track_caller]
+pub(crate) fn assert_unavailable<T: Debug>(answer: Result<T, ReservationError>) -> String {
+    match answer {
+        Err(ReservationError::Unavailable { reason }) => reason,
+        other => panic!("{other:?}"),
+    }
 }
 
 /// A busy machine may be that late.
@@ -109,7 +93,7 @@ pub(crate) fn tokens(count: u64) -> NonZeroU64 {
 /// A client that has won the shard.
 pub(crate) fn winner<B: Backend>(backend: &B, name: &str) -> B::Client {
     let mut client = backend.open(name).unwrap();
-    client.campaign(backend.term() + SLACK).unwrap();
+    client.campaign(TERM + SLACK).unwrap();
     client
 }
 
@@ -147,11 +131,10 @@ pub(crate) fn a_server_that_does_not_answer_is_unavailable<B: Backend>(backend: 
         } else {
             backend.server().pause();
         }
-        let limit = backend.timeout() + SLACK / 2;
-        within(limit, || unavailable(&client.reserve(tokens(1))));
-        within(limit, || unavailable(&client.keep_alive()));
-        within(limit, || unavailable(&contender.campaign(Duration::ZERO)));
-        within(limit, || unavailable(&backend.open("another")));
+        assert_unavailable_in_time(|| client.reserve(tokens(1)));
+        assert_unavailable_in_time(|| client.keep_alive());
+        assert_unavailable_in_time(|| contender.campaign(Duration::ZERO));
+        assert_unavailable_in_time(|| backend.open("another"));
         if killed {
             backend.server().restart();
         } else {
@@ -160,7 +143,7 @@ pub(crate) fn a_server_that_does_not_answer_is_unavailable<B: Backend>(backend: 
         // It may have lost its authority meanwhile, and then has to get `Lost`.
         let block = client.reserve(tokens(1)).or_else(|error| {
             assert_eq!(error, ReservationError::Lost);
-            client.campaign(backend.term() + SLACK)?;
+            client.campaign(TERM + SLACK)?;
             client.reserve(tokens(1))
         });
         let block = block.unwrap();
@@ -172,19 +155,14 @@ pub(crate) fn a_server_that_does_not_answer_is_unavailable<B: Backend>(backend: 
     contender.resign();
 }
 
-fn within<T>(limit: Duration, call: impl FnOnce() -> T) -> T {
+#[track_caller]
+pub(crate) fn assert_unavailable_in_time<T: Debug>(
+    call: impl FnOnce() -> Result<T, ReservationError>,
+) {
     let began = Instant::now();
-    let answer = call();
+    assert_unavailable(call());
     let took = began.elapsed();
-    assert!(took <= limit, "it took {took:?}, of {limit:?}");
-    answer
-}
-
-fn unavailable<T: Debug>(answer: &Result<T, ReservationError>) {
-    assert!(
-        matches!(answer, Err(ReservationError::Unavailable { .. })),
-        "{answer:?}"
-    );
+    assert!(took < TIMEOUT + SLACK / 2, "it took {took:?}");
 }
 
 /// Of two contenders one is handed blocks, and the other once that one resigns.
@@ -235,21 +213,16 @@ fn hand_over<R: Reservation>(holder: &mut R, contender: &mut R) -> Duration {
 
 /// A client that waits for the shard is notified when the holder's term ends. It does not ask again
 /// and again.
-///
-/// `open` opens a client that reaches the server through that port.
-pub(crate) fn a_waiting_candidate_sends_few_requests<R: Reservation + Debug>(
-    server: u16,
-    open: impl Fn(u16) -> R,
-) {
+pub(crate) fn a_waiting_candidate_sends_few_requests(backend: &impl Backend) {
     // Another client has just resigned the shard. That notification must not make the contender ask
     // again.
-    let mut first = open(server);
-    let mut holder = open(server);
+    let mut first = backend.open_through(backend.port());
+    let mut holder = backend.open_through(backend.port());
     first.campaign(SLACK).unwrap();
     first.resign();
     holder.campaign(SLACK).unwrap();
-    let proxy = Proxy::to(server);
-    let mut contender = open(proxy.port);
+    let proxy = Proxy::to(backend.port());
+    let mut contender = backend.open_through(proxy.port);
     let timeout = Duration::from_millis(1500);
     contender.campaign(timeout).unwrap_err();
     let asked = proxy.asked.load(Ordering::SeqCst);
@@ -258,21 +231,16 @@ pub(crate) fn a_waiting_candidate_sends_few_requests<R: Reservation + Debug>(
 }
 
 /// A connection that has fallen silent is given up, and the next call has another.
-///
-/// `open` opens a client that reaches the server through that port.
-pub(crate) fn a_silent_connection_is_replaced<R: Reservation + Debug>(
-    server: u16,
-    open: impl Fn(u16) -> R,
-) {
-    let proxy = Proxy::to(server);
-    let mut client = open(proxy.port);
+pub(crate) fn a_silent_connection_is_replaced(backend: &impl Backend) {
+    let proxy = Proxy::to(backend.port());
+    let mut client = backend.open_through(proxy.port);
     client.campaign(SLACK).unwrap();
     let before = client.reserve(tokens(10)).unwrap();
     // For good, though connections that are made from now on work.
     proxy.silence();
     let mut answer = client.reserve(tokens(10));
     if answer.is_err() {
-        unavailable(&answer);
+        assert_unavailable(answer);
         answer = client.reserve(tokens(10));
     }
     assert!(answer.unwrap().first() > before.last());
@@ -281,18 +249,14 @@ pub(crate) fn a_silent_connection_is_replaced<R: Reservation + Debug>(
 }
 
 /// A resignation that the server has not received is repeated before the next campaign.
-///
-/// `open` opens clients whose term is not over meanwhile.
-pub(crate) fn a_lost_resignation_is_repeated<R: Reservation + Debug>(
-    server: &dyn Control,
-    open: impl Fn() -> R,
-) {
+pub(crate) fn a_lost_resignation_is_repeated(backend: &impl Backend) {
+    let open = || backend.open_through(backend.port());
     let mut client = open();
     client.campaign(SLACK).unwrap();
     let before = client.reserve(tokens(10)).unwrap();
-    server.kill();
+    backend.server().kill();
     client.resign();
-    server.restart();
+    backend.server().restart();
     client.campaign(Duration::ZERO).unwrap();
     assert!(client.reserve(tokens(1)).unwrap().first() > before.last());
     client.resign();
@@ -303,7 +267,7 @@ pub(crate) fn a_lost_resignation_is_repeated<R: Reservation + Debug>(
 pub(crate) fn a_silent_holder_keeps_the_shard_for_its_term<B: Backend>(backend: &B) {
     let mut holder = winner(backend, "holder");
     let mut contender = backend.open("contender").unwrap();
-    thread::sleep(backend.term() / 2);
+    thread::sleep(TERM / 2);
     let kept = Instant::now();
     let term = holder.keep_alive().unwrap().unwrap();
     contender.campaign(Duration::from_secs(60)).unwrap();
@@ -318,18 +282,13 @@ pub(crate) fn a_silent_holder_keeps_the_shard_for_its_term<B: Backend>(backend: 
 }
 
 /// An answer that is lost on its way leaves tokens unused, and none is handed out twice (I2).
-///
-/// `open` opens a client that reaches the server through that port.
-pub(crate) fn a_lost_answer_skips_tokens<R: Reservation + Debug>(
-    server: u16,
-    open: impl Fn(u16) -> R,
-) {
-    let proxy = Proxy::to(server);
-    let mut client = open(proxy.port);
+pub(crate) fn a_lost_answer_skips_tokens(backend: &impl Backend) {
+    let proxy = Proxy::to(backend.port());
+    let mut client = backend.open_through(proxy.port);
     client.campaign(SLACK).unwrap();
     let before = client.reserve(tokens(10)).unwrap();
     proxy.drops_replies.store(true, Ordering::SeqCst);
-    unavailable(&client.reserve(tokens(10)));
+    assert_unavailable(client.reserve(tokens(10)));
     proxy.drops_replies.store(false, Ordering::SeqCst);
     proxy.cut();
     let after = client.reserve(tokens(10)).unwrap();
@@ -340,7 +299,7 @@ pub(crate) fn a_lost_answer_skips_tokens<R: Reservation + Debug>(
     client.resign();
     // If the reply to a won campaign is lost, the next attempt wins at once.
     proxy.drops_replies.store(true, Ordering::SeqCst);
-    unavailable(&client.campaign(Duration::ZERO));
+    assert_unavailable(client.campaign(Duration::ZERO));
     proxy.drops_replies.store(false, Ordering::SeqCst);
     proxy.cut();
     let began = Instant::now();
@@ -370,10 +329,11 @@ pub(crate) fn it_works_from_inside_a_runtime<B: Backend>(backend: &B) {
     }
 }
 
-/// Runs candidates that resign, crash and fall silent at random, for at least that time. Meanwhile
+/// Runs candidates that resign, crash and fall silent at random, for 8 s or more. Meanwhile
 /// the server is killed, restarted and paused. Blocks are disjoint and rise (I2). No candidate gets
 /// a block while another holds a confirmed term.
-pub(crate) fn stress<B: Backend>(backend: &B, time: Duration) {
+pub(crate) fn blocks_of_four_contending_candidates_are_disjoint_and_rise(backend: &impl Backend) {
+    let time = Duration::from_secs(8);
     let checker = Checker::default();
     let end = Instant::now() + time;
     thread::scope(|scope| {
@@ -386,7 +346,7 @@ pub(crate) fn stress<B: Backend>(backend: &B, time: Duration) {
         backend.server().restart();
         thread::sleep(time / 6);
         backend.server().pause();
-        thread::sleep(backend.timeout());
+        thread::sleep(TIMEOUT);
         backend.server().resume();
     });
     let (wins, blocks) = checker.counts();
@@ -461,7 +421,7 @@ fn contend<B: Backend>(backend: &B, checker: &Checker, number: u64, end: Instant
         match random.u64(..12) {
             // Silent, for longer than its term; its next block is checked like any other.
             0 => {
-                thread::sleep(backend.term() + Duration::from_millis(random.u64(..1000)));
+                thread::sleep(TERM + Duration::from_millis(random.u64(..1000)));
                 reserve_and_check(open, checker, number, 1);
             }
             // Like a crash: the client goes without resigning.

@@ -101,11 +101,8 @@ fn durable_locks_outlast_the_server_and_their_member<F: Fixture>(
     server: &dyn Control,
 ) {
     let join = |address| {
-        done(
-            journaled(fixture.store(), address)
-                .term(F::SHORT_TERM)
-                .join(),
-        )
+        let builder = journaled(fixture.store(), address);
+        done(builder.term(F::SHORT_TERM).join())
     };
     let a = join("a");
     let tokens = take_durably(&[&a], 50);

@@ -8,12 +8,12 @@ use etcd_client::{Client, GetOptions};
 use tenure::reservation::conformance::{self, Failure, Options};
 use tenure::reservation::{Block, ConnectError, Etcd, EtcdOptions, Reservation, ReservationError};
 use tenure_test_support::servers::{self, Control};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 
-use crate::authority::{self, Backend, SLACK, backend_error, is_corrupt, tokens, winner};
-
-const TERM: Duration = Duration::from_secs(2);
-const TIMEOUT: Duration = Duration::from_millis(1200);
+use crate::authority::{
+    self, Backend, SLACK, TERM, TIMEOUT, assert_corrupt, assert_unavailable, backend_error, tokens,
+    winner,
+};
 
 /// One shard on a server.
 struct Shard {
@@ -37,11 +37,6 @@ impl Shard {
     fn key(&self, end: &str) -> String {
         format!("tenure/{}/{end}", self.name)
     }
-
-    fn port(&self) -> u16 {
-        let endpoint = self.server.endpoint();
-        endpoint.rsplit(':').next().unwrap().parse().unwrap()
-    }
 }
 
 /// A shard on the shared server, which no test kills or pauses.
@@ -60,12 +55,15 @@ impl Backend for Shard {
         self.options().name(name).connect().map_err(backend_error)
     }
 
-    fn term(&self) -> Duration {
-        TERM
+    fn open_through(&self, port: u16) -> Etcd {
+        let options =
+            Etcd::options([format!("http://127.0.0.1:{port}")], &self.name).timeout(TIMEOUT);
+        options.term(Duration::from_secs(20)).connect().unwrap()
     }
 
-    fn timeout(&self) -> Duration {
-        TIMEOUT
+    fn port(&self) -> u16 {
+        let endpoint = self.server.endpoint();
+        endpoint.rsplit(':').next().unwrap().parse().unwrap()
     }
 
     fn server(&self) -> &dyn Control {
@@ -79,17 +77,13 @@ struct RawClient {
     client: Client,
 }
 
-impl RawClient {
-    fn at(endpoint: String) -> Self {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
-        let client = runtime.block_on(Client::connect([endpoint], None)).unwrap();
-        Self { runtime, client }
-    }
+fn connect(shard: &Shard) -> (Runtime, Client) {
+    let runtime = Runtime::new().unwrap();
+    let client = runtime.block_on(Client::connect([shard.server.endpoint()], None));
+    (runtime, client.unwrap())
+}
 
+impl RawClient {
     fn get(&mut self, key: &str) -> Option<String> {
         let got = self.runtime.block_on(self.client.get(key, None)).unwrap();
         let value = got.kvs().first()?.value_str().unwrap();
@@ -119,7 +113,8 @@ impl RawClient {
 }
 
 fn raw_client(shard: &Shard) -> RawClient {
-    RawClient::at(shard.server.endpoint())
+    let (runtime, client) = connect(shard);
+    RawClient { runtime, client }
 }
 
 authority::backend_tests!();
@@ -133,22 +128,10 @@ fn all_that_every_reservation_promises_is_kept() -> Result<(), Failure> {
     })
 }
 
-/// Opens clients of a shard through any port, with a term that is not over before the test.
-fn through(shard: &Shard) -> impl Fn(u16) -> Etcd {
-    |port| {
-        Etcd::options([format!("http://127.0.0.1:{port}")], &shard.name)
-            .term(Duration::from_secs(20))
-            .timeout(TIMEOUT)
-            .connect()
-            .unwrap()
-    }
-}
-
 #[test]
 fn a_waiting_candidate_sends_few_requests() {
     // A separate server, so that no other test raises its revision.
-    let shard = own();
-    authority::a_waiting_candidate_sends_few_requests(shard.port(), through(&shard));
+    authority::a_waiting_candidate_sends_few_requests(&own());
 }
 
 /// The lease of a candidate may end before it has put its key there, if it is paused meanwhile.
@@ -158,10 +141,7 @@ fn a_lease_that_ends_before_its_use_is_replaced() {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let RawClient {
-                runtime,
-                mut client,
-            } = raw_client(&shard);
+            let (runtime, mut client) = connect(&shard);
             runtime.block_on(async {
                 while !over.load(Ordering::SeqCst) {
                     for lease in client.leases().await.unwrap().leases() {
@@ -238,17 +218,16 @@ fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
     let last = holder.reserve(tokens(100)).unwrap().last();
     for foreign in ["", "one", "-1", "+7", "007", "9223372036854775808"] {
         raw_client.put(&mark, foreign);
-        let answer = holder.reserve(tokens(1));
-        assert!(is_corrupt(&answer), "{foreign:?}: {answer:?}");
+        assert_corrupt(&holder.reserve(tokens(1)));
         // A new client does not start from zero.
         let opened = shard.options().connect().map_err(backend_error);
-        assert!(is_corrupt(&opened), "{foreign:?}: {opened:?}");
+        assert_corrupt(&opened);
         assert_eq!(raw_client.get(&mark).as_deref(), Some(foreign));
     }
     // It fell, or went away: a client that has seen it reports that.
     raw_client.put(&mark, "99");
     let answer = holder.reserve(tokens(1));
-    assert!(is_corrupt(&answer), "{answer:?}");
+    assert_corrupt(&answer);
     let assert_mentions = |answer: Result<Block, ReservationError>, words: &str| {
         let text = answer.map(drop).unwrap_err().to_string();
         assert!(text.contains(words), "{text}");
@@ -256,7 +235,7 @@ fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
     assert_mentions(answer, &format!("is 99, and was {last}"));
     raw_client.delete(&mark);
     let answer = holder.reserve(tokens(1));
-    assert!(is_corrupt(&answer), "{answer:?}");
+    assert_corrupt(&answer);
     assert_mentions(answer, &format!("is missing, and was {last}"));
     assert_eq!(raw_client.get(&mark), None);
     // The holder continues once the mark is repaired by hand, above all tokens so far.
@@ -289,10 +268,7 @@ fn nothing_but_the_mark_stays_behind() {
     holder.reserve(tokens(1)).unwrap();
     contender.resign();
     holder.resign();
-    let RawClient {
-        runtime,
-        mut client,
-    } = raw_client(&shard);
+    let (runtime, mut client) = connect(&shard);
     let all = client.get(
         format!("tenure/{}/", shard.name),
         Some(GetOptions::new().with_prefix()),
@@ -352,17 +328,13 @@ fn options_that_cannot_work_are_refused_before_anything_is_asked() {
         );
     }
     let nobody = options().timeout(Duration::from_millis(200)).connect();
-    let nobody = nobody.map_err(backend_error);
-    assert!(matches!(nobody, Err(ReservationError::Unavailable { .. })));
+    assert_unavailable(nobody.map_err(backend_error));
 }
 
 #[test]
 fn a_server_that_may_end_renewed_leases_is_reported_and_refused_only_on_request() {
     let shard = shared();
-    let RawClient {
-        runtime,
-        mut client,
-    } = raw_client(&shard);
+    let (runtime, mut client) = connect(&shard);
     let status = runtime.block_on(client.status()).unwrap();
     let opened = shard.options().connect().unwrap();
     let refused = shard.options().refuse_old_servers(true).connect().map(drop);
@@ -402,16 +374,7 @@ fn of_several_servers_those_that_answer_are_asked_for_their_version() {
     let own = own();
     let opened = own.options().connect().unwrap();
     own.server.kill();
-    let silent = opened.check_servers();
-    assert!(
-        matches!(
-            silent,
-            Err(ConnectError::Reservation(
-                ReservationError::Unavailable { .. }
-            ))
-        ),
-        "{silent:?}"
-    );
+    assert_unavailable(opened.check_servers().map_err(backend_error));
 }
 
 /// A token of the kind `jwt` is good until any user, role or password is changed.
@@ -423,10 +386,7 @@ fn a_change_of_users_is_no_end_of_the_authority() {
     let kind = format!("jwt,sign-method=HS256,priv-key={}", key.display());
     let server = servers::Etcd::start_with(&["--auth-token", &kind, "--bcrypt-cost", "4"]);
     let shard = Shard::of(Arc::new(server));
-    let RawClient {
-        runtime,
-        mut client,
-    } = raw_client(&shard);
+    let (runtime, mut client) = connect(&shard);
     runtime.block_on(async {
         client.user_add("root", "secret", None).await.unwrap();
         client.role_add("root").await.unwrap();

@@ -16,7 +16,7 @@ use tenure_test_support::stores::{
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, Error, NoTls};
 
-use crate::authority::tokens;
+use crate::authority::{assert_corrupt, tokens};
 
 /// No keep-alive is due during a test.
 const TERM: Duration = Duration::from_secs(3600);
@@ -85,11 +85,7 @@ fn a_candidate_reports_the_loss_of_a_mark_only_if_the_standby_had_it() {
     second.campaign(Duration::ZERO).unwrap_err();
     let lose = "UPDATE tenure_reservations SET mark = 9";
     servers.standby.psql(&[lose]);
-    let answer = second.campaign(Duration::ZERO);
-    assert!(
-        matches!(answer, Err(ReservationError::Corrupt { .. })),
-        "{answer:?}"
-    );
+    assert_corrupt(&second.campaign(Duration::ZERO));
 }
 
 /// Else the promoted standby would end the session while its member still grants (I1).

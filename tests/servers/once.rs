@@ -65,10 +65,8 @@ fn in_schema(table: &str, test: impl AsyncFnOnce(Client, Client)) {
         let schema = unique("once");
         let enter =
             format!(r#"CREATE SCHEMA IF NOT EXISTS "{schema}"; SET search_path = "{schema}""#);
-        let (client, other) = (
-            connect(&server.config()).await,
-            connect(&server.config()).await,
-        );
+        let client = connect(&server.config()).await;
+        let other = connect(&server.config()).await;
         client.batch_execute(&enter).await.unwrap();
         other.batch_execute(&enter).await.unwrap();
         client.batch_execute(table).await.unwrap();

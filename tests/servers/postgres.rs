@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use tenure::reservation::conformance::{self, Failure, Options};
 use tenure::reservation::{ConnectError, Postgres, PostgresOptions, Reservation, ReservationError};
 use tenure_test_support::servers::{self, Control};
-use tokio::runtime::{Builder, Runtime};
-use tokio_postgres::{Client, Config, NoTls};
+use tokio::runtime::Runtime;
+use tokio_postgres::{Client, Config};
 
-use crate::authority::{self, Backend, SLACK, backend_error, is_corrupt, tokens, winner};
-
-const TERM: Duration = Duration::from_secs(2);
-const TIMEOUT: Duration = Duration::from_millis(1200);
+use crate::authority::{
+    self, Backend, SLACK, TERM, TIMEOUT, assert_corrupt, assert_unavailable, backend_error, tokens,
+    winner,
+};
 
 /// One shard, in a table of its own.
 struct Shard {
@@ -41,12 +41,10 @@ impl Shard {
             .timeout(TIMEOUT)
     }
 
-    fn port(&self) -> u16 {
-        self.config().get_ports()[0]
-    }
-
     fn raw_client(&self) -> RawClient {
-        RawClient::at(&self.config())
+        let runtime = Runtime::new().unwrap();
+        let client = runtime.block_on(crate::connect(&self.server.config()));
+        RawClient { runtime, client }
     }
 
     /// Updates the row, bypassing the backend.
@@ -79,12 +77,14 @@ impl Backend for Shard {
         self.options().name(name).connect().map_err(backend_error)
     }
 
-    fn term(&self) -> Duration {
-        TERM
+    fn open_through(&self, port: u16) -> Postgres {
+        let config = format!("host=127.0.0.1 port={port} user=postgres dbname=postgres");
+        let options = self.options_through(config.parse().unwrap());
+        options.term(Duration::from_secs(20)).connect().unwrap()
     }
 
-    fn timeout(&self) -> Duration {
-        TIMEOUT
+    fn port(&self) -> u16 {
+        self.server.port()
     }
 
     fn server(&self) -> &dyn Control {
@@ -99,20 +99,6 @@ struct RawClient {
 }
 
 impl RawClient {
-    fn at(config: &Config) -> Self {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
-        let client = runtime.block_on(async {
-            let (client, connection) = config.connect(NoTls).await.unwrap();
-            tokio::spawn(connection);
-            client
-        });
-        Self { runtime, client }
-    }
-
     /// The text that a query returns.
     fn ask(&self, query: &str) -> String {
         let row = self.runtime.block_on(self.client.query_one(query, &[]));
@@ -138,22 +124,9 @@ fn all_that_every_reservation_promises_is_kept() -> Result<(), Failure> {
     })
 }
 
-/// Opens clients of a shard through any port, with a term that is not over before the test.
-fn through(shard: &Shard) -> impl Fn(u16) -> Postgres {
-    |port| {
-        let config = format!("host=127.0.0.1 port={port} user=postgres dbname=postgres");
-        shard
-            .options_through(config.parse().unwrap())
-            .term(Duration::from_secs(20))
-            .connect()
-            .unwrap()
-    }
-}
-
 #[test]
 fn a_waiting_candidate_sends_few_requests() {
-    let shard = shared();
-    authority::a_waiting_candidate_sends_few_requests(shard.port(), through(&shard));
+    authority::a_waiting_candidate_sends_few_requests(&shared());
 }
 
 #[test]
@@ -166,12 +139,8 @@ fn a_row_that_looks_free_and_cannot_be_taken_is_reported() {
          CREATE TRIGGER t BEFORE UPDATE ON \"{table}\" FOR EACH ROW EXECUTE FUNCTION \"{table}_f\"()"
     ));
     let mut client = shard.open("second").unwrap();
-    match client.campaign(Duration::from_secs(60)) {
-        Err(ReservationError::Unavailable { reason }) => {
-            assert!(reason.contains("trigger"), "{reason}");
-        }
-        other => panic!("{other:?}"),
-    }
+    let reason = assert_unavailable(client.campaign(Duration::from_secs(60)));
+    assert!(reason.contains("trigger"), "{reason}");
 }
 
 #[test]
@@ -211,19 +180,16 @@ fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
     let last = holder.reserve(tokens(100)).unwrap().last();
     // It fell: a client that has seen it reports that.
     shard.set("mark = 99");
-    let answer = holder.reserve(tokens(1));
-    assert!(is_corrupt(&answer), "{answer:?}");
+    assert_corrupt(&holder.reserve(tokens(1)));
     holder.resign();
-    let answer = holder.campaign(Duration::ZERO);
-    assert!(is_corrupt(&answer), "{answer:?}");
+    assert_corrupt(&holder.campaign(Duration::ZERO));
     assert_eq!(shard.mark(), 99);
 
     let table = &shard.table;
     let unchecked = format!("ALTER TABLE \"{table}\" DROP CONSTRAINT \"{table}_mark_check\"");
     shard.raw_client().run(&unchecked);
     shard.set("mark = -5");
-    let opened = shard.open("another");
-    assert!(is_corrupt(&opened), "{opened:?}");
+    assert_corrupt(&shard.open("another"));
     assert_eq!(shard.mark(), -5);
 
     // The holder continues once the mark is repaired by hand, above all tokens so far.
@@ -233,12 +199,9 @@ fn a_mark_that_makes_no_sense_is_corrupt_and_left_as_it_is() {
     // A client that has seen a row does not create it again when it is gone.
     shard.raw_client().run(&format!("DELETE FROM \"{table}\""));
     assert_eq!(holder.reserve(tokens(1)), Err(ReservationError::Lost));
-    let answer = holder.campaign(Duration::ZERO);
-    assert!(is_corrupt(&answer), "{answer:?}");
-    let RawClient { runtime, client } = shard.raw_client();
-    let statement = format!("SELECT 1 FROM \"{table}\"");
-    let rows = runtime.block_on(client.query(&statement, &[])).unwrap();
-    assert!(rows.is_empty());
+    assert_corrupt(&holder.campaign(Duration::ZERO));
+    let count = format!("SELECT count(*)::text FROM \"{table}\"");
+    assert_eq!(shard.raw_client().ask(&count), "0");
 }
 
 #[test]
@@ -256,10 +219,9 @@ fn a_table_of_somebody_elses_is_corrupt() {
         let mut opened = shard.open("holder");
         // The last lacks only what is needed for making a row.
         if let Ok(client) = &mut opened {
-            let campaign = client.campaign(Duration::ZERO);
-            assert!(is_corrupt(&campaign), "{columns}: {campaign:?}");
+            assert_corrupt(&client.campaign(Duration::ZERO));
         } else {
-            assert!(is_corrupt(&opened), "{columns}: {opened:?}");
+            assert_corrupt(&opened);
         }
     }
 }
@@ -318,21 +280,16 @@ fn a_server_that_is_read_only_says_where_to_go() {
     let mut config = shard.config();
     config.options("-c default_transaction_read_only=on");
     let mut standby = shard.options_through(config).connect().unwrap();
-    match standby.campaign(Duration::ZERO) {
-        Err(ReservationError::Unavailable { reason }) => {
-            assert!(reason.contains("primary"), "{reason}");
-        }
-        other => panic!("{other:?}"),
-    }
+    let reason = assert_unavailable(standby.campaign(Duration::ZERO));
+    assert!(reason.contains("primary"), "{reason}");
 }
 
 /// The client connects to the first host that answers, and a standby does.
 #[test]
 fn the_server_that_can_be_written_to_is_found_behind_a_standby_and_after_a_failover() {
-    let primary = Shard::of(Arc::new(servers::Postgres::start()));
+    let primary = own();
     let standby = primary.server.standby();
-    let standby_port = standby.config().parse::<Config>().unwrap().get_ports()[0];
-    let ports = [standby_port, primary.port()];
+    let ports = [standby.port(), primary.port()];
     let hosts = format!(
         "host=127.0.0.1,127.0.0.1 port={},{} user=postgres dbname=postgres",
         ports[0], ports[1]
@@ -359,12 +316,8 @@ fn the_server_that_can_be_written_to_is_found_behind_a_standby_and_after_a_failo
     primary.server.kill();
     // A program that starts in the middle of the failover opens its shard all the same.
     let mut second = open().unwrap();
-    match second.campaign(Duration::ZERO) {
-        Err(ReservationError::Unavailable { reason }) => {
-            assert!(reason.contains("primary"), "{reason}");
-        }
-        other => panic!("{other:?}"),
-    }
+    let reason = assert_unavailable(second.campaign(Duration::ZERO));
+    assert!(reason.contains("primary"), "{reason}");
     copy.server.promote();
     second.campaign(TERM + SLACK).unwrap();
     assert!(second.reserve(tokens(1)).unwrap().first() > last);
@@ -401,17 +354,11 @@ fn a_row_that_is_locked_does_not_keep_a_call_for_longer_than_its_limit() {
     let shard = shared();
     let mut holder = shard.open("holder").unwrap();
     holder.campaign(Duration::ZERO).unwrap();
-    let RawClient { runtime, client } = shard.raw_client();
+    let other = shard.raw_client();
     let lock = format!("BEGIN; SELECT 1 FROM \"{}\" FOR UPDATE", shard.table);
-    runtime.block_on(client.batch_execute(&lock)).unwrap();
-    let began = Instant::now();
-    let answer = holder.reserve(tokens(1));
-    assert!(
-        matches!(answer, Err(ReservationError::Unavailable { .. })),
-        "{answer:?}"
-    );
-    assert!(began.elapsed() < TIMEOUT + SLACK / 2);
-    runtime.block_on(client.batch_execute("ROLLBACK")).unwrap();
+    other.run(&lock);
+    authority::assert_unavailable_in_time(|| holder.reserve(tokens(1)));
+    other.run("ROLLBACK");
     // Within its term still, if this machine is not too slow for that.
     match holder.reserve(tokens(1)) {
         Ok(_) | Err(ReservationError::Lost) => {}
@@ -445,8 +392,7 @@ fn options_that_cannot_work_are_refused_before_anything_is_asked() {
         );
     }
     let nobody = options().timeout(Duration::from_millis(200)).connect();
-    let nobody = nobody.map_err(backend_error);
-    assert!(matches!(nobody, Err(ReservationError::Unavailable { .. })));
+    assert_unavailable(nobody.map_err(backend_error));
 }
 
 #[test]

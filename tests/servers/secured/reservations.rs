@@ -58,34 +58,20 @@ fn etcd_is_used_over_tls_behind_dead_endpoints_and_after_its_token_has_expired()
 fn a_failed_login_to_etcd_says_why_and_shows_no_password() {
     let certificates = Certificates::new();
     let server = secured::etcd(&certificates);
-    let refused = |endpoint: &str, tls: &Tls, password: &str| {
+    let refused = |endpoint: &str, tls: &Tls, password: &str, words: &str| {
         let options = Etcd::options([endpoint], "orders").timeout(SHORT);
-        options
-            .tls(tls)
-            .user("app", password)
-            .connect()
-            .unwrap_err()
+        let answer = options.tls(tls).user("app", password).connect();
+        assert_mentions(&answer.unwrap_err(), words);
     };
-    let (endpoint, good) = (server.tls_endpoint(), client(&certificates, &certificates));
-    assert_mentions(
-        &refused(&endpoint, &good, "closesesame"),
-        "invalid user ID or password",
-    );
+    let (secure, good) = (server.tls_endpoint(), client(&certificates, &certificates));
+    refused(&secure, &good, "closesesame", "invalid user ID or password");
     let distrustful = client(&certificates, &Certificates::new());
-    assert_mentions(
-        &refused(&endpoint, &distrustful, PASSWORD),
-        "invalid peer certificate",
-    );
-    let other_name = endpoint.replace("127.0.0.1", "localhost");
-    assert_mentions(&refused(&other_name, &good, PASSWORD), "not valid for name");
-    assert_mentions(
-        &refused(&endpoint, &anonymous(&certificates), PASSWORD),
-        &endpoint,
-    );
-    assert_mentions(
-        &refused(&server.endpoint(), &good, PASSWORD),
-        "only supported with HTTPS",
-    );
+    refused(&secure, &distrustful, PASSWORD, "invalid peer certificate");
+    let other_name = secure.replace("127.0.0.1", "localhost");
+    refused(&other_name, &good, PASSWORD, "not valid for name");
+    refused(&secure, &anonymous(&certificates), PASSWORD, &secure);
+    let plain = server.endpoint();
+    refused(&plain, &good, PASSWORD, "only supported with HTTPS");
 }
 
 #[test]

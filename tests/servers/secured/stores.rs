@@ -16,6 +16,7 @@ use crate::{block_on, connect};
 const TERM: Duration = Duration::from_secs(30);
 /// For calls that are tried again until their time is over.
 const SHORT: Duration = Duration::from_secs(1);
+const GRANT: &str = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
 const ME: SessionId = SessionId::new(7).unwrap();
 
 /// One call of each kind. The session is open, and the log has `index - 1` entries.
@@ -57,6 +58,10 @@ fn rest(store: &impl Store, last: u64, rounds: u32) {
     }
 }
 
+fn store_at(server: &servers::Postgres, cluster: &str) -> Postgres {
+    Postgres::new(server.config().parse().unwrap(), cluster).unwrap()
+}
+
 fn number(server: &servers::Postgres, query: &str) -> i64 {
     server.psql(&[query]).parse().unwrap()
 }
@@ -78,15 +83,9 @@ fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
     let revision = || {
         block_on(async {
             let root = ConnectOptions::new().with_user("root", "root");
-            let mut root = Client::connect([server.endpoint()], Some(root))
-                .await
-                .unwrap();
-            root.get("any", None)
-                .await
-                .unwrap()
-                .header()
-                .unwrap()
-                .revision()
+            let root = Client::connect([server.endpoint()], Some(root)).await;
+            let got = root.unwrap().get("any", None).await.unwrap();
+            got.header().unwrap().revision()
         })
     };
     let before = revision();
@@ -100,22 +99,15 @@ fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
     works(&store, 2);
     journals(&store, 2);
 
-    let store = || {
-        Etcd::new([server.tls_endpoint()], "orders")
-            .unwrap()
-            .timeout(SHORT)
+    let store = |trusted: &Certificates| {
+        let store = Etcd::new([server.tls_endpoint()], "orders").unwrap();
+        store.timeout(SHORT).tls(&client(&certificates, trusted))
     };
-    let good = client(&certificates, &certificates);
-    is_refused(
-        &store().tls(&good).user("app", "closesesame"),
-        "invalid user ID or password",
-    );
-    is_refused(&store().tls(&good), "permission denied");
-    let distrustful = client(&certificates, &Certificates::new());
-    is_refused(
-        &store().tls(&distrustful).user("app", PASSWORD),
-        "invalid peer certificate",
-    );
+    let guessing = store(&certificates).user("app", "closesesame");
+    is_refused(&guessing, "invalid user ID or password");
+    is_refused(&store(&certificates), "permission denied");
+    let distrustful = store(&Certificates::new()).user("app", PASSWORD);
+    is_refused(&distrustful, "invalid peer certificate");
 }
 
 #[test]
@@ -135,8 +127,7 @@ fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
     );
     let member = store(&ports, PASSWORD);
     is_refused(&member, "CREATE_TABLES");
-    let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
-    primary.psql(&[&format!("{}{grant}", Postgres::CREATE_TABLES)]);
+    primary.psql(&[&format!("{}{GRANT}", Postgres::CREATE_TABLES)]);
     member.open_session(ME, TERM).unwrap();
     works(&member, 1);
     journals(&member, 1);
@@ -162,11 +153,10 @@ fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
 fn tables_without_the_one_for_records_get_it_at_the_first_record() {
     let certificates = Certificates::new();
     let server = secured::postgres(&certificates);
-    let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
     server.psql(&[
         Postgres::CREATE_TABLES,
         "DROP TABLE tenure_cluster_records",
-        grant,
+        GRANT,
     ]);
     let config = config(&[server.port()], PASSWORD);
     let member = Postgres::new(config, "orders")
@@ -181,11 +171,8 @@ fn tables_without_the_one_for_records_get_it_at_the_first_record() {
     assert!(matches!(error, StoreError::Refused(_)), "{error}");
     assert_mentions(&error, "CREATE_TABLES");
 
-    journals(
-        &Postgres::new(server.config().parse().unwrap(), "orders").unwrap(),
-        1,
-    );
-    server.psql(&[grant]);
+    journals(&store_at(&server, "orders"), 1);
+    server.psql(&[GRANT]);
     assert_eq!(member.streams().unwrap(), [ME]);
     journals(&member, 2);
 }
@@ -194,9 +181,7 @@ fn tables_without_the_one_for_records_get_it_at_the_first_record() {
 #[test]
 fn postgres_lists_a_session_until_its_last_record_has_committed() {
     let server = servers::Postgres::start();
-    let store = Postgres::new(server.config().parse().unwrap(), "orders")
-        .unwrap()
-        .timeout(TERM);
+    let store = store_at(&server, "orders").timeout(TERM);
     store.read(0).unwrap();
     server.psql(&[
         "CREATE TABLE gate AS SELECT false AS is_open",
@@ -261,7 +246,7 @@ fn a_restart_of_etcd_keeps_all_and_an_empty_one_shows() {
 #[test]
 fn a_restart_of_postgres_keeps_all_and_nothing_grows_at_rest() {
     let server = servers::Postgres::start();
-    let store = Postgres::new(server.config().parse().unwrap(), "orders").unwrap();
+    let store = store_at(&server, "orders");
     a_restart_keeps_sessions_and_the_log(&server, &store);
     let size =
         "SELECT sum(pg_relation_size(oid))::bigint FROM pg_class WHERE relname LIKE 'tenure%'";
@@ -276,9 +261,7 @@ fn a_restart_of_postgres_keeps_all_and_nothing_grows_at_rest() {
 #[test]
 fn a_keep_alive_does_not_wait_behind_a_slow_call() {
     let (server, cluster) = (servers::Postgres::shared(), unique("cluster"));
-    let store = Postgres::new(server.config().parse().unwrap(), &cluster)
-        .unwrap()
-        .timeout(TERM);
+    let store = store_at(&server, &cluster).timeout(TERM);
     store.open_session(ME, TERM).unwrap();
     store.append(1, b"entry", 0).unwrap();
     block_on(async {
@@ -317,7 +300,7 @@ fn a_store_can_be_made_used_and_dropped_inside_a_runtime() {
     block_on(async {
         let store = Etcd::new([etcd.endpoint()], &cluster).unwrap();
         assert_eq!(store.read(0).unwrap().last, 0);
-        let store = Postgres::new(postgres.config().parse().unwrap(), &cluster).unwrap();
+        let store = store_at(&postgres, &cluster);
         assert_eq!(store.timeout(Duration::MAX).read(0).unwrap().last, 0);
     });
 }
