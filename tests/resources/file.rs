@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tenure::resources::file::{read, split, write};
 use tenure::{FencingToken, StaleToken};
 
-use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number, stale};
+use crate::scenarios::{Access, Number, number, resource_tests, stale};
 use crate::token;
 
 struct Writer(Arc<TempDir>);
@@ -25,6 +25,13 @@ impl Writer {
 fn begin(_: Access) -> impl Fn() -> Writer {
     let directory = Arc::new(tempfile::tempdir().unwrap());
     move || Writer(Arc::clone(&directory))
+}
+
+/// The path of a file that is not there yet.
+fn new_file() -> (TempDir, PathBuf) {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("value");
+    (directory, path)
 }
 
 impl Number for Writer {
@@ -49,42 +56,17 @@ impl Number for Writer {
     }
 }
 
-#[test]
-fn a_paused_writer_loses_anothers_write_only_without_the_check() {
-    a_paused_writer(begin);
-}
+resource_tests!(with_a_lock, begin);
 
 #[test]
-fn a_crowd_of_paused_writers_loses_writes_only_without_the_check() {
-    many_writers(begin);
-}
-
-#[test]
-fn equal_tokens_are_accepted_lower_ones_refused_and_higher_ones_remembered() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("value");
-    write(&path, token(33), b"1").unwrap();
-    write(&path, token(33), b"2").unwrap();
-    write(&path, token(34), b"3").unwrap();
-    let refused = stale(write(&path, token(33), b"4")).unwrap_err();
-    assert_eq!((refused.presented, refused.highest), (token(33), token(34)));
-    assert!(stale(read(&path, token(33))).is_err());
-    assert_eq!(read(&path, token(34)).unwrap().unwrap(), b"3");
-    write(&path, FencingToken::MAX, b"5").unwrap();
-    assert!(write(&path, token(FencingToken::MAX.get() - 1), b"6").is_err());
-    assert_eq!(fs::read(&path).unwrap(), b"9223372036854775807\n5");
-}
-
-#[test]
-fn a_read_of_nothing_raises_the_fence() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("value");
+fn an_empty_value_is_a_value_and_the_largest_token_is_stored_in_full() {
+    let (_directory, path) = new_file();
     assert_eq!(read(&path, token(34)).unwrap(), None);
-    assert!(stale(write(&path, token(33), b"late")).is_err());
-    // And so does one that finds a value.
     write(&path, token(34), b"").unwrap();
     assert_eq!(read(&path, token(35)).unwrap().unwrap(), b"");
     assert!(stale(write(&path, token(34), b"late")).is_err());
+    write(&path, FencingToken::MAX, b"5").unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"9223372036854775807\n5");
 }
 
 #[test]
@@ -108,8 +90,7 @@ fn a_file_that_holds_no_token_is_left_as_it_is() {
 
 #[test]
 fn the_files_that_a_crash_left_block_no_call() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("value");
+    let (directory, path) = new_file();
     write(&path, token(34), b"kept").unwrap();
     // Half of a new file, never renamed, and the lock's file.
     fs::write(directory.path().join("value#1"), "35\nhal").unwrap();
@@ -130,8 +111,7 @@ fn a_directory_that_is_not_there_is_an_error_that_names_the_file() {
 
 #[test]
 fn an_unreadable_file_is_not_taken_for_a_missing_one() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("value");
+    let (directory, path) = new_file();
     fs::create_dir(&path).unwrap();
     for error in [
         read(&path, token(34)).unwrap_err(),
@@ -149,8 +129,7 @@ fn an_unreadable_file_is_not_taken_for_a_missing_one() {
 #[test]
 #[cfg(target_os = "linux")]
 fn another_process_that_holds_the_lock_keeps_writers_waiting_until_it_is_killed() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("value");
+    let (directory, path) = new_file();
     write(&path, token(34), b"1").unwrap();
     let mut other = Command::new("flock")
         .arg("--no-fork")
@@ -176,11 +155,8 @@ fn another_process_that_holds_the_lock_keeps_writers_waiting_until_it_is_killed(
 #[test]
 #[cfg(unix)]
 fn a_symbolic_link_is_the_file_that_it_points_to() {
-    let directory = tempfile::tempdir().unwrap();
-    let (path, link) = (
-        directory.path().join("value"),
-        directory.path().join("link"),
-    );
+    let (directory, path) = new_file();
+    let link = directory.path().join("link");
     std::os::unix::fs::symlink("value", &link).unwrap();
     write(&link, token(33), b"1").unwrap();
     assert_eq!(read(&path, token(33)).unwrap().unwrap(), b"1");
@@ -195,8 +171,7 @@ fn a_symbolic_link_is_the_file_that_it_points_to() {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_child_that_was_forked_during_a_call_does_not_keep_the_lock() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("value");
+    let (_directory, path) = new_file();
     // A pipe holds the call up at the moment when it has the lock and reads the file.
     let made = Command::new("mkfifo").arg(&path).status().unwrap();
     assert!(made.success(), "mkfifo, of the package coreutils");
@@ -232,8 +207,7 @@ fn a_child_that_was_forked_during_a_call_does_not_keep_the_lock() {
 fn a_write_keeps_the_permissions_of_the_file() {
     use std::os::unix::fs::PermissionsExt;
 
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("account-7");
+    let (_directory, path) = new_file();
     for (last, mode) in [(1, 0o600), (3, 0o660), (5, 0o644)] {
         write(&path, token(last), b"as it was").unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();

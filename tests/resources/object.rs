@@ -16,10 +16,10 @@ use tenure::resources::object::{local, read, write};
 use tenure::{FencingToken, StaleToken};
 use tokio::runtime::Runtime;
 
-use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number, stale};
+use crate::scenarios::{Access, Number, number, resource_tests, stale};
 use crate::token;
 
-fn location() -> Path {
+pub(crate) fn location() -> Path {
     Path::from("accounts/7")
 }
 
@@ -120,53 +120,9 @@ impl Number for Writer {
     }
 }
 
-#[test]
-fn a_paused_writer_loses_anothers_write_only_without_the_conditional_put() {
-    a_paused_writer(begin(Store::memory));
-}
+resource_tests!(with_a_conditional_put, begin(Store::memory));
 
-#[test]
-fn a_crowd_of_paused_writers_loses_writes_only_without_the_conditional_put() {
-    many_writers(begin(Store::memory));
-}
-
-#[test]
-fn a_paused_writer_loses_anothers_write_on_local_files_only_without_the_lock() {
-    a_paused_writer(begin(Store::local));
-}
-
-#[test]
-fn a_crowd_of_paused_writers_loses_writes_on_local_files_only_without_the_lock() {
-    many_writers(begin(Store::local));
-}
-
-#[test]
-fn equal_tokens_are_accepted_lower_ones_refused_and_higher_ones_remembered() {
-    for store in [Store::memory(), Store::local()] {
-        runtime().block_on(async {
-            store.write(token(33), b"1").await.unwrap();
-            store.write(token(33), b"2").await.unwrap();
-            store.write(token(34), b"3").await.unwrap();
-            let refused = stale(store.write(token(33), b"4").await).unwrap_err();
-            assert_eq!((refused.presented, refused.highest), (token(33), token(34)));
-            assert!(stale(store.read(token(33)).await).is_err());
-            assert_eq!(store.read(token(34)).await.unwrap().unwrap(), b"3");
-            store.write(FencingToken::MAX, b"5").await.unwrap();
-            let below = token(FencingToken::MAX.get() - 1);
-            assert!(stale(store.write(below, b"6").await).is_err());
-        });
-    }
-}
-
-#[test]
-fn a_read_of_nothing_raises_the_fence() {
-    for store in [Store::memory(), Store::local()] {
-        runtime().block_on(async {
-            assert_eq!(store.read(token(34)).await.unwrap(), None);
-            assert!(stale(store.write(token(33), b"late").await).is_err());
-        });
-    }
-}
+resource_tests!(on_local_files, begin(Store::local));
 
 #[test]
 fn an_object_that_holds_no_token_is_left_as_it_is() {
@@ -237,6 +193,7 @@ fn local_files_have_no_conditional_put_and_their_helpers_are_not_listed() {
         unreachable!()
     };
     runtime().block_on(async {
+        assert_eq!(store.read(token(34)).await.unwrap(), None);
         store.write(token(34), b"125").await.unwrap();
         let error = write(&**files, &location(), token(34), b"126").await;
         assert!(
@@ -293,6 +250,7 @@ fn writers_of_one_token_wait_for_each_other_and_never_for_ever() {
 fn the_other_attributes_of_an_object_stay() {
     runtime().block_on(async {
         let (store, location) = (InMemory::new(), location());
+        assert_eq!(read(&store, &location, token(1)).await.unwrap(), None);
         let options = PutOptions {
             attributes: Attributes::from_iter([(Attribute::ContentType, "application/json")]),
             ..PutOptions::default()

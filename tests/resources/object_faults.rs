@@ -16,6 +16,7 @@ use object_store::{
 use tenure::resources::ResourceError;
 use tenure::resources::object::{read, write};
 
+use crate::object::location;
 use crate::scenarios::stale;
 use crate::token;
 
@@ -66,10 +67,6 @@ impl Faulty {
         let object = self.inner.get(&location()).await.unwrap();
         String::from_utf8(object.bytes().await.unwrap().to_vec()).unwrap()
     }
-}
-
-fn location() -> Path {
-    Path::from("accounts/7")
 }
 
 impl fmt::Debug for Faulty {
@@ -173,6 +170,11 @@ impl ObjectStore for Faulty {
     }
 }
 
+/// Writes with token 33, past the fault.
+async fn write_earlier(store: &InMemory) {
+    write(store, &location(), token(33), b"100").await.unwrap();
+}
+
 fn run<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -190,9 +192,7 @@ fn a_store_that_ignores_conditions_is_refused_and_its_data_left_alone() {
         run(async {
             // Another handle of the same data wrote before.
             let inner = Arc::<InMemory>::default();
-            write(&*inner, &location(), token(33), b"100")
-                .await
-                .unwrap();
+            write_earlier(&inner).await;
             let store = Faulty::over(inner, fault);
             for error in [
                 write(&store, &location(), token(34), b"125")
@@ -225,39 +225,23 @@ fn a_store_is_asked_once_whether_it_keeps_to_conditions() {
     });
 }
 
+/// Nor is it called stale when a later holder has written since.
 #[test]
 fn a_write_whose_answer_was_lost_is_found_and_not_done_again() {
-    for (fault, begun) in [
-        (Fault::RepeatsPuts, false),
-        (Fault::RepeatsPuts, true),
-        (Fault::LosesAnswers, true),
+    for (fault, begun, content) in [
+        (Fault::RepeatsPuts, false, "34\n125"),
+        (Fault::RepeatsPuts, true, "34\n125"),
+        (Fault::LosesAnswers, true, "34\n125"),
+        (Fault::RepeatsPutsLate, false, "35\nlater"),
+        (Fault::RepeatsPutsLate, true, "35\nlater"),
     ] {
         run(async {
             let store = Faulty::new(fault);
             if begun {
-                write(&*store.inner, &location(), token(33), b"100")
-                    .await
-                    .unwrap();
+                write_earlier(&store.inner).await;
             }
             write(&store, &location(), token(34), b"125").await.unwrap();
-            assert_eq!(store.content().await, "34\n125");
-            assert_eq!(store.puts.load(Ordering::SeqCst), 1);
-        });
-    }
-}
-
-#[test]
-fn a_write_that_landed_is_not_called_stale_when_a_later_holder_has_written_since() {
-    for begun in [false, true] {
-        run(async {
-            let store = Faulty::new(Fault::RepeatsPutsLate);
-            if begun {
-                write(&*store.inner, &location(), token(33), b"100")
-                    .await
-                    .unwrap();
-            }
-            write(&store, &location(), token(34), b"125").await.unwrap();
-            assert_eq!(store.content().await, "35\nlater");
+            assert_eq!(store.content().await, content);
             assert_eq!(store.puts.load(Ordering::SeqCst), 1);
         });
     }

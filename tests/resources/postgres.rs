@@ -6,12 +6,14 @@ use tenure::resources::postgres::{
     CREATE_TABLE, HIGHEST, READ, UPDATE, WRITE, read, update, write,
 };
 use tenure::{FencingToken, StaleToken};
+use tenure_test_support::patience::PATIENCE;
 use tenure_test_support::servers::{Postgres, unique};
 use tokio::runtime::Runtime;
+use tokio::time::timeout;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, IsolationLevel, NoTls};
 
-use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number, stale};
+use crate::scenarios::{Access, Number, number, resource_tests, stale};
 use crate::token;
 
 pub(crate) const KEY: &str = "account/7";
@@ -46,8 +48,11 @@ impl Writer {
         }
     }
 
+    /// Fails the test if a call loops for ever.
     pub(crate) fn run<T>(&self, work: impl AsyncFnOnce(&Client) -> T) -> T {
-        self.runtime.block_on(work(&self.client))
+        let limited = async { timeout(2 * PATIENCE, work(&self.client)).await };
+        let answer = self.runtime.block_on(limited);
+        answer.expect("an answer; a call goes round for ever")
     }
 }
 
@@ -90,44 +95,17 @@ impl Number for Writer {
     }
 }
 
-#[test]
-fn a_paused_writer_loses_anothers_write_only_without_the_condition() {
-    a_paused_writer(|_| begin(""));
-}
+resource_tests!(with_the_condition, |_| begin(""));
 
 #[test]
-fn a_crowd_of_paused_writers_loses_writes_only_without_the_condition() {
-    many_writers(|_| begin(""));
-}
-
-#[test]
-fn equal_tokens_are_accepted_lower_ones_refused_and_higher_ones_remembered() {
-    begin("")().run(async |client| {
-        let highest = |refused: Result<(), _>| stale(refused).unwrap_err().highest;
-        write(client, KEY, token(33), &"1").await.unwrap();
-        write(client, KEY, token(33), &"2").await.unwrap();
-        write(client, KEY, token(34), &"3").await.unwrap();
-        let late = write(client, KEY, token(33), &"4").await;
-        assert_eq!(highest(late), token(34));
-        let late = update(client, KEY, token(33), &"4").await.map(drop);
-        assert_eq!(highest(late), token(34));
-        let late = read::<String>(client, KEY, token(33)).await.map(drop);
-        assert_eq!(highest(late), token(34));
-        let kept: Option<String> = read(client, KEY, token(34)).await.unwrap();
-        assert_eq!(kept.as_deref(), Some("3"));
-        write(client, KEY, FencingToken::MAX, &"5").await.unwrap();
-        let below = token(FencingToken::MAX.get() - 1);
-        assert!(stale(write(client, KEY, below, &"6").await).is_err());
-    });
-}
-
-#[test]
-fn a_read_of_nothing_raises_the_fence_and_an_update_of_nothing_does_nothing() {
+fn an_update_needs_a_row_and_a_token_that_is_not_stale() {
     begin("")().run(async |client| {
         assert!(!update(client, KEY, token(33), &"1").await.unwrap());
         let nothing = read::<String>(client, KEY, token(34)).await.unwrap();
         assert_eq!(nothing, None);
-        assert!(stale(write(client, KEY, token(33), &"1").await).is_err());
+        let late = update(client, KEY, token(33), &"1").await;
+        assert_eq!(stale(late).unwrap_err().highest, token(34));
+        assert_eq!(read::<String>(client, KEY, token(34)).await.unwrap(), None);
         assert!(update(client, KEY, token(34), &"1").await.unwrap());
     });
 }
@@ -174,7 +152,7 @@ fn a_transaction_holds_the_row_that_it_presented_its_token_to() {
             // B's lease is later; it waits for the row all the same, and then sees what A wrote.
             let mut of_b = Box::pin(read::<String>(&b.client, KEY, token(34)));
             let wait = std::time::Duration::from_millis(100);
-            let early = tokio::time::timeout(wait, &mut of_b).await;
+            let early = timeout(wait, &mut of_b).await;
             assert!(early.is_err(), "{level:?}: {early:?}");
             write(&transaction, KEY, token(33), &"110").await.unwrap();
             transaction.commit().await.unwrap();

@@ -1,7 +1,5 @@
 //! PostgreSQL: writes that the database accepts and does not do.
 
-use std::time::Duration;
-
 use tenure::resources::ResourceError;
 use tenure::resources::postgres::{read, update, write};
 use tenure_test_support::servers::unique;
@@ -15,13 +13,6 @@ use crate::token;
 
 const RETURNS_NULL: &str = "
     CREATE FUNCTION drops() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'";
-
-/// Fails the test if the call loops for ever.
-async fn with_timeout<T>(call: impl Future<Output = T>) -> T {
-    let timeout = Duration::from_secs(30);
-    let answer = tokio::time::timeout(timeout, call).await;
-    answer.expect("an answer; the call goes round for ever")
-}
 
 #[track_caller]
 fn assert_ignored<T>(answer: Result<T, ResourceError<Error>>) {
@@ -41,14 +32,14 @@ fn a_write_that_a_trigger_drops_is_an_error_that_names_triggers() {
         let trigger = "CREATE TRIGGER drops BEFORE INSERT OR UPDATE ON fenced_values
             FOR EACH ROW EXECUTE FUNCTION drops()";
         client.batch_execute(trigger).await.unwrap();
-        assert_ignored(with_timeout(update(client, KEY, token(34), &"2")).await);
-        assert_ignored(with_timeout(write(client, KEY, token(34), &"2")).await);
-        assert_ignored(with_timeout(read::<String>(client, KEY, token(34))).await);
-        assert_ignored(with_timeout(write(client, "new", token(34), &"2")).await);
+        assert_ignored(update(client, KEY, token(34), &"2").await);
+        assert_ignored(write(client, KEY, token(34), &"2").await);
+        assert_ignored(read::<String>(client, KEY, token(34)).await);
+        assert_ignored(write(client, "new", token(34), &"2").await);
         // A stale token is still called stale, and a missing row missing.
-        let late = with_timeout(write(client, KEY, token(32), &"2")).await;
+        let late = write(client, KEY, token(32), &"2").await;
         assert_eq!(stale(late).unwrap_err().highest, token(33));
-        let missing = with_timeout(update(client, "new", token(34), &"2")).await;
+        let missing = update(client, "new", token(34), &"2").await;
         assert!(!missing.unwrap());
     });
 }
@@ -59,7 +50,7 @@ fn an_update_that_a_rule_drops_is_an_error() {
         write(client, KEY, token(33), &"1").await.unwrap();
         let rule = "CREATE RULE closed AS ON UPDATE TO fenced_values DO INSTEAD NOTHING";
         client.batch_execute(rule).await.unwrap();
-        assert_ignored(with_timeout(update(client, KEY, token(34), &"2")).await);
+        assert_ignored(update(client, KEY, token(34), &"2").await);
     });
 }
 
@@ -74,9 +65,7 @@ fn a_trigger_that_writes_the_row_elsewhere_does_so_once() {
         CREATE TRIGGER redirects BEFORE INSERT ON fenced_values
             FOR EACH ROW EXECUTE FUNCTION redirects()";
     begin(partitions)().run(async |client| {
-        with_timeout(write(client, KEY, token(34), &"1"))
-            .await
-            .unwrap();
+        write(client, KEY, token(34), &"1").await.unwrap();
         let rows = client.query("SELECT fence FROM part", &[]).await.unwrap();
         assert_eq!(rows.len(), 1);
     });
@@ -96,22 +85,14 @@ fn a_write_that_changes_nothing_is_done_though_a_trigger_drops_it() {
             let set = "INSERT INTO fenced_values (key, value, fence) VALUES ($1, '1', 33)";
             client.execute(set, &[&KEY]).await.unwrap();
             for _ in 0..2 {
-                let seen = with_timeout(read::<Raw>(client, KEY, token(34))).await;
+                let seen = read::<Raw>(client, KEY, token(34)).await;
                 let value = seen.unwrap().expect("it was written");
-                with_timeout(write(client, KEY, token(34), &value))
-                    .await
-                    .unwrap();
-                assert!(
-                    with_timeout(update(client, KEY, token(34), &value))
-                        .await
-                        .unwrap()
-                );
+                write(client, KEY, token(34), &value).await.unwrap();
+                assert!(update(client, KEY, token(34), &value).await.unwrap());
                 let emptied = None::<Raw>;
-                with_timeout(write(client, "new", token(34), &emptied))
-                    .await
-                    .unwrap();
+                write(client, "new", token(34), &emptied).await.unwrap();
             }
-            let late = with_timeout(write(client, KEY, token(33), &None::<Raw>)).await;
+            let late = write(client, KEY, token(33), &None::<Raw>).await;
             assert_eq!(stale(late).unwrap_err().highest, token(34));
         });
     }
@@ -149,7 +130,9 @@ impl ToSql for Raw {
 }
 
 /// A role of the test's own: the servers' first user bypasses all policies.
-async fn become_a_plain_role(client: &Client, schema: &str) -> String {
+async fn become_a_plain_role(client: &Client) -> String {
+    let row = client.query_one("SELECT current_schema()::text", &[]);
+    let schema: String = row.await.unwrap().get(0);
     let role = unique("plain");
     let statements = format!(
         "ALTER TABLE fenced_values ENABLE ROW LEVEL SECURITY;
@@ -167,18 +150,11 @@ async fn drop_role(client: &Client, role: &str) {
     client.batch_execute(&statements).await.unwrap();
 }
 
-async fn schema(client: &Client) -> String {
-    let row = client.query_one("SELECT current_schema()::text", &[]);
-    row.await.unwrap().get(0)
-}
-
 /// `write` and `read` insert, so PostgreSQL itself reports the missing privilege.
 async fn assert_upserts_are_denied(client: &Client) {
     for refused in [
-        with_timeout(write(client, KEY, token(34), &"2")).await,
-        with_timeout(read::<String>(client, KEY, token(34)))
-            .await
-            .map(drop),
+        write(client, KEY, token(34), &"2").await,
+        read::<String>(client, KEY, token(34)).await.map(drop),
     ] {
         let text = format!("{:?}", refused.unwrap_err());
         assert!(text.contains("42501"), "{text}");
@@ -193,10 +169,10 @@ fn a_row_that_a_role_may_see_and_not_change_is_an_error_that_names_row_level_sec
         CREATE POLICY changes ON fenced_values FOR UPDATE USING (key <> 'account/7')";
     begin(policies)().run(async |client| {
         write(client, KEY, token(33), &"1").await.unwrap();
-        let role = become_a_plain_role(client, &schema(client).await).await;
-        assert_ignored(with_timeout(update(client, KEY, token(34), &"2")).await);
+        let role = become_a_plain_role(client).await;
+        assert_ignored(update(client, KEY, token(34), &"2").await);
         assert_upserts_are_denied(client).await;
-        let late = with_timeout(update(client, KEY, token(32), &"2")).await;
+        let late = update(client, KEY, token(32), &"2").await;
         assert_eq!(stale(late).unwrap_err().highest, token(33));
         write(client, "account/8", token(34), &"1").await.unwrap();
         assert!(update(client, "account/8", token(34), &"2").await.unwrap());
@@ -212,12 +188,8 @@ fn a_row_that_a_role_may_not_see_is_missing_to_an_update_and_an_error_to_a_write
         CREATE POLICY owns ON fenced_values USING (key <> 'account/7') WITH CHECK (true)";
     begin(policies)().run(async |client| {
         write(client, KEY, token(33), &"1").await.unwrap();
-        let role = become_a_plain_role(client, &schema(client).await).await;
-        assert!(
-            !with_timeout(update(client, KEY, token(34), &"2"))
-                .await
-                .unwrap()
-        );
+        let role = become_a_plain_role(client).await;
+        assert!(!update(client, KEY, token(34), &"2").await.unwrap());
         assert_upserts_are_denied(client).await;
         drop_role(client, &role).await;
     });
@@ -247,8 +219,8 @@ fn a_partitioned_table_is_like_any_other() {
         let trigger = "CREATE TRIGGER drops BEFORE INSERT OR UPDATE ON part_1
             FOR EACH ROW EXECUTE FUNCTION drops()";
         client.batch_execute(trigger).await.unwrap();
-        assert_ignored(with_timeout(update(client, &key, token(36), &"4")).await);
-        assert_ignored(with_timeout(write(client, &key, token(36), &"4")).await);
+        assert_ignored(update(client, &key, token(36), &"4").await);
+        assert_ignored(write(client, &key, token(36), &"4").await);
     });
 }
 
@@ -271,7 +243,7 @@ fn a_row_that_is_deleted_between_the_statements_is_written_all_the_same() {
         });
         writer.run(async |client| {
             while !comes_and_goes.is_finished() {
-                let answer = with_timeout(write(client, KEY, token(34), &"1")).await;
+                let answer = write(client, KEY, token(34), &"1").await;
                 if let Err(error) = answer {
                     assert!(error.stale().is_some(), "{error}");
                 }

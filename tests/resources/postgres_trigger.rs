@@ -8,7 +8,7 @@ use tokio_postgres::Error;
 use tokio_postgres::types::ToSql;
 
 use crate::postgres::{KEY, Writer, begin};
-use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number};
+use crate::scenarios::{Access, Number, number, resource_tests};
 use crate::token;
 
 /// Presents its token, and has no condition in its statements.
@@ -60,15 +60,7 @@ fn begin_presenting(access: Access) -> impl Fn() -> Presenting {
     move || Presenting(connect())
 }
 
-#[test]
-fn a_paused_writer_loses_anothers_write_only_without_the_triggers() {
-    a_paused_writer(begin_presenting);
-}
-
-#[test]
-fn a_crowd_of_paused_writers_loses_writes_only_without_the_triggers() {
-    many_writers(begin_presenting);
-}
+resource_tests!(with_the_triggers, begin_presenting);
 
 #[test]
 fn the_triggers_refuse_every_writer_that_presents_no_token() {

@@ -8,7 +8,7 @@ use tenure::resources::redis::{NotDurable, READ, WRITE, read, require_durable, w
 use tenure::{FencingToken, StaleToken};
 use tenure_test_support::servers::{Control, Redis, unique};
 
-use crate::scenarios::{Access, Number, a_paused_writer, many_writers, stale};
+use crate::scenarios::{Access, Number, resource_tests, stale};
 use crate::token;
 
 struct Writer {
@@ -26,6 +26,12 @@ fn begin() -> impl Fn() -> Writer {
         key: key.clone(),
         _server: Arc::clone(&server),
     }
+}
+
+fn new_key() -> (Arc<Redis>, Connection, String) {
+    let server = Redis::shared();
+    let connection = connect(&server);
+    (server, connection, unique("account"))
 }
 
 impl Number for Writer {
@@ -52,59 +58,13 @@ impl Number for Writer {
     }
 }
 
-#[test]
-fn a_paused_writer_loses_anothers_write_only_without_the_script() {
-    a_paused_writer(|_| begin());
-}
+resource_tests!(with_the_scripts, |_| begin());
 
 #[test]
-fn a_crowd_of_paused_writers_loses_writes_only_without_the_script() {
-    many_writers(|_| begin());
-}
-
-/// Where a double has no odd numbers any more, where a digit is added, and at the very end.
-#[test]
-fn tokens_are_compared_to_the_last_digit() {
-    for (lower, higher) in [
-        (1, 2),
-        (9, 10),
-        (99, 100),
-        (1 << 53, (1 << 53) + 1),
-        ((1 << 53) + 1, (1 << 53) + 2),
-        (999_999_999_999_999_999, 1_000_000_000_000_000_000),
-        (FencingToken::MAX.get() - 1, FencingToken::MAX.get()),
-    ] {
-        let (lower, higher) = (token(lower), token(higher));
-        let Writer {
-            mut connection,
-            key,
-            _server,
-        } = begin()();
-        write(&mut connection, &key, lower, "first").unwrap();
-        write(&mut connection, &key, lower, "second").unwrap();
-        write(&mut connection, &key, higher, "third").unwrap();
-        for refused in [
-            stale(write(&mut connection, &key, lower, "late")),
-            stale(read::<String>(&mut connection, &key, lower)).map(drop),
-        ] {
-            let refused = refused.unwrap_err();
-            assert_eq!((refused.presented, refused.highest), (lower, higher));
-        }
-        let kept: Option<String> = read(&mut connection, &key, higher).unwrap();
-        assert_eq!(kept.as_deref(), Some("third"));
-    }
-}
-
-#[test]
-fn a_read_of_nothing_raises_the_fence() {
-    let Writer {
-        mut connection,
-        key,
-        _server,
-    } = begin()();
+fn an_empty_value_differs_from_none() {
+    let (_server, mut connection, key) = new_key();
     let nothing: Option<String> = read(&mut connection, &key, token(34)).unwrap();
     assert_eq!(nothing, None);
-    assert!(stale(write(&mut connection, &key, token(33), "late")).is_err());
     write(&mut connection, &key, token(34), "").unwrap();
     let empty: Option<String> = read(&mut connection, &key, token(34)).unwrap();
     assert_eq!(empty.as_deref(), Some(""));
@@ -113,34 +73,22 @@ fn a_read_of_nothing_raises_the_fence() {
 /// Runs the scripts with a plain `EVAL`, as users do that have copied them.
 #[test]
 fn the_scripts_say_by_their_answers_what_their_documentation_says() {
-    let Writer {
-        mut connection,
-        key,
-        _server,
-    } = begin()();
+    let (_server, mut connection, key) = new_key();
     let mut run = |script: &str, arguments: &[&str]| -> redis::RedisResult<Value> {
         let mut command = redis::cmd("EVAL");
         command.arg(script).arg(1).arg(&key).arg(arguments);
         command.query(&mut connection)
     };
     let text = |text: &str| Value::BulkString(text.as_bytes().to_vec());
-    assert_eq!(
-        run(READ, &["34"]).unwrap(),
-        Value::Array(vec![text("34"), Value::Nil])
-    );
-    assert_eq!(
-        run(WRITE, &["34", "x"]).unwrap(),
-        Value::Array(vec![text("34")])
-    );
-    assert_eq!(
-        run(WRITE, &["33", "y"]).unwrap(),
-        Value::Array(vec![text("34")])
-    );
-    assert_eq!(run(READ, &["33"]).unwrap(), Value::Array(vec![text("34")]));
-    assert_eq!(
-        run(READ, &["35"]).unwrap(),
-        Value::Array(vec![text("35"), text("x")])
-    );
+    for (script, arguments, expected) in [
+        (READ, &["34"][..], vec![text("34"), Value::Nil]),
+        (WRITE, &["34", "x"], vec![text("34")]),
+        (WRITE, &["33", "y"], vec![text("34")]),
+        (READ, &["33"], vec![text("34")]),
+        (READ, &["35"], vec![text("35"), text("x")]),
+    ] {
+        assert_eq!(run(script, arguments).unwrap(), Value::Array(expected));
+    }
     // A text that is no token must not become a fence, even if it looks like a higher one.
     for nonsense in ["", "0", "035", "-36", "36.0", "4e2", "x"] {
         let error = run(WRITE, &[nonsense, "z"]).unwrap_err();
@@ -150,11 +98,7 @@ fn the_scripts_say_by_their_answers_what_their_documentation_says() {
 
 #[test]
 fn a_server_that_has_forgotten_its_scripts_is_given_them_again() {
-    let Writer {
-        mut connection,
-        key,
-        _server,
-    } = begin()();
+    let (_server, mut connection, key) = new_key();
     write(&mut connection, &key, token(34), "x").unwrap();
     redis::cmd("SCRIPT")
         .arg("FLUSH")
@@ -166,11 +110,7 @@ fn a_server_that_has_forgotten_its_scripts_is_given_them_again() {
 
 #[test]
 fn other_errors_are_distinct_from_stale_tokens() {
-    let Writer {
-        mut connection,
-        key,
-        _server,
-    } = begin()();
+    let (_server, mut connection, key) = new_key();
     connection.set(&key, "a value without a fence").unwrap();
     let error = write(&mut connection, &key, token(34), "x").unwrap_err();
     assert_eq!(error.stale(), None);

@@ -1,4 +1,4 @@
-//! The scenarios for every resource: one paused writer, and many of them.
+//! The scenarios for every resource: the order of tokens, one paused writer, and many of them.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use tenure::resources::ResourceError;
 use tenure::{FencingToken, LockManager, OwnerId, StaleToken};
+
+use crate::token;
 
 const KEY: &str = "account/7";
 const A: OwnerId = OwnerId(1);
@@ -45,9 +47,61 @@ pub(crate) fn number(text: Option<impl AsRef<[u8]>>) -> u64 {
     })
 }
 
-/// A reads, is paused past its lease, and writes what it computed before; B has written meanwhile.
+/// Defines the tests that are the same for every resource, in a module of that name.
 ///
 /// `begin` makes a new number for each run, and returns a function that connects a writer to it.
+macro_rules! resource_tests {
+    ($module:ident, $begin:expr) => {
+        mod $module {
+            use super::*;
+
+            #[test]
+            fn a_paused_writer_loses_anothers_write_only_without_the_check() {
+                crate::scenarios::a_paused_writer($begin);
+            }
+
+            #[test]
+            fn a_crowd_of_paused_writers_loses_writes_only_without_the_check() {
+                crate::scenarios::many_writers($begin);
+            }
+
+            #[test]
+            fn equal_tokens_are_accepted_lower_ones_refused_and_higher_ones_remembered() {
+                crate::scenarios::tokens_are_compared($begin);
+            }
+        }
+    };
+}
+pub(crate) use resource_tests;
+
+/// Also where a digit is added, where a double has no odd numbers any more, and at the very end.
+pub(crate) fn tokens_are_compared<N: Number, C: Fn() -> N>(begin: impl Fn(Access) -> C) {
+    let (mut number, fenced) = (begin(Access::Fenced)(), Access::Fenced);
+    // A read of nothing raises the fence too.
+    assert_eq!(number.read(fenced, token(2)), Ok(0));
+    assert!(number.write(fenced, token(1), 1).is_err());
+    for lower in [
+        2,
+        9,
+        99,
+        1 << 53,
+        (1 << 53) + 1,
+        999_999_999_999_999_999,
+        FencingToken::MAX.get() - 1,
+    ] {
+        let (lower, higher) = (token(lower), token(lower + 1));
+        for (token, value) in [(lower, 1), (lower, 2), (higher, 3)] {
+            number.write(fenced, token, value).unwrap();
+        }
+        let write = number.write(fenced, lower, 4).unwrap_err();
+        for refused in [write, number.read(fenced, lower).unwrap_err()] {
+            assert_eq!((refused.presented, refused.highest), (lower, higher));
+        }
+        assert_eq!(number.read(fenced, higher), Ok(3));
+    }
+}
+
+/// A reads, is paused past its lease, and writes what it computed before; B has written meanwhile.
 pub(crate) fn a_paused_writer<N: Number, C: Fn() -> N>(begin: impl Fn(Access) -> C) {
     let (kept, late) = pause_a_writer(Access::Unfenced, &begin(Access::Unfenced));
     assert_eq!(late, Ok(()), "without a check the late write is accepted");

@@ -13,7 +13,7 @@ use tenure::resources::sqlite::{
 };
 use tenure::{FencingToken, StaleToken};
 
-use crate::scenarios::{Access, Number, a_paused_writer, many_writers, number, stale};
+use crate::scenarios::{Access, Number, number, resource_tests, stale};
 use crate::token;
 
 const KEY: &str = "account/7";
@@ -75,15 +75,7 @@ impl Number for Writer {
     }
 }
 
-#[test]
-fn a_paused_writer_loses_anothers_write_only_without_the_condition() {
-    a_paused_writer(|_| begin(false));
-}
-
-#[test]
-fn a_crowd_of_paused_writers_loses_writes_only_without_the_condition() {
-    many_writers(|_| begin(false));
-}
+resource_tests!(with_the_condition, |_| begin(false));
 
 /// A writer without the condition, which presents its token to the triggers.
 struct Presenting(Writer);
@@ -128,56 +120,29 @@ impl Number for Presenting {
     }
 }
 
+fn begin_presenting(access: Access) -> impl Fn() -> Presenting {
+    let connect = begin(access == Access::Fenced);
+    move || Presenting(connect())
+}
+
+resource_tests!(with_the_triggers, begin_presenting);
+
 #[test]
-fn a_paused_writer_loses_anothers_write_only_without_the_triggers() {
-    a_paused_writer(|access| {
-        let connect = begin(access == Access::Fenced);
-        move || Presenting(connect())
-    });
+fn the_condition_compares_tokens_beside_the_triggers_too() {
+    crate::scenarios::tokens_are_compared(|_| begin(true));
 }
 
 #[test]
-fn a_crowd_of_paused_writers_loses_writes_only_without_the_triggers() {
-    many_writers(|access| {
-        let connect = begin(access == Access::Fenced);
-        move || Presenting(connect())
-    });
-}
-
-#[test]
-fn equal_tokens_are_accepted_lower_ones_refused_and_higher_ones_remembered() {
+fn an_update_needs_a_row_and_a_token_that_is_not_stale() {
     for triggers in [false, true] {
         let database = begin(triggers)().database;
-        let highest = |refused: Result<(), _>| stale(refused).unwrap_err().highest;
-        write(&database, KEY, token(33), &1).unwrap();
-        write(&database, KEY, token(33), &2).unwrap();
-        write(&database, KEY, token(34), &3).unwrap();
-        assert_eq!(highest(write(&database, KEY, token(33), &4)), token(34));
-        assert_eq!(
-            highest(update(&database, KEY, token(33), &4).map(drop)),
-            token(34)
-        );
-        let late = read::<i64>(&database, KEY, token(33)).map(drop);
-        assert_eq!(highest(late), token(34));
-        assert_eq!(read(&database, KEY, token(34)).unwrap(), Some(3));
-        // Beyond what a double can tell apart.
-        let great = token((1 << 53) + 1);
-        write(&database, KEY, great, &5).unwrap();
-        assert!(write(&database, KEY, token(1 << 53), &6).is_err());
-        write(&database, KEY, FencingToken::MAX, &7).unwrap();
-        let below = token(FencingToken::MAX.get() - 1);
-        assert!(write(&database, KEY, below, &8).is_err());
-        assert_eq!(read(&database, KEY, FencingToken::MAX).unwrap(), Some(7));
+        assert!(!update(&database, KEY, token(33), &1).unwrap());
+        assert_eq!(read::<i64>(&database, KEY, token(34)).unwrap(), None);
+        let late = update(&database, KEY, token(33), &1);
+        assert_eq!(stale(late).unwrap_err().highest, token(34));
+        assert_eq!(read::<i64>(&database, KEY, token(34)).unwrap(), None);
+        assert!(update(&database, KEY, token(34), &1).unwrap());
     }
-}
-
-#[test]
-fn a_read_of_nothing_raises_the_fence_and_an_update_of_nothing_does_nothing() {
-    let database = begin(false)().database;
-    assert!(!update(&database, KEY, token(33), &1).unwrap());
-    assert_eq!(read::<i64>(&database, KEY, token(34)).unwrap(), None);
-    assert!(write(&database, KEY, token(33), &1).is_err());
-    assert!(update(&database, KEY, token(34), &1).unwrap());
 }
 
 #[test]
