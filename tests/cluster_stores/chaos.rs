@@ -19,6 +19,7 @@ use tenure_test_support::stores::{
 };
 
 use crate::relay::{Outcome, Relay};
+use crate::wait_until;
 
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 const KEYS: u64 = 48;
@@ -46,12 +47,8 @@ fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Relay; 3]) {
     let relays = ADDRESSES.map(|_| Relay::new(&store));
     let members = [0, 1, 2].map(|position| {
         inject_faults(&relays[position], random.u64(..));
-        done(
-            member(relays[position].clone(), ADDRESSES[position])
-                .term(term)
-                .shards(6)
-                .join(),
-        )
+        let builder = member(relays[position].clone(), ADDRESSES[position]);
+        done(builder.term(term).shards(6).join())
     });
     (members, relays)
 }
@@ -249,6 +246,6 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
                 ledger.audit(&nodes_of(&members));
             }
         });
-        eventually(|| (store.streams().unwrap().len() == 3).then_some(()));
+        wait_until(|| store.streams().unwrap().len() == 3);
     }
 }

@@ -11,7 +11,7 @@ use tenure_test_support::stores::{
 };
 
 use crate::relay::{Call, Outcome, Relay};
-use crate::{end_sessions, refusal};
+use crate::{end_sessions, refusal, wait_until};
 
 const SHORT: Duration = <Memory as Fixture>::SHORT_TERM;
 
@@ -46,7 +46,7 @@ fn a_member_that_is_cut_off_stops_before_its_successor_begins_and_joins_again() 
     connection.cut_off();
     let (b, _) = join(&store, "b", SHORT);
     assert_succession(&a, token, &b);
-    eventually(|| state(&a).is_none().then_some(()));
+    wait_until(|| state(&a).is_none());
     assert!(matches!(a.status(), Status::Rejoining));
     assert!(a.last_error().unwrap().to_string().contains("cut off"));
 
@@ -65,7 +65,7 @@ fn a_member_whose_threads_are_paused_never_grants_beside_its_successor() {
     assert_succession(&a, token, &b);
     drop(resume);
     // The next term must not bring the old shard back.
-    eventually(|| matches!(a.status(), Status::Joined).then_some(()));
+    wait_until(|| matches!(a.status(), Status::Joined));
     assert!(a.node().validate(0_u64, token).is_err());
     assert!(a.node().shards().iter().all(|shard| shard.epoch > 1));
 }
@@ -75,7 +75,7 @@ fn the_term_is_kept_alive_while_the_worker_is_stuck_in_the_store() {
     let (_a, relay) = join(&Memory::new(), "a", Duration::from_secs(2));
     let resume = relay.block(|call| call == Call::Read);
     let before = relay.count(Call::KeepAlive);
-    eventually(|| (relay.count(Call::KeepAlive) > before + 1).then_some(()));
+    wait_until(|| relay.count(Call::KeepAlive) > before + 1);
     drop(resume);
 }
 
@@ -102,12 +102,12 @@ fn a_shard_stays_frozen_while_its_handover_may_still_be_appended() {
     from.only(Call::Append, Outcome::Late);
     let before = from.count(Call::Append);
     let moved = b.move_shard(0..SLOTS, "b");
-    eventually(|| (from.count(Call::Append) > before + 5).then_some(()));
+    wait_until(|| from.count(Call::Append) > before + 5);
     assert_eq!([state(&a), state(&b)], [Some(ShardState::Frozen), None]);
     from.deliver();
     done(moved);
     assert_held(&[&a, &b], &tokens);
-    eventually(|| state(&a).is_none().then_some(()));
+    wait_until(|| state(&a).is_none());
 }
 
 #[test]
@@ -119,10 +119,10 @@ fn a_move_is_called_off_when_its_target_goes_and_a_late_handover_changes_nothing
     from.only(Call::Append, Outcome::Late);
     let before = from.count(Call::Append);
     let moved = c.move_shard(0..SLOTS, "b");
-    eventually(|| (from.count(Call::Append) > before).then_some(()));
+    wait_until(|| from.count(Call::Append) > before);
     done(b.leave());
     from.heal();
-    assert!(matches!(refusal(moved), ClusterError::CalledOff));
+    assert_refused!(moved, CalledOff);
     from.deliver();
     done(a.served());
     assert_held(&[&a, &b, &c], &tokens);
@@ -135,10 +135,7 @@ fn a_move_is_called_off_when_the_store_takes_no_export() {
     let [(a, from), (_b, _)] = ["a", "b"].map(|address| join(&store, address, LONG));
     let tokens = take(&[&a], 20);
     from.only(Call::PutBlob, Outcome::Fails);
-    assert!(matches!(
-        refusal(a.move_shard(0..SLOTS, "b")),
-        ClusterError::CalledOff
-    ));
+    assert_refused!(a.move_shard(0..SLOTS, "b"), CalledOff);
     assert_held(&[&a], &tokens);
 }
 
@@ -157,7 +154,7 @@ fn a_member_that_leaves_hands_no_lease_to_one_that_has_died() {
     eventually(|| b.last_error());
 
     let leaving = a.leave();
-    eventually(|| (c.node().shards().len() == 3).then_some(()));
+    wait_until(|| c.node().shards().len() == 3);
     assert_held(&[&a, &c], &tokens);
     end_sessions(&store, &living);
     done(leaving);
@@ -179,9 +176,9 @@ fn a_member_that_dies_while_it_gets_many_shards_is_handed_one_batch() {
         }
     });
     let _b = done(member(to, "b").join());
-    eventually(|| (a.node().shards().len() < 1_200).then_some(()));
+    wait_until(|| a.node().shards().len() < 1_200);
     let reads = from.count(Call::Read);
-    eventually(|| (from.count(Call::Read) > reads + 3).then_some(()));
+    wait_until(|| from.count(Call::Read) > reads + 3);
     assert_eq!(a.node().shards().len(), 1_200 - 512);
 }
 
@@ -199,14 +196,9 @@ fn a_move_is_called_off_even_if_the_caller_never_sees_its_shard_without_an_owner
     eventually(|| c.last_error());
     to.rule(|_| Outcome::Fails);
     end_sessions(&store, &living);
-    eventually(|| {
-        a.routes()
-            .shards()
-            .all(|route| route.epoch > 2)
-            .then_some(())
-    });
+    wait_until(|| a.routes().shards().all(|route| route.epoch > 2));
     caller.heal();
-    assert!(matches!(refusal(moved), ClusterError::CalledOff));
+    assert_refused!(moved, CalledOff);
 }
 
 /// An older term could end before the deadlines that the holders know.
@@ -217,7 +209,7 @@ fn a_shard_is_imported_only_after_a_keep_alive_that_follows_its_export() {
     let tokens = take(&[&a], 20);
     to.only(Call::KeepAlive, Outcome::Fails);
     let moved = a.move_shard(0..SLOTS, "b");
-    eventually(|| (to.count(Call::KeepAlive) > 2).then_some(()));
+    wait_until(|| to.count(Call::KeepAlive) > 2);
     assert_eq!(state(&b), None);
     to.heal();
     done(moved);
@@ -238,7 +230,7 @@ fn a_shard_whose_export_is_not_imported_waits_for_the_deadlines_of_its_leases() 
         let deadline = lease.deadline();
         let token = lease.detach();
         drop(a.move_shard(0..SLOTS, "b"));
-        eventually(|| (to.count(Call::Blob) > 0).then_some(()));
+        wait_until(|| to.count(Call::Blob) > 0);
         if target_dies {
             to.rule(|_| Outcome::Fails);
             end_sessions(&store, &senders);
@@ -264,10 +256,7 @@ fn a_member_stops_when_the_store_comes_back_empty_or_rolled_back() {
         }
         let before = restored.read(0).unwrap();
         relay.redirect(&restored);
-        assert!(matches!(
-            refusal(a.served()),
-            ClusterError::RolledBack { highest_epoch: 2 }
-        ));
+        assert_refused!(a.served(), RolledBack { highest_epoch: 2 });
         assert!(matches!(
             a.status(),
             Status::Stopped(ClusterError::RolledBack { .. })
@@ -294,16 +283,13 @@ fn joining_waits_for_the_store_and_gives_up_with_its_error() {
     let relay = Relay::new(&store);
     relay.rule(|_| Outcome::Fails);
     let joining = member(relay.clone(), "a").join();
-    eventually(|| (relay.count(Call::Read) > 2).then_some(()));
+    wait_until(|| relay.count(Call::Read) > 2);
     relay.heal();
     done(joining);
 
     let foreign = Memory::new();
     foreign.append(1, b"something else", 0).unwrap();
-    assert!(matches!(
-        refusal(member(foreign, "a").join()),
-        ClusterError::Damaged { index: 1 }
-    ));
+    assert_refused!(member(foreign, "a").join(), Damaged { index: 1 });
 }
 
 #[test]
@@ -311,7 +297,7 @@ fn leaving_without_the_store_ends_with_the_term() {
     let (a, relay) = join(&Memory::new(), "a", SHORT);
     relay.rule(|_| Outcome::Fails);
     eventually(|| a.last_error());
-    assert!(matches!(refusal(a.leave()), ClusterError::TermLost));
+    assert_refused!(a.leave(), TermLost);
     assert_eq!(state(&a), None);
 }
 
@@ -325,10 +311,7 @@ fn a_store_that_panics_stops_the_member() {
             }
             Outcome::Works
         });
-        assert!(matches!(
-            refusal(a.changed(u64::MAX)),
-            ClusterError::Stopped
-        ));
-        eventually(|| state(&a).is_none().then_some(()));
+        assert_refused!(a.changed(u64::MAX), Stopped);
+        wait_until(|| state(&a).is_none());
     }
 }

@@ -7,9 +7,9 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 use tenure::node::cluster::{ClusterError, File, SessionId, Store, StoreError};
-use tenure_test_support::stores::{Fixture, done, eventually, member, take};
+use tenure_test_support::stores::{Fixture, done, member, take};
 
-use crate::refusal;
+use crate::{refusal, wait_until};
 
 tenure_test_support::store_tests!(TempDir);
 
@@ -17,11 +17,8 @@ tenure_test_support::store_tests!(TempDir);
 fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
     const DIRECTORY: &str = "TENURE_TEST_STORE";
     let join = |directory: &std::path::Path, address| {
-        done(
-            member(File::new(directory), address)
-                .term(TempDir::SHORT_TERM)
-                .join(),
-        )
+        let builder = member(File::new(directory), address);
+        done(builder.term(TempDir::SHORT_TERM).join())
     };
     if let Some(directory) = env::var_os(DIRECTORY) {
         let child = join(directory.as_ref(), "child");
@@ -49,7 +46,7 @@ fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
             .unwrap()
             .count()
     };
-    eventually(|| (sessions() == 1).then_some(()));
+    wait_until(|| sessions() == 1);
 }
 
 #[test]
@@ -61,7 +58,7 @@ fn a_session_ends_even_if_another_program_has_put_a_file_into_its_directory() {
         .unwrap();
     let stray = format!("sessions/{session}/.DS_Store");
     fs::write(directory.path().join(stray), []).unwrap();
-    eventually(|| store.read(0).unwrap().sessions.is_empty().then_some(()));
+    wait_until(|| store.read(0).unwrap().sessions.is_empty());
 }
 
 #[test]

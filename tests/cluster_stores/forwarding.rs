@@ -11,6 +11,7 @@ use tenure_test_support::stores::guards::first;
 use tenure_test_support::stores::{LONG, PATIENCE, SLOTS, done, eventually, member};
 
 use crate::relay::{Call, Outcome, Relay};
+use crate::wait_until;
 
 /// Two members, and the guard on the first one of a lease that has moved to the second.
 fn moved(from: impl Store, to: impl Store) -> (Cluster, Cluster, Lease<'static>) {
@@ -21,7 +22,7 @@ fn moved(from: impl Store, to: impl Store) -> (Cluster, Cluster, Lease<'static>)
 }
 
 fn await_release(member: &Cluster) {
-    eventually(|| (member.node().holder("key") == Ok(None)).then_some(()));
+    wait_until(|| member.node().holder("key") == Ok(None));
 }
 
 #[test]
@@ -43,14 +44,12 @@ fn a_guard_follows_its_lease_over_several_members_and_back() {
 fn a_drop_is_delivered_once_its_shard_has_arrived() {
     let store = Memory::new();
     let to = Relay::new(&store);
-    let (a, b) = (
-        first(store.connect(), 1),
-        done(member(to.clone(), "b").join()),
-    );
+    let a = first(store.connect(), 1);
+    let b = done(member(to.clone(), "b").join());
     let lease = a.node().try_acquire("key", 1, LONG).unwrap();
     to.only(Call::Blob, Outcome::Fails);
     let moving = a.move_shard(0..SLOTS, "b");
-    eventually(|| (to.count(Call::Blob) > 0).then_some(()));
+    wait_until(|| to.count(Call::Blob) > 0);
     drop(lease);
     to.heal();
     done(moving);
@@ -85,10 +84,8 @@ fn a_release_goes_through_whichever_call_of_the_store_fails_for_a_while() {
 fn a_commit_of_many_locks_takes_few_letters_and_leaves_the_store_at_rest() {
     let store = Memory::new();
     let from = Relay::new(&store);
-    let (a, b) = (
-        first(from.clone(), 1),
-        done(member(store.connect(), "b").join()),
-    );
+    let a = first(from.clone(), 1);
+    let b = done(member(store.connect(), "b").join());
     let mut transaction = a.node().transaction(1, LONG);
     for key in 0..20_000_u64 {
         transaction.try_lock(key, Mode::Exclusive).unwrap();
@@ -102,7 +99,7 @@ fn a_commit_of_many_locks_takes_few_letters_and_leaves_the_store_at_rest() {
         |session| (0..1_000).any(|number| store.blob(session, number).unwrap().is_some());
     eventually(|| {
         let (before, reads) = (store.read(0).unwrap(), from.count(Call::Read));
-        eventually(|| (from.count(Call::Read) > reads + 2).then_some(()));
+        wait_until(|| from.count(Call::Read) > reads + 2);
         let is_at_rest = store.read(0).unwrap().last == before.last;
         (is_at_rest && !before.sessions.into_iter().any(has_blobs)).then_some(())
     });
@@ -156,5 +153,5 @@ fn a_member_that_has_left_closes_its_session_again_when_its_guards_are_quiet() {
     done(a.leave());
     drop(lease);
     await_release(&b);
-    eventually(|| (store.read(0).unwrap().sessions.len() == 1).then_some(()));
+    wait_until(|| store.read(0).unwrap().sessions.len() == 1);
 }

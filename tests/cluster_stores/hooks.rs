@@ -7,11 +7,9 @@ use tenure::AcquireError;
 use tenure::node::ShardState;
 use tenure::node::cluster::{Cluster, ClusterError, Hook, HookKind, Hooks, Memory, Status, Store};
 use tenure_test_support::stores::switch::Switch;
-use tenure_test_support::stores::{
-    LONG, SLOTS, assert_held, done, eventually, loads, member, take,
-};
+use tenure_test_support::stores::{LONG, SLOTS, assert_held, done, loads, member, take};
 
-use crate::refusal;
+use crate::wait_until;
 
 const TERM: Duration = Duration::from_secs(2);
 
@@ -140,7 +138,7 @@ fn a_hook_that_comes_again_after_an_outage_still_names_the_member_that_has_the_d
     let _pinned = a.pin(0..SLOTS, "b");
     let _first = b.serve(Some("a"));
     switch.cut_off();
-    eventually(|| store.read(0).unwrap().sessions.is_empty().then_some(()));
+    wait_until(|| store.read(0).unwrap().sessions.is_empty());
     switch.reconnect();
     b.serve(Some("a")).complete();
 }
@@ -155,7 +153,7 @@ fn a_slow_hook_holds_up_no_other_shard() {
         let slow = a.hand_over("b");
         a.hand_over("b").complete();
         b.serve(Some("a")).complete();
-        eventually(|| (b.states() == [ShardState::Open] && a.states().len() == 3).then_some(()));
+        wait_until(|| b.states() == [ShardState::Open] && a.states().len() == 3);
         slow.complete();
         b.serve(Some("a")).complete();
         assert_eq!(loads(&b.cluster), [2, 2]);
@@ -172,7 +170,7 @@ fn a_failed_hand_over_is_called_off_and_the_shard_is_served_again_after_a_hook()
         let hook = a.serve(Some("a"));
         assert_eq!(a.states(), [ShardState::Frozen]);
         hook.complete();
-        assert!(matches!(refusal(moved), ClusterError::CalledOff));
+        assert_refused!(moved, CalledOff);
         assert_held(&[&a.cluster], &tokens);
     }
 }
@@ -208,7 +206,7 @@ fn a_take_over_waits_for_its_hook_which_comes_again_if_it_fails_or_is_dropped() 
         let [a, b] = pair(has_journal, TERM);
         let hooks = a.hooks.clone();
         drop(a);
-        assert!(matches!(refusal(hooks.next()), ClusterError::Stopped));
+        assert_refused!(hooks.next(), Stopped);
         b.serve(None).fail();
         drop(b.serve(None));
         let hook = b.serve(None);

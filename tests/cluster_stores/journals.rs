@@ -19,21 +19,14 @@ use tenure_test_support::stores::{Fixture, LONG, SLOTS, assert_held, done, event
 
 use crate::placement::formats;
 use crate::relay::{Call, Outcome, Relay};
-use crate::{end_sessions, refusal};
+use crate::{end_sessions, wait_until};
 
 const TERM: Duration = <Memory as Fixture>::SHORT_TERM;
 
 fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Relay) {
     let relay = Relay::new(store);
-    (
-        done(
-            journaled(relay.clone(), address)
-                .shards(1)
-                .term(term)
-                .join(),
-        ),
-        relay,
-    )
+    let builder = journaled(relay.clone(), address).shards(1).term(term);
+    (done(builder.join()), relay)
 }
 
 /// Drops a member, and ends all sessions but these. The member has stopped granting by then.
@@ -41,7 +34,7 @@ fn crash(store: &Memory, (member, relay): (Cluster, Relay), living: &[SessionId]
     relay.rule(|_| Outcome::Fails);
     let node = member.node().clone();
     drop(member);
-    eventually(|| node.shards().is_empty().then_some(()));
+    wait_until(|| node.shards().is_empty());
     end_sessions(store, living);
 }
 
@@ -53,22 +46,22 @@ fn a_member_that_disagrees_about_the_journal_or_has_no_streams_is_refused() {
         member(without.connect(), "a"),
     ]
     .map(|first| done(first.join()));
-    let error = refusal(member(with.connect(), "b").join());
-    assert!(matches!(
-        error,
-        ClusterError::OtherJournal { has_journal: true }
-    ));
-    let error = refusal(journaled(without.connect(), "b").join());
-    assert!(matches!(
-        error,
-        ClusterError::OtherJournal { has_journal: false }
-    ));
+    assert_refused!(
+        member(with.connect(), "b").join(),
+        OtherJournal { has_journal: true }
+    );
+    assert_refused!(
+        journaled(without.connect(), "b").join(),
+        OtherJournal { has_journal: false }
+    );
     // 475c954 stops at any format but 1.
     assert_eq!([formats(&with), formats(&without)], [[2], [1]]);
     assert_eq!(without.streams().unwrap(), []);
 
-    let error = refusal(journaled(Lenient::new(Memory::new()), "a").join());
-    assert!(matches!(error, ClusterError::NoJournals));
+    assert_refused!(
+        journaled(Lenient::new(Memory::new()), "a").join(),
+        NoJournals
+    );
 }
 
 #[test]
@@ -80,7 +73,7 @@ fn no_lock_is_durable_before_the_store_has_confirmed_its_record() {
         let before = relay.count(Call::AppendRecord);
         let lease = a.node().try_acquire("key", 1, LONG).unwrap();
         let durable = lease.durable();
-        eventually(|| (relay.count(Call::AppendRecord) > before + 3).then_some(()));
+        wait_until(|| relay.count(Call::AppendRecord) > before + 3);
         assert!(durable.now().is_none());
         relay.heal();
         durable.wait().unwrap();
@@ -265,7 +258,7 @@ fn members_at_rest_call_nothing_for_their_streams() {
     take_durably(&[&a, &b], 10);
     let after_reads = |reads: usize| {
         let goal = relay.count(Call::Read) + reads;
-        eventually(|| (relay.count(Call::Read) > goal).then_some(()));
+        wait_until(|| relay.count(Call::Read) > goal);
         [
             Call::AppendRecord,
             Call::Records,
@@ -283,5 +276,5 @@ fn the_last_member_gets_an_error_if_it_leaves_before_the_store_has_its_locks() {
     done(a.served());
     relay.only(Call::AppendRecord, Outcome::Fails);
     let _ = a.node().try_acquire("key", 1, LONG).unwrap().detach();
-    assert!(matches!(refusal(a.leave()), ClusterError::TermLost));
+    assert_refused!(a.leave(), TermLost);
 }

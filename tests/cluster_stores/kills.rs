@@ -23,11 +23,8 @@ const TTL: Duration = Duration::from_secs(7_200);
 const CONTENDED: u64 = 256;
 
 fn join(directory: &Path, address: &str) -> Cluster {
-    done(
-        journaled(File::new(directory), address)
-            .term(Duration::from_secs(1))
-            .join(),
-    )
+    let builder = journaled(File::new(directory), address);
+    done(builder.term(Duration::from_secs(1)).join())
 }
 
 /// Takes keys of its own, and frees most of them. It prints each durable grant and release.

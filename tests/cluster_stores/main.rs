@@ -1,6 +1,14 @@
 //! Members that share shards through a store, in real time. `store_tests!` runs on every store.
 //! `file`, `file_streams` and `kills` use `File`, and the other files `Memory`.
 
+/// Asserts that a pending call fails with that variant of `ClusterError`.
+macro_rules! assert_refused {
+    ($pending:expr, $($variant:tt)+) => {{
+        let error = crate::refusal($pending);
+        assert!(matches!(error, ClusterError::$($variant)+), "{error:?}");
+    }};
+}
+
 mod chaos;
 mod failures;
 mod file;
@@ -18,11 +26,16 @@ mod memory {
 }
 
 use tenure::node::cluster::{ClusterError, Memory, Pending, SessionId, Store};
-use tenure_test_support::stores::PATIENCE;
+use tenure_test_support::stores::{PATIENCE, eventually};
 
 #[track_caller]
 fn refusal<T: std::fmt::Debug>(pending: Pending<T>) -> ClusterError {
     pending.wait_timeout(PATIENCE).unwrap_err()
+}
+
+#[track_caller]
+fn wait_until(mut is_done: impl FnMut() -> bool) {
+    eventually(|| is_done().then_some(()));
 }
 
 /// Closes all sessions but the `living` ones.

@@ -7,12 +7,14 @@ use tenure::node::cluster::{
     Cluster, ClusterBuilder, ClusterError, Memory, Pending, SessionId, Status, Store,
 };
 use tenure::node::{Node, Routing, Span};
-use tenure_test_support::stores::{
-    LONG, SLOTS, assert_held, done, eventually, loads, member, take,
-};
+use tenure_test_support::stores::{LONG, SLOTS, assert_held, done, loads, member, take};
 
-use crate::refusal;
 use crate::relay::{Call, Outcome, Relay};
+use crate::wait_until;
+
+fn with_ranges(store: impl Store, address: &str) -> ClusterBuilder {
+    Cluster::builder(Node::builder("test", Routing::Ranges), store, address).term(LONG)
+}
 
 #[test]
 fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
@@ -30,7 +32,7 @@ fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
             .map(|member| member.node().shards().len())
             .sum::<usize>()
     };
-    eventually(|| (shards() == 1_201).then_some(()));
+    wait_until(|| shards() == 1_201);
 }
 
 #[test]
@@ -47,7 +49,7 @@ fn members_that_leave_at_once_hand_all_leases_to_the_last_one() {
     done(c.leave());
     assert_eq!(c.node().shards(), []);
     assert_eq!(store.read(0).unwrap().sessions.len(), 1);
-    assert!(matches!(refusal(c.served()), ClusterError::Stopped));
+    assert_refused!(c.served(), Stopped);
 }
 
 #[test]
@@ -66,30 +68,20 @@ fn a_moved_shard_stays_until_a_rebalance_and_leaves_no_blob() {
     assert_eq!(loads(&a), [2, 2]);
     let has_blobs =
         |session: &SessionId| (0..20).any(|number| store.blob(*session, number).unwrap().is_some());
-    eventually(|| (!store.read(0).unwrap().sessions.iter().any(has_blobs)).then_some(()));
+    wait_until(|| !store.read(0).unwrap().sessions.iter().any(has_blobs));
 }
 
 #[test]
 fn ranges_of_keys_move_with_an_export_of_several_blobs() {
     let store = Memory::new();
     let relay = Relay::new(&store);
-    let node = || Node::builder("test", Routing::Ranges);
     let spans = [Span::keys("m", ""), Span::keys("b", "m")];
-    let a = done(
-        Cluster::builder(node(), relay.clone(), "a")
-            .term(LONG)
-            .spans(spans)
-            .join(),
-    );
+    let a = done(with_ranges(relay.clone(), "a").spans(spans).join());
     done(a.served());
     let key = |number: usize| format!("n{number}{}", "x".repeat(4_000));
     let take = |number| a.node().try_acquire(key(number), 1, LONG).unwrap().detach();
     let tokens: Vec<_> = (0..300).map(take).collect();
-    let b = done(
-        Cluster::builder(node(), store.connect(), "b")
-            .term(LONG)
-            .join(),
-    );
+    let b = done(with_ranges(store.connect(), "b").join());
     done(b.move_shard(Span::keys("m", ""), "b"));
     assert!(relay.count(Call::PutBlob) > 1);
     done(b.split(Span::keys("m", "n2"), Span::keys("n2", "")));
@@ -140,34 +132,13 @@ fn many_shards_split_and_merge_at_once_with_their_leases() {
 #[test]
 fn calls_that_name_no_shard_or_member_are_refused() {
     let a = done(member(Memory::new(), "a").spans([0..4, 4..8, 9..10]).join());
-    assert!(matches!(
-        refusal(a.move_shard(0..3, "a")),
-        ClusterError::NoSuchShard { .. }
-    ));
-    assert!(matches!(
-        refusal(a.move_shard(0..4, "b")),
-        ClusterError::NoSuchMember { .. }
-    ));
-    assert!(matches!(
-        refusal(a.split(0..2, 2..5)),
-        ClusterError::NoSuchShard { .. }
-    ));
-    assert!(matches!(
-        refusal(a.merge(4..8, 8..10)),
-        ClusterError::NoSuchShard { .. }
-    ));
-    assert!(matches!(
-        refusal(a.split(0..0, 0..4)),
-        ClusterError::NotAdjacent
-    ));
-    assert!(matches!(
-        refusal(a.merge(4..8, 0..4)),
-        ClusterError::NotAdjacent
-    ));
-    assert!(matches!(
-        refusal(a.merge(4..8, Span::keys("", ""))),
-        ClusterError::NotAdjacent
-    ));
+    assert_refused!(a.move_shard(0..3, "a"), NoSuchShard { .. });
+    assert_refused!(a.move_shard(0..4, "b"), NoSuchMember { .. });
+    assert_refused!(a.split(0..2, 2..5), NoSuchShard { .. });
+    assert_refused!(a.merge(4..8, 8..10), NoSuchShard { .. });
+    assert_refused!(a.split(0..0, 0..4), NotAdjacent);
+    assert_refused!(a.merge(4..8, 0..4), NotAdjacent);
+    assert_refused!(a.merge(4..8, Span::keys("", "")), NotAdjacent);
     // These calls ask for the present state.
     done(a.move_shard(0..4, "a"));
     done(a.split(0..4, 4..8));
@@ -177,20 +148,13 @@ fn calls_that_name_no_shard_or_member_are_refused() {
 
 #[test]
 fn waiting_for_a_key_that_no_member_can_serve_fails() {
-    let node = Node::builder("test", Routing::Ranges);
-    let a = Cluster::builder(node, Memory::new(), "a").term(LONG);
+    let a = with_ranges(Memory::new(), "a");
     let a = done(a.spans([Span::keys("b", "m")]).join());
     assert_eq!(done(a.serving("c")).span, Span::keys("b", "m"));
-    assert!(matches!(
-        refusal(a.serving("z")),
-        ClusterError::NoSuchShard { .. }
-    ));
-    assert!(matches!(
-        refusal(a.serving((1, 2))),
-        ClusterError::Unroutable
-    ));
+    assert_refused!(a.serving("z"), NoSuchShard { .. });
+    assert_refused!(a.serving((1, 2)), Unroutable);
     done(a.leave());
-    assert!(matches!(refusal(a.serving("c")), ClusterError::Stopped));
+    assert_refused!(a.serving("c"), Stopped);
 }
 
 #[test]
@@ -213,10 +177,7 @@ fn bad_options_are_refused_before_the_store_is_asked() {
         member(relay.clone(), ""),
         ranges.shards(2),
     ] {
-        assert!(matches!(
-            refusal(ClusterBuilder::join(builder)),
-            ClusterError::BadOption { .. }
-        ));
+        assert_refused!(ClusterBuilder::join(builder), BadOption { .. });
     }
     assert!(relay.counts().is_empty());
 }
@@ -225,12 +186,8 @@ fn bad_options_are_refused_before_the_store_is_asked() {
 fn a_shard_without_epochs_stays_where_it_is() {
     let store = Memory::new();
     let last = Node::new("test", Routing::Ranges).unwrap().max_epoch();
-    let a = done(
-        member(store.connect(), "a")
-            .spans([0..2, 2..4])
-            .first_epoch(last)
-            .join(),
-    );
+    let a = member(store.connect(), "a").spans([0..2, 2..4]);
+    let a = done(a.first_epoch(last).join());
     let b = done(member(store.connect(), "b").join());
     assert_eq!(loads(&b), [2]);
     for call in [
@@ -238,7 +195,7 @@ fn a_shard_without_epochs_stays_where_it_is() {
         a.split(0..1, 1..2),
         a.merge(0..2, 2..4),
     ] {
-        assert!(matches!(refusal(call), ClusterError::OutOfEpochs { .. }));
+        assert_refused!(call, OutOfEpochs { .. });
     }
     done(a.leave());
     let sessions = store.read(0).unwrap().sessions;
@@ -253,7 +210,7 @@ fn a_member_at_rest_only_reads_and_keeps_alive_however_many_shards_it_has() {
         let a = done(member(relay.clone(), "a").term(term).shards(shards).join());
         done(a.served());
         let (started, before) = (Instant::now(), relay.counts());
-        eventually(|| (relay.count(Call::Read) >= before[&Call::Read] + 4).then_some(()));
+        wait_until(|| relay.count(Call::Read) >= before[&Call::Read] + 4);
         for (call, count) in relay.counts() {
             // A slow machine makes fewer calls, never more.
             let allowed = match call {
@@ -310,10 +267,10 @@ fn a_drop_does_not_wait_for_the_store_and_ends_the_threads() {
     });
     let reads = relay.count(Call::Read);
     let (node, never) = (a.node().clone(), a.changed(u64::MAX));
-    eventually(|| (relay.count(Call::Read) > reads).then_some(()));
+    wait_until(|| relay.count(Call::Read) > reads);
     drop((a, relay));
     drop(open);
-    assert!(matches!(refusal(never), ClusterError::Stopped));
+    assert_refused!(never, Stopped);
     assert_eq!(node.shards(), []);
-    eventually(|| (in_use.strong_count() == 0).then_some(()));
+    wait_until(|| in_use.strong_count() == 0);
 }

@@ -8,7 +8,7 @@ use tenure_test_support::stores::{
     Fixture, SLOTS, assert_held, done, eventually, loads, member, take,
 };
 
-use crate::refusal;
+use crate::{refusal, wait_until};
 
 const EIGHTH: u32 = SLOTS / 8;
 
@@ -58,19 +58,12 @@ fn pinned_shards_stay_and_the_other_members_divide_the_rest() {
 fn a_pinned_shard_is_served_while_its_member_is_away_and_comes_back() {
     let store = Memory::new();
     let join = |address| {
-        done(
-            member(store.connect(), address)
-                .term(3 * Memory::SHORT_TERM)
-                .shards(1)
-                .join(),
-        )
+        let builder = member(store.connect(), address).shards(1);
+        done(builder.term(3 * Memory::SHORT_TERM).join())
     };
     let (a, b) = (join("a"), join("b"));
     let tokens = take(&[&a], 10);
-    assert!(matches!(
-        refusal(a.pin(0..SLOTS, "c")),
-        ClusterError::NoSuchMember { .. }
-    ));
+    assert_refused!(a.pin(0..SLOTS, "c"), NoSuchMember { .. });
     done(a.pin(0..SLOTS, "b"));
     assert_held(&[&b], &tokens);
 
@@ -105,29 +98,21 @@ fn both_halves_keep_a_pin_and_only_equal_pins_merge() {
     done(a.pin(0..1, "a"));
     done(a.merge(0..1, 1..SLOTS));
     assert_eq!(pins(), 1);
-    assert!(matches!(
-        refusal(a.unpin(0..1)),
-        ClusterError::NoSuchShard { .. }
-    ));
+    assert_refused!(a.unpin(0..1), NoSuchShard { .. });
 }
 
 #[test]
 fn a_member_that_only_routes_takes_no_shard_even_if_it_is_the_first_or_the_last() {
     let store = Memory::new();
-    let router = done(
-        member(store.connect(), "router")
-            .shards(8)
-            .routes_only()
-            .join(),
-    );
+    let router = member(store.connect(), "router").shards(8).routes_only();
+    let router = done(router.join());
     assert_eq!(owner(&router, 0), None);
     assert!(router.routes().members()[0].only_routes);
     let [a, b] = ["a", "b"].map(|address| done(member(store.connect(), address).join()));
     assert_eq!(loads(&router), [4, 4]);
     let tokens = take(&[&a, &b], 20);
     done(router.move_shard(eighth(0), "b"));
-    let error = refusal(router.move_shard(eighth(0), "router"));
-    assert!(matches!(error, ClusterError::NoSuchMember { .. }));
+    assert_refused!(router.move_shard(eighth(0), "router"), NoSuchMember { .. });
 
     done(a.leave());
     assert_held(&[&b], &tokens);
@@ -143,7 +128,7 @@ fn a_member_without_a_term_does_not_name_itself() {
     let a = done(member(store.clone(), "a").term(Memory::SHORT_TERM).join());
     eventually(|| a.owner_of("key")?.address);
     store.cut_off();
-    eventually(|| matches!(a.status(), Status::Rejoining).then_some(()));
+    wait_until(|| matches!(a.status(), Status::Rejoining));
     let route = a.owner_of("key").unwrap();
     assert_eq!((route.address, route.is_settled), (None, false));
     assert!(a.routes().shards().all(|route| route.address.is_none()));
