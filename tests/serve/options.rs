@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use super::certificates::issue;
-use super::{Error, PROGRAM, Server, eventually, text, wait_until};
+use super::{Error, PROGRAM, Server, eventually, text};
 
 const SECRET: &str = "hunter2";
 
@@ -401,7 +401,7 @@ fn the_store_can_be_a_connection_string() {
     let postgres = Postgres::shared();
     let mut launch = super::cluster::node(&unique("string"), &postgres.config(), "--shards=1");
     let server = launch.start();
-    wait_until(|| server.client().ask("SET lock mine PX 1000") == text("OK"));
+    super::wait_until(|| server.client().ask("SET lock mine PX 1000") == text("OK"));
 }
 
 #[test]
