@@ -21,7 +21,6 @@ mod raises;
 mod rebuilds;
 mod recycling;
 mod sessions;
-
 mod shard_index;
 mod sharing;
 mod shutting;
@@ -31,7 +30,6 @@ mod sweeps;
 use loom::thread::{self, JoinHandle};
 
 use super::cell::{DEAD, MARK, SESSION};
-
 use super::lookup::NotFound;
 use super::*;
 use crate::sync::Ordering;
@@ -52,10 +50,25 @@ enum Path {
 }
 
 /// Runs the body through its interleavings on all paths.
-fn model(preemptions: usize, body: impl Fn(Path) + Copy + Sync + Send + 'static) {
+fn on_each_path(preemptions: usize, body: impl Fn(Path) + Copy + Sync + Send + 'static) {
     for path in [Path::Fast, Path::ByKey, Path::Slow] {
         explore(preemptions, &format!("{path:?}"), move || body(path));
     }
+}
+
+/// The same with a table of one bucket, and a worker for each of these clock readings.
+fn model<const N: usize>(
+    preemptions: usize,
+    clocks: [u64; N],
+    body: impl Fn([Worker; N]) + Copy + Sync + Send + 'static,
+) {
+    on_each_path(preemptions, move |path| {
+        body(workers(&table(1), path, clocks))
+    });
+}
+
+fn workers<const N: usize>(table: &Arc<Small>, path: Path, clocks: [u64; N]) -> [Worker; N] {
+    clocks.map(|now| Worker::new(table, path, now))
 }
 
 fn table(buckets: usize) -> Arc<Small> {
@@ -63,7 +76,7 @@ fn table(buckets: usize) -> Arc<Small> {
     Arc::new(Table::new(buckets, hasher).expect("memory"))
 }
 
-/// `count` keys that share a bucket of two, bucket `index`.
+/// `N` keys that share a bucket of two, bucket `index`.
 fn keys_of<const N: usize>(table: &Small, index: u64) -> [u128; N] {
     let mut keys = (1..).filter(|&raw| table.hash(Key::from_raw(raw)) & 1 == index);
     std::array::from_fn(|_| keys.next().expect("half of all keys are in either"))
@@ -77,6 +90,34 @@ struct Lease {
     token: u64,
     /// The last deadline that the holder has seen.
     deadline: u64,
+}
+
+impl Lease {
+    fn new(raw: u128, granted: Granted, deadline: u64) -> Self {
+        let Granted { handle, token, .. } = granted;
+        Self {
+            raw,
+            handle,
+            token,
+            deadline,
+        }
+    }
+
+    /// The refusal that names this lease as the holder.
+    fn refusal(&self) -> Refused {
+        Refused::Held(Contents {
+            mode: Mode::Exclusive.into(),
+            key: Key::from_raw(self.raw),
+            owner: self.raw as u64,
+            token: self.token,
+            deadline: self.deadline,
+        })
+    }
+
+    #[track_caller]
+    fn assert_reuses_cell_of(&self, earlier: &Self) {
+        assert_eq!(self.handle.cell(), earlier.handle.cell());
+    }
 }
 
 /// One thread of a model, with its clock.
@@ -115,21 +156,26 @@ impl Worker {
         assert!(self.local.free.push(kept));
     }
 
+    fn hashed(&self, raw: u128) -> (Key, u64) {
+        let key = Key::from_raw(raw);
+        (key, self.table.hash(key))
+    }
+
     fn name(&self, lease: &Lease) -> Name {
-        let key = Key::from_raw(lease.raw);
+        let (key, hash) = self.hashed(lease.raw);
         Name {
             key,
-            hash: self.table.hash(key),
+            hash,
             token: lease.token,
             entry: crate::table::BY_TOKEN,
         }
     }
 
     fn ask(&self, raw: u128, deadline: u64, admitted: bool) -> Ask {
-        let key = Key::from_raw(raw);
+        let (key, hash) = self.hashed(raw);
         Ask {
             key,
-            hash: self.table.hash(key),
+            hash,
             owner: raw as u64,
             deadline,
             at_least: 0,
@@ -143,23 +189,14 @@ impl Worker {
     fn grant(&mut self, raw: u128, deadline: u64) -> Result<Lease, Refused> {
         let ask = self.ask(raw, deadline, false);
         let Self { table, local, path } = self;
-        let lease = |granted: Granted| Lease {
-            raw,
-            handle: granted.handle,
-            token: granted.token,
-            deadline,
-        };
+        let lease = |granted| Lease::new(raw, granted, deadline);
         if *path == Path::Fast {
             let stamp = Stamp::new::<Wide>(deadline);
             let now = local.now;
             let is_live = |deadline| deadline > now;
-            let answer = match table.grant_fast(
-                local,
-                &ask,
-                Checks::Ungated,
-                |_| stamp,
-                |_, deadline| is_live(deadline),
-            ) {
+            let first =
+                table.grant_fast(local, &ask, Checks::Ungated, |_| stamp, |_, at| is_live(at));
+            let answer = match first {
                 ChainGrant::Neither => {
                     table.grant_chain(local, (&ask, Given::Pinned), |_| stamp, is_live)
                 }
@@ -179,7 +216,8 @@ impl Worker {
         self.grant(raw, deadline).expect("the key is free")
     }
 
-    fn renew(&mut self, lease: &Lease, deadline: u64) -> Result<(u64, Lease), RenewalFailure> {
+    /// The lease with its new deadline.
+    fn renew(&mut self, lease: &Lease, deadline: u64) -> Result<Lease, RenewalFailure> {
         let name = self.name(lease);
         let Self { table, local, path } = self;
         let (deadline, handle) = match path {
@@ -197,12 +235,11 @@ impl Worker {
             },
             Path::Slow => table.renew_by_key(local, &name, deadline)?,
         };
-        let renewed = Lease {
+        Ok(Lease {
             handle,
             deadline,
             ..*lease
-        };
-        Ok((deadline, renewed))
+        })
     }
 
     fn release(&mut self, lease: &Lease) -> Result<(), Ended> {
@@ -244,10 +281,8 @@ impl Worker {
     }
 
     fn revoke(&mut self, raw: u128) -> Result<(), NotFound> {
-        let key = Key::from_raw(raw);
-        let hash = self.table.hash(key);
-        let revoked = self.table.revoke(&mut self.local, (key, hash), 0);
-        revoked.map(drop)
+        let key = self.hashed(raw);
+        self.table.revoke(&mut self.local, key, 0).map(drop)
     }
 
     /// The wheel's visit to the cell of a lease.
@@ -262,15 +297,13 @@ impl Worker {
 
     /// Puts the mark of a queue.
     fn mark(&mut self, raw: u128) -> Marked {
-        let key = Key::from_raw(raw);
-        let hash = self.table.hash(key);
+        let (key, hash) = self.hashed(raw);
         self.table.put_mark(&mut self.local, key, hash)
     }
 
     /// Takes it away.
     fn unmark(&mut self, raw: u128) {
-        let key = Key::from_raw(raw);
-        let hash = self.table.hash(key);
+        let (key, hash) = self.hashed(raw);
         self.table.take_mark(&mut self.local, key, hash);
     }
 
@@ -287,17 +320,13 @@ impl Worker {
 
     /// Takes the key's live lease out of the table for its queue; its token and deadline.
     fn take_over(&mut self, raw: u128) -> Option<(u64, u64)> {
-        let key = Key::from_raw(raw);
-        let hash = self.table.hash(key);
+        let (key, hash) = self.hashed(raw);
         loop {
             let found = self.table.live(&mut self.local, key, hash).ok()?;
-            let Contents {
-                token, deadline, ..
-            } = found.contents;
             if self.table.take_out(&mut self.local, hash, &found) {
                 // The queue counts it when it ends.
                 self.local.counters.add_end();
-                return Some((token, deadline));
+                return Some((found.contents.token, found.contents.deadline));
             }
         }
     }
@@ -329,7 +358,7 @@ fn spawn<R: 'static>(
 }
 
 /// The expected sums of the counters of all threads.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Totals {
     leases: i64,
     expired: u64,
@@ -344,11 +373,7 @@ fn settle(workers: &mut [&mut Worker]) -> Totals {
     let (_, moving) = table.size();
     assert!(!moving, "the move is not over");
     let mut seen = std::collections::HashSet::new();
-    let mut totals = Totals {
-        leases: 0,
-        expired: 0,
-        revoked: 0,
-    };
+    let mut totals = Totals::default();
     for worker in &mut *workers {
         let counters = &worker.local.counters;
         totals.leases += counters.leases();
@@ -366,10 +391,8 @@ fn settle(workers: &mut [&mut Worker]) -> Totals {
             assert!(seen.insert(at), "cell {at} is linked twice");
             let state = table.cell(at).state::<Wide>();
             let settled = state.is_held() || matches!(state.tag(), DEAD | MARK | SESSION);
-
             assert!(settled, "cell {at} is left with {}", state.tag());
             held += i64::from(state.is_held() || state.tag() == SESSION);
-
             at = table.cell(at).next();
         }
     }

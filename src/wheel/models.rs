@@ -72,35 +72,46 @@ impl Engine {
         advanced.is_some_and(|advanced| advanced.wake)
     }
 
+    /// Moves the deadline of cell 0 to a tick that its word covers, so without a registration.
+    fn renew(&self, deadline: u64) {
+        self.cells[0].deadline.store(deadline, Ordering::Release);
+    }
+
+    /// Leases cell 0 in another thread.
+    fn spawn_lease(self: &Arc<Self>, deadline: u64) -> thread::JoinHandle<bool> {
+        let engine = self.clone();
+        thread::spawn(move || engine.lease(0, deadline))
+    }
+
+    /// Advances to `now` while another thread leases cell 0, and then settles.
+    fn race(self: &Arc<Self>, deadline: u64, now: u64) {
+        let holder = self.spawn_lease(deadline);
+        self.advance(now);
+        holder.join().unwrap();
+        self.settle(now);
+    }
+
+    /// The deadlines of the leases that are out.
+    fn deadlines(&self) -> impl Iterator<Item = u64> {
+        let load = |cell: &Cell| cell.deadline.load(Ordering::SeqCst);
+        self.cells.iter().map(load).filter(|&state| state != FREE)
+    }
+
     /// Nothing runs any more: whatever is out must fire on its tick.
     fn settle(&self, mut now: u64) {
-        loop {
-            let deadlines = self
-                .cells
-                .iter()
-                .map(|cell| cell.deadline.load(Ordering::SeqCst));
-            let Some(first) = deadlines.filter(|&deadline| deadline != FREE).min() else {
-                return;
-            };
-            let due = self
-                .wheel
-                .next_due()
-                .expect("a lease without a registration");
+        while let Some(first) = self.deadlines().min() {
+            let due = self.wheel.next_due().expect("a lease is registered");
             assert!(due <= first.max(now), "next due at {due}, after {first}");
             now = now.max(due);
             self.advance(now);
-            let late = self
-                .cells
-                .iter()
-                .map(|cell| cell.deadline.load(Ordering::SeqCst));
-            let late = late.filter(|&deadline| deadline != FREE && deadline <= now);
+            let late = self.deadlines().filter(|&deadline| deadline <= now);
             assert_eq!(late.count(), 0, "a lease outlived the advance to {now}");
         }
     }
 }
 
-fn check(model: impl Fn() + Copy + Sync + Send + 'static) {
-    explore(3, "", model);
+fn check(model: impl Fn(Arc<Engine>) + Copy + Sync + Send + 'static) {
+    explore(3, "", move || model(Engine::new()));
 }
 
 /// A registrar may sleep between its load of the position and its flag: by then the slot has been
@@ -112,8 +123,7 @@ fn check(model: impl Fn() + Copy + Sync + Send + 'static) {
 fn a_cell_that_moves_in_batches_is_flagged_too_late() {
     explore(4, "", || {
         let engine = Engine::new();
-        let granter = engine.clone();
-        let granter = thread::spawn(move || granter.lease(0, 4));
+        let granter = engine.spawn_lease(4);
         engine.advance(2);
         engine.advance(6);
         engine.lease(1, 12);
@@ -129,14 +139,9 @@ fn a_cell_that_moves_in_batches_is_flagged_too_late() {
 /// [`Engine::lease`].
 #[test]
 fn a_grant_while_the_cell_fires_is_registered() {
-    check(|| {
-        let engine = Engine::new();
+    check(|engine| {
         engine.lease(0, 1);
-        let granter = engine.clone();
-        let granter = thread::spawn(move || granter.lease(0, 2));
-        engine.advance(1);
-        granter.join().unwrap();
-        engine.settle(1);
+        engine.race(2, 1);
     });
 }
 
@@ -145,15 +150,10 @@ fn a_grant_while_the_cell_fires_is_registered() {
 /// Fails without the fence or the visit in `Turn::revisit`.
 #[test]
 fn a_shortened_deadline_while_the_cell_fires_is_registered() {
-    check(|| {
-        let engine = Engine::new();
+    check(|engine| {
         engine.lease(0, 1);
         engine.lease(0, 3);
-        let holder = engine.clone();
-        let holder = thread::spawn(move || holder.lease(0, 2));
-        engine.advance(1);
-        holder.join().unwrap();
-        engine.settle(1);
+        engine.race(2, 1);
     });
 }
 
@@ -162,14 +162,7 @@ fn a_shortened_deadline_while_the_cell_fires_is_registered() {
 /// Fails without the fence in `Shard::link`, without that in `Turn::run`, and without the flag.
 #[test]
 fn a_push_on_a_slot_that_is_being_passed_is_not_left_behind() {
-    check(|| {
-        let engine = Engine::new();
-        let granter = engine.clone();
-        let granter = thread::spawn(move || granter.lease(0, 1));
-        engine.advance(1);
-        granter.join().unwrap();
-        engine.settle(1);
-    });
+    check(|engine| engine.race(1, 1));
 }
 
 /// The same for a range of the second level, and for two cells in it, of which one is moved in the
@@ -178,15 +171,10 @@ fn a_push_on_a_slot_that_is_being_passed_is_not_left_behind() {
 /// Fails as the model before does, and if the wheel is not due while cells move.
 #[test]
 fn a_push_on_a_range_that_is_being_entered_is_not_left_behind() {
-    check(|| {
-        let engine = Engine::new();
+    check(|engine| {
         engine.lease(1, 4);
         engine.advance(1);
-        let granter = engine.clone();
-        let granter = thread::spawn(move || granter.lease(0, 5));
-        engine.advance(2);
-        granter.join().unwrap();
-        engine.settle(2);
+        engine.race(5, 2);
     });
 }
 
@@ -198,10 +186,8 @@ fn a_push_on_a_range_that_is_being_entered_is_not_left_behind() {
 /// to be moved.
 #[test]
 fn a_push_on_a_slot_of_a_later_revolution_is_not_left_behind() {
-    check(|| {
-        let engine = Engine::new();
-        let granter = engine.clone();
-        let granter = thread::spawn(move || granter.lease(0, 4));
+    check(|engine| {
+        let granter = engine.spawn_lease(4);
         engine.advance(6);
         engine.lease(1, 12);
         engine.advance(10);
@@ -216,15 +202,10 @@ fn a_push_on_a_slot_of_a_later_revolution_is_not_left_behind() {
 /// Fails without the visit in `Turn::revisit`.
 #[test]
 fn an_early_registration_against_the_linked_tick() {
-    check(|| {
-        let engine = Engine::new();
+    check(|engine| {
         engine.lease(0, 2);
         engine.lease(0, 3);
-        let holder = engine.clone();
-        let holder = thread::spawn(move || holder.lease(0, 1));
-        engine.advance(2);
-        holder.join().unwrap();
-        engine.settle(2);
+        engine.race(1, 2);
     });
 }
 
@@ -234,16 +215,11 @@ fn an_early_registration_against_the_linked_tick() {
 /// Fails without the visit in `Turn::revisit` after an early visit.
 #[test]
 fn an_early_registration_against_an_early_visit() {
-    check(|| {
-        let engine = Engine::new();
+    check(|engine| {
         engine.lease(0, 3);
         engine.lease(0, 1);
-        engine.cells[0].deadline.store(3, Ordering::Release);
-        let holder = engine.clone();
-        let holder = thread::spawn(move || holder.lease(0, 2));
-        engine.advance(1);
-        holder.join().unwrap();
-        engine.settle(1);
+        engine.renew(3);
+        engine.race(2, 1);
     });
 }
 
@@ -252,16 +228,11 @@ fn an_early_registration_against_an_early_visit() {
 /// Fails, by going in circles, if `Word::in_place_of` drops the mark.
 #[test]
 fn a_cell_is_on_the_early_stack_once() {
-    check(|| {
-        let engine = Engine::new();
+    check(|engine| {
         engine.lease(0, 2);
         engine.lease(0, 1);
-        engine.cells[0].deadline.store(5, Ordering::Release);
-        let holder = engine.clone();
-        let holder = thread::spawn(move || holder.lease(0, 3));
-        engine.advance(2);
-        holder.join().unwrap();
-        engine.settle(2);
+        engine.renew(5);
+        engine.race(3, 2);
     });
 }
 
@@ -271,8 +242,7 @@ fn a_cell_is_on_the_early_stack_once() {
 /// again after its push, and if an advance takes the early stack before `early_due`.
 #[test]
 fn two_early_registrations_against_the_advance_that_takes_them() {
-    check(|| {
-        let engine = Engine::new();
+    check(|engine| {
         engine.lease(0, 3);
         // Something for the advance to take the early stack for.
         engine.lease(1, 3);
@@ -306,13 +276,11 @@ fn two_early_registrations_against_the_advance_that_takes_them() {
 #[test]
 fn a_driver_does_not_sleep_through_a_registration() {
     for early in [false, true] {
-        check(move || {
-            let engine = Engine::new();
+        check(move |engine| {
             if early {
                 engine.lease(0, 3);
             }
-            let granter = engine.clone();
-            let granter = thread::spawn(move || granter.lease(0, 1));
+            let granter = engine.spawn_lease(1);
             let until = engine.wheel.next_due();
             let asleep = engine.wheel.prepare_sleep(until);
             let woken = granter.join().unwrap();
@@ -327,10 +295,8 @@ fn a_driver_does_not_sleep_through_a_registration() {
 /// Fails without the fence after the flag in `Shard::link`.
 #[test]
 fn a_driver_does_not_sleep_through_a_registration_that_came_too_late() {
-    check(|| {
-        let engine = Engine::new();
-        let granter = engine.clone();
-        let granter = thread::spawn(move || granter.lease(0, 1));
+    check(|engine| {
+        let granter = engine.spawn_lease(1);
         engine.advance(1);
         let until = engine.wheel.next_due();
         let asleep = engine.wheel.prepare_sleep(until);
@@ -349,12 +315,11 @@ fn a_driver_does_not_sleep_through_a_registration_that_came_too_late() {
 #[test]
 fn a_driver_does_not_sleep_through_what_another_advance_puts_back() {
     for (registered, deadline, now) in [(&[4][..], 4, 2), (&[1], 2, 1), (&[3, 1], 2, 1)] {
-        check(move || {
-            let engine = Engine::new();
+        check(move |engine| {
             for &deadline in registered {
                 engine.lease(0, deadline);
             }
-            engine.cells[0].deadline.store(deadline, Ordering::Release);
+            engine.renew(deadline);
             let driver = engine.clone();
             let driver = thread::spawn(move || driver.wheel.prepare_sleep(None));
             let woken = engine.advance(now);
@@ -373,11 +338,10 @@ fn a_driver_does_not_sleep_through_what_another_advance_puts_back() {
 #[test]
 fn a_reader_misses_no_cell_that_an_advance_holds() {
     for (registered, deadline, now) in [(4, 4, 2), (1, 3, 1)] {
-        check(move || {
-            let engine = Engine::new();
+        check(move |engine| {
             let advances = Arc::new(Advances::default());
             engine.lease(0, registered);
-            engine.cells[0].deadline.store(deadline, Ordering::Release);
+            engine.renew(deadline);
             let driver = {
                 let (engine, advances) = (engine.clone(), advances.clone());
                 thread::spawn(move || {
@@ -400,8 +364,7 @@ fn a_reader_misses_no_cell_that_an_advance_holds() {
 /// mutex orders more than a mutex has to, which hides the second fence.)
 #[test]
 fn an_advance_that_finds_another_at_it_is_made_up_for() {
-    check(|| {
-        let engine = Engine::new();
+    check(|engine| {
         engine.lease(0, 1);
         let other = engine.clone();
         let other = thread::spawn(move || other.advance(1));

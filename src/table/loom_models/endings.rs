@@ -10,9 +10,7 @@ use crate::table::cell::{KILLED_EXPIRED, KILLED_REVOKED};
 /// instead of changing exactly the one that it read.
 #[test]
 fn a_renewal_and_a_grant_of_the_key_never_both_succeed() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
+    model(5, [9, 10], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.grant(1, 20));
         let renewed = a.renew(&held, 30);
@@ -41,10 +39,8 @@ fn a_guard_renews_nothing_once_its_lease_was_released_by_token_and_granted_again
         });
         assert_eq!(a.release(&held), Ok(()));
         let (granted, mut guard) = other.join().unwrap();
-        assert_eq!(
-            settle(&mut [&mut a, &mut guard]),
-            totals(granted.into(), 0, 0)
-        );
+        let ended = settle(&mut [&mut a, &mut guard]);
+        assert_eq!(ended, totals(granted.into(), 0, 0));
     });
 }
 
@@ -54,15 +50,13 @@ fn a_guard_renews_nothing_once_its_lease_was_released_by_token_and_granted_again
 /// Fails if the renewal gives up after a rebuild that has not taken place.
 #[test]
 fn a_renewal_into_the_next_era_succeeds_beside_a_grant() {
-    model(2, |path| {
-        let table = table(1);
+    model(2, [0, 0], |[mut a, b]| {
         let era = 1 << Wide::ERA_SHIFT;
-        let (mut a, b) = (Worker::new(&table, path, 0), Worker::new(&table, path, 0));
-        let [own, neighbour] = keys_of(&table, 0);
+        let [own, neighbour] = keys_of(&a.table, 0);
         let held = a.lease(own, 10);
-        let (_, held) = a.renew(&held, 2 * era - 1).expect("within its era");
+        let held = a.renew(&held, 2 * era - 1).expect("within its era");
         let other = spawn(b, move |b| b.lease(neighbour, 10));
-        let renewed = a.renew(&held, 2 * era + 1).map(|(deadline, _)| deadline);
+        let renewed = a.renew(&held, 2 * era + 1).map(|lease| lease.deadline);
         assert_eq!(renewed, Ok(2 * era + 1));
         let (_, mut b) = other.join().unwrap();
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
@@ -75,12 +69,10 @@ fn a_renewal_into_the_next_era_succeeds_beside_a_grant() {
 /// Fails if "expired" is said without killing the lease.
 #[test]
 fn no_renewal_succeeds_after_another_found_the_lease_over() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
+    model(5, [9, 10], |[mut a, b]| {
         let held = a.lease(1, 10);
-        let other = spawn(b, move |b| b.renew(&held, 20).map(|(deadline, _)| deadline));
-        let early = a.renew(&held, 30).map(|(deadline, _)| deadline);
+        let other = spawn(b, move |b| b.renew(&held, 20).map(|lease| lease.deadline));
+        let early = a.renew(&held, 30).map(|lease| lease.deadline);
         let (late, mut b) = other.join().unwrap();
         assert_eq!(late.is_ok(), early.is_ok(), "{early:?} {late:?}");
         let over = u64::from(late.is_err());
@@ -95,28 +87,22 @@ fn no_renewal_succeeds_after_another_found_the_lease_over() {
 /// not reported, or if a release unlinks by a store.
 #[test]
 fn of_a_release_and_an_expiry_exactly_one_reports() {
-    model(6, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
+    model(6, [9, 10], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let visited = b.visit(&held);
             // Unlinked by the releaser, and not `DEAD` yet: the wheel comes back.
-            assert!(
-                matches!(visited, Visit::Nothing | Visit::At(11)),
-                "{visited:?}"
-            );
+            let is_expected = matches!(visited, Visit::Nothing | Visit::At(11));
+            assert!(is_expected, "{visited:?}");
         });
         let released = a.release(&held);
         let ((), mut b) = other.join().unwrap();
         assert!(a.validate(&held).is_err());
-        let Totals {
-            leases, expired, ..
-        } = settle(&mut [&mut a, &mut b]);
-        assert_eq!(leases, 0);
+        let ended = settle(&mut [&mut a, &mut b]);
+        assert_eq!(ended.leases, 0);
         // The release may be the one that counts even if the wheel has killed the state.
-        assert!(expired <= 1);
-        assert!(released.is_ok() || expired == 1);
+        assert!(ended.expired <= 1);
+        assert!(released.is_ok() || ended.expired == 1);
     });
 }
 
@@ -126,9 +112,7 @@ fn of_a_release_and_an_expiry_exactly_one_reports() {
 /// rules, or in `release_fast` without the check of `next`.
 #[test]
 fn the_lease_behind_a_release_and_an_expiry_stays() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
+    model(4, [9, 10], |[mut a, b]| {
         let behind = a.lease(2, 20);
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| b.visit(&held));
@@ -145,9 +129,7 @@ fn the_lease_behind_a_release_and_an_expiry_stays() {
 /// Fails if `release_fast` does not look at the state.
 #[test]
 fn no_release_succeeds_after_the_lease_was_seen_to_be_gone() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let gone = b.validate(&held).is_err();
@@ -169,9 +151,7 @@ fn no_release_succeeds_after_the_lease_was_seen_to_be_gone() {
 /// Fails if a release unlinks by a store, or frees a cell that it has only killed.
 #[test]
 fn a_release_races_a_push_on_top() {
-    model(6, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(6, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.lease(2, 10));
         assert_eq!(a.release(&held), Ok(()));
@@ -188,9 +168,7 @@ fn a_release_races_a_push_on_top() {
 /// Fails if a release unlinks by a store, or if a killer unlinks without reporting.
 #[test]
 fn two_releases_end_a_lease_once() {
-    model(6, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(6, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let name = b.name(&held);
@@ -210,18 +188,17 @@ fn two_releases_end_a_lease_once() {
 /// reports without its CAS.
 #[test]
 fn a_skipped_kill_is_reported_once() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 10), Worker::new(&table, path, 10));
+    model(5, [10, 10], |[mut a, b]| {
         let deep = a.lease(1, 11);
         let top = a.lease(2, 20);
         let hash = a.name(&deep).hash;
-        let found = table.find(&mut a.local, Key::from_raw(1), hash).unwrap();
+        let found = a.table.find(&mut a.local, Key::from_raw(1), hash).unwrap();
         let other = spawn(b, move |b| {
             let Worker { table, local, .. } = b;
             table.kill(local, hash, found.cell, found.state, KILLED_EXPIRED)
         });
-        let revoked = table.kill(&mut a.local, hash, found.cell, found.state, KILLED_REVOKED);
+        let Worker { table, local, .. } = &mut a;
+        let revoked = table.kill(local, hash, found.cell, found.state, KILLED_REVOKED);
         a.release(&top).expect("held");
         let (expired, mut b) = other.join().unwrap();
         assert_ne!(expired, revoked);
@@ -235,9 +212,7 @@ fn a_skipped_kill_is_reported_once() {
 /// Fails if a killed cell is skipped and freed without turning it `DEAD`.
 #[test]
 fn an_expiry_races_a_grant_that_skips_the_cell() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 10), Worker::new(&table, path, 9));
+    model(5, [10, 9], |[mut a, b]| {
         let deep = a.lease(1, 10);
         let top = a.lease(2, 20);
         a.release(&top).expect("held");
@@ -258,10 +233,7 @@ fn an_expiry_races_a_grant_that_skips_the_cell() {
 /// the other: with the releaser in the first thread, the missing fences go unnoticed.)
 #[test]
 fn an_expiry_of_a_deep_cell_races_the_release_that_finds_it_first() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
-        let mut c = Worker::new(&table, path, 9);
+    model(3, [9, 10, 9], |[mut a, b, mut c]| {
         let deep = a.lease(1, 10);
         let top = c.lease(2, 20);
         let wheel = spawn(b, move |b| b.visit(&deep));
@@ -281,9 +253,7 @@ fn an_expiry_of_a_deep_cell_races_the_release_that_finds_it_first() {
 /// `Cell::change` and that of `load_in_order` stand in for each other.
 #[test]
 fn an_expiry_of_a_deep_cell_races_the_releases_of_both() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
+    model(4, [9, 10], |[mut a, b]| {
         let deep = a.lease(1, 10);
         let top = a.lease(2, 20);
         let wheel = spawn(b, move |b| b.visit(&deep));
@@ -301,9 +271,7 @@ fn an_expiry_of_a_deep_cell_races_the_releases_of_both() {
 /// Fails if a release by the word of the grant unlinks what is behind its cell.
 #[test]
 fn a_release_races_the_end_of_the_lease_behind_it() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         let behind = a.lease(1, 10);
         let held = a.lease(2, 10);
         let other = spawn(b, |b| (b.revoke(1).is_ok(), b.lease(1, 20)));
@@ -320,9 +288,7 @@ fn a_release_races_the_end_of_the_lease_behind_it() {
 /// Fails if a release by the word of the grant unlinks what is behind its cell.
 #[test]
 fn two_releases_in_one_bucket_and_two_grants() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let behind = a.lease(1, 10);
         let held = a.lease(2, 10);
         let other = spawn(b, move |b| {

@@ -7,9 +7,7 @@ use super::*;
 /// Fails if the publishing CAS is a store, or if a cell that was not published stays `HELD`.
 #[test]
 fn of_two_grants_of_one_key_one_is_refused() {
-    model(6, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(6, [1, 1], |[mut a, b]| {
         let other = spawn(b, |b| b.grant(1, 10));
         let first = a.grant(1, 10);
         let (second, mut b) = other.join().unwrap();
@@ -17,14 +15,7 @@ fn of_two_grants_of_one_key_one_is_refused() {
             (Ok(won), Err(lost)) | (Err(lost), Ok(won)) => (won, lost),
             both => panic!("{both:?}"),
         };
-        let held = Refused::Held(Contents {
-            mode: Mode::Exclusive.into(),
-            key: Key::from_raw(1),
-            owner: 1,
-            token: won.token,
-            deadline: 10,
-        });
-        assert_eq!(lost, held);
+        assert_eq!(lost, won.refusal());
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -35,9 +26,7 @@ fn of_two_grants_of_one_key_one_is_refused() {
 /// store.
 #[test]
 fn two_keys_of_one_bucket_are_both_granted() {
-    model(6, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(6, [1, 1], |[mut a, b]| {
         let other = spawn(b, |b| b.lease(2, 10));
         let first = a.lease(1, 10);
         let (second, mut b) = other.join().unwrap();
@@ -54,9 +43,7 @@ fn two_keys_of_one_bucket_are_both_granted() {
 /// Fails if `Held` is returned without a reload of the bucket, by `grant` or by `grant_chain`.
 #[test]
 fn a_refusal_reports_one_grant() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.grant(1, 30));
         a.release(&held).expect("held");
@@ -64,20 +51,10 @@ fn a_refusal_reports_one_grant() {
         let (asked, mut b) = other.join().unwrap();
         // A release by key kills the cell first, so a grant that gets the key may be the one that
         // frees it.
-        let freed_by_b = path == Path::ByKey && asked.is_ok();
-        assert!(
-            next.handle.cell() == held.handle.cell() || freed_by_b,
-            "the cell is used again"
-        );
+        let is_reused = next.handle.cell() == held.handle.cell();
+        assert!(is_reused || (a.path == Path::ByKey && asked.is_ok()));
         if let Err(refused) = asked {
-            let before = Refused::Held(Contents {
-                mode: Mode::Exclusive.into(),
-                key: Key::from_raw(1),
-                owner: 1,
-                token: held.token,
-                deadline: 10,
-            });
-            assert_eq!(refused, before);
+            assert_eq!(refused, held.refusal());
         }
         let leases = 1 + i64::from(asked.is_ok());
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(leases, 0, 0));
@@ -90,23 +67,16 @@ fn a_refusal_reports_one_grant() {
 /// Fails if a walk that finds the key does not reload its bucket.
 #[test]
 fn a_look_up_returns_one_grant() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, |b| {
-            let key = Key::from_raw(1);
-            let hash = b.table.hash(key);
+            let (key, hash) = b.hashed(1);
             let found = b.table.find(&mut b.local, key, hash).ok()?.contents;
             Some((found.key, found.owner, found.token, found.deadline))
         });
         a.release(&held).expect("held");
         let next = a.lease(2, 20);
-        assert_eq!(
-            next.handle.cell(),
-            held.handle.cell(),
-            "the cell is used again"
-        );
+        next.assert_reuses_cell_of(&held);
         let (found, mut b) = other.join().unwrap();
         let stood = (Key::from_raw(1), 1, held.token, 10);
         assert!(found.is_none_or(|found| found == stood), "{found:?}");
@@ -119,9 +89,7 @@ fn a_look_up_returns_one_grant() {
 /// Fails if the publishing CAS keeps the version.
 #[test]
 fn tokens_of_a_key_rise_from_holder_to_holder() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.grant(1, 10));
         let pushed = a.lease(2, 10);

@@ -21,16 +21,14 @@ fn stranger(table: &Small) -> u128 {
 /// Fails if the kill of a deeper cell leaves `CLEAR` in the word.
 #[test]
 fn a_cell_that_dies_behind_a_hint_is_freed() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         a.lease(1, 10);
         let other = spawn(b, |b| b.revoke(1).is_ok());
-        let front = a.lease(stranger(&table), 10);
+        let front = a.lease(stranger(&a.table), 10);
         let (revoked, mut b) = other.join().unwrap();
         assert!(revoked);
         assert_eq!(a.release(&front), Ok(()));
-        assert_eq!(head(&table), Head::EMPTY);
+        assert_eq!(head(&a.table), Head::EMPTY);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 0, 1));
     });
 }
@@ -40,11 +38,9 @@ fn a_cell_that_dies_behind_a_hint_is_freed() {
 /// Fails if a fingerprint rules a key out although other cells are behind the first.
 #[test]
 fn grants_that_read_no_cell_exclude_each_other() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         a.lease(1, 10);
-        let key = stranger(&table);
+        let key = stranger(&a.table);
         let other = spawn(b, move |b| {
             (b.grant(key, 10).is_ok(), b.grant(1, 10).is_ok())
         });
@@ -61,9 +57,7 @@ fn grants_that_read_no_cell_exclude_each_other() {
 /// Fails if a copy in front of a mark is `CLEAR`.
 #[test]
 fn a_copy_in_front_of_its_mark_has_no_hint() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         assert_eq!(a.mark(1), Marked::Yes);
         let other = spawn(b, move |b| b.release(&held));

@@ -2,22 +2,40 @@
 
 use super::*;
 
-/// Both helpers of a move and the work that a third thread, the client, does meanwhile.
+/// Grows the table. Two helpers move it while a third thread, the client, does its work.
 fn during_a_move<R>(
-    [a, b, c]: [Worker; 3],
+    [mut a, b, c]: [Worker; 3],
     client: impl FnOnce(&mut Worker) -> R,
 ) -> (R, [Worker; 3]) {
-    let first = spawn(b, Worker::help);
-    let second = spawn(c, Worker::help);
-    let mut a = a;
+    start_resize(&a.table, 2);
+    let [first, second] = [b, c].map(|helper| spawn(helper, Worker::help));
     let result = client(&mut a);
     let ((), b) = first.join().unwrap();
     let ((), c) = second.join().unwrap();
     (result, [a, b, c])
 }
 
-fn three(table: &Arc<Small>, path: Path) -> [Worker; 3] {
-    [(); 3].map(|()| Worker::new(table, path, 1))
+/// Takes a lease in each half of the hashes, and starts a move to an array of `buckets`.
+fn move_a_lease_in_each_half(worker: &mut Worker, buckets: usize) -> [Lease; 2] {
+    let keys = [0, 1].map(|index| keys_of(&worker.table, index));
+    let leases = keys.map(|[key]| worker.lease(key, 10));
+    start_resize(&worker.table, buckets);
+    leases
+}
+
+/// Two threads move a table of `buckets` to two buckets, each by using a key in the new array.
+fn moved_by_use(preemptions: usize, buckets: usize) {
+    on_each_path(preemptions, move |path| {
+        let [mut a, mut b] = workers(&table(buckets), path, [1, 1]);
+        let [left, right] = move_a_lease_in_each_half(&mut a, 2);
+        a.local.see(a.table.newest());
+        b.local.see(b.table.newest());
+        let other = spawn(b, move |b| b.validate(&left));
+        assert_eq!(a.validate(&right), Ok(10));
+        let (found, mut b) = other.join().unwrap();
+        assert_eq!(found, Ok(10));
+        assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
+    });
 }
 
 /// Freeze, copy and publish by two helpers against a renewal by the old handle: the lease is found
@@ -27,16 +45,13 @@ fn three(table: &Arc<Small>, path: Path) -> [Worker; 3] {
 /// the old chain.
 #[test]
 fn a_renewal_survives_a_move_by_two_helpers() {
-    model(2, |path| {
-        let table = table(1);
-        let [mut a, b, c] = three(&table, path);
+    model(2, [1; 3], |[mut a, b, c]| {
         let held = a.lease(1, 10);
-        start_resize(&table, 2);
         let (renewed, [mut a, mut b, mut c]) =
             during_a_move([a, b, c], |a| a.renew(&held, 30).expect("held"));
-        assert_eq!(renewed.0, 30);
+        assert_eq!(renewed.deadline, 30);
         assert_eq!(a.validate(&held), Ok(30));
-        assert_eq!(a.release(&renewed.1), Ok(()));
+        assert_eq!(a.release(&renewed), Ok(()));
         assert_eq!(settle(&mut [&mut a, &mut b, &mut c]), totals(0, 0, 0));
     });
 }
@@ -47,11 +62,8 @@ fn a_renewal_survives_a_move_by_two_helpers() {
 /// an empty one.
 #[test]
 fn a_release_survives_a_move_by_two_helpers() {
-    model(2, |path| {
-        let table = table(1);
-        let [mut a, b, c] = three(&table, path);
+    model(2, [1; 3], |[mut a, b, c]| {
         let held = a.lease(1, 10);
-        start_resize(&table, 2);
         let (released, [mut a, mut b, mut c]) = during_a_move([a, b, c], |a| a.release(&held));
         assert_eq!(released, Ok(()));
         assert_eq!(a.validate(&held), Err(Ended::Expired));
@@ -65,12 +77,9 @@ fn a_release_survives_a_move_by_two_helpers() {
 /// publication frees the old chain.
 #[test]
 fn a_grant_survives_a_move_by_two_helpers() {
-    model(2, |path| {
-        let table = table(1);
-        let [held, free] = keys_of(&table, 0);
-        let [mut a, b, c] = three(&table, path);
+    model(2, [1; 3], |[mut a, b, c]| {
+        let [held, free] = keys_of(&a.table, 0);
         let held = a.lease(held, 10);
-        start_resize(&table, 2);
         let (granted, [mut a, mut b, mut c]) = during_a_move([a, b, c], |a| {
             let refused = a.grant(held.raw, 20);
             assert!(matches!(refused, Err(Refused::Held(found)) if found.token == held.token));
@@ -88,21 +97,15 @@ fn a_grant_survives_a_move_by_two_helpers() {
 /// Fails if a parent is `DONE` before all its children are published.
 #[test]
 fn both_children_of_a_bucket_get_their_leases() {
-    model(4, |path| {
-        let table = table(1);
-        let [left] = keys_of(&table, 0);
-        let [right] = keys_of(&table, 1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
-        let left = a.lease(left, 10);
-        let right = a.lease(right, 10);
-        start_resize(&table, 2);
-        let other = spawn(b, move |b| b.renew(&left, 20).expect("held").0);
-        assert_eq!(a.renew(&right, 20).expect("held").0, 20);
+    model(4, [1, 1], |[mut a, b]| {
+        let [left, right] = move_a_lease_in_each_half(&mut a, 2);
+        let other = spawn(b, move |b| b.renew(&left, 20).expect("held").deadline);
+        assert_eq!(a.renew(&right, 20).expect("held").deadline, 20);
         let (renewed, mut b) = other.join().unwrap();
         assert_eq!(renewed, 20);
         // Through the new array, which moves what has not moved.
-        a.local.see(table.newest());
-        b.local.see(table.newest());
+        a.local.see(a.table.newest());
+        b.local.see(a.table.newest());
         assert_eq!(a.validate(&left), Ok(20));
         assert_eq!(b.validate(&right), Ok(20));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
@@ -115,22 +118,7 @@ fn both_children_of_a_bucket_get_their_leases() {
 /// its chain.
 #[test]
 fn two_movers_of_one_group_agree() {
-    model(4, |path| {
-        let table = table(1);
-        let [left] = keys_of(&table, 0);
-        let [right] = keys_of(&table, 1);
-        let (mut a, mut b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
-        let left = a.lease(left, 10);
-        let right = a.lease(right, 10);
-        start_resize(&table, 2);
-        a.local.see(table.newest());
-        b.local.see(table.newest());
-        let other = spawn(b, move |b| b.validate(&left));
-        assert_eq!(a.validate(&right), Ok(10));
-        let (found, mut b) = other.join().unwrap();
-        assert_eq!(found, Ok(10));
-        assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
-    });
+    moved_by_use(4, 1);
 }
 
 /// A helper that stalls in a chain which has moved: the cell's next life is not frozen by it.
@@ -138,11 +126,9 @@ fn two_movers_of_one_group_agree() {
 /// Fails if a state is frozen without a reload of the bucket between load and CAS.
 #[test]
 fn a_stale_helper_does_not_freeze_the_next_life() {
-    model(2, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(2, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
-        start_resize(&table, 2);
+        start_resize(&a.table, 2);
         let other = spawn(b, Worker::help);
         a.help();
         let next = a.lease(2, 20);
@@ -160,17 +146,16 @@ fn a_stale_helper_does_not_freeze_the_next_life() {
 #[test]
 fn a_grant_survives_a_shrinking_move() {
     for order in [[0, 1], [1, 0]] {
-        model(3, move |path| {
-            let table = table(2);
-            let [[busy, free], [quiet, _]] = order.map(|index| keys_of(&table, index));
-            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+        on_each_path(3, move |path| {
+            let [mut a, b] = workers(&table(2), path, [1, 1]);
+            let [[busy, free], [quiet, _]] = order.map(|index| keys_of(&a.table, index));
             let quiet = a.lease(quiet, 10);
             for _ in 0..3 {
                 let lease = a.lease(busy, 10);
                 a.release(&lease).expect("held");
             }
             let busy = a.lease(busy, 10);
-            start_resize(&table, 1);
+            start_resize(&a.table, 1);
             let other = spawn(b, Worker::help);
             let refused = a.grant(busy.raw, 20);
             assert!(matches!(refused, Err(Refused::Held(found)) if found.token == busy.token));
@@ -192,14 +177,9 @@ fn a_grant_survives_a_shrinking_move() {
 /// Fails if states are not frozen before they are copied, or if only one parent is frozen.
 #[test]
 fn releases_survive_a_shrinking_move() {
-    model(3, |path| {
-        let table = table(2);
-        let [left] = keys_of(&table, 0);
-        let [right] = keys_of(&table, 1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
-        let left = a.lease(left, 10);
-        let right = a.lease(right, 10);
-        start_resize(&table, 1);
+    on_each_path(3, |path| {
+        let [mut a, b] = workers(&table(2), path, [1, 1]);
+        let [left, right] = move_a_lease_in_each_half(&mut a, 1);
         let other = spawn(b, Worker::help);
         assert_eq!(a.release(&left), Ok(()));
         assert_eq!(a.release(&right), Ok(()));
@@ -215,24 +195,18 @@ fn releases_survive_a_shrinking_move() {
 /// or if states are not frozen.
 #[test]
 fn an_expiry_survives_a_move() {
-    model(2, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 10), Worker::new(&table, path, 9));
+    model(2, [10, 9], |[mut a, b]| {
         let held = a.lease(1, 10);
         let stays = a.lease(2, 20);
-        start_resize(&table, 2);
+        start_resize(&a.table, 2);
         let other = spawn(b, Worker::help);
         a.visit(&held);
         a.help();
         let ((), mut b) = other.join().unwrap();
         // The copies that were registered meanwhile.
-        let moved: Vec<u32> = [&mut a, &mut b]
-            .into_iter()
-            .flat_map(|worker| std::mem::take(&mut worker.local.moved))
-            .map(|moved| moved.cell)
-            .collect();
-        for cell in moved {
-            table.visit(&mut a.local, cell);
+        let moved = [&mut a, &mut b].map(|worker| std::mem::take(&mut worker.local.moved));
+        for copy in moved.into_iter().flatten() {
+            a.table.visit(&mut a.local, copy.cell);
         }
         assert_eq!(a.validate(&stays), Ok(20));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 1, 0));
@@ -245,22 +219,7 @@ fn an_expiry_survives_a_move() {
 /// Fails if a group's move clears the parent before the last one has moved.
 #[test]
 fn the_parent_is_kept_until_every_group_has_moved() {
-    model(3, |path| {
-        let table = table(2);
-        let [left] = keys_of(&table, 0);
-        let [right] = keys_of(&table, 1);
-        let (mut a, mut b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
-        let left = a.lease(left, 10);
-        let right = a.lease(right, 10);
-        start_resize(&table, 2);
-        a.local.see(table.newest());
-        b.local.see(table.newest());
-        let other = spawn(b, move |b| b.validate(&left));
-        assert_eq!(a.validate(&right), Ok(10));
-        let (found, mut b) = other.join().unwrap();
-        assert_eq!(found, Ok(10));
-        assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
-    });
+    moved_by_use(3, 2);
 }
 
 /// Release of a first cell against growth, with another lease behind it, which stays.
@@ -268,12 +227,10 @@ fn the_parent_is_kept_until_every_group_has_moved() {
 /// Fails if a release by the word of the grant unlinks what is behind its cell.
 #[test]
 fn the_lease_behind_a_release_survives_a_move() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let behind = a.lease(1, 10);
         let held = a.lease(2, 10);
-        start_resize(&table, 2);
+        start_resize(&a.table, 2);
         let other = spawn(b, move |b| {
             b.help();
             b.validate(&behind)

@@ -17,10 +17,8 @@ fn notices_beside(
     neighbours: i64,
     end: impl Fn(&mut Worker, &Lease) + Copy + Sync + Send + 'static,
 ) {
-    model(4, move |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 10), Worker::new(&table, path, 9));
-        let mut before = Worker::empty(&table, path, 1);
+    model(4, [10, 9], move |[mut a, b]| {
+        let mut before = Worker::empty(&a.table, a.path, 1);
         let held = before.lease(1, 10);
         for _ in 0..neighbours {
             before.lease(2, 50);
@@ -74,9 +72,7 @@ fn a_revocation_and_a_mark_see_each_other() {
 /// Fails if a grant does not look for a mark, or if a kill does not.
 #[test]
 fn no_grant_passes_a_mark() {
-    model(3, |path| {
-        let table = table(1);
-        let [mut a, b, mut c] = [(); 3].map(|()| Worker::new(&table, path, 1));
+    model(3, [1; 3], |[mut a, b, mut c]| {
         let held = a.lease(1, 10);
         assert_eq!(c.mark(1), Marked::Yes);
         let other = spawn(b, |b| (b.grant(1, 10).err(), b.grant(2, 10).is_ok()));
@@ -101,12 +97,10 @@ fn no_grant_passes_a_mark() {
 /// publication keeps its copy.
 #[test]
 fn a_mark_survives_a_move() {
-    model(2, |path| {
-        let table = table(1);
-        let [mut a, mut b, c] = [(); 3].map(|()| Worker::new(&table, path, 1));
+    model(2, [1; 3], |[mut a, mut b, c]| {
         let held = a.lease(1, 10);
         assert_eq!(b.mark(1), Marked::Yes);
-        start_resize(&table, 2);
+        start_resize(&a.table, 2);
         let helper = spawn(c, Worker::help);
         assert_eq!(a.release(&held), Ok(()));
         assert!(a.noted(), "the queue does not move on");
@@ -114,7 +108,7 @@ fn a_mark_survives_a_move() {
         assert_eq!(c.grant(1, 10).err(), Some(Refused::Marked));
         c.grant_head(1, 20).expect("the key is kept for it");
         b.unmark(1);
-        assert_eq!(c.grant(1, 10).is_err(), true);
+        assert!(c.grant(1, 10).is_err());
         assert_eq!(settle(&mut [&mut a, &mut b, &mut c]), totals(1, 0, 0));
     });
 }
@@ -124,12 +118,10 @@ fn a_mark_survives_a_move() {
 /// Fails if a frozen mark is taken for the last word.
 #[test]
 fn a_mark_is_taken_away_during_a_move() {
-    model(3, |path| {
-        let table = table(1);
-        let [mut a, b] = [(); 2].map(|()| Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         assert_eq!(a.mark(1), Marked::Yes);
-        start_resize(&table, 2);
+        start_resize(&a.table, 2);
         let helper = spawn(b, Worker::help);
         a.unmark(1);
         let ((), mut b) = helper.join().unwrap();
@@ -147,9 +139,7 @@ fn a_mark_is_taken_away_during_a_move() {
 /// if a token is issued without a new version of the bucket.
 #[test]
 fn a_queue_and_a_plain_lease_exclude_each_other() {
-    model(3, |path| {
-        let table = table(1);
-        let [mut a, b] = [(); 2].map(|()| Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let other = spawn(b, |b| {
             let lease = b.grant(1, 10).ok();
             if let Some(lease) = &lease {
@@ -186,9 +176,7 @@ fn a_queue_and_a_plain_lease_exclude_each_other() {
 #[test]
 fn a_lease_is_taken_over_as_it_is() {
     for releases in [false, true] {
-        model(3, move |path| {
-            let table = table(1);
-            let [mut a, b] = [(); 2].map(|()| Worker::new(&table, path, 1));
+        model(3, [1, 1], move |[mut a, b]| {
             let held = a.lease(1, 10);
             let token = held.token;
             let other = spawn(b, |b| {
@@ -197,7 +185,7 @@ fn a_lease_is_taken_over_as_it_is() {
             });
             let outcome = match releases {
                 true => a.release(&held).ok().map(|()| 0),
-                false => a.renew(&held, 20).ok().map(|renewed| renewed.0),
+                false => a.renew(&held, 20).ok().map(|renewed| renewed.deadline),
             };
             let ((marked, taken, _), mut b) = other.join().unwrap();
             match (releases, outcome, taken) {
@@ -222,28 +210,19 @@ fn a_lease_is_taken_over_as_it_is() {
 /// Fails if a release doesn't check the state of the cell that it has unlinked.
 #[test]
 fn a_lease_before_its_mark_is_released_or_taken_over() {
-    model(3, |path| {
-        let table = table(1);
-        let [mut a, b] = [(); 2].map(|()| Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let first = a.lease(1, 10);
         assert_eq!(a.mark(1), Marked::Yes);
         assert_eq!(a.release(&first), Ok(()));
         let head = a.grant_head(1, 20).expect("the key is kept for it");
-        let held = Lease {
-            raw: 1,
-            handle: head.handle,
-            token: head.token,
-            deadline: 20,
-        };
+        let held = Lease::new(1, head, 20);
         let _ = a.noted();
         let other = spawn(b, |b| b.take_over(1));
         let released = a.release(&held);
         let (taken, mut b) = other.join().unwrap();
         match (released, taken) {
             (Ok(()), None) => assert!(a.noted(), "the queue does not move on"),
-            (Err(Ended::Queued), Some((token, 20))) => {
-                assert_eq!(token, held.token);
-            }
+            (Err(Ended::Queued), Some((token, 20))) => assert_eq!(token, held.token),
             other => panic!("{other:?}"),
         }
         b.unmark(1);

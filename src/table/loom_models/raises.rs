@@ -16,9 +16,7 @@ impl Worker {
 /// Fails if the raise takes the chain from another word than the one that it replaces.
 #[test]
 fn a_grant_survives_a_raise() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(5, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let raiser = spawn(b, move |b| b.raise(&held, 9));
         let granted = a.lease(2, 20);
@@ -37,9 +35,7 @@ fn a_grant_survives_a_raise() {
 /// Fails if the lease is checked before the raise, and not after it.
 #[test]
 fn a_lease_that_is_live_after_a_raise_is_below_all_later_leases() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(5, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             assert_eq!(b.release(&held), Ok(()));

@@ -8,9 +8,7 @@ use super::*;
 /// or if the old chain is freed without reporting its killed cells.
 #[test]
 fn a_revocation_survives_a_rebuild() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(5, [1, 1], |[mut a, b]| {
         let gone = a.lease(1, 10);
         let stays = a.lease(2, 10);
         let other = spawn(b, |b| b.rebuild(1));
@@ -28,9 +26,7 @@ fn a_revocation_survives_a_rebuild() {
 /// Fails if a rebuild publishes over whatever word it finds, or if the loser frees the old chain.
 #[test]
 fn a_grant_survives_a_rebuild() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(5, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.rebuild(1));
         let granted = a.lease(2, 20);
@@ -47,14 +43,12 @@ fn a_grant_survives_a_rebuild() {
 /// Fails if a growth leaves a bucket under rebuild as it is.
 #[test]
 fn a_growth_takes_over_a_rebuild() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
-        start_resize(&table, 2);
+        start_resize(&a.table, 2);
         let other = spawn(b, |b| b.rebuild(1));
         a.help();
-        let renewed = a.renew(&held, 30).expect("held").0;
+        let renewed = a.renew(&held, 30).expect("held").deadline;
         let ((), mut b) = other.join().unwrap();
         assert_eq!(renewed, 30);
         assert_eq!(a.validate(&held), Ok(30));
@@ -67,9 +61,7 @@ fn a_growth_takes_over_a_rebuild() {
 /// in the bucket again takes more steps than it has (`recycling.rs`).
 #[test]
 fn a_release_survives_a_rebuild() {
-    model(5, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(5, [1, 1], |[mut a, b]| {
         let held = a.lease(2, 10);
         let other = spawn(b, |b| {
             b.rebuild(2);
@@ -87,9 +79,7 @@ fn a_release_survives_a_rebuild() {
 /// Fails if a release by the word of the grant unlinks what is behind its cell.
 #[test]
 fn the_lease_behind_a_release_survives_a_rebuild() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         let behind = a.lease(1, 10);
         let held = a.lease(2, 10);
         let other = spawn(b, |b| b.rebuild(1));

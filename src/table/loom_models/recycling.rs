@@ -12,28 +12,16 @@ const NEXT_ERA: u64 = (1 << Wide::ERA_SHIFT) + 20;
 /// Fails if neither life nor token are compared, or if the renewal stores the state.
 #[test]
 fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
-        let other = spawn(b, move |b| b.renew(&held, 30).map(|(deadline, _)| deadline));
+        let other = spawn(b, move |b| b.renew(&held, 30).map(|lease| lease.deadline));
         a.release(&held).expect("held");
         let again = a.lease(1, 20);
-        assert_eq!(
-            again.handle.cell(),
-            held.handle.cell(),
-            "the cell is used again"
-        );
+        again.assert_reuses_cell_of(&held);
         let (renewed, mut b) = other.join().unwrap();
-        assert!(matches!(
-            renewed,
-            Ok(30) | Err(RenewalFailure::Ended(Ended::Expired))
-        ));
-        assert_eq!(
-            a.validate(&again),
-            Ok(20),
-            "the renewal reached the next lease"
-        );
+        let over = Err(RenewalFailure::Ended(Ended::Expired));
+        assert!(renewed == Ok(30) || renewed == over, "{renewed:?}");
+        assert_eq!(a.validate(&again), Ok(20), "it reached the next lease");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -44,19 +32,13 @@ fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
 /// the version, or if `finish_kill` does not reload the state after loading the bucket.
 #[test]
 fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| b.release(&held));
         let _ = a.release(&held);
         let again = a.lease(1, 20);
         let (_, mut b) = other.join().unwrap();
-        assert_eq!(
-            a.validate(&again),
-            Ok(20),
-            "the release reached the next lease"
-        );
+        assert_eq!(a.validate(&again), Ok(20), "it reached the next lease");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -68,22 +50,16 @@ fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
 /// loaded relaxed.
 #[test]
 fn a_renewal_does_not_mix_two_lives() {
-    model(2, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(2, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let validated = b.table.deadline_by_handle(held.handle, &b.name(&held));
-            let renewed = b.renew(&held, 30).map(|(deadline, _)| deadline);
+            let renewed = b.renew(&held, 30).map(|lease| lease.deadline);
             (validated, renewed)
         });
         a.release(&held).expect("held");
         let again = a.lease(1, NEXT_ERA);
-        assert_eq!(
-            again.handle.cell(),
-            held.handle.cell(),
-            "the cell is used again"
-        );
+        again.assert_reuses_cell_of(&held);
         let ((validated, renewed), mut b) = other.join().unwrap();
         let deadline = validated.map(|(deadline, _)| deadline);
         assert!(matches!(deadline, Some(10) | None), "{validated:?}");
@@ -98,9 +74,7 @@ fn a_renewal_does_not_mix_two_lives() {
 /// Fails if the fast look-up does not load its bucket again.
 #[test]
 fn a_look_up_by_key_does_not_mix_two_lives() {
-    model(2, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(2, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let name = b.name(&held);
@@ -127,11 +101,10 @@ fn a_look_up_by_key_does_not_mix_two_lives() {
 /// Fails if a walk that ends without a match does not reload its bucket.
 #[test]
 fn a_stale_walk_still_finds_a_held_lease() {
-    model(4, |path| {
-        let table = table(2);
-        let [stays, goes] = keys_of(&table, 0);
-        let [elsewhere] = keys_of(&table, 1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    on_each_path(4, |path| {
+        let [mut a, b] = workers(&table(2), path, [1, 1]);
+        let [stays, goes] = keys_of(&a.table, 0);
+        let [elsewhere] = keys_of(&a.table, 1);
         let stays = a.lease(stays, 10);
         let goes = a.lease(goes, 10);
         let other = spawn(b, move |b| {
@@ -139,11 +112,7 @@ fn a_stale_walk_still_finds_a_held_lease() {
         });
         a.release(&goes).expect("held");
         let next = a.lease(elsewhere, 10);
-        assert_eq!(
-            next.handle.cell(),
-            goes.handle.cell(),
-            "the cell is used again"
-        );
+        next.assert_reuses_cell_of(&goes);
         let ((found, refused), mut b) = other.join().unwrap();
         assert_eq!(found, Ok(10));
         assert!(refused);
@@ -157,9 +126,7 @@ fn a_stale_walk_still_finds_a_held_lease() {
 /// Fails if a release compares only the first cell and not the version.
 #[test]
 fn a_release_knows_its_bucket_by_the_version() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, mut b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
+    model(4, [9, 10], |[mut a, mut b]| {
         b.keep_one_cell(&mut a);
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
@@ -185,18 +152,12 @@ fn a_release_knows_its_bucket_by_the_version() {
 /// Fails if the wheel kills a cell without finding it in its bucket.
 #[test]
 fn the_wheel_leaves_a_private_cell_alone() {
-    model(6, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
+    model(6, [9, 10], |[mut a, b]| {
         let registered = a.lease(1, 10);
         a.release(&registered).expect("held");
         let other = spawn(b, move |b| b.visit(&registered));
         let again = a.lease(1, 10);
-        assert_eq!(
-            again.handle.cell(),
-            registered.handle.cell(),
-            "the cell is used again"
-        );
+        again.assert_reuses_cell_of(&registered);
         let (_, mut b) = other.join().unwrap();
         assert_eq!(b.visit(&again), Visit::Nothing);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 1, 0));
@@ -210,18 +171,12 @@ fn the_wheel_leaves_a_private_cell_alone() {
 /// stored or loaded relaxed.
 #[test]
 fn the_wheel_does_not_mix_two_lives() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 25), Worker::new(&table, path, 25));
+    model(3, [25, 25], |[mut a, b]| {
         let registered = a.lease(1, 30);
         let other = spawn(b, move |b| b.visit(&registered));
         a.release(&registered).expect("held");
         let next = a.lease(2, NEXT_ERA);
-        assert_eq!(
-            next.handle.cell(),
-            registered.handle.cell(),
-            "the cell is used again"
-        );
+        next.assert_reuses_cell_of(&registered);
         let (visited, mut b) = other.join().unwrap();
         let stood = [Visit::Nothing, Visit::At(30), Visit::At(NEXT_ERA)];
         assert!(stood.contains(&visited), "{visited:?}");
@@ -234,12 +189,10 @@ fn the_wheel_does_not_mix_two_lives() {
 /// Fails, with overflow checks, if the era is read apart from the look-up.
 #[test]
 fn a_renewal_by_key_does_not_take_the_era_of_the_next_life() {
-    model(3, |_| {
-        let path = Path::Slow;
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    explore(3, "Slow", || {
+        let [mut a, b] = workers(&table(1), Path::Slow, [1, 1]);
         let held = a.lease(1, 10);
-        let other = spawn(b, move |b| b.renew(&held, 30).map(|(deadline, _)| deadline));
+        let other = spawn(b, move |b| b.renew(&held, 30).map(|lease| lease.deadline));
         a.release(&held).expect("held");
         a.lease(2, NEXT_ERA);
         let (renewed, mut b) = other.join().unwrap();

@@ -16,12 +16,7 @@ impl Worker {
         let stamp = Stamp::new::<Wide>(10);
         let Self { table, local, .. } = self;
         let granted = table.grant_in_session(local, &ask, HOLDER, &stamp)?;
-        Some(Lease {
-            raw,
-            handle: granted.handle,
-            token: granted.token,
-            deadline: 10,
-        })
+        Some(Lease::new(raw, granted, 10))
     }
 
     /// Ends the lease as its guard does, or else as the end of the session does. False if the table
@@ -30,10 +25,8 @@ impl Worker {
         let Name { key, hash, .. } = self.name(lease);
         let Self { table, local, path } = self;
         if *path == Path::Fast && table.session_of(lease.handle, key, lease.token).is_some() {
-            assert_eq!(
-                table.session_of(lease.handle, key, lease.token),
-                Some(HOLDER)
-            );
+            let again = table.session_of(lease.handle, key, lease.token);
+            assert_eq!(again, Some(HOLDER));
             if table.end_by_handle(local, lease.handle, key, hash) {
                 return true;
             }
@@ -50,8 +43,7 @@ impl Worker {
     /// Moves the lease to the key's queue, as a thread does that has the lock of it. False if there
     /// is none.
     fn queue_session_lease(&mut self, raw: u128) -> bool {
-        let key = Key::from_raw(raw);
-        let hash = self.table.hash(key);
+        let (key, hash) = self.hashed(raw);
         let Self { table, local, .. } = self;
         while let Some(found) = table.session_lease(local, key, hash) {
             if table.mark_session_lease(&found) {
@@ -71,9 +63,7 @@ impl Worker {
 #[test]
 fn a_lease_in_a_session_ends_or_goes_to_its_queue() {
     for neighbours in [0, 1] {
-        model(3, move |path| {
-            let table = table(1);
-            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+        model(3, [1, 1], move |[mut a, b]| {
             let held = a.grant_to_session(1).expect("the key is free");
             for _ in 0..neighbours {
                 a.lease(2, 50);
@@ -99,11 +89,9 @@ fn a_lease_in_a_session_ends_or_goes_to_its_queue() {
 #[test]
 fn a_lease_in_a_session_moves_with_its_bucket() {
     for queue in [false, true] {
-        model(2, move |path| {
-            let table = table(1);
-            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+        model(2, [1, 1], move |[mut a, b]| {
             let held = a.grant_to_session(1).expect("the key is free");
-            start_resize(&table, 2);
+            start_resize(&a.table, 2);
             let helper = spawn(b, Worker::help);
             if queue {
                 assert!(a.queue_session_lease(1));
@@ -123,9 +111,7 @@ fn a_lease_in_a_session_moves_with_its_bucket() {
 /// Fails if a grant does not heed the cell of a session.
 #[test]
 fn a_session_and_another_caller_exclude_each_other() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let other = spawn(b, |b| b.grant(1, 30));
         let held = a.grant_to_session(1);
         let (other, mut b) = other.join().unwrap();

@@ -1,6 +1,6 @@
 //! Rule N with an index by shard: a key stays in the index while a grant of it can succeed.
 
-use super::sweeps::{set_gate, table_of};
+use super::sweeps::{a_grant_is_refused_or_found, node_workers, set_gate, table_of};
 use super::*;
 use crate::routing::{Routing, ShardState, Span};
 
@@ -34,13 +34,8 @@ impl Worker {
 #[test]
 fn a_key_whose_note_is_settled_before_its_grant_is_noted_again() {
     for resizes in [false, true] {
-        model(if resizes { 2 } else { 4 }, move |path| {
-            let table = indexed_table();
-            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
-            if resizes {
-                start_resize(&table, 2);
-                table.catch_up(&mut a.local);
-            }
+        on_each_path(if resizes { 2 } else { 4 }, move |path| {
+            let [mut a, b] = node_workers(&indexed_table(), path, resizes);
             let granter = spawn(b, |b| b.grant_on_node(1).expect("the key is free"));
             if resizes {
                 a.help();
@@ -58,24 +53,7 @@ fn a_key_whose_note_is_settled_before_its_grant_is_noted_again() {
 /// Fails if the grant reads the gate before it notes its key.
 #[test]
 fn a_grant_is_refused_or_found_in_the_index() {
-    for resizes in [false, true] {
-        model(if resizes { 2 } else { 4 }, move |path| {
-            let table = indexed_table();
-            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
-            if resizes {
-                start_resize(&table, 2);
-                table.catch_up(&mut a.local);
-            }
-            let granter = spawn(b, |b| b.grant_on_node(1).is_some());
-            let found = a.freeze_by_index();
-            let (granted, mut b) = granter.join().unwrap();
-            assert!(found || !granted, "the lease is in no export");
-            assert_eq!(
-                settle(&mut [&mut a, &mut b]),
-                totals(i64::from(granted), 0, 0)
-            );
-        });
-    }
+    a_grant_is_refused_or_found(4, indexed_table, Worker::freeze_by_index);
 }
 
 /// A check against a mark that is put for a lease which has just been killed: the kill does not
@@ -85,8 +63,7 @@ fn a_grant_is_refused_or_found_in_the_index() {
 #[test]
 fn a_key_that_gets_a_mark_after_its_lease_has_ended_is_in_the_index() {
     explore(2, "", || {
-        let table = indexed_table();
-        let [mut a, b, c] = [(); 3].map(|()| Worker::new(&table, Path::ByKey, 1));
+        let [mut a, b, c] = workers(&indexed_table(), Path::ByKey, [1; 3]);
         let lease = a.grant_on_node(1).expect("the key is free");
         a.indexed_keys();
         let marker = spawn(b, |b| b.mark(1));

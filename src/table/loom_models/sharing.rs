@@ -6,27 +6,16 @@ use super::*;
 
 impl Worker {
     fn share(&mut self, raw: u128, mode: Mode, deadline: u64) -> Result<Lease, Refused> {
-        let ask = Ask {
-            mode,
-            ..self.ask(raw, deadline, false)
-        };
+        let mut ask = self.ask(raw, deadline, false);
+        ask.mode = mode;
         let Self { table, local, path } = self;
-        let lease = |granted: Granted| Lease {
-            raw,
-            handle: granted.handle,
-            token: granted.token,
-            deadline,
-        };
+        let lease = |granted| Lease::new(raw, granted, deadline);
         if *path == Path::Fast {
             let stamp = Stamp::new::<Wide>(deadline).of_mode(mode);
             let now = local.now;
-            if let Some(granted) = table.grant_beside(
-                local,
-                (&ask, Checks::All(Given::Pinned)),
-                &stamp,
-                |deadline| deadline > now,
-                || true,
-            ) {
+            let asked = (&ask, Checks::All(Given::Pinned));
+            let is_live = |deadline| deadline > now;
+            if let Some(granted) = table.grant_beside(local, asked, &stamp, is_live, || true) {
                 return Ok(lease(granted));
             }
         }
@@ -52,9 +41,7 @@ impl Worker {
 /// Fails if an exclusive lease may be held beside a shared one.
 #[test]
 fn no_lease_is_exclusive_beside_a_shared_one() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         let held = a.share(1, Mode::Shared, 10).expect("the key is free");
         let other = spawn(b, |b| b.share(1, Mode::Shared, 10).is_ok());
         assert_eq!(a.release(&held), Ok(()));
@@ -70,10 +57,8 @@ fn no_lease_is_exclusive_beside_a_shared_one() {
 /// Fails if the CAS that publishes is a store.
 #[test]
 fn the_last_permit_is_granted_once() {
-    model(4, |path| {
-        let table = table(1);
+    model(4, [1, 1], |[mut a, b]| {
         let two = Mode::Permit { of: 2 };
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         a.share(1, two, 10).expect("the key is free");
         let other = spawn(b, move |b| b.share(1, two, 10).is_ok());
         let mine = a.share(1, two, 10).is_ok();
@@ -90,9 +75,7 @@ fn the_last_permit_is_granted_once() {
 /// it is.
 #[test]
 fn an_upgrade_replaces_the_shared_lease() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         let held = a.share(1, Mode::Shared, 10).expect("the key is free");
         let other = spawn(b, |b| {
             let shares = b.share(1, Mode::Shared, 10).is_ok();
@@ -118,9 +101,7 @@ fn an_upgrade_replaces_the_shared_lease() {
 #[test]
 fn an_upgrade_knows_of_what_comes_before_it() {
     for ends in [false, true] {
-        model(4, move |path| {
-            let table = table(1);
-            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+        model(4, [1, 1], move |[mut a, b]| {
             let held = a.share(1, Mode::Shared, 10).expect("the key is free");
             let name = a.name(&held);
             let other = spawn(b, move |b| {
@@ -140,10 +121,8 @@ fn an_upgrade_knows_of_what_comes_before_it() {
                 _ => Some(10),
             };
             assert_eq!(until, expected);
-            assert_eq!(
-                settle(&mut [&mut a, &mut b]).leases,
-                i64::from(until.is_some())
-            );
+            let ended = settle(&mut [&mut a, &mut b]);
+            assert_eq!(ended.leases, i64::from(until.is_some()));
         });
     }
 }
@@ -155,9 +134,7 @@ fn an_upgrade_knows_of_what_comes_before_it() {
 /// mode.
 #[test]
 fn a_weaker_mode_and_a_mark_see_each_other() {
-    model(4, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(4, [1, 1], |[mut a, b]| {
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.mark(1));
         let name = a.name(&held);
@@ -179,9 +156,7 @@ fn a_weaker_mode_and_a_mark_see_each_other() {
 /// the key.
 #[test]
 fn the_last_of_those_that_share_moves_the_queue_on() {
-    model(2, |path| {
-        let table = table(1);
-        let [mut a, b, mut c] = [(); 3].map(|()| Worker::new(&table, path, 1));
+    model(2, [1; 3], |[mut a, b, mut c]| {
         let first = a.share(1, Mode::Shared, 10).expect("the key is free");
         let second = a.share(1, Mode::Shared, 10).expect("it is shared");
         let served = Arc::new(Mutex::new(false));

@@ -4,8 +4,7 @@ use super::*;
 
 /// The key's lease, as a thread finds it.
 fn found(worker: &mut Worker, raw: u128) -> Option<u64> {
-    let key = Key::from_raw(raw);
-    let hash = worker.table.hash(key);
+    let (key, hash) = worker.hashed(raw);
     let found = worker.table.live(&mut worker.local, key, hash);
     found.ok().map(|found| found.contents.token)
 }
@@ -18,11 +17,8 @@ fn shut(worker: &mut Worker) {
 
 fn open(worker: &mut Worker, first: u64, last: u64) {
     let (mut steps, tokens) = (Steps::default(), (first, last));
-    let open = || {
-        worker
-            .table
-            .open(&mut worker.local, &mut steps, tokens, last)
-    };
+    let Worker { table, local, .. } = worker;
+    let open = || table.open(local, &mut steps, tokens, last);
     assert_eq!(std::iter::repeat_with(open).flatten().next(), Some(true));
 }
 
@@ -31,9 +27,7 @@ fn open(worker: &mut Worker, first: u64, last: u64) {
 /// Fails if shutting only lowers the token limit and the limit of the array.
 #[test]
 fn no_lease_appears_in_a_table_that_is_shut() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let other = spawn(b, |b| b.grant(1, 10));
         shut(&mut a);
         let seen = found(&mut a, 1);
@@ -54,17 +48,12 @@ fn no_lease_appears_in_a_table_that_is_shut() {
 /// Fails if `issue` asks the array for its last version instead of its limit.
 #[test]
 fn no_token_is_issued_in_a_table_that_is_shut() {
-    model(3, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(3, [1, 1], |[mut a, b]| {
         let other = spawn(b, |b| b.issue(1, true));
         shut(&mut a);
-        let key = Key::from_raw(1);
-        let hash = a.table.hash(key);
-        let marked = a
-            .table
-            .live(&mut a.local, key, hash)
-            .is_err_and(|gone| gone.marked);
+        let (key, hash) = a.hashed(1);
+        let found = a.table.live(&mut a.local, key, hash);
+        let marked = found.is_err_and(|gone| gone.marked);
         let (issued, _b) = other.join().unwrap();
         assert_eq!(issued.is_ok(), marked, "{issued:?}");
     });
@@ -76,9 +65,7 @@ fn no_token_is_issued_in_a_table_that_is_shut() {
 /// Fails if the base of the array that opens the table is not raised to the block.
 #[test]
 fn a_token_is_of_the_block_before_or_of_the_one_after() {
-    model(2, |path| {
-        let table = table(1);
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    model(2, [1, 1], |[mut a, b]| {
         shut(&mut a);
         open(&mut a, 1, 2);
         let other = spawn(b, |b: &mut Worker| {

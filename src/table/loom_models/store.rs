@@ -23,7 +23,7 @@ fn refill(worker: &mut Worker) -> u32 {
 /// Fails if the head's tag does not rise.
 #[test]
 fn a_batch_that_comes_back_fails_a_sleeping_pop() {
-    model(6, |path| {
+    on_each_path(6, |path| {
         let table = table(1);
         let fresh: Vec<u32> = table.slab.take_fresh(2).collect();
         for &cell in &fresh {
@@ -50,7 +50,7 @@ fn a_batch_that_comes_back_fails_a_sleeping_pop() {
 /// Fails if the push or the pop is relaxed, or if a push stores the head.
 #[test]
 fn batches_arrive_whole() {
-    model(6, |path| {
+    on_each_path(6, |path| {
         let table = table(1);
         let fresh: Vec<u32> = table.slab.take_fresh(4).collect();
         let mut a = owner_of(&table, path, &fresh[..2]);

@@ -38,12 +38,7 @@ impl Worker {
             Path::Slow => ChainGrant::Neither,
         };
         let granted = short.granted().or_else(|| table.grant(local, &ask).ok())?;
-        Some(Lease {
-            raw,
-            handle: granted.handle,
-            token: granted.token,
-            deadline: 10,
-        })
+        Some(Lease::new(raw, granted, 10))
     }
 
     /// Closes the gate, and says whether the scan has found the key 1.
@@ -55,29 +50,40 @@ impl Worker {
     }
 }
 
+/// Two workers. If the table `resizes`, the first one knows the new array.
+pub(super) fn node_workers(table: &Arc<Small>, path: Path, resizes: bool) -> [Worker; 2] {
+    let [mut a, b] = workers(table, path, [1, 1]);
+    if resizes {
+        start_resize(table, 2);
+        table.catch_up(&mut a.local);
+    }
+    [a, b]
+}
+
+/// A freeze against a grant, with and without a resize. `freeze` says whether it has found the key.
+pub(super) fn a_grant_is_refused_or_found(
+    preemptions: usize,
+    table: fn() -> Arc<Small>,
+    freeze: fn(&mut Worker) -> bool,
+) {
+    for (resizes, preemptions) in [(false, preemptions), (true, 2)] {
+        on_each_path(preemptions, move |path| {
+            let [mut a, b] = node_workers(&table(), path, resizes);
+            let granter = spawn(b, |b| b.grant_on_node(1).is_some());
+            let found = freeze(&mut a);
+            let (granted, mut b) = granter.join().unwrap();
+            assert!(found || !granted, "the lease is in no export");
+            assert_eq!(settle(&mut [&mut a, &mut b]), totals(granted.into(), 0, 0));
+        });
+    }
+}
+
 /// Sweep against a grant, with and without a resize: a grant that succeeds is found.
 ///
 /// Fails if the sweep only reads the bucket.
 #[test]
 fn a_grant_is_refused_or_found_by_the_sweep() {
-    for resizes in [false, true] {
-        model(if resizes { 2 } else { 5 }, move |path| {
-            let table = node_table();
-            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
-            if resizes {
-                start_resize(&table, 2);
-                table.catch_up(&mut a.local);
-            }
-            let granter = spawn(b, |b| b.grant_on_node(1).is_some());
-            let found = a.freeze();
-            let (granted, mut b) = granter.join().unwrap();
-            assert!(found || !granted, "the lease is in no export");
-            assert_eq!(
-                settle(&mut [&mut a, &mut b]),
-                totals(i64::from(granted), 0, 0)
-            );
-        });
-    }
+    a_grant_is_refused_or_found(5, node_table, Worker::freeze);
 }
 
 /// Scan against a rebuild that copies the lease to a cell which the scan has passed.
@@ -86,11 +92,7 @@ fn a_grant_is_refused_or_found_by_the_sweep() {
 #[test]
 fn a_lease_that_is_copied_during_the_scan_is_found() {
     explore(3, "", || {
-        let table = node_table();
-        let (b, mut a) = (
-            Worker::new(&table, Path::Slow, 1),
-            Worker::new(&table, Path::Slow, 1),
-        );
+        let [b, mut a] = workers(&node_table(), Path::Slow, [1, 1]);
         a.grant_on_node(1).expect("the key is free");
         let scanner = spawn(a, Worker::freeze);
         let copier = spawn(b, |b| b.rebuild(1));
@@ -103,11 +105,10 @@ fn a_lease_that_is_copied_during_the_scan_is_found() {
 /// A new epoch against a grant that has read the old one: tokens rise without a sweep (I2).
 #[test]
 fn no_token_of_an_old_epoch_follows_one_of_the_new() {
-    model(5, |path| {
-        let table = node_table();
-        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
+    on_each_path(5, |path| {
+        let [mut a, b] = workers(&node_table(), path, [1, 1]);
         let granter = spawn(b, |b| b.grant_on_node(1));
-        set_gate(&table, 2, ShardState::Open);
+        set_gate(&a.table, 2, ShardState::Open);
         let first = a.grant_on_node(1);
         if let Some(lease) = &first {
             assert_eq!(a.release(lease), Ok(()));
