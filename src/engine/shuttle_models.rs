@@ -17,6 +17,16 @@
 //! "Has found" in the comment of a model lists faults that were put into the code on purpose, and
 //! that the model has detected.
 
+/// Checks that the value matches the pattern, and shows it otherwise.
+macro_rules! assert_matches {
+    ($value:expr, $pattern:pat) => {
+        match $value {
+            $pattern => {}
+            ref other => panic!("{other:?} is not {}", stringify!($pattern)),
+        }
+    };
+}
+
 mod blocks;
 mod capacity;
 mod deferred;
@@ -55,9 +65,10 @@ use super::{Engine, Options};
 use crate::engine::driver::Driver;
 use crate::engine::ticks::Timeline;
 use crate::error::AcquireError;
+use crate::routing::{Routes, Routing, Span};
 use crate::sync::Arc;
 use crate::types::Key;
-use crate::{Acquire, Clock, FencingToken, Lease, LockManager, ManualClock, Timestamp};
+use crate::{Acquire, Clock, FencingToken, Lease, LockManager, ManualClock, Mode, Timestamp};
 
 const TICK: Duration = Duration::from_millis(1);
 /// Longer than any model runs.
@@ -91,6 +102,18 @@ fn check(model: impl Fn() + Copy + Send + Sync + 'static) {
     );
     // Not with `eprintln!`: the test harness captures its lines.
     let _ = std::io::stderr().write_all(line.as_bytes());
+}
+
+/// The same for a model that begins with a lease of the key from [`World::hold`], and must leave
+/// nothing behind.
+fn check_with_holder(ttl: Duration, model: fn(&Arc<World>, Lease<'static>)) {
+    check(move || {
+        let world = World::new();
+        let (held, above) = world.hold(ttl);
+        model(&world, held);
+        drop(above);
+        world.settle();
+    });
 }
 
 /// A manager, with the clock and the checks that a model needs.
@@ -129,11 +152,7 @@ impl Visits {
         assert_eq!(other, 0, "token {other} is at work, and another key's");
         assert!(lease.is_live(), "I3: the other key's lease is over");
         self.inside.store(0, PlainOrdering::SeqCst);
-        assert_eq!(
-            lease.release(),
-            Ok(()),
-            "I3: the other key's lease ended early"
-        );
+        assert_eq!(lease.release(), Ok(()), "I3: it ended early");
     }
 
     /// Works and releases. Returns the token, which gives the order of the holders.
@@ -170,12 +189,7 @@ impl World {
         max_leases: Option<usize>,
         drives: bool,
     ) -> Arc<Self> {
-        let time = Timeline::new(
-            source,
-            TICK.as_nanos() as u64,
-            Duration::from_nanos(1),
-            LONG,
-        );
+        let time = timeline(source);
         let options = Options {
             max_leases,
             ..Options::plain(time, buckets)
@@ -195,8 +209,7 @@ impl World {
     /// Without a driver, and with these options. Its clock stands at zero.
     fn of(options: impl FnOnce(Options) -> Options) -> Arc<Self> {
         let clock = ManualClock::new();
-        let (tick, shortest) = (TICK.as_nanos() as u64, Duration::from_nanos(1));
-        let time = Timeline::new(Arc::new(clock.clone()), tick, shortest, LONG);
+        let time = timeline(Arc::new(clock.clone()));
         let engine = Engine::new(options(Options::plain(time, either(4, 1)))).expect("memory");
         Arc::new(Self {
             locks: LockManager::assemble(Arc::clone(&engine)),
@@ -206,15 +219,22 @@ impl World {
         })
     }
 
+    /// A lease of owner 1, of a free key.
+    fn lease(&self, key: u64, ttl: Duration) -> Lease<'static> {
+        let lease = self.locks.try_acquire(key, 1, ttl);
+        lease.expect("the key is free").into_owned()
+    }
+
+    /// A session of owner 1.
+    fn session(&self, ttl: Duration) -> crate::Session<'static> {
+        self.locks.session(1, ttl).expect("in range").into_owned()
+    }
+
     /// A lease of the free key. At random, a lease of another key is before it in its bucket: then
     /// the release can't unlink it at once, but has to kill it first.
     fn hold(&self, ttl: Duration) -> (Lease<'static>, Option<Lease<'static>>) {
-        let lease = |key, ttl| {
-            let lease = self.locks.try_acquire(key, 1, ttl);
-            lease.expect("the key is free").into_owned()
-        };
-        let held = lease(KEY, ttl);
-        let above = toss().then(|| lease(self.neighbour(), LONG));
+        let held = self.lease(KEY, ttl);
+        let above = toss().then(|| self.lease(self.neighbour(), LONG));
         (held, above)
     }
 
@@ -222,20 +242,20 @@ impl World {
     fn neighbour(&self) -> u64 {
         let mask = self.engine.table_size().0 as u64 - 1;
         let bucket = |key: u64| self.engine.table.hash(Key::from_raw(key.into())) & mask;
-        let mut others = OTHER + 1..;
-        others
-            .find(|&key| bucket(key) == bucket(KEY))
-            .expect("one of many")
+        let found = (OTHER + 1..).find(|&key| bucket(key) == bucket(KEY));
+        found.expect("one of many")
     }
 
     /// Acquisitions of the key that wait, in this order.
     fn queue<const N: usize>(&self, ttl: Duration) -> [Pin<Box<Acquire<'static>>>; N] {
-        std::array::from_fn(|index| {
-            let acquire = self.locks.acquire(KEY, 10 + index as u64, ttl);
-            let mut acquire = Box::pin(acquire.into_owned());
-            assert!(poll(&mut acquire).is_none(), "the key is held");
-            acquire
-        })
+        std::array::from_fn(|index| self.waiter(KEY, 10 + index as u64, ttl))
+    }
+
+    /// An acquisition that has begun to wait, for its key or for a slot.
+    fn waiter(&self, key: u64, owner: u64, ttl: Duration) -> Pin<Box<Acquire<'static>>> {
+        let mut acquire = Box::pin(self.locks.acquire(key, owner, ttl).into_owned());
+        assert!(poll(&mut acquire).is_none(), "it has to wait");
+        acquire
     }
 
     fn spawn<R: Send + 'static>(
@@ -249,15 +269,13 @@ impl World {
     /// Waits in the queue as a blocked thread, and works under the lease.
     fn wait(&self, owner: u64) -> FencingToken {
         let lease = self.locks.acquire(KEY, owner, LONG).wait();
-        self.visits
-            .visit(lease.expect("every waiter is granted the lease"))
+        self.visits.visit(lease.expect("every waiter has its turn"))
     }
 
     /// Goes on waiting as a task, and works under the lease.
     fn go_on(&self, acquire: Pin<Box<Acquire<'static>>>) -> FencingToken {
         let lease = shuttle::future::block_on(acquire);
-        self.visits
-            .visit(lease.expect("every waiter is granted the lease"))
+        self.visits.visit(lease.expect("every waiter has its turn"))
     }
 
     /// Works under the lease if the key is free.
@@ -269,8 +287,13 @@ impl World {
         }
     }
 
-    fn clock_reads(&self) -> Timestamp {
-        self.clock.now()
+    /// Works under the lease of another key if the only slot is free.
+    fn pass_beside(&self, key: u64, owner: u64) {
+        match self.locks.try_acquire(key, owner, LONG) {
+            Ok(lease) => self.visits.work_beside(lease),
+            Err(AcquireError::CapacityExceeded { capacity: 1 }) => {}
+            Err(other) => panic!("{other:?}"),
+        }
     }
 
     /// Lets time pass for a driver that sleeps.
@@ -306,16 +329,16 @@ impl World {
     fn assert_unmarked(&self) {
         let key = Key::from_raw(KEY.into());
         let hash = self.engine.table.hash(key);
-        assert!(
-            self.engine
-                .queues
-                .stripes()
-                .all(|stripe| stripe.lock().get(key).is_none())
-        );
+        let mut stripes = self.engine.queues.stripes();
+        assert!(stripes.all(|stripe| stripe.lock().get(key).is_none()));
         let has_mark = |thread: &mut ThreadState| self.engine.table.has_mark(thread, key, hash);
         let marked = self.engine.with(self.engine.time.now(), has_mark);
         assert!(!marked, "a mark without a queue is left");
     }
+}
+
+fn timeline(clock: Arc<dyn Clock>) -> Timeline {
+    Timeline::new(clock, TICK.as_nanos() as u64, Duration::from_nanos(1), LONG)
 }
 
 fn at(after: Duration) -> Timestamp {
@@ -331,9 +354,9 @@ fn either<T>(one: T, other: T) -> T {
 }
 
 /// Polls once, with a waker that does nothing.
-fn poll<'m>(acquire: &mut Pin<Box<Acquire<'m>>>) -> Option<Result<Lease<'m>, AcquireError>> {
+fn poll<F: Future>(future: &mut Pin<Box<F>>) -> Option<F::Output> {
     let mut context = Context::from_waker(Waker::noop());
-    match acquire.as_mut().poll(&mut context) {
+    match future.as_mut().poll(&mut context) {
         Poll::Ready(result) => Some(result),
         Poll::Pending => None,
     }

@@ -159,10 +159,8 @@ fn shuttle_tokens_are_of_blocks_that_do_not_follow() {
 fn shuttle_the_capacity_queue_outlives_a_loss_of_authority() {
     check(|| {
         let (world, _) = with_reservation(World::with(64, Some(1), false), 1_000);
-        let held = world.locks.try_acquire(KEY, 1, LONG).expect("free");
-        let held = held.into_owned();
-        let mut first = Box::pin(world.locks.acquire(OTHER, 2, LONG).into_owned());
-        assert!(poll(&mut first).is_none(), "there is no slot");
+        let held = world.lease(KEY, LONG);
+        let first = world.waiter(OTHER, 2, LONG);
         let served = Arc::new(PlainBool::new(false));
         let waiter = world.spawn({
             let served = Arc::clone(&served);
@@ -209,8 +207,7 @@ fn shuttle_a_lease_acquired_at_the_last_moment_lasts() {
         let (world, ledger) = with_blocks_of(1_000);
         let all = world.spawn(move |world| {
             let mut all = Box::pin(world.locks.acquire_all([KEY, OTHER], 1, LONG));
-            let mut context = Context::from_waker(Waker::noop());
-            if let Poll::Ready(Ok(held)) = all.as_mut().poll(&mut context) {
+            if let Some(Ok(held)) = poll(&mut all) {
                 for _ in 0..3 {
                     assert!(held.is_live(), "no thread has ended it");
                     assert!(!ledger.resigned(), "it is out");

@@ -5,17 +5,14 @@ use super::*;
 /// A manager with a limit of one lease, and the lease that has the slot.
 fn full() -> (Arc<World>, Lease<'static>) {
     let world = World::with(64, Some(1), false);
-    let held = world.locks.try_acquire(KEY, 1, LONG);
-    let held = held.expect("there is room").into_owned();
+    let held = world.lease(KEY, LONG);
     (world, held)
 }
 
 /// Waits for a slot as a blocked thread, and works there alone.
 fn wait_for_slot(world: &World, key: u64) {
     let lease = world.locks.acquire(key, key, LONG).wait();
-    world
-        .visits
-        .work_beside(lease.expect("every waiter is given a slot"));
+    world.visits.work_beside(lease.expect("it is given a slot"));
 }
 
 /// Holders of one key that share it take a slot each, beside that of another key.
@@ -25,8 +22,7 @@ fn wait_for_slot(world: &World, key: u64) {
 fn shuttle_sharers_take_a_slot_each() {
     check(|| {
         let world = World::with(64, Some(2), false);
-        let writer = world.locks.try_acquire(KEY, 1, LONG);
-        let writer = writer.expect("there is room").into_owned();
+        let writer = world.lease(KEY, LONG);
         let out = Arc::new(Plain::new(1));
         let permits = toss();
         let work = |acquire: Acquire<'_>, out: &Plain| {
@@ -116,15 +112,10 @@ fn shuttle_a_free_slot_and_a_new_waiter_see_each_other() {
 fn shuttle_a_waiter_that_leaves_the_capacity_queue_passes_its_slot_on() {
     check(|| {
         let (world, held) = full();
-        let mut leaver = Box::pin(world.locks.acquire(OTHER, 2, LONG).into_owned());
-        assert!(poll(&mut leaver).is_none(), "there is no slot");
+        let leaver = world.waiter(OTHER, 2, LONG);
         let leaver = thread::spawn(|| drop(leaver));
         let waiter = world.spawn(|world| wait_for_slot(world, OTHER + 1));
-        let passer = world.spawn(|world| match world.locks.try_acquire(OTHER + 2, 4, LONG) {
-            Ok(lease) => world.visits.work_beside(lease),
-            Err(AcquireError::CapacityExceeded { capacity: 1 }) => {}
-            Err(other) => panic!("{other:?}"),
-        });
+        let passer = world.spawn(|world| world.pass_beside(OTHER + 2, 4));
         assert_eq!(held.release(), Ok(()));
         join(leaver);
         join(waiter);
@@ -144,8 +135,7 @@ fn shuttle_the_capacity_queue_is_served_in_order() {
         let served = Arc::new(Plain::new(0));
         let waiters: [_; 2] = std::array::from_fn(|index| {
             let key = OTHER + index as u64;
-            let mut acquire = Box::pin(world.locks.acquire(key, key, LONG).into_owned());
-            assert!(poll(&mut acquire).is_none(), "there is no slot");
+            let acquire = world.waiter(key, key, LONG);
             let served = Arc::clone(&served);
             world.spawn(move |world| {
                 let lease = shuttle::future::block_on(acquire).expect("its turn");
@@ -184,7 +174,7 @@ fn shuttle_a_loan_neither_hides_a_slot_nor_adds_one() {
             for _ in 0..3 {
                 match world.locks.try_acquire(key, 1, LONG) {
                     Ok(_) | Err(AcquireError::Held { .. }) => {}
-                    Err(other) => panic!("there is room: {other:?}"),
+                    Err(other) => panic!("there is a slot: {other:?}"),
                 }
             }
         };
@@ -210,7 +200,7 @@ fn shuttle_a_lent_slot_and_a_new_waiter_see_each_other() {
     check(|| {
         let world = World::with(64, Some(1), false);
         world.pass_by(1);
-        let held = world.locks.try_acquire(KEY, 1, LONG).expect("room");
+        let held = world.locks.try_acquire(KEY, 1, LONG).expect("a slot");
         let waiter = world.spawn(|world| wait_for_slot(world, OTHER));
         world.visits.work_beside(held);
         join(waiter);

@@ -34,7 +34,7 @@ fn shuttle_a_set_is_released_or_has_lost_a_key() {
         let reader = world.spawn(move |world| world.locks.holder(key));
         let token = set.token(world.locks.key(key));
         let released = set.release();
-        assert_eq!(released, Ok(()), "a look loses no key");
+        assert_eq!(released, Ok(()), "a query loses no key");
         assert!(join(reader).is_none_or(|holder| Some(holder.token) == token));
 
         let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();

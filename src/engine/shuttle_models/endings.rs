@@ -13,14 +13,12 @@ const SHORT: Duration = Duration::from_millis(4);
 /// state than it saw, or a lease that is over; a kill does not look for the mark.
 #[test]
 fn shuttle_a_renewal_and_an_expiry_agree() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(SHORT);
+    check_with_holder(SHORT, |world, held| {
         let [waiter] = world.queue(LONG);
         let waiter = world.spawn(|world| {
             let lease = shuttle::future::block_on(waiter).expect("the lease passes on");
             world.visits.work(&lease);
-            (world.clock_reads(), lease.token())
+            (world.clock.now(), lease.token())
         });
         let sweeper = world.spawn(|world| {
             world.clock.advance(SHORT);
@@ -40,10 +38,8 @@ fn shuttle_a_renewal_and_an_expiry_agree() {
                 let holder = world.locks.holder(KEY).expect("it was renewed");
                 assert_eq!((holder.token, holder.deadline), (token, deadline), "I5");
                 world.clock.set(deadline);
-                assert!(
-                    world.locks.next_wakeup() <= Some(deadline),
-                    "it would be swept late"
-                );
+                let wakeup = world.locks.next_wakeup();
+                assert!(wakeup <= Some(deadline), "it would be swept late");
                 assert_eq!(world.locks.advance(), 1);
                 let (granted, next) = join(waiter);
                 assert!(granted >= deadline && next > token, "I5");
@@ -52,8 +48,6 @@ fn shuttle_a_renewal_and_an_expiry_agree() {
             Err(other) => panic!("{other:?}"),
         }
         assert_eq!(world.locks.stats().expired, 1);
-        drop(above);
-        world.settle();
     });
 }
 
@@ -115,9 +109,7 @@ fn shuttle_an_expired_lease_passes_on() {
 /// not check the lease again.
 #[test]
 fn shuttle_a_revoked_lease_passes_on() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(LONG);
+    check_with_holder(LONG, |world, held| {
         let [waiter] = world.queue(LONG);
         let revoking = world.spawn(|world| world.locks.revoke(KEY).map(|holder| holder.token));
         // Not with `visit`: a holder is not notified of the revocation.
@@ -132,11 +124,8 @@ fn shuttle_a_revoked_lease_passes_on() {
             end(shuttle::future::block_on(waiter).expect("the lease passes on"))
         });
         let second = world.spawn(move |world| {
-            end(world
-                .locks
-                .acquire(KEY, 3, LONG)
-                .wait()
-                .expect("the lease passes on"))
+            let lease = world.locks.acquire(KEY, 3, LONG).wait();
+            end(lease.expect("the lease passes on"))
         });
         let held = end(held);
         let ends = [held, join(first), join(second)];
@@ -144,20 +133,13 @@ fn shuttle_a_revoked_lease_passes_on() {
         // A waiter's lease may be revoked before its thread polls it. Then it waits again, behind
         // the other one.
         let unseen = revoked.is_some_and(|token| ends.iter().all(|end| end.0 != token));
-        assert!(
-            unseen || ends.is_sorted_by(|a, b| a.0 < b.0),
-            "first come, first served: {ends:?}"
-        );
+        let in_order = ends.is_sorted_by(|a, b| a.0 < b.0);
+        assert!(unseen || in_order, "first come, first served: {ends:?}");
         for (token, released) in ends {
-            assert!(
-                released || revoked == Some(token),
-                "a lease is over that no thread has ended"
-            );
+            assert!(released || revoked == Some(token), "no thread has ended it");
         }
         assert_eq!(world.locks.stats().expired, 0);
         assert!(world.locks.stats().revoked <= u64::from(revoked.is_some()));
-        drop(above);
-        world.settle();
     });
 }
 
@@ -192,10 +174,7 @@ fn shuttle_a_closed_manager_answers_all_waiters() {
         drop(locks);
         let tokens = waiters.map(join);
         let released = join(releasing);
-        assert!(
-            released || tokens == [None; 3],
-            "the lease was not given up"
-        );
+        assert!(released || tokens == [None; 3], "it was not released");
         let granted: Vec<_> = tokens.into_iter().map_while(|token| token).collect();
         let all = tokens.into_iter().flatten().count();
         assert_eq!(granted.len(), all, "first come, first served: {tokens:?}");

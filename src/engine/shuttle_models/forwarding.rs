@@ -4,12 +4,18 @@
 use super::*;
 use crate::TransactionError::{Aborted, Moved};
 use crate::engine::{Call, Courier};
-use crate::routing::{Routes, Routing, Span};
-use crate::{FencingToken, HolderId, Mode, TransactionPart};
+use crate::{HolderId, TransactionPart};
 
 impl World {
     fn without_shards() -> Arc<Self> {
         Self::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false)
+    }
+
+    /// A node with the shard, and one without, to which it forwards its calls.
+    fn forwarding() -> (Arc<Self>, Arc<Self>) {
+        let (a, b) = (Self::node(), Self::without_shards());
+        a.forward_to([&b, &b]);
+        (a, b)
     }
 
     fn hand_over(&self, to: &Self, epoch: u64) {
@@ -26,16 +32,13 @@ impl World {
         let send = Box::new(move |call: Call| {
             for (other, sender) in others.iter().zip(std::iter::from_fn(|| sender.upgrade())) {
                 let verdict = other.engine.forward().receive(&call);
-                sender
-                    .engine
-                    .forward()
-                    .answer(call.origin, call.number, verdict);
+                let forward = sender.engine.forward();
+                forward.answer(call.origin, call.number, verdict);
             }
         });
         let patience = Duration::ZERO;
-        self.engine
-            .forward()
-            .set_courier(Some(Courier { patience, send }));
+        let courier = Courier { patience, send };
+        self.engine.forward().set_courier(Some(courier));
     }
 
     /// Sends the calls again that have had no verdict.
@@ -52,22 +55,15 @@ impl World {
 #[test]
 fn shuttle_a_dropped_guard_frees_its_entry_through_two_moves() {
     check(|| {
-        let (a, b, c) = (
-            World::node(),
-            World::without_shards(),
-            World::without_shards(),
-        );
+        let (a, [b, c]) = (World::node(), [(); 2].map(|()| World::without_shards()));
         a.forward_to([&b, &c]);
         let enter = || {
-            a.locks
-                .acquire(KEY, 1, LONG)
-                .reentrant()
-                .try_now()
-                .expect("its own")
+            let lease = a.locks.acquire(KEY, 1, LONG).reentrant().try_now();
+            lease.expect("its own").into_owned()
         };
-        let outer = toss().then(|| enter().into_owned());
+        let outer = toss().then(enter);
         let lease = match outer {
-            Some(_) => enter().into_owned(),
+            Some(_) => enter(),
             None => a.hold(LONG).0,
         };
         let holder = thread::spawn(move || drop(lease));
@@ -85,23 +81,14 @@ fn shuttle_a_dropped_guard_frees_its_entry_through_two_moves() {
 #[test]
 fn shuttle_a_forwarded_renewal_is_refused_or_moves_on() {
     check(|| {
-        let (a, b, c) = (
-            World::node(),
-            World::without_shards(),
-            World::without_shards(),
-        );
-        a.forward_to([&b, &b]);
+        let ((a, b), c) = (World::forwarding(), World::without_shards());
         let lease = a.hold(TICK).0;
         a.hand_over(&b, 2);
         let holder = thread::spawn(move || (lease.renew(LONG).is_ok(), lease.detach()));
         b.hand_over(&c, 3);
         let (is_renewed, token) = join(holder);
-        let remaining = c
-            .locks
-            .validate(KEY, token)
-            .expect("it has moved")
-            .remaining;
-        assert!(!is_renewed || remaining == LONG);
+        let moved = c.locks.validate(KEY, token).expect("it has moved");
+        assert!(!is_renewed || moved.remaining == LONG);
     });
 }
 
@@ -109,20 +96,11 @@ fn shuttle_a_forwarded_renewal_is_refused_or_moves_on() {
 #[test]
 fn shuttle_a_lock_by_id_does_not_outlive_an_abort_or_a_rollback() {
     check(|| {
-        let (a, b, aborts) = (World::node(), World::without_shards(), toss());
-        a.forward_to([&b, &b]);
-        let late = a.spawn(|a| {
-            a.part()
-                .at_step(1)
-                .try_lock(KEY, Mode::Exclusive)
-                .map(FencingToken::get)
-        });
-        let coordinator = a.spawn(move |a| {
-            drop(if aborts {
-                a.part().abort()
-            } else {
-                a.part().rollback(1..2)
-            })
+        let ((a, b), aborts) = (World::forwarding(), toss());
+        let late = a.spawn(|a| a.part().at_step(1).try_lock(KEY, Mode::Exclusive));
+        let coordinator = a.spawn(move |a| match aborts {
+            true => drop(a.part().abort()),
+            false => drop(a.part().rollback(1..2)),
         });
         if toss() {
             a.hand_over(&b, 2);
@@ -155,14 +133,12 @@ fn shuttle_a_closed_session_gets_no_lease_during_its_import() {
     check(|| {
         let (a, b, id) = (World::node(), World::without_shards(), HolderId::new(1, 1));
         let ask = move |world: &World| {
-            let session = world.locks.session_of(id, LONG).expect("there is room");
+            let session = world.locks.session_of(id, LONG).expect("a slot");
             session.try_acquire(KEY).map(drop)
         };
         assert_eq!(ask(&a), Ok(()));
-        assert_eq!(
-            a.locks.session_of(id, LONG).map(crate::Session::close),
-            Ok(Ok(()))
-        );
+        let closed = a.locks.session_of(id, LONG).map(crate::Session::close);
+        assert_eq!(closed, Ok(Ok(())));
         let late = b.spawn(ask);
         a.hand_over(&b, 2);
         assert!(join(late).is_err());
@@ -179,11 +155,7 @@ fn shuttle_an_abort_that_is_imported_is_no_loss() {
         assert_eq!(b.part().abort().now(), Some(Ok(())));
         let heartbeat = a.spawn(|a| a.part().keep_alive().now());
         b.hand_over(&a, 3);
-        let answer = join(heartbeat);
-        assert!(
-            matches!(answer, Some(Err(Moved { .. } | Aborted { .. }))),
-            "{answer:?}"
-        );
+        assert_matches!(join(heartbeat), Some(Err(Moved { .. } | Aborted { .. })));
     });
 }
 
@@ -192,8 +164,7 @@ fn shuttle_an_abort_that_is_imported_is_no_loss() {
 #[test]
 fn shuttle_a_stamp_hides_no_loss() {
     check(|| {
-        let (a, b) = (World::node(), World::without_shards());
-        a.forward_to([&b, &b]);
+        let (a, b) = World::forwarding();
         let mut work = a.locks.transaction(1, LONG);
         for key in [KEY, OTHER] {
             work.try_lock(key, Mode::Exclusive).expect("free");
@@ -209,10 +180,7 @@ fn shuttle_a_stamp_hides_no_loss() {
         }
         assert!(join(operator));
         let after = work.try_lock(KEY, Mode::Exclusive);
-        assert!(
-            matches!(after, Err(AcquireError::Lapsed { .. })),
-            "{after:?}"
-        );
+        assert_matches!(after, Err(AcquireError::Lapsed { .. }));
     });
 }
 
@@ -220,28 +188,19 @@ fn shuttle_a_stamp_hides_no_loss() {
 #[test]
 fn shuttle_a_lock_that_is_granted_during_its_export_is_renewed() {
     check(|| {
-        let (a, b) = (World::node(), World::without_shards());
-        a.forward_to([&b, &b]);
+        let (a, b) = World::forwarding();
         let earlier = a.hold(LONG).0;
         let mut work = a.locks.transaction(2, 3 * TICK).auto_renew(LONG);
-        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         let mut lock = Box::pin(work.lock(KEY, Mode::Exclusive));
-        assert!(lock.as_mut().poll(&mut context).is_pending());
+        assert!(poll(&mut lock).is_none());
         drop(earlier);
         let next = Arc::clone(&b);
         let mover = a.spawn(move |a| a.hand_over(&next, 2));
-        let early = lock.as_mut().poll(&mut context);
+        let early = poll(&mut lock);
         join(mover);
         a.repeat_calls();
-        let answer = if early.is_ready() {
-            early
-        } else {
-            lock.as_mut().poll(&mut context)
-        };
-        assert!(
-            matches!(answer, std::task::Poll::Ready(Ok(_))),
-            "{answer:?}"
-        );
+        let answer = early.or_else(|| poll(&mut lock));
+        assert_matches!(answer, Some(Ok(_)));
         drop(lock);
         for world in [&b, &a].repeat(6) {
             world.clock.advance(TICK);
@@ -257,20 +216,17 @@ fn shuttle_a_grant_by_id_moves_with_its_part_or_not_at_all() {
     check(|| {
         let (a, b) = (World::node(), World::without_shards());
         let earlier = toss().then(|| a.hold(LONG).0);
-        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         let mut lock = Box::pin(a.part().lock(KEY, Mode::Exclusive));
         if earlier.is_some() {
-            assert!(lock.as_mut().poll(&mut context).is_pending());
+            assert!(poll(&mut lock).is_none());
         }
         drop(earlier);
         let next = Arc::clone(&b);
         let mover = a.spawn(move |a| a.hand_over(&next, 2));
-        let first = lock.as_mut().poll(&mut context);
+        let first = poll(&mut lock);
         join(mover);
-        let again = b
-            .part()
-            .try_lock(KEY, Mode::Exclusive)
-            .expect("it is free, or its own");
-        assert!(!matches!(first, std::task::Poll::Ready(Ok(token)) if token != again));
+        let again = b.part().try_lock(KEY, Mode::Exclusive);
+        let again = again.expect("it is free, or its own");
+        assert!(!matches!(first, Some(Ok(token)) if token != again));
     });
 }

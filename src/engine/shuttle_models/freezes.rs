@@ -2,12 +2,10 @@
 //! the export.
 
 use super::*;
-use crate::Mode;
 use crate::checkpoint::Saved;
 use crate::engine::NodeHandler;
 use crate::error::{ReleaseError, RenewError, SessionError};
 use crate::queue::PlainRequest;
-use crate::routing::{Routes, Routing, Span};
 use crate::table::Wide;
 
 impl World {
@@ -53,6 +51,15 @@ impl World {
     }
 }
 
+/// The token of a lease, which stays held. `None` if the shard is not served.
+pub(super) fn token_if_served(answer: Result<Lease<'_>, AcquireError>) -> Option<u64> {
+    match answer {
+        Ok(lease) => Some(lease.detach().get()),
+        Err(AcquireError::NotServed { .. }) => None,
+        Err(other) => panic!("{other:?}"),
+    }
+}
+
 /// Has found: the sweep only reads the buckets.
 #[test]
 fn shuttle_a_grant_is_refused_or_exported() {
@@ -63,15 +70,10 @@ fn shuttle_a_grant_is_refused_or_exported() {
             if toss() {
                 drop(world.locks.try_acquire(OTHER, 1, LONG));
             }
-            let granted = match toss() {
+            token_if_served(match toss() {
                 true => world.locks.try_acquire(KEY, 1, LONG),
                 false => world.locks.acquire(KEY, 1, LONG).lock_delay(TICK).try_now(),
-            };
-            match granted {
-                Ok(lease) => Some(lease.detach().get()),
-                Err(AcquireError::NotServed { .. }) => None,
-                Err(other) => panic!("{other:?}"),
-            }
+            })
         });
         let exported = world.export().map(|lease| lease.token);
         assert_eq!(join(granter), exported);
@@ -97,9 +99,8 @@ fn shuttle_a_renewal_is_refused_or_exported() {
                 Err(other) => panic!("{other:?}"),
             }
         });
-        let exported = world
-            .export()
-            .map(|lease| Duration::from_nanos(lease.remaining));
+        let exported = world.export().map(|lease| lease.remaining);
+        let exported = exported.map(Duration::from_nanos);
         assert!(Some(join(renewer)) <= exported, "I5");
         world.close_shard();
     });
@@ -131,11 +132,7 @@ fn shuttle_a_waiter_is_refused_or_its_lease_exported() {
     check(|| {
         let world = World::node();
         let (lease, _above) = world.hold(LONG);
-        let waiter = world.spawn(|world| match world.locks.acquire(KEY, 2, LONG).wait() {
-            Ok(lease) => Some(lease.detach().get()),
-            Err(AcquireError::NotServed { .. }) => None,
-            Err(other) => panic!("{other:?}"),
-        });
+        let waiter = world.spawn(|world| token_if_served(world.locks.acquire(KEY, 2, LONG).wait()));
         let releaser = world.spawn(move |_| drop(lease));
         let exported = world.export().filter(|lease| lease.owner == 2);
         join(releaser);
@@ -153,11 +150,7 @@ fn shuttle_a_close_leaves_no_waiter_behind() {
         assert!(world.export().is_some());
         // Nothing but the close can wake it.
         world.close_shard();
-        let answer = join(waiter);
-        assert!(
-            matches!(answer, Err(AcquireError::NotServed { .. })),
-            "{answer:?}"
-        );
+        assert_matches!(join(waiter), Err(AcquireError::NotServed { .. }));
     });
 }
 
@@ -171,11 +164,7 @@ fn shuttle_a_thaw_leaves_no_waiter_behind() {
         assert!(world.export().is_none_or(|lease| lease.owner <= 2));
         assert_eq!(world.shards().thaw(&Span::from(0), 3), Ok(()));
         join(releaser);
-        let answer = join(waiter);
-        assert!(
-            matches!(answer, Ok(()) | Err(AcquireError::NotServed { .. })),
-            "{answer:?}"
-        );
+        assert_matches!(join(waiter), Ok(()) | Err(AcquireError::NotServed { .. }));
     });
 }
 
@@ -199,14 +188,9 @@ fn shuttle_a_transaction_stops_once_a_lock_is_exported() {
         let during = work.try_lock(KEY, Mode::Exclusive);
         assert!(join(exporter).is_some());
         let after = work.try_lock(KEY, Mode::Exclusive);
-        assert!(
-            matches!(during, Ok(_) | Err(AcquireError::Moved { .. })),
-            "{during:?}"
-        );
-        assert!(
-            matches!(after, Err(AcquireError::Moved { .. })),
-            "it goes on with a copy of its lock: {after:?}"
-        );
+        assert_matches!(during, Ok(_) | Err(AcquireError::Moved { .. }));
+        // Otherwise it would go on with a copy of its lock.
+        assert_matches!(after, Err(AcquireError::Moved { .. }));
         world.close_shard();
     });
 }
@@ -216,7 +200,7 @@ fn shuttle_a_transaction_stops_once_a_lock_is_exported() {
 fn shuttle_a_keep_alive_is_refused_or_exported() {
     check(|| {
         let world = World::node();
-        let session = world.locks.session(1, LONG).expect("room").into_owned();
+        let session = world.session(LONG);
         session.try_acquire(KEY).expect("free").detach();
         world.clock.advance(LONG / 2);
         let keeper = thread::spawn(move || (session.keep_alive(), session));
@@ -240,11 +224,8 @@ fn shuttle_a_lease_is_never_reported_as_over_while_its_shard_thaws() {
         let renewer = world.spawn(move |world| world.locks.renew(KEY, token, LONG));
         assert!(world.export().is_some());
         assert_eq!(world.shards().thaw(&Span::from(0), 3), Ok(()));
-        let renewed = join(renewer);
-        assert!(
-            matches!(renewed, Ok(_) | Err(RenewError::NotServed { .. })),
-            "I3: {renewed:?}"
-        );
+        // I3.
+        assert_matches!(join(renewer), Ok(_) | Err(RenewError::NotServed { .. }));
     });
 }
 
@@ -262,10 +243,8 @@ fn shuttle_a_range_is_refused_or_exported() {
         let export = world.shards().export(&Span::from(0), 2).expect("frozen");
         let exported = export.content.ranges.first().map(|range| range.token);
         let (granted, mut scan) = join(scanner);
-        assert!(
-            granted.is_none_or(|token| Some(token.get()) == exported),
-            "I1: {granted:?} is left behind"
-        );
+        let is_exported = granted.is_none_or(|token| Some(token.get()) == exported);
+        assert!(is_exported, "I1: {granted:?} is left behind");
         assert!(granted.is_none() || scan.prepare().is_err());
         drop(scan);
         world.close_shard();
@@ -329,7 +308,7 @@ fn shuttle_a_shard_grants_exactly_up_to_its_limit() {
                 for _ in 0..3 {
                     match ask(world, slot, 1) {
                         Ok(_) | Err(AcquireError::Held { .. }) => {}
-                        Err(other) => panic!("there is room: {other:?}"),
+                        Err(other) => panic!("there is a slot: {other:?}"),
                     }
                 }
             })

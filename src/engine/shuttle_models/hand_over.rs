@@ -16,9 +16,7 @@ use super::*;
 /// blocked thread is unparked before it has its answer.
 #[test]
 fn shuttle_an_arrival_and_a_release_see_each_other() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(LONG);
+    check_with_holder(LONG, |world, held| {
         let start = Arc::new(Barrier::new(2));
         let barrier = Arc::clone(&start);
         let waiter = world.spawn(move |world| {
@@ -31,8 +29,6 @@ fn shuttle_an_arrival_and_a_release_see_each_other() {
         let first = held.token();
         assert_eq!(held.release(), Ok(()));
         assert!(first < join(waiter));
-        drop(above);
-        world.settle();
     });
 }
 
@@ -42,9 +38,7 @@ fn shuttle_an_arrival_and_a_release_see_each_other() {
 /// look for the mark; the queue is served from its end.
 #[test]
 fn shuttle_a_passer_by_does_not_barge_in() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(LONG);
+    check_with_holder(LONG, |world, held| {
         let [first] = world.queue(LONG);
         let first = world.spawn(|world| world.go_on(first));
         let passer = world.spawn(|world| {
@@ -55,12 +49,7 @@ fn shuttle_a_passer_by_does_not_barge_in() {
         world.visits.visit(held);
         let (first, passer, second) = (join(first), join(passer), join(second));
         assert!(first < second, "first come, first served");
-        assert!(
-            passer.is_none_or(|passer| first < passer),
-            "the head of the queue was passed over"
-        );
-        drop(above);
-        world.settle();
+        assert!(passer.is_none_or(|passer| first < passer), "it barged in");
     });
 }
 
@@ -72,9 +61,7 @@ fn shuttle_a_passer_by_does_not_barge_in() {
 /// its waker in two steps; a hand-over drops the waker.
 #[test]
 fn shuttle_a_waiter_that_leaves_passes_the_lease_on() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(LONG);
+    check_with_holder(LONG, |world, held| {
         let [leaver, next] = world.queue(LONG);
         let leaver = thread::spawn(|| drop(leaver));
         let next = world.spawn(|world| world.go_on(next));
@@ -82,8 +69,6 @@ fn shuttle_a_waiter_that_leaves_passes_the_lease_on() {
         world.visits.visit(held);
         join(leaver);
         assert!(join(next) < join(late), "first come, first served");
-        drop(above);
-        world.settle();
     });
 }
 
@@ -94,9 +79,7 @@ fn shuttle_a_waiter_that_leaves_passes_the_lease_on() {
 /// takes it away while others wait.
 #[test]
 fn shuttle_a_queue_that_comes_and_goes_loses_no_waiter() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(LONG);
+    check_with_holder(LONG, |world, held| {
         let leaver = world.spawn(|world| {
             let mut acquire = Box::pin(world.locks.acquire(KEY, 2, LONG));
             if let Some(lease) = poll(&mut acquire) {
@@ -109,8 +92,6 @@ fn shuttle_a_queue_that_comes_and_goes_loses_no_waiter() {
         join(leaver);
         join(waiter);
         join(passer);
-        drop(above);
-        world.settle();
     });
 }
 
@@ -122,21 +103,11 @@ fn shuttle_a_queue_that_comes_and_goes_loses_no_waiter() {
 fn shuttle_a_lease_that_passes_on_keeps_its_slot() {
     check(|| {
         let world = World::with(64, Some(1), false);
-        let held = world
-            .locks
-            .try_acquire(KEY, 1, LONG)
-            .expect("there is room");
-        let held = held.into_owned();
+        let held = world.lease(KEY, LONG);
         let [first] = world.queue(LONG);
         let first = world.spawn(|world| world.go_on(first));
-        let other = world.spawn(|world| {
-            // The limit counts all keys, so this lease may not exist beside the other key's.
-            match world.locks.try_acquire(OTHER, 2, LONG) {
-                Ok(lease) => world.visits.work_beside(lease),
-                Err(AcquireError::CapacityExceeded { capacity: 1 }) => {}
-                Err(other) => panic!("{other:?}"),
-            }
-        });
+        // The limit counts all keys, so this lease may not exist beside the other key's.
+        let other = world.spawn(|world| world.pass_beside(OTHER, 2));
         world.visits.visit(held);
         join(first);
         join(other);

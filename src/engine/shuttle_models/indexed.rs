@@ -2,8 +2,6 @@
 //! spaces.
 
 use super::*;
-use crate::Mode;
-use crate::routing::{Routes, Routing, Span};
 
 /// A node with an index and one open shard.
 fn indexed(routing: Routing, span: &Span, max_leases: Option<usize>) -> Arc<World> {
@@ -13,18 +11,8 @@ fn indexed(routing: Routing, span: &Span, max_leases: Option<usize>) -> Arc<Worl
         routes,
         ..plain
     });
-    open(&world, span);
+    assert_eq!(world.shards().open(span, 1), Ok(()));
     world
-}
-
-fn open(world: &World, span: &Span) {
-    let node = world.engine.node().expect("a node");
-    assert_eq!(node.open(span, 1), Ok(()));
-}
-
-fn close(world: &World, span: &Span) {
-    let node = world.engine.node().expect("a node");
-    assert_eq!(node.close(std::slice::from_ref(span)), Ok(()));
 }
 
 /// The only slot is taken in another shard. So the waiter's key has a mark and no lease, and only
@@ -36,11 +24,11 @@ fn close(world: &World, span: &Span) {
 fn shuttle_a_close_finds_a_waiter_for_a_free_key_in_the_index() {
     check(|| {
         let world = indexed(Routing::Caller { slots: 2 }, &Span::from(0), Some(1));
-        open(&world, &Span::from(1));
+        assert_eq!(world.shards().open(&Span::from(1), 1), Ok(()));
         let [key, other] = [0, 1].map(|slot| Key::from_raw(1).in_slot(slot, &world.engine.seed));
         let _only_slot = world.locks.try_acquire(other, 1, LONG).expect("free");
         let waiter = world.spawn(move |world| world.locks.acquire(key, 2, LONG).wait().map(drop));
-        close(&world, &Span::from(0));
+        assert_eq!(world.shards().close(&[Span::from(0)]), Ok(()));
         assert!(matches!(join(waiter), Err(AcquireError::NotServed { .. })));
     });
 }
@@ -57,7 +45,7 @@ fn shuttle_a_close_finds_the_first_lock_of_a_space() {
             drop(transaction.try_lock_at(&space, 7, Mode::Exclusive));
             transaction
         });
-        close(&world, &all);
+        assert_eq!(world.shards().close(&[all]), Ok(()));
         let _transaction = join(locker);
         assert!(world.locks.is_empty(), "a closed shard has a lock");
     });

@@ -2,10 +2,9 @@
 //! has.
 
 use super::*;
+use crate::TransactionPart;
 use crate::engine::journal::{Delta, Log};
-use crate::routing::{Routes, Routing, Span};
 use crate::types::HolderId;
-use crate::{Mode, TransactionPart};
 
 /// A node whose only shard has a journal.
 fn journaled() -> (Arc<World>, Arc<Log>) {
@@ -78,11 +77,7 @@ fn shuttle_a_change_is_in_a_cut_or_noted_for_the_next() {
 fn shuttle_a_hand_over_is_in_a_cut_or_noted_for_the_next() {
     check(|| {
         let (world, log) = journaled();
-        let lease = world
-            .locks
-            .try_acquire(KEY, 1, LONG)
-            .expect("free")
-            .into_owned();
+        let lease = world.lease(KEY, LONG);
         let waiter = world.spawn(|world| {
             let lease = world.locks.acquire(KEY, 2, LONG).wait().expect("its turn");
             if toss() {
@@ -104,11 +99,7 @@ fn shuttle_a_hand_over_is_in_a_cut_or_noted_for_the_next() {
 fn shuttle_a_heartbeat_is_in_a_cut_or_noted_for_the_next() {
     check(|| {
         let (world, log) = journaled();
-        let session = world
-            .locks
-            .session(1, 9 * TICK)
-            .expect("valid")
-            .into_owned();
+        let session = world.session(9 * TICK);
         let _ = session.try_acquire(KEY).expect("free").detach();
         world.clock.advance(TICK);
         let keeper = thread::spawn(move || session.keep_alive().map(|_| session));
@@ -156,10 +147,8 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
         let (world, log) = journaled();
         let lock = |world: &World, step, mode| {
             let part = TransactionPart::new(&world.engine, HolderId::new(1, 1), LONG, None);
-            let locked = part
-                .at_step(step)
-                .try_lock_range(&world.locks.space(KEY), 1..9, mode);
-            locked.expect("free");
+            let (part, space) = (part.at_step(step), world.locks.space(KEY));
+            part.try_lock_range(&space, 1..9, mode).expect("free");
         };
         lock(&world, 1, Mode::Shared);
         world.commit(&log);

@@ -1,9 +1,8 @@
 //! Leases in lanes (`queue/lanes.rs`), against the operations that close them.
 
+use super::freezes::token_if_served;
 use super::*;
-use crate::Mode;
 use crate::error::ReleaseError;
-use crate::routing::Span;
 
 impl World {
     fn intend(&self) -> Result<Lease<'static>, AcquireError> {
@@ -41,11 +40,8 @@ fn shuttle_a_writer_waits_for_the_leases_in_lanes() {
             let written = world.visits.highest.load(PlainOrdering::SeqCst);
             assert!(lease.token().get() > written, "I2");
             thread::yield_now();
-            assert_eq!(
-                world.visits.highest.load(PlainOrdering::SeqCst),
-                written,
-                "I1"
-            );
+            let later = world.visits.highest.load(PlainOrdering::SeqCst);
+            assert_eq!(later, written, "I1");
             assert_eq!(lease.release(), Ok(()));
         };
         let other = world.spawn(visit);
@@ -66,11 +62,8 @@ fn shuttle_a_lease_in_a_lane_ends_once() {
         let lease = world.in_lane();
         let token = lease.token();
         let releaser = world.spawn(move |world| world.locks.release(KEY, token).is_ok());
-        assert_ne!(
-            lease.release().is_ok(),
-            join(releaser),
-            "both or neither ended it"
-        );
+        let is_released = lease.release().is_ok();
+        assert_ne!(is_released, join(releaser), "both or neither ended it");
         world.settle_lanes();
     });
 }
@@ -86,11 +79,7 @@ fn shuttle_a_grant_in_a_lane_is_refused_or_exported() {
             let export = world.shards().export(&span, 2).expect("frozen");
             Vec::from_iter(export.content.leases.iter().map(|lease| lease.token))
         });
-        let second = match world.intend() {
-            Ok(lease) => Some(lease.detach().get()),
-            Err(AcquireError::NotServed { .. }) => None,
-            Err(other) => panic!("{other:?}"),
-        };
+        let second = token_if_served(world.intend());
         let (token, released) = (first.token().get(), first.release());
         let mut exported = join(exporter);
         match released {

@@ -26,8 +26,7 @@ fn shuttle_one_of_the_blocked_threads_turns_the_wheel() {
     check(|| {
         let clock = ManualClock::new();
         let world = World::by(Arc::new(Running(clock.clone())), clock, 64, None, false);
-        let released = world.locks.try_acquire(OTHER, 1, LONG).expect("free");
-        let released = released.into_owned();
+        let released = world.lease(OTHER, LONG);
         let expires = world.locks.try_acquire(KEY, 1, 2 * TICK).expect("free");
         expires.detach();
         let other = world.spawn(|world| {
@@ -67,10 +66,7 @@ fn shuttle_a_late_answer_is_no_lease_of_the_past() {
         assert_eq!(held.release(), Ok(()));
         let was_taken = taken.load(PlainOrdering::SeqCst) == 1;
         let reported = poll(&mut late).map(|answer| answer.expect("it is granted or waits"));
-        assert!(
-            reported.is_none() || !was_taken,
-            "I1: owner 5 holds the key"
-        );
+        assert!(reported.is_none() || !was_taken, "I1: owner 5 holds it");
         drop(join(next));
         if reported.is_none() {
             let lease = poll(&mut late).expect("it is its turn").expect("granted");
@@ -94,8 +90,7 @@ fn shuttle_a_poll_keeps_all_keys_or_none() {
         let blocker = blocker.into_owned();
         let all = world.locks.acquire_all([KEY, OTHER], 1, 3 * TICK);
         let mut all = Box::pin(all.into_owned());
-        let mut context = Context::from_waker(Waker::noop());
-        assert!(all.as_mut().poll(&mut context).is_pending());
+        assert!(poll(&mut all).is_none());
         // A poll at this time would keep the keys for longer. A poll at the time of the other owner
         // comes too late.
         world.clock.advance(TICK);
@@ -105,10 +100,7 @@ fn shuttle_a_poll_keeps_all_keys_or_none() {
             lease.ok().map(Lease::into_owned)
         });
         assert_eq!(blocker.release(), Ok(()));
-        let held = match all.as_mut().poll(&mut context) {
-            Poll::Ready(held) => Some(held.expect("granted")),
-            Poll::Pending => None,
-        };
+        let held = poll(&mut all).map(|held| held.expect("granted"));
         let next = join(next);
         let both = held.as_ref().is_some_and(|set| set.is_live())
             && next.as_ref().is_some_and(Lease::is_live);
@@ -131,7 +123,7 @@ fn shuttle_a_session_that_is_over_is_granted_nothing() {
         let world = World::new();
         let session = world.locks.session(1, 2 * TICK).expect("in range");
         // The table holds the one, and a queue the other.
-        let mode = either(crate::Mode::Exclusive, crate::Mode::Permit { of: 1 });
+        let mode = either(Mode::Exclusive, Mode::Permit { of: 1 });
         let other = world.spawn(|world| {
             let seen = if toss() {
                 world.locks.iter().next()

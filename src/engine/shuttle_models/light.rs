@@ -8,9 +8,7 @@ use super::*;
 /// Has found: a release does not serve the queue.
 #[test]
 fn shuttle_a_light_lease_ends_once() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(LONG);
+    check_with_holder(LONG, |world, held| {
         let [mut first] = world.queue(LONG);
         drop(held);
         let lease = poll(&mut first).expect("its turn").expect("granted");
@@ -22,12 +20,7 @@ fn shuttle_a_light_lease_ends_once() {
         let is_released = lease.release().is_ok();
         assert_ne!(is_released, join(releaser), "both or neither ended it");
         let next = world.visits.visit(join(next).expect("its turn"));
-        assert!(
-            token < next && next < join(late),
-            "first come, first served"
-        );
-        drop(above);
-        world.settle();
+        assert!(token < next && next < join(late), "not in their order");
     });
 }
 

@@ -1,7 +1,8 @@
 //! Leases that share a key, upgrades, entries and sessions.
 
+use super::together::Sharers;
 use super::*;
-use crate::{Loss, Mode, ReleaseError};
+use crate::{Loss, ReleaseError};
 
 /// Readers and a writer. The key has a queue only while one of them waits.
 ///
@@ -11,42 +12,32 @@ use crate::{Loss, Mode, ReleaseError};
 fn shuttle_sharers_and_writers_never_meet() {
     check(|| {
         let world = World::new();
-        let inside = Arc::new(Plain::new(0));
-        let readers: Vec<_> = (2..4)
-            .map(|owner| {
-                let inside = Arc::clone(&inside);
-                world.spawn(move |world| {
-                    let reader = world.locks.acquire(KEY, owner, LONG).shared();
-                    let lease = if toss() {
-                        reader.wait()
-                    } else {
-                        reader.try_now()
-                    };
-                    if let Ok(lease) = lease {
-                        inside.fetch_add(1, PlainOrdering::SeqCst);
-                        assert!(lease.is_live(), "I3");
-                        assert_eq!(world.visits.inside.load(PlainOrdering::SeqCst), 0, "I1");
-                        inside.fetch_sub(1, PlainOrdering::SeqCst);
-                        assert_eq!(lease.release(), Ok(()));
-                    }
-                })
-            })
-            .collect();
-        let writer = {
-            let inside = Arc::clone(&inside);
+        let inside = Sharers::default();
+        let readers = [2, 3].map(|owner| {
+            let inside = inside.clone();
             world.spawn(move |world| {
-                for _ in 0..2 {
-                    let lease = match toss() {
-                        true => world.locks.acquire(KEY, 4, LONG).wait().ok(),
-                        false => world.locks.try_acquire(KEY, 4, LONG).ok(),
-                    };
-                    if let Some(lease) = lease {
-                        assert_eq!(inside.load(PlainOrdering::SeqCst), 0, "I1");
-                        world.visits.visit(lease);
-                    }
+                let reader = world.locks.acquire(KEY, owner, LONG).shared();
+                let lease = match toss() {
+                    true => reader.wait(),
+                    false => reader.try_now(),
+                };
+                if let Ok(lease) = lease {
+                    inside.visit(world, lease);
                 }
             })
-        };
+        });
+        let writer = world.spawn(move |world| {
+            for _ in 0..2 {
+                let lease = match toss() {
+                    true => world.locks.acquire(KEY, 4, LONG).wait().ok(),
+                    false => world.locks.try_acquire(KEY, 4, LONG).ok(),
+                };
+                if let Some(lease) = lease {
+                    inside.assert_none();
+                    world.visits.visit(lease);
+                }
+            }
+        });
         readers.into_iter().for_each(join);
         join(writer);
         world.settle();
@@ -102,14 +93,12 @@ fn shuttle_of_two_upgraders_one_goes_on() {
 /// state has changed.
 #[test]
 fn shuttle_a_lease_that_is_entered_again_ends_once() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(LONG);
+    check_with_holder(LONG, |world, held| {
         let token = held.token();
         let enterer = world.spawn(move |world| {
             match world.locks.acquire(KEY, 1, LONG).reentrant().try_now() {
                 // The lease is the first one, or a new one if the first was over already.
-                Ok(lease) => lease.release().is_ok() && lease_was(token, &world.locks),
+                Ok(lease) => lease.release().is_ok() && world.locks.validate(KEY, token).is_ok(),
                 Err(AcquireError::Held { .. }) => false,
                 Err(other) => panic!("{other:?}"),
             }
@@ -125,13 +114,7 @@ fn shuttle_a_lease_that_is_entered_again_ends_once() {
         join(enterer);
         join(other);
         assert!(join(waiter) > token);
-        drop(above);
-        world.settle();
     });
-}
-
-fn lease_was(token: FencingToken, locks: &LockManager) -> bool {
-    locks.validate(KEY, token).is_ok()
 }
 
 /// A session reaches its deadline while it is kept alive. All its leases go on, or none.
@@ -142,15 +125,9 @@ fn lease_was(token: FencingToken, locks: &LockManager) -> bool {
 fn shuttle_a_session_lives_or_dies_for_all() {
     check(|| {
         let world = World::driven();
-        let session = world
-            .locks
-            .session(1, 10 * TICK)
-            .expect("in range")
-            .into_owned();
-        let (key, other) = (
-            session.try_acquire(KEY).expect("free").into_owned(),
-            session.try_acquire(OTHER).expect("free").into_owned(),
-        );
+        let session = world.session(10 * TICK);
+        let lease = |key| session.try_acquire(key).expect("free").into_owned();
+        let (key, other) = (lease(KEY), lease(OTHER));
         let waiter = world.spawn(|world| world.wait(5));
         world.pass(9 * TICK);
         let time = world.spawn(|world| world.pass(TICK));
@@ -183,7 +160,7 @@ fn shuttle_a_session_lives_or_dies_for_all() {
 fn shuttle_a_lease_of_a_session_ends_once() {
     check(|| {
         let world = World::new();
-        let session = world.locks.session(1, LONG).expect("in range").into_owned();
+        let session = world.session(LONG);
         let lease = session.try_acquire(KEY).expect("free").into_owned();
         let token = lease.token();
         let waits = toss();
@@ -191,7 +168,7 @@ fn shuttle_a_lease_of_a_session_ends_once() {
             if waits {
                 assert!(world.wait(5) > token, "I2");
             } else {
-                // It sees the session's lease, or of none.
+                // It sees the session's lease, or none.
                 let holder = world.locks.holder(KEY);
                 assert!(holder.is_none_or(|holder| holder.token == token));
             }
@@ -220,9 +197,7 @@ fn shuttle_a_lease_of_a_session_ends_once() {
 /// that ends a lease does not set the signals.
 #[test]
 fn shuttle_a_loss_is_signalled_once_and_always() {
-    check(|| {
-        let world = World::new();
-        let (held, above) = world.hold(LONG);
+    check_with_holder(LONG, |world, held| {
         let token = held.token();
         let ender = world.spawn(move |world| match toss() {
             true => world.locks.release(KEY, token).is_ok(),
@@ -230,13 +205,11 @@ fn shuttle_a_loss_is_signalled_once_and_always() {
         });
         let watcher = world.spawn(move |_| {
             let loss = shuttle::future::block_on(held.lost());
-            assert!(matches!(loss, Loss::Released | Loss::Revoked), "{loss:?}");
+            assert_matches!(loss, Loss::Released | Loss::Revoked);
             assert!(!held.is_live());
         });
         assert!(join(ender));
         join(watcher);
-        drop(above);
-        world.settle();
     });
 }
 
@@ -254,10 +227,8 @@ fn shuttle_acquisitions_of_the_same_keys_all_get_them() {
                 let all = world.locks.acquire_all(keys, keys[0], LONG);
                 let held = shuttle::future::block_on(all).expect("in the end");
                 let token = held.token(world.locks.key(KEY)).expect("one of them");
-                let before = world
-                    .visits
-                    .highest
-                    .swap(token.get(), PlainOrdering::SeqCst);
+                let highest = &world.visits.highest;
+                let before = highest.swap(token.get(), PlainOrdering::SeqCst);
                 assert!(before < token.get(), "I2");
                 assert!(held.is_live());
                 assert_eq!(held.release(), Ok(()));
@@ -265,8 +236,7 @@ fn shuttle_acquisitions_of_the_same_keys_all_get_them() {
         });
         let leaver = world.spawn(|world| {
             let mut all = Box::pin(world.locks.acquire_all([KEY, OTHER], 3, LONG));
-            let mut context = Context::from_waker(Waker::noop());
-            let _ = all.as_mut().poll(&mut context);
+            let _ = poll(&mut all);
         });
         threads.into_iter().for_each(join);
         join(leaver);

@@ -1,7 +1,6 @@
 //! The names of keys (rule P), on a node that routes by ranges.
 
 use super::*;
-use crate::routing::{Routes, Routing, Span};
 
 /// A node with one bucket.
 fn ranged() -> Arc<World> {

@@ -5,7 +5,7 @@ use super::*;
 /// Asks in one of seven ways. Returns how long the key's leases last, according to the answer.
 fn ask(world: &World, key: u64) -> Vec<Duration> {
     let locks = &world.locks;
-    let reported: Vec<crate::Holder> = match shuttle::rand::thread_rng().gen_range(0..7) {
+    let reported: Vec<crate::Holder> = match thread_rng().gen_range(0..7) {
         0 => locks.holder(key).into_iter().collect(),
         1 => locks.holders(key),
         2 => {
@@ -33,6 +33,15 @@ fn ask(world: &World, key: u64) -> Vec<Duration> {
     reported.iter().map(|holder| holder.remaining).collect()
 }
 
+/// Asks about the key from another thread. Each lease that it finds must last for `LONG`.
+fn spawn_reader(world: &Arc<World>) -> JoinHandle<()> {
+    world.spawn(|world| {
+        for remaining in ask(world, KEY) {
+            assert_eq!(remaining, LONG);
+        }
+    })
+}
+
 /// A lease that ends with its session is reported with its last deadline, or not at all.
 ///
 /// Has found: the deadline is read from a session that is over by then.
@@ -40,15 +49,9 @@ fn ask(world: &World, key: u64) -> Vec<Duration> {
 fn shuttle_a_lease_is_reported_as_it_was_while_its_session_closes() {
     check(|| {
         let world = World::new();
-        let session = world.locks.session(1, LONG).expect("in range").into_owned();
+        let session = world.session(LONG);
         let lease = session.try_acquire(KEY).expect("free").into_owned();
-        let readers = [(); 2].map(|()| {
-            world.spawn(|world| {
-                for remaining in ask(world, KEY) {
-                    assert_eq!(remaining, LONG);
-                }
-            })
-        });
+        let readers = [(); 2].map(|()| spawn_reader(&world));
         assert_eq!(session.close(), Ok(()));
         assert!(!lease.is_live());
         readers.into_iter().for_each(join);
@@ -74,11 +77,7 @@ fn shuttle_an_unfinished_acquire_all_is_reported_as_if_it_ended_now() {
             assert!(held.is_live());
             assert_eq!(held.release(), Ok(()));
         });
-        let reader = world.spawn(|world| {
-            for remaining in ask(world, KEY) {
-                assert_eq!(remaining, LONG);
-            }
-        });
+        let reader = spawn_reader(&world);
         assert_eq!(held.release(), Ok(()));
         join(reader);
         join(all);
@@ -95,7 +94,7 @@ fn shuttle_an_unfinished_acquire_all_is_reported_as_if_it_ended_now() {
 fn shuttle_a_key_under_a_lock_delay_is_reported_throughout() {
     check(|| {
         let world = World::new();
-        let session = world.locks.session(1, LONG).expect("in range").into_owned();
+        let session = world.session(LONG);
         let lease = session.acquire(KEY).min_hold(LONG).try_now();
         let lease = lease.expect("free").into_owned();
         let reader = world.spawn(|world| {
@@ -125,11 +124,7 @@ fn shuttle_a_key_under_a_lock_delay_is_reported_throughout() {
 fn shuttle_a_lease_that_moves_to_its_queue_is_reported_throughout() {
     check(|| {
         let world = World::new();
-        let lease = world
-            .locks
-            .try_acquire(KEY, 1, LONG)
-            .expect("free")
-            .into_owned();
+        let lease = world.lease(KEY, LONG);
         let reader = world.spawn(|world| {
             // `iter` may miss a lease that moves, so it is left out here.
             let reported = match toss() {
@@ -150,7 +145,7 @@ fn shuttle_a_lease_that_moves_to_its_queue_is_reported_throughout() {
 
 fn ask_at_once(world: &World) -> usize {
     let locks = &world.locks;
-    match shuttle::rand::thread_rng().gen_range(0..4) {
+    match thread_rng().gen_range(0..4) {
         0 => usize::from(locks.holder(KEY).is_some()),
         1 => locks.holders(KEY).len(),
         2 => locks.checkpoint().leases().count(),
@@ -168,23 +163,15 @@ fn ask_at_once(world: &World) -> usize {
 fn shuttle_the_next_holder_is_reported_throughout() {
     check(|| {
         let world = World::new();
-        let held = world
-            .locks
-            .try_acquire(KEY, 1, LONG)
-            .expect("free")
-            .into_owned();
+        let held = world.lease(KEY, LONG);
         let [mut waits] = world.queue(LONG);
         let owner = crate::OwnerId(10);
         let reader = world.spawn(move |world| {
             let found = world.locks.snapshot();
-            let holds = found
-                .iter()
-                .flat_map(|key| &key.holders)
-                .any(|holder| holder.owner == owner);
-            let waits = found
-                .iter()
-                .flat_map(|key| &key.waiters)
-                .any(|waiter| waiter.owner == owner);
+            let mut holders = found.iter().flat_map(|key| &key.holders);
+            let mut waiters = found.iter().flat_map(|key| &key.waiters);
+            let holds = holders.any(|holder| holder.owner == owner);
+            let waits = waiters.any(|waiter| waiter.owner == owner);
             assert!(holds || waits, "{found:?}");
         });
         assert_eq!(held.release(), Ok(()));
@@ -204,18 +191,14 @@ fn shuttle_the_next_holder_is_reported_throughout() {
 fn shuttle_the_next_wakeup_is_not_late_beside_another_turn() {
     check(|| {
         let world = World::new();
-        let lease = world.locks.try_acquire(KEY, 1, 100 * TICK).expect("free");
-        let lease = lease.into_owned();
+        let lease = world.lease(KEY, 100 * TICK);
         world.clock.advance(50 * TICK);
         // The renewed lease stays where it is in the wheel, which visits it at its old deadline.
         let until = lease.renew(100 * TICK).expect("it is live");
         world.clock.advance(51 * TICK);
         let turn = world.spawn(|world| _ = world.locks.advance());
         let reported = world.locks.next_wakeup();
-        assert!(
-            reported.is_some_and(|reported| reported <= until),
-            "{reported:?}"
-        );
+        assert!(reported.is_some_and(|at| at <= until), "{reported:?}");
         join(turn);
         assert_eq!(lease.release(), Ok(()));
         world.settle();

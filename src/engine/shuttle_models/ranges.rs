@@ -1,7 +1,6 @@
 //! Ranges of a space, against positions in them.
 
 use super::*;
-use crate::Mode;
 
 /// Two writers lock positions, and a reader the range. One writer locks two, and so may pass the
 /// range that waits for it.

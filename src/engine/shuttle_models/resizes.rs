@@ -19,12 +19,11 @@ fn shuttle_a_queue_moves_with_its_bucket() {
         let second = world.spawn(|world| world.wait(3));
         let crowd = world.spawn(|world| {
             let keys = 100..100 + OTHERS;
-            let leases = keys.map(|key| world.locks.try_acquire(key, 4, LONG));
-            let leases: Vec<_> = leases
-                .map(|lease| lease.expect("the key is free"))
+            let leases: Vec<_> = keys
+                .map(|key| world.locks.try_acquire(key, 4, LONG))
                 .collect();
             for lease in leases {
-                assert_eq!(lease.release(), Ok(()));
+                assert_eq!(lease.expect("the key is free").release(), Ok(()));
             }
         });
         let helper = world.spawn(|world| world.locks.advance());

@@ -1,8 +1,6 @@
 //! Terms that lapse and are renewed (`engine/authority/lapse.rs`, `engine/shards/terms.rs`).
 
 use super::*;
-use crate::Mode;
-use crate::routing::{Routes, Routing, Span};
 
 impl World {
     /// A node with the shards 0 and 1, which have no terms yet.
@@ -15,11 +13,8 @@ impl World {
     }
 
     fn extend(&self, slot: u32, until: Duration) {
-        assert_eq!(
-            self.shards()
-                .extend_term(&Span::from(slot), at(until).as_nanos()),
-            Ok(())
-        );
+        let (span, until) = (Span::from(slot), at(until).as_nanos());
+        assert_eq!(self.shards().extend_term(&span, until), Ok(()));
     }
 
     fn key_in(&self, slot: u32, key: u64) -> Key {
@@ -34,24 +29,17 @@ fn shuttle_a_late_term_leaves_no_waiter_behind() {
         let world = World::with_shard_terms();
         let key = world.key_in(0, KEY);
         world.extend(0, TICK);
-        let lease = world
-            .locks
-            .try_acquire(key, 1, LONG)
-            .expect("free")
-            .into_owned();
+        let lease = world.locks.try_acquire(key, 1, LONG);
+        let lease = lease.expect("free").into_owned();
         let mut waiter = Box::pin(world.locks.acquire(key, 2, LONG));
-        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        assert!(waiter.as_mut().poll(&mut context).is_pending());
+        assert!(poll(&mut waiter).is_none());
         world.clock.advance(TICK);
         let releaser = world.spawn(move |_| drop(lease));
         let alarm = world.spawn(|world| world.locks.advance());
         world.extend(0, LONG);
         join(releaser);
         join(alarm);
-        assert!(matches!(
-            waiter.as_mut().poll(&mut context),
-            std::task::Poll::Ready(Ok(_))
-        ));
+        assert_matches!(poll(&mut waiter), Some(Ok(_)));
     });
 }
 
@@ -85,12 +73,8 @@ fn shuttle_a_renewed_shard_grants_until_its_new_term_ends() {
         let leader = world.spawn(|world| world.extend(0, 3 * TICK));
         world.locks.advance();
         join(leader);
-        let ask = || {
-            world
-                .locks
-                .try_acquire(world.key_in(0, KEY), 1, LONG)
-                .map(drop)
-        };
+        let key = world.key_in(0, KEY);
+        let ask = || world.locks.try_acquire(key, 1, LONG).map(drop);
         assert_eq!(ask(), Ok(()));
         world.clock.advance(2 * TICK);
         assert_eq!(ask(), Err(AcquireError::AuthorityLost), "I1");

@@ -7,11 +7,11 @@ const SHORT: Duration = Duration::from_millis(4);
 
 /// Counts the holders that share a key. [`Visits`] has the one that does not share.
 #[derive(Clone, Default)]
-struct Sharers(Arc<Plain>);
+pub(super) struct Sharers(Arc<Plain>);
 
 impl Sharers {
     /// Works under a shared lease. No holder of an exclusive lease may be inside (I1).
-    fn visit(&self, world: &World, lease: Lease<'_>) -> FencingToken {
+    pub(super) fn visit(&self, world: &World, lease: Lease<'_>) -> FencingToken {
         let token = lease.token();
         self.0.fetch_add(1, PlainOrdering::SeqCst);
         assert!(lease.is_live(), "I3: the lease of token {token} is over");
@@ -22,7 +22,7 @@ impl Sharers {
         token
     }
 
-    fn assert_none(&self) {
+    pub(super) fn assert_none(&self) {
         assert_eq!(self.0.load(PlainOrdering::SeqCst), 0, "I1: it is shared");
     }
 }
@@ -69,8 +69,7 @@ fn keep_session(world: &Arc<World>, keys: [u64; 2]) -> JoinHandle<()> {
 fn shuttle_all_at_once() {
     check(|| {
         let world = World::with(1, None, false);
-        let held = world.locks.try_acquire(KEY, 1, SHORT);
-        let held = held.expect("the key is free").into_owned();
+        let held = world.lease(KEY, SHORT);
         let token = held.token();
         let [first, leaver] = world.queue(LONG);
         let sharers = Sharers::default();
@@ -97,7 +96,7 @@ fn shuttle_all_at_once() {
         let first = world.spawn(move |world| {
             let lease = shuttle::future::block_on(first).expect("the lease passes on");
             seen.assert_none();
-            let seen_at = world.clock_reads();
+            let seen_at = world.clock.now();
             done();
             (world.visits.visit(lease), seen_at)
         });
@@ -132,10 +131,7 @@ fn shuttle_all_at_once() {
 
         let until = join(holder);
         let (first, from) = join(first);
-        assert!(
-            from >= until,
-            "I5: granted at {from:?}, promised until {until:?}"
-        );
+        assert!(from >= until, "I5: granted at {from:?}, before {until:?}");
         assert!(first > token && join(sharer) > first, "I2, and in turn");
         join(leaver);
         join(session);
@@ -190,10 +186,7 @@ fn shuttle_all_at_once_is_driven() {
         if toss() {
             assert!(session.close().is_ok() <= kept, "its time was over");
         }
-        assert!(
-            !lease.is_live(),
-            "kept alive at the very beginning, or not at all"
-        );
+        assert!(!lease.is_live(), "kept alive at the start, or not at all");
         let firsts = [join(first), join(second)];
         assert!(firsts.is_sorted() && firsts[0] > token, "I2");
         join(leaver);

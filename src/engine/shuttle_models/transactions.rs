@@ -3,7 +3,22 @@
 
 use super::*;
 use crate::engine::Policy;
-use crate::{Mode, Prevention, Transaction, TransactionError};
+use crate::{Prevention, Transaction, TransactionError};
+
+/// A manager that prevents deadlocks by that rule.
+fn preventing(rule: Prevention) -> Arc<World> {
+    let deadlocks = Policy {
+        prevention: Some(rule),
+        ..Policy::default()
+    };
+    World::of(|plain| Options { deadlocks, ..plain })
+}
+
+/// A transaction with its age as its owner's number.
+fn aged(world: &World, age: u64) -> Transaction<'static> {
+    let work = world.locks.transaction(age, LONG);
+    work.with_age(age).into_owned()
+}
 
 /// Locks a key, or the position of that number, exclusively.
 fn lock(
@@ -75,10 +90,8 @@ fn shuttle_an_abort_is_reported_as_such() {
             assert_eq!(error, AcquireError::Aborted { by: None });
         }
         let error = work.commit().err();
-        assert_eq!(
-            error,
-            join(aborter).then_some(TransactionError::Aborted { by: None })
-        );
+        let aborted = TransactionError::Aborted { by: None };
+        assert_eq!(error, join(aborter).then_some(aborted));
         world.settle();
     });
 }
@@ -137,18 +150,10 @@ fn shuttle_a_cycle_of_the_order_has_no_victim() {
 #[test]
 fn shuttle_no_deadlock_is_reported_among_ages() {
     check(|| {
-        let deadlocks = Policy {
-            prevention: Some(either(Prevention::WaitDie, Prevention::WoundWait)),
-            ..Policy::default()
-        };
-        let world = World::of(|plain| Options { deadlocks, ..plain });
+        let world = preventing(either(Prevention::WaitDie, Prevention::WoundWait));
         let both = [(KEY, toss()), (OTHER, toss())];
         let ready = [(0, 1), (1, 2)].map(|(at, age)| {
-            let mut work = world
-                .locks
-                .transaction(age, LONG)
-                .with_age(age)
-                .into_owned();
+            let mut work = aged(&world, age);
             lock(&world, &mut work, both[at]).expect("free");
             (work, both[1 - at])
         });
@@ -156,12 +161,9 @@ fn shuttle_no_deadlock_is_reported_among_ages() {
             ready.map(|(mut work, next)| world.spawn(move |world| lock(world, &mut work, next)));
         let [older, younger] = threads.map(join);
         older.expect("the older one gets through");
-        assert!(
-            matches!(
-                younger,
-                Err(AcquireError::TooYoung { .. } | AcquireError::Aborted { .. })
-            ),
-            "{younger:?}"
+        assert_matches!(
+            younger,
+            Err(AcquireError::TooYoung { .. } | AcquireError::Aborted { .. })
         );
         world.settle();
     });
@@ -175,27 +177,14 @@ fn shuttle_no_deadlock_is_reported_among_ages() {
 #[test]
 fn shuttle_no_wait_escapes_wait_die_or_wound_wait() {
     check(|| {
-        let rule = either(Prevention::WaitDie, Prevention::WoundWait);
-        let deadlocks = Policy {
-            prevention: Some(rule),
-            ..Policy::default()
-        };
-        let (world, wanted) = (
-            World::of(|plain| Options { deadlocks, ..plain }),
-            (KEY, toss()),
+        let (rule, ages) = either(
+            (Prevention::WaitDie, [1, 2]),
+            (Prevention::WoundWait, [2, 1]),
         );
-        let ages = if rule == Prevention::WaitDie {
-            [1, 2]
-        } else {
-            [2, 1]
-        };
+        let (world, wanted) = (preventing(rule), (KEY, toss()));
         let [keeps, asks] = ages.map(|age| {
             world.spawn(move |world| {
-                let mut work = world
-                    .locks
-                    .transaction(age, LONG)
-                    .with_age(age)
-                    .into_owned();
+                let mut work = aged(world, age);
                 let locked = lock(world, &mut work, wanted);
                 assert!(age == 2 || locked.is_ok(), "the older one gives way");
                 (age == ages[0]).then_some(work)
@@ -216,9 +205,8 @@ fn shuttle_a_lost_lock_is_noticed_by_the_next_one() {
     check(|| {
         let world = World::new();
         let mut work = world.locks.transaction(1, LONG);
-        let token = work
-            .try_lock(KEY, either(Mode::Shared, Mode::Exclusive))
-            .expect("free");
+        let mode = either(Mode::Shared, Mode::Exclusive);
+        let token = work.try_lock(KEY, mode).expect("free");
         work.try_lock(OTHER, Mode::Exclusive).expect("free");
         // The hand-over keeps the intervention under way after the lock has ended.
         let [waiter] = world.queue(LONG);
