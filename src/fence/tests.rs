@@ -8,6 +8,19 @@ fn token(value: u64) -> FencingToken {
     FencingToken::new(value).unwrap()
 }
 
+/// Runs `work` in four threads at once, with the numbers 0 to 3.
+fn in_four_threads(work: impl Fn(u64) + Sync) {
+    let (start, work) = (&Barrier::new(4), &work);
+    thread::scope(|scope| {
+        for lane in 0..4 {
+            scope.spawn(move || {
+                start.wait();
+                work(lane);
+            });
+        }
+    });
+}
+
 #[test]
 fn a_lower_token_is_refused_and_both_numbers_are_named() {
     let fence = Fence::new();
@@ -17,17 +30,13 @@ fn a_lower_token_is_refused_and_both_numbers_are_named() {
     let stale = fence.check(token(33)).unwrap_err();
     assert_eq!((stale.presented, stale.highest), (token(33), token(34)));
     let text = stale.to_string();
-    assert!(
-        text.contains("33") && text.contains("34") && text.contains("acquire"),
-        "{text}"
-    );
+    let parts = ["33", "34", "acquire"];
+    assert!(parts.iter().all(|part| text.contains(part)), "{text}");
     // The refused token changed nothing.
     assert_eq!(fence.highest(), Some(token(34)));
     assert_eq!(fence.check(FencingToken::MAX), Ok(()));
-    assert_eq!(
-        fence.check(token(i64::MAX as u64 - 1)).unwrap_err().highest,
-        FencingToken::MAX
-    );
+    let stale = fence.check(token(i64::MAX as u64 - 1)).unwrap_err();
+    assert_eq!(stale.highest, FencingToken::MAX);
 }
 
 #[test]
@@ -44,21 +53,14 @@ fn a_restored_fence_still_refuses_what_it_refused_before() {
 fn accepted_tokens_never_fall_whatever_the_threads_do() {
     // After its own check returned, a thread must find every lower token refused.
     let fence = Fence::new();
-    let start = Barrier::new(4);
-    thread::scope(|scope| {
-        for lane in 0..4_u64 {
-            let (fence, start) = (&fence, &start);
-            scope.spawn(move || {
-                start.wait();
-                for step in 0..20_000 {
-                    let mine = token(2 + step * 4 + lane);
-                    match fence.check(mine) {
-                        Ok(()) => assert!(fence.check(token(mine.get() - 1)).is_err()),
-                        Err(stale) => assert!(stale.highest > mine),
-                    }
-                    assert!(fence.highest() >= Some(mine));
-                }
-            });
+    in_four_threads(|lane| {
+        for step in 0..20_000 {
+            let mine = token(2 + step * 4 + lane);
+            match fence.check(mine) {
+                Ok(()) => assert!(fence.check(token(mine.get() - 1)).is_err()),
+                Err(stale) => assert!(stale.highest > mine),
+            }
+            assert!(fence.highest() >= Some(mine));
         }
     });
     assert_eq!(fence.highest(), Some(token(2 + 19_999 * 4 + 3)));
@@ -80,17 +82,10 @@ fn a_late_write_is_refused_and_its_closure_does_not_run() {
 #[test]
 fn tokens_of_accepted_writes_never_fall() {
     let fenced = Fenced::new(Vec::new());
-    let start = Barrier::new(4);
-    thread::scope(|scope| {
-        for lane in 0..4_u64 {
-            let (fenced, start) = (&fenced, &start);
-            scope.spawn(move || {
-                start.wait();
-                for step in 0..5_000 {
-                    let mine = token(1 + step * 4 + lane);
-                    let _ = fenced.write(mine, |log| log.push(mine));
-                }
-            });
+    in_four_threads(|lane| {
+        for step in 0..5_000 {
+            let mine = token(1 + step * 4 + lane);
+            let _ = fenced.write(mine, |log| log.push(mine));
         }
     });
     let log = fenced.into_inner();

@@ -22,7 +22,7 @@ fn a_list_is_seldom_searched_for_items_that_are_gone() {
         add(&mut list, &Arc::default());
         assert!(list.len() <= 4 * STAY, "those that are gone are dropped");
     }
-    assert!(checks.get() <= 4 * 11 * STAY, "{} looks", checks.get());
+    assert!(checks.get() <= 4 * 11 * STAY, "{} checks", checks.get());
     let there = list.iter().filter(|item| item.strong_count() > 0).count();
     assert_eq!(there, STAY);
 }
@@ -31,10 +31,8 @@ fn a_list_is_seldom_searched_for_items_that_are_gone() {
 #[test]
 fn signals_that_are_gone_take_no_memory_for_long() {
     let stay: Vec<_> = (0..20).map(|_| Signal::new()).collect();
-    let (mut queue, mut holder) = (
-        KeyQueue::default(),
-        Holder::new(1, 1, None, Entry::plain(10)),
-    );
+    let mut queue = KeyQueue::default();
+    let mut holder = Holder::new(1, 1, None, Entry::plain(10));
     for staying in &stay {
         for _ in 0..100 {
             queue.watch(1, &Signal::new());

@@ -22,7 +22,10 @@ struct Bench {
 
 impl Bench {
     fn new(buckets: usize) -> Self {
-        let table = Table::new(buckets, BucketHasher::new(&HashSeed::new(1))).expect("memory");
+        Self::of(Table::new(buckets, BucketHasher::new(&HashSeed::new(1))).expect("memory"))
+    }
+
+    fn of(table: Small) -> Self {
         let local = table.local(Arc::new(Counters::default()));
         Self { table, local }
     }
@@ -37,19 +40,42 @@ impl Bench {
         }
     }
 
-    fn grant_at_least(&mut self, key: u128, ttl: u64, at_least: u64) -> Result<Granted, Refused> {
-        let name = self.name(key, 0);
-        let ask = Ask {
-            key: name.key,
-            hash: name.hash,
+    /// A request for an exclusive lease, from outside the key's queue.
+    fn ask(&self, key: u128, ttl: u64, at_least: u64) -> Ask {
+        let Name { key, hash, .. } = self.name(key, 0);
+        Ask {
+            key,
+            hash,
             owner: 1,
             deadline: self.local.now + ttl,
             at_least,
             admitted: false,
             mode: Mode::Exclusive,
             permits_out: 0,
-        };
+        }
+    }
+
+    /// The same from the head of the queue.
+    fn ask_as_head(&self, key: u128, at_least: u64) -> Ask {
+        let mut ask = self.ask(key, 10, at_least);
+        ask.admitted = true;
+        ask
+    }
+
+    fn grant_at_least(&mut self, key: u128, ttl: u64, at_least: u64) -> Result<Granted, Refused> {
+        let ask = self.ask(key, ttl, at_least);
         self.table.grant(&mut self.local, &ask)
+    }
+
+    /// The fast path that walks a short chain.
+    fn grant_chain(&mut self, ask: &Ask, is_live: fn(u64) -> bool) -> ChainGrant<'_> {
+        let (Self { table, local }, stamp) = (self, Stamp::new::<Narrow>(ask.deadline));
+        table.grant_chain(local, (ask, Given::Pinned), |_| stamp, is_live)
+    }
+
+    /// Whether a request for the key is refused because of a lease.
+    fn is_held(&mut self, key: u128) -> bool {
+        matches!(self.grant_at_least(key, 10, 0), Err(Refused::Held { .. }))
     }
 
     fn grant(&mut self, key: u128, ttl: u64) -> Granted {
@@ -59,6 +85,51 @@ impl Bench {
     fn release(&mut self, key: u128, granted: Granted) -> Result<(), Ended> {
         let name = self.name(key, granted.token);
         self.table.release(&mut self.local, granted.handle, &name)
+    }
+
+    /// Releases the leases of the keys from 0 on.
+    fn release_all(&mut self, held: impl IntoIterator<Item = Granted>) {
+        for (key, granted) in (0..).zip(held) {
+            assert_eq!(self.release(key, granted), Ok(()));
+        }
+    }
+
+    fn release_fast(&mut self, granted: Granted) -> bool {
+        let Granted { handle, token, .. } = granted;
+        self.table.release_fast(&mut self.local, handle, token)
+    }
+
+    fn release_by_key(&mut self, key: u128, token: u64) -> Result<(), Ended> {
+        let name = self.name(key, token);
+        self.table.release_by_key(&mut self.local, &name)
+    }
+
+    /// The deadline of the lease.
+    fn validate(&mut self, key: u128, token: u64) -> Result<u64, Ended> {
+        let name = self.name(key, token);
+        let found = self.table.validate(&mut self.local, &name)?;
+        Ok(found.contents.deadline)
+    }
+
+    /// Puts the mark of a queue.
+    fn mark(&mut self, key: u128) -> Marked {
+        let Name { key, hash, .. } = self.name(key, 0);
+        self.table.put_mark(&mut self.local, key, hash)
+    }
+
+    fn unmark(&mut self, key: u128) {
+        let Name { key, hash, .. } = self.name(key, 0);
+        self.table.take_mark(&mut self.local, key, hash);
+    }
+
+    /// The wheel's visit to the cell of a lease.
+    fn visit(&mut self, granted: Granted) -> Visit {
+        self.table.visit(&mut self.local, granted.handle.cell())
+    }
+
+    /// The word of the first bucket.
+    fn word(&self) -> BucketWord<Narrow> {
+        self.local.array.at(0).load()
     }
 
     fn renew(&mut self, key: u128, granted: &mut Granted, ttl: u64) -> Result<u64, RenewalFailure> {
@@ -82,6 +153,17 @@ impl Bench {
     }
 }
 
+/// An exclusive lease of owner 1.
+fn contents(key: u128, token: u64, deadline: u64) -> Contents {
+    Contents {
+        mode: Mode::Exclusive.into(),
+        key: crate::Key::from_raw(key),
+        token,
+        owner: 1,
+        deadline,
+    }
+}
+
 #[test]
 fn tokens_rise_across_many_version_wraps() {
     let mut bench = Bench::new(4);
@@ -89,20 +171,12 @@ fn tokens_rise_across_many_version_wraps() {
     for round in 0..20_000 {
         let key = round % 3;
         let granted = bench.grant(key as u128, 10);
-        assert!(
-            granted.token > last[key],
-            "I2: {} after {}",
-            granted.token,
-            last[key]
-        );
+        assert!(granted.token > last[key], "I2: {granted:?} after {last:?}");
         last[key] = granted.token;
         assert_eq!(bench.release(key as u128, granted), Ok(()));
     }
     assert!(last[0] > 20_000 / 3);
-    assert!(
-        bench.table.newest().base > 0,
-        "no version ever came near its end"
-    );
+    assert!(bench.table.base() > 0, "no version ever came near its end");
 }
 
 #[test]
@@ -111,10 +185,7 @@ fn leases_and_their_handles_outlive_a_version_wrap() {
     let mut held = bench.grant(1, 400);
     for _ in 0..1_000 {
         let other = bench.grant(2, 10);
-        assert!(matches!(
-            bench.grant_at_least(1, 10, 0),
-            Err(Refused::Held { .. })
-        ));
+        assert!(bench.is_held(1));
         bench.release(2, other).expect("held");
     }
     assert_eq!(bench.renew(1, &mut held, 450), Ok(450));
@@ -125,7 +196,7 @@ fn leases_and_their_handles_outlive_a_version_wrap() {
 #[test]
 fn an_old_handle_is_refused_after_the_life_has_wrapped() {
     let mut bench = Bench::new(1);
-    let old = bench.grant(1, 10);
+    let mut old = bench.grant(1, 10);
     bench.release(1, old).expect("held");
     // A life later than any number of bits can tell apart: the same cell, the same life.
     let mut same = 0;
@@ -134,13 +205,7 @@ fn an_old_handle_is_refused_after_the_life_has_wrapped() {
         if granted.handle == old.handle {
             same += 1;
             assert_eq!(bench.release(1, old), Err(Ended::Expired), "I6");
-            let name = bench.name(1, old.token);
-            assert!(
-                bench
-                    .table
-                    .renew(&mut bench.local, old.handle, &name, 20)
-                    .is_err()
-            );
+            assert!(bench.renew(1, &mut old, 20).is_err());
         }
         assert_eq!(bench.release(1, granted), Ok(()));
     }
@@ -155,9 +220,7 @@ fn a_lease_renewed_through_many_eras_keeps_its_deadline_and_token() {
         bench.local.now += 100 + step % 7;
         let expect = bench.local.now + Narrow::MAX_TTL;
         assert_eq!(bench.renew(1, &mut held, Narrow::MAX_TTL), Ok(expect), "I5");
-        let name = bench.name(1, held.token);
-        let found = bench.table.validate(&mut bench.local, &name).expect("live");
-        assert_eq!(found.contents.deadline, expect);
+        assert_eq!(bench.validate(1, held.token), Ok(expect));
     }
     assert!(bench.local.now > 20 << Narrow::ERA_SHIFT);
     assert_eq!(bench.leases(), 1);
@@ -189,12 +252,8 @@ fn the_last_token_is_granted_once_and_then_none() {
     assert_eq!(last.token, MAX_TOKEN);
     bench.release(1, last).expect("held");
     let refused = bench.grant_at_least(1, 10, 0).err();
-    assert_eq!(
-        refused,
-        Some(Refused::NoToken {
-            wanted: MAX_TOKEN + 1
-        })
-    );
+    let wanted = MAX_TOKEN + 1;
+    assert_eq!(refused, Some(Refused::NoToken { wanted }));
     assert_eq!(bench.leases(), 0);
     let again = bench.grant_at_least(1, 10, MAX_TOKEN).err();
     assert!(matches!(again, Some(Refused::NoToken { .. })));
@@ -211,11 +270,8 @@ fn dead_cells_behind_a_live_one_do_not_pile_up() {
         assert_eq!(bench.release(key, held), Ok(()));
         held = next;
     }
-    assert!(
-        bench.table.slab.used() < 200,
-        "{} cells for two leases",
-        bench.table.slab.used()
-    );
+    let cells = bench.table.slab.used();
+    assert!(cells < 200, "{cells} cells for two leases");
     assert_eq!(bench.leases(), 1);
 }
 
@@ -232,29 +288,17 @@ fn growing_and_shrinking_lose_no_lease_and_no_token() {
             held.push(granted);
         }
         assert!(bench.table.size().0 >= 3_000, "{:?}", bench.table.size());
-        for key in 0..3_000u128 {
-            let name = bench.name(key, held[key as usize].token);
-            assert!(
-                bench.table.validate(&mut bench.local, &name).is_ok(),
-                "I1: {key} is lost"
-            );
-            assert!(matches!(
-                bench.grant_at_least(key, 1, 0),
-                Err(Refused::Held { .. })
-            ));
+        for (key, granted) in (0..).zip(&held) {
+            let found = bench.validate(key, granted.token);
+            assert!(found.is_ok() && bench.is_held(key), "I1: {key} is lost");
         }
-        for (key, granted) in held.into_iter().enumerate() {
-            assert_eq!(bench.release(key as u128, granted), Ok(()));
-        }
+        bench.release_all(held);
         bench.finish_resize();
         assert_eq!(bench.leases(), 0);
         assert!(bench.table.size().0 <= 2_048, "{:?}", bench.table.size());
     }
-    assert!(
-        bench.table.slab.used() < 8_000,
-        "I9: {} cells",
-        bench.table.slab.used()
-    );
+    let cells = bench.table.slab.used();
+    assert!(cells < 8_000, "I9: {cells} cells");
 }
 
 #[test]
@@ -267,16 +311,10 @@ fn a_walk_over_all_leases_sees_each_once_while_the_table_changes_size() {
     let mut seen = Vec::new();
     let mut found = Collected::default();
     for class in 0..1 << bits {
-        bench
-            .table
-            .collect(&mut bench.local, class, bits, &mut found);
-        seen.extend(
-            found
-                .leases
-                .iter()
-                .map(|lease| lease.key.as_raw())
-                .filter(|&key| key < 500),
-        );
+        let Bench { table, local } = &mut bench;
+        table.collect(local, class, bits, &mut found);
+        let keys = found.leases.iter().map(|lease| lease.key.as_raw());
+        seen.extend(keys.filter(|&key| key < 500));
         // Grow, and start to move, in the middle of it.
         if class == 1 << (bits - 1) {
             for key in 500..1_500 {
@@ -293,33 +331,15 @@ fn the_wheels_visit_ends_what_is_over_and_spares_the_rest() {
     let mut bench = Bench::new(1);
     let first = bench.grant(1, 10);
     let second = bench.grant(2, 20);
-    assert_eq!(
-        bench.table.visit(&mut bench.local, first.handle.cell()),
-        Visit::At(10)
-    );
+    assert_eq!(bench.visit(first), Visit::At(10));
     bench.local.now = 10;
-    assert_eq!(
-        bench.table.visit(&mut bench.local, first.handle.cell()),
-        Visit::Nothing
-    );
-    assert_eq!(
-        bench.table.visit(&mut bench.local, second.handle.cell()),
-        Visit::At(20)
-    );
+    assert_eq!(bench.visit(first), Visit::Nothing);
+    assert_eq!(bench.visit(second), Visit::At(20));
     assert_eq!(bench.leases(), 1);
     // A cell that is filled in and not published is not ended, however old.
     let private = bench.local.free.pop().expect("a cell");
-    let contents = Contents {
-        mode: Mode::Exclusive.into(),
-        key: crate::Key::from_raw(3),
-        token: 1,
-        owner: 1,
-        deadline: 5,
-    };
-    bench
-        .table
-        .cell(private)
-        .prepare::<Narrow>(&contents, Head::EMPTY);
+    let cell = bench.table.cell(private);
+    cell.prepare::<Narrow>(&contents(3, 1, 5), Head::EMPTY);
     assert_eq!(bench.table.visit(&mut bench.local, private), Visit::At(11));
     assert_eq!(bench.leases(), 1);
 }
@@ -335,16 +355,9 @@ fn a_table_without_cells_still_names_the_holder_of_a_key() {
         }
     };
     assert_eq!(full, Refused::NoCell);
-    let most = Narrow::MAX_LEASES;
-    let fitted = keys as usize;
-    assert!(
-        fitted <= most && fitted > most - 100,
-        "{fitted} leases fitted"
-    );
-    assert!(matches!(
-        bench.grant_at_least(0, 1, 0),
-        Err(Refused::Held { .. })
-    ));
+    let (fitted, most) = (keys as usize, Narrow::MAX_LEASES);
+    assert!(fitted <= most && fitted > most - 100, "{fitted} fitted");
+    assert!(bench.is_held(0));
 }
 
 /// A release sees that others wait, wherever in the chain behind it their mark is (I7).
@@ -353,36 +366,19 @@ fn a_release_notices_a_mark_however_deep_it_stands() {
     for between in 0..6 {
         let mut bench = Bench::new(1);
         let before = bench.grant(1, 10);
-        let name = bench.name(1, 0);
-        let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-        assert_eq!(marked, Marked::Yes);
+        assert_eq!(bench.mark(1), Marked::Yes);
         for key in 0..between {
             bench.grant(2 + key, 10);
         }
         assert_eq!(bench.release(1, before), Ok(()));
         assert!(!std::mem::take(&mut bench.local.lease_ends).is_empty());
         assert_eq!(bench.grant_at_least(1, 10, 0).err(), Some(Refused::Marked));
-        let head = Ask {
-            key: name.key,
-            hash: name.hash,
-            owner: 1,
-            deadline: 10,
-            at_least: 0,
-            admitted: true,
-            mode: Mode::Exclusive,
-            permits_out: 0,
-        };
-        let head = bench
-            .table
-            .grant(&mut bench.local, &head)
-            .expect("kept for it");
-        let local = &mut bench.local;
-        assert!(!bench.table.release_fast(local, head.handle, head.token));
+        let head = bench.ask_as_head(1, 0);
+        let head = bench.table.grant(&mut bench.local, &head);
+        let head = head.expect("kept for it");
+        assert!(!bench.release_fast(head));
         assert_eq!(bench.release(1, head), Ok(()));
-        assert!(
-            !bench.local.lease_ends.is_empty(),
-            "{between} leases between"
-        );
+        assert!(!bench.local.lease_ends.is_empty(), "{between} between");
     }
 }
 
@@ -397,15 +393,11 @@ fn a_release_by_the_word_of_the_grant_fails_in_every_other_array() {
         bench.table.help_resize(&mut bench.local, 64);
         bench.local.see(bench.table.newest());
         let new = bench.grant(3, 10);
-        let fast = |local: &mut Local, granted: &Granted| {
-            bench
-                .table
-                .release_fast(local, granted.handle, granted.token)
-        };
-        assert!(!fast(&mut bench.local, &old), "moved on, to {buckets}");
-        assert!(!fast(&mut late, &old), "its bucket is done");
-        assert!(!fast(&mut late, &new), "granted after that array");
-        assert!(fast(&mut bench.local, &new) || bench.release(3, new).is_ok());
+        assert!(!bench.release_fast(old), "moved on, to {buckets}");
+        let mut fast = |of: Granted| bench.table.release_fast(&mut late, of.handle, of.token);
+        assert!(!fast(old), "its bucket is done");
+        assert!(!fast(new), "granted after that array");
+        assert!(bench.release_fast(new) || bench.release(3, new).is_ok());
         for (key, granted) in [(1, old), (2, held)] {
             assert_eq!(bench.release(key, granted), Ok(()), "to {buckets}");
         }
@@ -427,43 +419,27 @@ fn a_late_release_spares_another_keys_lease_with_the_same_token() {
     assert!(bench.table.resize(&bench.table.newest(), 1));
     bench.table.help_resize(&mut bench.local, 64);
     bench.local.now = 20;
-    let (late_name, other_name) = (bench.name(a, late.token), bench.name(b, other.token));
-    let expired = bench.table.release_by_key(&mut bench.local, &late_name);
-    assert_eq!(expired, Err(Ended::Expired));
+    assert_eq!(bench.release_by_key(a, late.token), Err(Ended::Expired));
     // Other keys take the younger free cells, and the bucket is copied once more.
     while bench.local.free.peek() != Some(late.handle.cell()) {
         bench.local.free.pop().expect("the old cell is free");
     }
     bench.local.see(bench.table.newest());
-    assert!(
-        bench
-            .table
-            .rebuild_bucket(&mut bench.local, other_name.hash)
-    );
-    let found = bench
-        .table
-        .validate(&mut bench.local, &other_name)
-        .expect("live");
+    let name = bench.name(b, other.token);
+    assert!(bench.table.rebuild_bucket(&mut bench.local, name.hash));
+    let found = bench.table.validate(&mut bench.local, &name).expect("live");
     assert_eq!(found.cell, late.handle.cell(), "the cell is used again");
-    let released = bench
-        .table
-        .release_fast(&mut bench.local, late.handle, late.token);
-    assert!(!released, "I6");
-    assert!(
-        bench.table.validate(&mut bench.local, &other_name).is_ok(),
-        "I3"
-    );
+    assert!(!bench.release_fast(late), "I6");
+    assert!(bench.validate(b, other.token).is_ok(), "I3");
 }
 
 #[test]
 fn a_lease_that_was_reported_over_is_never_renewed() {
     let mut bench = Bench::new(2);
     let mut held = bench.grant(1, 10);
-    let name = bench.name(1, held.token);
     // A renewal has read the clock at 5, and its thread sleeps until 20 has been seen.
     bench.local.now = 20;
-    let error = bench.table.validate(&mut bench.local, &name).err();
-    assert_eq!(error, Some(Ended::Expired));
+    assert_eq!(bench.validate(1, held.token), Err(Ended::Expired));
     bench.local.now = 5;
     assert!(bench.renew(1, &mut held, 100).is_err(), "I4");
 }
@@ -476,12 +452,9 @@ fn a_full_table_can_still_be_moved() {
     bench.finish_resize();
     // A jump of tokens copies every lease.
     let name = bench.name(1, 0);
-    let found = bench
-        .table
-        .find(&mut bench.local, name.key, name.hash)
-        .expect("held");
-    let held = bench.name(1, found.contents.token);
-    assert_eq!(bench.table.release_by_key(&mut bench.local, &held), Ok(()));
+    let found = bench.table.find(&mut bench.local, name.key, name.hash);
+    let token = found.expect("held").contents.token;
+    assert_eq!(bench.release_by_key(1, token), Ok(()));
     let far = bench.table.newest().base + 100_000;
     assert_eq!(bench.grant_at_least(1, 400, far).expect("free").token, far);
     bench.finish_resize();
@@ -501,13 +474,10 @@ fn a_lease_is_still_watched_before_its_bucket_has_moved() {
     bench.local.see(bench.table.newest());
     bench.grant(moved, 100);
     bench.local.now = 10;
-    let visited = bench.table.visit(&mut bench.local, granted.handle.cell());
-    assert_eq!(visited, Visit::Nothing);
+    assert_eq!(bench.visit(granted), Visit::Nothing);
     let copies = std::mem::take(&mut bench.local.moved);
     assert_eq!(copies.len(), 1, "the copy has to be watched");
-    assert_eq!(
-        bench.table.visit(&mut bench.local, copies[0].cell),
-        Visit::Nothing
-    );
+    let visited = bench.table.visit(&mut bench.local, copies[0].cell);
+    assert_eq!(visited, Visit::Nothing);
     assert_eq!(bench.leases(), 1, "I8");
 }

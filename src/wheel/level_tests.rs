@@ -18,10 +18,10 @@ pub(super) const MIDDLE_SPAN: u64 = 2 * FAR_RANGE;
 pub(super) const SPAN: u64 = 1 << HORIZON_BITS;
 
 /// Some ticks at which leases end, as the engine would keep them.
-pub(super) struct Deadlines(pub(super) Vec<AtomicU64>);
+pub(super) struct Deadlines(Vec<AtomicU64>);
 
 impl Deadlines {
-    pub(super) const FREE: u64 = 0;
+    const FREE: u64 = 0;
 
     pub(super) fn new(cells: u32) -> Self {
         Self((0..cells).map(|_| AtomicU64::new(Self::FREE)).collect())
@@ -29,6 +29,12 @@ impl Deadlines {
 
     pub(super) fn of(&self, cell: u32) -> &AtomicU64 {
         &self.0[cell as usize]
+    }
+
+    /// The deadlines of the leases that have not ended.
+    pub(super) fn out(&self) -> impl Iterator<Item = u64> {
+        let states = self.0.iter().map(|state| state.load(Ordering::SeqCst));
+        states.filter(|&state| state != Self::FREE)
     }
 
     /// The visit of an engine: ends the lease if it is due.
@@ -41,10 +47,50 @@ impl Deadlines {
     }
 }
 
-/// Registers as the engine does, and says whether the driver must be woken.
-pub(super) fn lease(wheel: &Wheel, memory: &Memory, cell: u32, deadline: u64) -> bool {
-    let word = memory.wheel(cell).load(Ordering::SeqCst);
-    !wheel.covers(word, deadline) && wheel.register(memory, cell, deadline)
+/// A wheel and its cells.
+pub(super) struct Bench {
+    pub(super) wheel: Wheel,
+    memory: Memory,
+}
+
+impl Bench {
+    pub(super) fn new(shards: usize, start: u64, cells: u32) -> Self {
+        let (wheel, memory) = (Wheel::new(shards, start), Memory::new(cells));
+        Self { wheel, memory }
+    }
+
+    /// Registers as the engine does, and says whether the driver must be woken.
+    pub(super) fn lease(&self, cell: u32, deadline: u64) -> bool {
+        let word = self.memory.wheel(cell).load(Ordering::SeqCst);
+        !self.wheel.covers(word, deadline) && self.wheel.register(&self.memory, cell, deadline)
+    }
+
+    pub(super) fn advance(&self, now: u64, visit: impl FnMut(u32, u64) -> Option<u64>) -> Advanced {
+        let advanced = self.wheel.advance_to(&self.memory, now, visit);
+        advanced.expect("no other thread advances")
+    }
+
+    /// The same without its result.
+    pub(super) fn turn(&self, now: u64, visit: impl FnMut(u32, u64) -> Option<u64>) {
+        let _ = self.advance(now, visit);
+    }
+
+    /// Advances without asking for another visit. Returns each visit's cell and tick.
+    pub(super) fn fire(&self, now: u64) -> Vec<(u32, u64)> {
+        let mut visits = Vec::new();
+        self.turn(now, |cell, now| {
+            visits.push((cell, now));
+            None
+        });
+        visits
+    }
+
+    pub(super) fn assert_advance_is_under_way(&self, now: u64) {
+        let nested = self
+            .wheel
+            .advance_to(&self.memory, now, |_, _| panic!("nested"));
+        assert_eq!(nested, None);
+    }
 }
 
 #[test]
@@ -106,38 +152,29 @@ fn the_next_range_of_a_level_has_its_slots_on_the_level_below() {
 fn a_crowded_range_moves_in_batches_and_delays_nothing() {
     const CELLS: u32 = 1_000 * MOVES_PER_TICK as u32;
     for start in [0, 100 * FAR_RANGE] {
-        let (wheel, memory) = (Wheel::new(2, 0), Memory::new(CELLS));
-        let _ = wheel.advance_to(&memory, start, |_, _| panic!("nothing is registered"));
+        let bench = Bench::new(2, 0, CELLS);
+        bench.turn(start, |_, _| panic!("nothing is registered"));
         // Spread over the fifth range of the last level.
         let deadline = |cell: u32| start + 4 * FAR_RANGE + u64::from(cell) % FAR_RANGE;
         for cell in 0..CELLS {
-            assert!(!lease(&wheel, &memory, cell, deadline(cell)));
+            assert!(!bench.lease(cell, deadline(cell)));
         }
-        let moving = || {
-            wheel
-                .backlog
-                .lock()
-                .iter()
-                .any(|backlog| backlog.moving[2] != EMPTY)
-        };
-        assert_eq!(wheel.next_due(), Some(start + 3 * FAR_RANGE));
+        let backlogs = || bench.wheel.backlog.lock();
+        let moving = || backlogs().iter().any(|backlog| backlog.moving[2] != EMPTY);
+        assert_eq!(bench.wheel.next_due(), Some(start + 3 * FAR_RANGE));
         let portions = u64::from(CELLS) / MOVES_PER_TICK;
         let mut fired = vec![0_u8; CELLS as usize];
         let (mut turns, mut in_time) = (0, false);
-        while let Some(now) = wheel.next_due() {
-            let advanced = wheel.advance_to(&memory, now, |cell, _| {
+        while let Some(now) = bench.wheel.next_due() {
+            bench.turn(now, |cell, _| {
                 assert_eq!(now, deadline(cell));
                 fired[cell as usize] += 1;
                 None
             });
-            let _ = advanced.expect("no other thread advances");
             turns += 1;
             if turns + 2 < portions {
-                assert_eq!(
-                    now,
-                    start + 3 * FAR_RANGE + turns - 1,
-                    "one portion in each tick"
-                );
+                let expected = start + 3 * FAR_RANGE + turns - 1;
+                assert_eq!(now, expected, "one portion in each tick");
                 assert!(moving());
             }
             assert!(turns <= portions + 1 || !moving(), "and not less");
@@ -154,26 +191,23 @@ fn a_crowded_range_moves_in_batches_and_delays_nothing() {
 fn a_jump_into_a_range_that_is_being_moved_fires_what_is_due_in_it() {
     const CELLS: u32 = 3 * MOVES_PER_TICK as u32;
     for jump in [1, RANGE, FAR_RANGE, 2 * FAR_RANGE, SPAN, 3 * SPAN] {
-        let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS));
+        let bench = Bench::new(1, 0, CELLS);
         let deadlines = Deadlines::new(CELLS);
         for cell in 0..CELLS {
             let deadline = 4 * FAR_RANGE + u64::from(cell);
             deadlines.of(cell).store(deadline, Ordering::SeqCst);
-            assert!(!lease(&wheel, &memory, cell, deadline));
+            assert!(!bench.lease(cell, deadline));
         }
         let turn = |now| {
-            let advanced = wheel.advance_to(&memory, now, |cell, now| deadlines.visit(cell, now));
-            let _ = advanced.expect("no other thread advances");
-            let out = deadlines.0.iter().map(|state| state.load(Ordering::SeqCst));
-            let out: Vec<_> = out.filter(|&state| state != Deadlines::FREE).collect();
-            assert!(out.iter().all(|&deadline| deadline > now));
-            out.len()
+            bench.turn(now, |cell, now| deadlines.visit(cell, now));
+            assert!(deadlines.out().all(|deadline| deadline > now));
+            deadlines.out().count()
         };
         assert_eq!(turn(3 * FAR_RANGE), CELLS as usize);
-        assert_ne!(wheel.backlog.lock()[0].moving, [EMPTY; LEVELS]);
+        assert_ne!(bench.wheel.backlog.lock()[0].moving, [EMPTY; LEVELS]);
         let mut now = 3 * FAR_RANGE + jump;
         while turn(now) > 0 {
-            let due = wheel.next_due().expect("cells are out");
+            let due = bench.wheel.next_due().expect("cells are out");
             assert!(due > now);
             now = due;
         }
@@ -184,15 +218,15 @@ fn a_jump_into_a_range_that_is_being_moved_fires_what_is_due_in_it() {
 #[test]
 fn a_visit_that_panics_while_cells_move_loses_none() {
     const CELLS: u32 = 3 * MOVES_PER_TICK as u32;
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS + 1));
+    let bench = Bench::new(1, 0, CELLS + 1);
     for cell in 0..CELLS {
-        assert!(!lease(&wheel, &memory, cell, 4 * FAR_RANGE));
+        assert!(!bench.lease(cell, 4 * FAR_RANGE));
     }
-    assert!(!lease(&wheel, &memory, CELLS, 3 * FAR_RANGE + 1));
+    assert!(!bench.lease(CELLS, 3 * FAR_RANGE + 1));
     let (mut panics, mut seen) = (0, 0);
-    while let Some(now) = wheel.next_due() {
+    while let Some(now) = bench.wheel.next_due() {
         let pass = AssertUnwindSafe(|| {
-            wheel.advance_to(&memory, now, |cell, _| {
+            bench.advance(now, |cell, _| {
                 assert!(cell < CELLS || panics > 0, "the first visit");
                 seen += u32::from(cell < CELLS);
                 None
@@ -228,10 +262,10 @@ fn a_visit_that_panics_leaves_no_slot_behind() {
     let ticks = [5, 6, 9, RANGE - 1, 3 * RANGE, FAR_RANGE - 1, 3 * FAR_RANGE];
     // The last slots of the last level.
     let ticks = ticks.into_iter().chain([125 * FAR_RANGE, 126 * FAR_RANGE]);
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(10));
+    let bench = Bench::new(1, 0, 10);
     let cells = ticks.clone().count();
     for (cell, tick) in (0..).zip(ticks) {
-        assert!(!lease(&wheel, &memory, cell, tick));
+        assert!(!bench.lease(cell, tick));
     }
     let now = 127 * FAR_RANGE;
     let (mut panics, mut seen) = (0, [0; 10]);
@@ -241,33 +275,31 @@ fn a_visit_that_panics_leaves_no_slot_behind() {
             seen[cell as usize] += 1;
             None
         };
-        let pass = AssertUnwindSafe(|| wheel.advance_to(&memory, now, &mut visit));
+        let pass = AssertUnwindSafe(|| bench.advance(now, &mut visit));
         panics += i32::from(catch_unwind(pass).is_err());
     }
     assert_eq!((panics, &seen[..cells]), (1, &[2; 9][..]));
-    assert_eq!(wheel.next_due(), None);
+    assert_eq!(bench.wheel.next_due(), None);
 }
 
 /// I10: the next tick does the work of that visit.
 #[test]
 fn a_second_visit_that_panics_is_repeated_in_the_next_tick() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
-    assert!(!lease(&wheel, &memory, 0, 5));
+    let bench = Bench::new(1, 0, 1);
+    assert!(!bench.lease(0, 5));
     let mut visits = 0;
     let pass = AssertUnwindSafe(|| {
-        wheel.advance_to(&memory, 5, |_, _| {
+        bench.advance(5, |_, _| {
             visits += 1;
             assert!(visits < 2, "the second visit");
             None
         })
     });
     assert!(catch_unwind(pass).is_err());
-    let again = wheel.advance_to(&memory, 5, |_, _| panic!("not yet"));
-    assert_eq!(again.map(|advanced| advanced.visits), Some(0));
-    assert_eq!(wheel.next_due(), Some(6));
-    let next = wheel.advance_to(&memory, 6, |_, _| None);
-    assert_eq!(next.map(|advanced| advanced.visits), Some(2));
-    assert_eq!(wheel.next_due(), None);
+    assert_eq!(bench.advance(5, |_, _| panic!("not yet")).visits, 0);
+    assert_eq!(bench.wheel.next_due(), Some(6));
+    assert_eq!(bench.advance(6, |_, _| None).visits, 2);
+    assert_eq!(bench.wheel.next_due(), None);
 }
 
 #[test]
@@ -281,53 +313,44 @@ fn a_wheel_takes_as_much_for_each_shard() {
 
 #[test]
 fn a_registration_in_the_past_lets_no_driver_sleep() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
-    let _ = wheel.advance_to(&memory, 1_000, |_, _| panic!("nothing is registered"));
-    assert!(!lease(&wheel, &memory, 0, 10));
-    assert_eq!(wheel.next_due(), Some(1_000));
-    assert!(!wheel.prepare_sleep(Some(1_001)));
+    let bench = Bench::new(1, 0, 1);
+    bench.turn(1_000, |_, _| panic!("nothing is registered"));
+    assert!(!bench.lease(0, 10));
+    assert_eq!(bench.wheel.next_due(), Some(1_000));
+    assert!(!bench.wheel.prepare_sleep(Some(1_001)));
 }
 
 /// The tick from a second visit is before the driver wakes, and that from the first is not.
 #[test]
 fn a_driver_is_woken_for_what_only_a_second_visit_asks_for() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(2));
-    assert!(wheel.prepare_sleep(Some(55)));
-    assert!(!lease(&wheel, &memory, 0, 1_000) && !lease(&wheel, &memory, 1, 1_000));
-    assert!(lease(&wheel, &memory, 0, 1));
+    let bench = Bench::new(1, 0, 2);
+    assert!(bench.wheel.prepare_sleep(Some(55)));
+    assert!(!bench.lease(0, 1_000) && !bench.lease(1, 1_000));
+    assert!(bench.lease(0, 1));
     let mut later = [60, 50].into_iter();
-    let advanced = wheel.advance_to(&memory, 1, |cell, _| {
+    let advanced = bench.advance(1, |cell, _| {
         if cell == 1 {
             return later.next();
         }
         // Found to be due after all else, as cell 0 was.
-        let _ = lease(&wheel, &memory, 1, 1);
+        let _ = bench.lease(1, 1);
         None
     });
     assert!(later.next().is_none());
-    assert!(advanced.is_some_and(|advanced| advanced.wake));
-    assert_eq!(wheel.next_due(), Some(50));
+    assert!(advanced.wake);
+    assert_eq!(bench.wheel.next_due(), Some(50));
 }
 
 #[test]
 fn a_cell_that_is_wanted_early_again_brings_no_other_along() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(2));
+    let bench = Bench::new(1, 0, 2);
     for cell in [1, 0] {
-        assert!(!lease(&wheel, &memory, cell, 1_000));
-        assert!(!lease(&wheel, &memory, cell, 100));
+        assert!(!bench.lease(cell, 1_000));
+        assert!(!bench.lease(cell, 100));
     }
-    let mut visits = vec![];
-    let mut turn = |now| {
-        let _ = wheel.advance_to(&memory, now, |cell, now| {
-            visits.push((cell, now));
-            None
-        });
-    };
-    turn(1);
-    assert!(!lease(&wheel, &memory, 0, 50));
-    turn(2);
-    turn(50);
-    turn(100);
+    let mut visits = bench.fire(1);
+    assert!(!bench.lease(0, 50));
+    visits.extend([2, 50, 100].into_iter().flat_map(|now| bench.fire(now)));
     assert_eq!(visits, [(0, 50), (0, 50), (1, 100), (1, 100)]);
 }
 
@@ -335,23 +358,23 @@ fn a_cell_that_is_wanted_early_again_brings_no_other_along() {
 #[test]
 fn one_of_many_deadlines_that_keeps_being_shortened_takes_no_memory_for_each_time() {
     const CELLS: u32 = 100;
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS));
+    let bench = Bench::new(1, 0, CELLS);
     for cell in 0..CELLS {
-        assert!(!lease(&wheel, &memory, cell, 1_000_000));
-        assert!(!lease(&wheel, &memory, cell, 100_000));
+        assert!(!bench.lease(cell, 1_000_000));
+        assert!(!bench.lease(cell, 100_000));
     }
     for deadline in (90_000..100_000).rev() {
-        assert!(!lease(&wheel, &memory, 0, deadline));
-        let _ = wheel.advance_to(&memory, 1, |_, _| panic!("nothing is due"));
+        assert!(!bench.lease(0, deadline));
+        bench.turn(1, |_, _| panic!("nothing is due"));
     }
-    let entries = wheel.backlog.lock()[0].early_entries();
+    let entries = bench.wheel.backlog.lock()[0].early_entries();
     assert!(entries <= 2 * CELLS as usize, "{entries} entries");
 }
 
 /// Counts how often the words of its cells are asked for.
-struct Counted(Memory, std::cell::Cell<usize>);
+struct Counted<'m>(&'m Memory, std::cell::Cell<usize>);
 
-impl Cells for Counted {
+impl Cells for Counted<'_> {
     fn wheel(&self, cell: u32) -> &AtomicU64 {
         self.1.set(self.1.get() + 1);
         self.0.wheel(cell)
@@ -366,15 +389,15 @@ impl Cells for Counted {
 #[test]
 fn many_cells_that_are_wanted_early_are_not_looked_through() {
     const CELLS: u32 = 50_000;
-    let wheel = Wheel::new(1, 0);
-    let memory = Counted(Memory::new(CELLS), std::cell::Cell::new(0));
+    let bench = Bench::new(1, 0, CELLS);
+    let memory = Counted(&bench.memory, std::cell::Cell::new(0));
     let early = |cell: u32| {
-        _ = lease(&wheel, &memory.0, cell, 1_000_000);
-        _ = lease(&wheel, &memory.0, cell, 500_000);
+        _ = bench.lease(cell, 1_000_000);
+        _ = bench.lease(cell, 500_000);
     };
     let turn = |now: u64| {
         memory.1.set(0);
-        let advanced = wheel.advance_to(&memory, now, |_, _| Some(500_000));
+        let advanced = bench.wheel.advance_to(&memory, now, |_, _| Some(500_000));
         assert_eq!(advanced.expect("no other thread advances").visits, 0);
         memory.1.get()
     };
@@ -387,12 +410,12 @@ fn many_cells_that_are_wanted_early_are_not_looked_through() {
 
     // Unless a good part of them is wanted no more.
     for cell in 0..CELLS / 2 {
-        _ = lease(&wheel, &memory.0, cell, 400_000);
+        _ = bench.lease(cell, 400_000);
     }
-    let held = || wheel.backlog.lock()[0].early_entries();
+    let held = || bench.wheel.backlog.lock()[0].early_entries();
     turn(3);
     for cell in 0..CELLS {
-        _ = lease(&wheel, &memory.0, cell, 300_000);
+        _ = bench.lease(cell, 300_000);
     }
     turn(4);
     assert!(held() <= CELLS as usize, "{} for {CELLS}", held());

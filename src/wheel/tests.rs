@@ -3,53 +3,42 @@ use std::thread;
 
 use proptest::prelude::*;
 
-use super::level_tests::{Deadlines, FAR_RANGE, MIDDLE_SPAN, NEAR_SPAN, RANGE, SPAN, lease};
-use super::oracle::{Memory, Oracle, Step, fuzz_wheel};
+use super::level_tests::{Bench, Deadlines, FAR_RANGE, MIDDLE_SPAN, NEAR_SPAN, RANGE, SPAN};
+use super::oracle::{Oracle, Step, fuzz_wheel};
 use super::*;
 
 #[test]
 fn an_idle_wheel_is_never_due_and_never_visits() {
-    let (wheel, memory) = (Wheel::new(4, 0), Memory::new(1));
-    assert_eq!(wheel.next_due(), None);
-    let advanced = wheel.advance_to(&memory, 1 << 45, |_, _| panic!("nothing is registered"));
-    assert_eq!(
-        advanced,
-        Some(Advanced {
-            visits: 0,
-            wake: false
-        })
-    );
-    assert_eq!(wheel.next_due(), None);
+    let bench = Bench::new(4, 0, 1);
+    assert_eq!(bench.wheel.next_due(), None);
+    let advanced = bench.advance(1 << 45, |_, _| panic!("nothing is registered"));
+    assert_eq!((advanced.visits, advanced.wake), (0, false));
+    assert_eq!(bench.wheel.next_due(), None);
 }
 
 #[test]
 fn every_ttl_about_a_level_or_a_span_fires_on_its_tick() {
     // I3, I8, for a driver that comes only when it must.
     for start in [0, 1, RANGE - 1, FAR_RANGE, SPAN - 1, SPAN + 77, 1 << 40] {
-        for step in [
-            RANGE,
-            FAR_RANGE,
-            MIDDLE_SPAN - RANGE,
-            SPAN - FAR_RANGE,
-            7 * SPAN,
-        ] {
+        let horizons = [MIDDLE_SPAN - RANGE, SPAN - FAR_RANGE, 7 * SPAN];
+        for step in [RANGE, FAR_RANGE].into_iter().chain(horizons) {
             for (times, off) in (0..4).flat_map(|times| [(times, 0), (times, 1), (times, 2)]) {
                 let ttl = (times * step + off).saturating_sub(1);
                 // By the clock the same, for a wheel that has turned there or was made there.
-                let (wheel, memory) = (Wheel::new(1, start / 2), Memory::new(1));
-                let _ = wheel.advance_to(&memory, start, |_, _| panic!("nothing is registered"));
-                assert!(!lease(&wheel, &memory, 0, start + ttl), "no driver sleeps");
+                let bench = Bench::new(1, start / 2, 1);
+                bench.turn(start, |_, _| panic!("nothing is registered"));
+                assert!(!bench.lease(0, start + ttl), "no driver sleeps");
                 let mut fired = None;
                 while fired.is_none() {
-                    let now = wheel.next_due().expect("registered");
-                    let advanced = wheel.advance_to(&memory, now, |_, _| {
+                    let now = bench.wheel.next_due().expect("registered");
+                    let advanced = bench.advance(now, |_, _| {
                         fired = (start + ttl <= now).then_some(now);
                         fired.is_none().then_some(start + ttl)
                     });
-                    assert!(advanced.is_some_and(|advanced| advanced.visits <= 2));
+                    assert!(advanced.visits <= 2);
                 }
                 assert_eq!(fired, Some(start + ttl), "a TTL of {ttl} from {start}");
-                assert_eq!(wheel.next_due(), None);
+                assert_eq!(bench.wheel.next_due(), None);
             }
         }
     }
@@ -58,52 +47,40 @@ fn every_ttl_about_a_level_or_a_span_fires_on_its_tick() {
 #[test]
 fn a_far_deadline_is_visited_a_few_times_on_the_way_and_not_with_all_others() {
     const CELLS: u32 = 4_096;
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS));
+    let bench = Bench::new(1, 0, CELLS);
     let deadline = 10 * SPAN;
     for cell in 0..CELLS {
-        assert!(!lease(&wheel, &memory, cell, deadline));
+        assert!(!bench.lease(cell, deadline));
     }
     let mut visits = 0;
-    while let Some(now) = wheel.next_due() {
-        let advanced = wheel.advance_to(&memory, now, |_, _| (now < deadline).then_some(deadline));
-        let advanced = advanced.expect("no other thread advances");
-        assert!(
-            now >= deadline || advanced.visits <= 64,
-            "{} visits",
-            advanced.visits
-        );
+    while let Some(now) = bench.wheel.next_due() {
+        let advanced = bench.advance(now, |_, _| (now < deadline).then_some(deadline));
+        assert!(now >= deadline || advanced.visits <= 64, "{advanced:?}");
         visits += advanced.visits;
     }
     let each = visits / u64::from(CELLS) / 2;
-    assert!((11..=21).contains(&each), "{each} looks for each cell");
+    assert!((11..=21).contains(&each), "{each} visits for each cell");
 }
 
 #[test]
 fn a_shorter_deadline_than_the_registered_one_fires_on_time() {
     // I8; the longer registration comes after it, and finds what the cell is then.
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
-    assert!(!lease(&wheel, &memory, 0, 10_000));
-    assert!(!lease(&wheel, &memory, 0, 5));
-    assert!(!lease(&wheel, &memory, 0, 3));
-    assert_eq!(wheel.next_due(), Some(3));
-    let mut seen = Vec::new();
-    for now in 1..=10_000 {
-        let _ = wheel.advance_to(&memory, now, |_, _| {
-            seen.push(now);
-            None
-        });
-    }
-    assert_eq!(seen, [3, 3, 10_000, 10_000]);
+    let bench = Bench::new(1, 0, 1);
+    assert!(!bench.lease(0, 10_000));
+    assert!(!bench.lease(0, 5));
+    assert!(!bench.lease(0, 3));
+    assert_eq!(bench.wheel.next_due(), Some(3));
+    let seen: Vec<_> = (1..=10_000).flat_map(|now| bench.fire(now)).collect();
+    assert_eq!(seen, [(0, 3), (0, 3), (0, 10_000), (0, 10_000)]);
 }
 
 #[test]
 fn a_renewed_lease_is_visited_once_for_each_ttl_and_not_for_each_renewal() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
+    let bench = Bench::new(1, 0, 1);
     let mut visits = 0;
     for now in 0..10_000 {
-        assert!(!lease(&wheel, &memory, 0, now + 1_000));
-        let advanced = wheel.advance_to(&memory, now, |_, _| Some(now + 1_000));
-        visits += advanced.expect("no other thread advances").visits;
+        assert!(!bench.lease(0, now + 1_000));
+        visits += bench.advance(now, |_, _| Some(now + 1_000)).visits;
     }
     assert_eq!(visits, 2 * 9);
 }
@@ -111,17 +88,17 @@ fn a_renewed_lease_is_visited_once_for_each_ttl_and_not_for_each_renewal() {
 #[test]
 fn a_deadline_that_keeps_being_shortened_takes_no_memory_for_each_time() {
     // I9.
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
+    let bench = Bench::new(1, 0, 1);
     let mut now = 0;
     for _ in 0..20 {
         for ttl in (100..10_000).rev() {
-            assert!(!lease(&wheel, &memory, 0, now + ttl));
-            let _ = wheel.advance_to(&memory, now, |_, _| Some(now + 10_000));
+            assert!(!bench.lease(0, now + ttl));
+            bench.turn(now, |_, _| Some(now + 10_000));
         }
         now += 100;
-        let _ = wheel.advance_to(&memory, now, |_, _| Some(now + 10_000));
+        bench.turn(now, |_, _| Some(now + 10_000));
     }
-    let entries = wheel.backlog.lock()[0].early_entries();
+    let entries = bench.wheel.backlog.lock()[0].early_entries();
     assert!(entries <= 64, "{entries} entries for one cell");
 }
 
@@ -129,64 +106,57 @@ fn a_deadline_that_keeps_being_shortened_takes_no_memory_for_each_time() {
 fn many_early_visits_leave_no_memory_behind_once_they_are_over() {
     // I9.
     const CELLS: u32 = 10_000;
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS));
-    let capacity = || wheel.backlog.lock()[0].early_capacity();
+    let bench = Bench::new(1, 0, CELLS);
+    let capacity = || bench.wheel.backlog.lock()[0].early_capacity();
     for cell in 0..CELLS {
-        let _ = lease(&wheel, &memory, cell, 1_000_000);
-        let _ = lease(&wheel, &memory, cell, 100);
+        let _ = bench.lease(cell, 1_000_000);
+        let _ = bench.lease(cell, 100);
     }
-    let _ = wheel.advance_to(&memory, 1, |_, _| Some(100));
-    assert_eq!(wheel.backlog.lock()[0].early_entries(), CELLS as usize);
+    bench.turn(1, |_, _| Some(100));
+    assert_eq!(
+        bench.wheel.backlog.lock()[0].early_entries(),
+        CELLS as usize
+    );
     assert!(capacity() >= CELLS as usize, "all are listed as early");
-    let _ = wheel.advance_to(&memory, 100, |_, _| None);
+    bench.turn(100, |_, _| None);
     // Those lists are checked when a cell is wanted early, as happens now and then.
-    let _ = lease(&wheel, &memory, 0, 200);
-    let _ = wheel.advance_to(&memory, 101, |_, _| Some(200));
+    let _ = bench.lease(0, 200);
+    bench.turn(101, |_, _| Some(200));
     assert!(capacity() <= 64, "capacity for {} is left", capacity());
 }
 
 #[test]
 fn a_clock_that_goes_backwards_fires_nothing_and_loses_nothing() {
-    let (wheel, memory) = (Wheel::new(1, 1_000), Memory::new(2));
-    assert!(!lease(&wheel, &memory, 0, 1_005));
+    let bench = Bench::new(1, 1_000, 2);
+    assert!(!bench.lease(0, 1_005));
     for now in [0, 999, 1_000, 5] {
-        let advanced = wheel.advance_to(&memory, now, |_, _| panic!("not due"));
-        assert!(advanced.is_some());
+        bench.turn(now, |_, _| panic!("not due"));
     }
-    let advanced = wheel.advance_to(&memory, 1_005, |_, _| None);
-    assert_eq!(advanced.map(|advanced| advanced.visits), Some(2));
+    assert_eq!(bench.advance(1_005, |_, _| None).visits, 2);
 }
 
 #[test]
 fn a_tick_that_has_passed_means_the_next_advance() {
-    let (wheel, memory) = (Wheel::new(1, 3), Memory::new(2));
-    let _ = wheel.advance_to(&memory, 1_000, |_, _| panic!("nothing is registered"));
-    assert!(!lease(&wheel, &memory, 0, 10));
-    assert!(!lease(&wheel, &memory, 1, 2_000));
-    assert!(
-        !lease(&wheel, &memory, 1, 7),
-        "earlier than a delta can say"
-    );
-    assert_eq!(wheel.next_due(), Some(1_000));
-    let mut seen = Vec::new();
-    let _ = wheel.advance_to(&memory, 1_000, |cell, _| {
-        seen.push(cell);
-        None
-    });
+    let bench = Bench::new(1, 3, 2);
+    bench.turn(1_000, |_, _| panic!("nothing is registered"));
+    assert!(!bench.lease(0, 10));
+    assert!(!bench.lease(1, 2_000));
+    assert!(!bench.lease(1, 7), "earlier than a delta can say");
+    assert_eq!(bench.wheel.next_due(), Some(1_000));
+    let mut seen = bench.fire(1_000);
     seen.dedup();
-    assert_eq!(seen, [0, 1]);
+    assert_eq!(seen, [(0, 1_000), (1, 1_000)]);
     let range = (2_000 - 3) / RANGE - 1;
-    assert_eq!(wheel.next_due(), Some(3 + range * RANGE));
+    assert_eq!(bench.wheel.next_due(), Some(3 + range * RANGE));
 }
 
 #[test]
 fn a_visit_that_asks_for_the_past_is_repeated_at_the_next_advance_only() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
-    assert!(!lease(&wheel, &memory, 0, 5));
+    let bench = Bench::new(1, 0, 1);
+    assert!(!bench.lease(0, 5));
     for now in 5..9 {
-        let advanced = wheel.advance_to(&memory, now, |_, _| Some(1));
-        assert_eq!(advanced.map(|advanced| advanced.visits), Some(2));
-        assert_eq!(wheel.next_due(), Some(now + 1));
+        assert_eq!(bench.advance(now, |_, _| Some(1)).visits, 2);
+        assert_eq!(bench.wheel.next_due(), Some(now + 1));
     }
 }
 
@@ -197,37 +167,37 @@ fn a_million_cells_due_in_one_tick_fire_in_it() {
     } else {
         1_000_000
     };
-    let (wheel, memory) = (Wheel::new(4, 0), Memory::new(CELLS));
+    let bench = Bench::new(4, 0, CELLS);
     for cell in 0..CELLS {
-        assert!(!lease(&wheel, &memory, cell, 300));
+        assert!(!bench.lease(cell, 300));
     }
     let mut fired = vec![0_u8; CELLS as usize];
     for now in 0..=300 {
-        let _ = wheel.advance_to(&memory, now, |cell, _| {
+        bench.turn(now, |cell, _| {
             fired[cell as usize] += 1;
             assert_eq!(now, 300);
             None
         });
     }
     assert!(fired.iter().all(|&fired| fired == 2));
-    assert_eq!(wheel.next_due(), None);
+    assert_eq!(bench.wheel.next_due(), None);
 }
 
 #[test]
 fn a_visit_may_register_and_advance() {
     // I10.
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(10));
-    assert!(!lease(&wheel, &memory, 0, 1));
+    let bench = Bench::new(1, 0, 10);
+    assert!(!bench.lease(0, 1));
     let mut seen = Vec::new();
-    let _ = wheel.advance_to(&memory, 1, |cell, _| {
+    bench.turn(1, |cell, _| {
         if seen.last() != Some(&cell) {
             seen.push(cell);
             if cell < 9 {
                 // In the past, so that it is due in the pass that is under way.
-                assert!(!lease(&wheel, &memory, cell + 1, 1));
+                assert!(!bench.lease(cell + 1, 1));
             }
         }
-        assert_eq!(wheel.advance_to(&memory, 1, |_, _| panic!("nested")), None);
+        bench.assert_advance_is_under_way(1);
         None
     });
     assert_eq!(
@@ -235,8 +205,8 @@ fn a_visit_may_register_and_advance() {
         [0, 1, 2],
         "due while the pass was under way, or that for the first of those: fired in it"
     );
-    while wheel.next_due().is_some() {
-        let _ = wheel.advance_to(&memory, 1, |cell, _| {
+    while bench.wheel.next_due().is_some() {
+        bench.turn(1, |cell, _| {
             assert!(cell > 2);
             None
         });
@@ -245,33 +215,33 @@ fn a_visit_may_register_and_advance() {
 
 #[test]
 fn a_nested_advance_to_a_later_tick_is_made_up_for_by_the_outer_one() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(2));
-    assert!(!lease(&wheel, &memory, 0, 1));
-    assert!(!lease(&wheel, &memory, 1, 9));
+    let bench = Bench::new(1, 0, 2);
+    assert!(!bench.lease(0, 1));
+    assert!(!bench.lease(1, 9));
     let mut seen = Vec::new();
-    let advanced = wheel.advance_to(&memory, 1, |cell, now| {
+    let advanced = bench.advance(1, |cell, now| {
         seen.push((cell, now));
-        assert_eq!(wheel.advance_to(&memory, 9, |_, _| panic!("nested")), None);
+        bench.assert_advance_is_under_way(9);
         None
     });
-    assert_eq!(advanced.map(|advanced| advanced.visits), Some(4));
+    assert_eq!(advanced.visits, 4);
     assert_eq!(seen, [(0, 1), (0, 1), (1, 9), (1, 9)]);
 }
 
 #[test]
 fn a_visit_that_panics_loses_no_cell() {
     // I10: each cell's first visit panics, whether it was linked or wanted early.
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(40));
+    let bench = Bench::new(1, 0, 40);
     for cell in 0..40 {
-        assert!(!lease(&wheel, &memory, cell, 200));
+        assert!(!bench.lease(cell, 200));
         if cell % 2 == 0 {
-            assert!(!lease(&wheel, &memory, cell, 100));
+            assert!(!bench.lease(cell, 100));
         }
     }
     let (mut seen, mut panics) = (vec![0; 40], 0);
-    while let Some(now) = wheel.next_due() {
+    while let Some(now) = bench.wheel.next_due() {
         let pass = AssertUnwindSafe(|| {
-            wheel.advance_to(&memory, now, |cell, _| {
+            bench.advance(now, |cell, _| {
                 let seen: &mut i32 = &mut seen[cell as usize];
                 *seen += 1;
                 assert!(*seen > 1, "the first visit");
@@ -287,58 +257,60 @@ fn a_visit_that_panics_loses_no_cell() {
 
 #[test]
 fn a_driver_is_woken_for_what_is_due_before_it_wakes_and_for_nothing_else() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(8));
-    assert!(wheel.prepare_sleep(None));
-    assert!(lease(&wheel, &memory, 0, 100), "it would sleep for ever");
-    wheel.woke();
-    assert!(!lease(&wheel, &memory, 1, 90), "it is awake");
-    assert!(!wheel.prepare_sleep(Some(100)), "something is due at 90");
-    assert!(wheel.prepare_sleep(wheel.next_due()));
-    assert!(!lease(&wheel, &memory, 2, 90));
-    assert!(!lease(&wheel, &memory, 0, 95), "after it wakes");
-    assert!(lease(&wheel, &memory, 3, 89));
-    assert!(lease(&wheel, &memory, 1, 89), "wanted early");
-    assert!(lease(&wheel, &memory, 4, 0), "overdue");
+    let bench = Bench::new(1, 0, 8);
+    assert!(bench.wheel.prepare_sleep(None));
+    assert!(bench.lease(0, 100), "it would sleep for ever");
+    bench.wheel.woke();
+    assert!(!bench.lease(1, 90), "it is awake");
+    assert!(
+        !bench.wheel.prepare_sleep(Some(100)),
+        "something is due at 90"
+    );
+    assert!(bench.wheel.prepare_sleep(bench.wheel.next_due()));
+    assert!(!bench.lease(2, 90));
+    assert!(!bench.lease(0, 95), "after it wakes");
+    assert!(bench.lease(3, 89));
+    assert!(bench.lease(1, 89), "wanted early");
+    assert!(bench.lease(4, 0), "overdue");
     // Another thread advances, and leaves a cell that is due before the driver wakes.
-    wheel.woke();
-    let _ = wheel.advance_to(&memory, 90, |_, _| None);
-    assert!(wheel.prepare_sleep(wheel.next_due()));
-    assert!(lease(&wheel, &memory, 5, 93));
-    let advanced = wheel.advance_to(&memory, 93, |_, _| Some(94));
-    assert_eq!(advanced.map(|advanced| advanced.wake), Some(true));
+    bench.wheel.woke();
+    bench.turn(90, |_, _| None);
+    assert!(bench.wheel.prepare_sleep(bench.wheel.next_due()));
+    assert!(bench.lease(5, 93));
+    assert!(bench.advance(93, |_, _| Some(94)).wake);
 }
 
 /// An advance of two passes, each of which leaves something to wake for, in its first visit and in
 /// its second.
 #[test]
 fn more_than_one_reason_to_wake_the_driver_is_one() {
-    let (wheel, memory) = (Wheel::new(1, 0), Memory::new(2));
-    assert!(wheel.prepare_sleep(None));
-    assert!(lease(&wheel, &memory, 0, 1) && lease(&wheel, &memory, 1, 9));
+    let bench = Bench::new(1, 0, 2);
+    assert!(bench.wheel.prepare_sleep(None));
+    assert!(bench.lease(0, 1) && bench.lease(1, 9));
     let mut later = [60, 50, 40, 30].into_iter();
-    let advanced = wheel.advance_to(&memory, 1, |_, _| {
-        assert_eq!(wheel.advance_to(&memory, 9, |_, _| panic!("nested")), None);
+    let advanced = bench.advance(1, |_, _| {
+        bench.assert_advance_is_under_way(9);
         later.next()
     });
-    assert!(advanced.is_some_and(|advanced| advanced.wake) && later.next().is_none());
-    assert_eq!(wheel.next_due(), Some(30));
+    assert!(advanced.wake && later.next().is_none());
+    assert_eq!(bench.wheel.next_due(), Some(30));
 }
 
 #[test]
 fn the_last_tick_is_reached_and_nothing_wraps() {
     for start in [0, 1 << 47] {
-        let (wheel, memory) = (Wheel::new(1, start), Memory::new(3));
+        let bench = Bench::new(1, start, 3);
         let last = start + LAST_NOW;
-        let _ = wheel.advance_to(&memory, last - SPAN, |_, _| panic!("nothing is registered"));
-        assert!(!lease(&wheel, &memory, 0, last));
-        assert!(!lease(&wheel, &memory, 1, u64::MAX - 1));
+        bench.turn(last - SPAN, |_, _| panic!("nothing is registered"));
+        assert!(!bench.lease(0, last));
+        assert!(!bench.lease(1, u64::MAX - 1));
         let mut seen = Vec::new();
         let mut turn = |now| {
-            let advanced = wheel.advance_to(&memory, now, |cell, _| {
+            let advanced = bench.advance(now, |cell, _| {
                 seen.push(cell);
                 (cell == 1).then_some(u64::MAX - 1)
             });
-            advanced.expect("no other thread advances").visits
+            advanced.visits
         };
         assert!(turn(last) >= 2);
         // The wheel stands still from here on: late, never early.
@@ -429,19 +401,14 @@ fn no_cell_is_missed_while_threads_register_and_the_wheel_turns() {
     const ROUNDS: u64 = if cfg!(debug_assertions) { 150 } else { 1_000 };
     const STEPS: u64 = 500;
 
-    let (wheel, memory) = (Wheel::new(2, 0), Memory::new(CELLS));
+    let bench = Bench::new(2, 0, CELLS);
     let deadlines = Deadlines::new(CELLS);
     let clock = AtomicU64::new(1);
     let working = AtomicU64::new(0);
 
     let register = |seed: u64| {
-        let mut random = (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-        let mut roll = || {
-            random ^= random << 13;
-            random ^= random >> 7;
-            random ^= random << 17;
-            random >> 8
-        };
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut roll = || random.u64(..);
         for _ in 0..STEPS {
             let cell = (roll() % u64::from(CELLS)) as u32;
             // In every other round all are short, so that most registrations are links, and come
@@ -453,14 +420,11 @@ fn no_cell_is_missed_while_threads_register_and_the_wheel_turns() {
             };
             let deadline = clock.load(Ordering::SeqCst) + ttl;
             deadlines.of(cell).swap(deadline, Ordering::SeqCst);
-            let _ = lease(&wheel, &memory, cell, deadline);
+            let _ = bench.lease(cell, deadline);
         }
         working.fetch_sub(1, Ordering::SeqCst);
     };
-    let turn = |now| {
-        let visit = |cell, now| deadlines.visit(cell, now);
-        let _ = (wheel.advance_to(&memory, now, visit)).expect("no other thread advances");
-    };
+    let turn = |now| bench.turn(now, |cell, now| deadlines.visit(cell, now));
 
     for round in 0..ROUNDS {
         working.store(REGISTRARS, Ordering::SeqCst);
@@ -478,15 +442,11 @@ fn no_cell_is_missed_while_threads_register_and_the_wheel_turns() {
         // Quiet: from here on the wheel owes exactness (I8).
         let mut now = clock.load(Ordering::SeqCst);
         turn(now);
-        loop {
-            let out = deadlines.0.iter().map(|state| state.load(Ordering::SeqCst));
-            let Some(first) = out.filter(|&state| state != Deadlines::FREE).min() else {
-                break;
-            };
+        while let Some(first) = deadlines.out().min() {
             assert!(first > now, "a cell due at {first} is still out at {now}");
-            let due = wheel.next_due().expect("something is registered");
+            let due = bench.wheel.next_due().expect("something is registered");
             assert!(due <= first, "next due at {due}, after {first}");
-            assert!(due > now, "due at {due}, and was not looked at");
+            assert!(due > now, "due at {due}, and was not visited");
             now = due;
             turn(now);
         }

@@ -22,11 +22,8 @@ fn until(what: &str, done: impl Fn() -> bool, mut step: impl FnMut()) {
 }
 
 fn awaken(clock: &CoarseClock) {
-    until(
-        "the ticker",
-        || !clock.shared.word.is_asleep(),
-        || _ = clock.now(),
-    );
+    let is_awake = || !clock.shared.word.is_asleep();
+    until("the ticker", is_awake, || _ = clock.now());
 }
 
 fn let_sleep(clock: &CoarseClock) {
@@ -87,13 +84,8 @@ fn the_clock_runs_while_it_is_read() {
     awaken(&clock);
     let start = clock.now();
     let goal = start.saturating_add(20 * MILLISECOND);
-    until(
-        "20 ms to pass",
-        || clock.shared.word.trusted() >= Some(goal.as_nanos()),
-        || {
-            let _ = clock.now();
-        },
-    );
+    let has_passed = || clock.shared.word.trusted() >= Some(goal.as_nanos());
+    until("20 ms to pass", has_passed, || _ = clock.now());
 }
 
 #[test]
@@ -126,15 +118,8 @@ fn readings_never_fall_across_threads_sleeps_and_precise_readings() {
 
 #[test]
 fn without_a_thread_every_reading_is_the_real_time() {
-    let (clock, real) = (
-        CoarseClock::start(
-            MILLISECOND,
-            Real::System(SystemClock::new()),
-            Timers::of_the_system(),
-            |_| None,
-        ),
-        SystemClock::new(),
-    );
+    let (real, source) = (SystemClock::new(), Real::System(SystemClock::new()));
+    let clock = CoarseClock::start(MILLISECOND, source, Timers::of_the_system(), |_| None);
     for _ in 0..10 * WAKING_READS {
         let before = real.now();
         let now = clock.now();
@@ -157,11 +142,8 @@ fn the_thread_ends_with_the_last_clone_awake_or_asleep() {
         assert!(!clone.shared.is_stopped());
         drop(clone);
         // Only the thread can hold it now.
-        until(
-            "the thread's end",
-            || shared.strong_count() == 0,
-            thread::yield_now,
-        );
+        let is_dropped = || shared.strong_count() == 0;
+        until("the thread's end", is_dropped, thread::yield_now);
     }
 }
 
@@ -269,14 +251,10 @@ fn resolutions_out_of_range_are_brought_into_it() {
         let clock = CoarseClock::with_resolution(asked);
         assert_eq!(clock.resolution(), got);
         let printed = format!("{clock:?}");
-        assert!(
-            printed.contains("CoarseClock") && printed.contains(&format!("{got:?}")),
-            "{printed}"
-        );
+        assert!(printed.contains("CoarseClock"), "{printed}");
+        assert!(printed.contains(&format!("{got:?}")), "{printed}");
     }
     assert_eq!(CoarseClock::shared().resolution(), SHARED_RESOLUTION);
-    assert!(Arc::ptr_eq(
-        &CoarseClock::shared().shared,
-        &CoarseClock::shared().shared
-    ));
+    let (one, other) = (CoarseClock::shared(), CoarseClock::shared());
+    assert!(Arc::ptr_eq(&one.shared, &other.shared));
 }

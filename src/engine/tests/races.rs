@@ -10,22 +10,70 @@ use crate::engine::checkpoint::save;
 use crate::engine::ticks::Timeline;
 use crate::engine::{Denied, Engine, Options};
 use crate::error::AcquireError;
-use crate::queue::{Entered, Holder, PlainRequest, Request};
+use crate::queue::{Entered, Holder, PlainRequest, Request, SessionCore};
 use crate::reservation::{Memory, Reservation};
-use crate::table::{Ended, Narrow, RenewalFailure, Wide};
+use crate::table::{Ended, Layout, Name, Narrow, RenewalFailure, Wide};
 use crate::types::Mode;
 use crate::{Key, LockManager, ManualClock};
 
 const MS: Duration = Duration::from_millis(1);
 
-fn engine(clock: &ManualClock) -> Arc<Engine<Wide>> {
-    let time = Timeline::new(
-        Arc::new(clock.clone()),
-        1_000_000,
-        Duration::from_nanos(1),
-        Duration::from_secs(1000),
-    );
-    Engine::new(Options::plain(time, 64)).expect("memory")
+fn engine_of<L: Layout>(
+    max_ttl: Duration,
+    max_leases: Option<usize>,
+) -> (ManualClock, Arc<Engine<L>>) {
+    let (clock, min_ttl) = (ManualClock::new(), Duration::from_nanos(1));
+    let time = Timeline::new(Arc::new(clock.clone()), 1_000_000, min_ttl, max_ttl);
+    let options = Options {
+        max_leases,
+        ..Options::plain(time, 64)
+    };
+    (clock, Engine::new(options).expect("memory"))
+}
+
+fn wide() -> (ManualClock, Arc<Engine<Wide>>) {
+    engine_of(Duration::from_secs(1000), None)
+}
+
+fn narrow(max_leases: Option<usize>) -> (ManualClock, Arc<Engine<Narrow>>) {
+    engine_of(500 * MS, max_leases)
+}
+
+/// A request for a plain lease of `ttl` milliseconds.
+fn request(key: u128, owner: u64, ttl: u32) -> Request {
+    Request::plain(PlainRequest {
+        key: Key::from_raw(key),
+        owner,
+        ttl: ttl * MS,
+        at_least: 0,
+    })
+}
+
+/// A plain lease of owner 1, if it is granted at once.
+fn grant<L: Layout>(engine: &Arc<Engine<L>>, key: u128, ttl: u32) -> Result<Name, Denied> {
+    let granted = engine.queues().enter_now(&request(key, 1, ttl))?;
+    Ok(engine.name(Key::from_raw(key), granted.token))
+}
+
+/// Takes plain leases from the key `first` on until the table is full. Returns the refused key.
+fn fill(engine: &Arc<Engine<Narrow>>, first: u128) -> u128 {
+    let refused = (first..u128::MAX).find(|&key| grant(engine, key, 500).is_err());
+    refused.expect("the table is full at some point")
+}
+
+/// Opens a session of owner 1, and returns it with a request for the key 1 in it.
+fn in_session<L: Layout>(engine: &Arc<Engine<L>>, ttl: u32) -> (Arc<SessionCore>, Request) {
+    let session = engine.sessions().open(crate::OwnerId(1), ttl * MS, false);
+    let (session, mut request) = (session.expect("a cell"), request(1, 1, ttl));
+    request.session = Some(Arc::clone(&session));
+    (session, request)
+}
+
+/// The number of leases that a scan of all classes finds.
+fn scanned(engine: &Engine<Wide>) -> usize {
+    let bits = engine.scan().class_bits();
+    let classes = (0..1 << bits).map(|class| engine.scan().collect(class, bits));
+    classes.map(|leases| leases.len()).sum()
 }
 
 /// While the engine is observed, the wheel does not end an expired lease itself. It leaves that to
@@ -35,20 +83,9 @@ fn engine(clock: &ManualClock) -> Arc<Engine<Wide>> {
 #[test]
 fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
     for observed in [false, true] {
-        let clock = ManualClock::new();
-        let engine = engine(&clock);
+        let (clock, engine) = wide();
         let _stream = observed.then(|| engine.subscribe(10));
-        let plain = PlainRequest {
-            key: Key::from_raw(1),
-            owner: 1,
-            ttl: 10 * MS,
-            at_least: 0,
-        };
-        let granted = engine
-            .queues()
-            .enter_now(&Request::plain(plain))
-            .expect("free");
-        let name = engine.name(plain.key, granted.token);
+        let name = grant(&engine, 1, 10).expect("free");
         let before = engine.time.now();
         clock.advance(10 * MS);
         engine.with(engine.time.now(), |thread| {
@@ -58,15 +95,11 @@ fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
             std::thread::scope(|scope| {
                 let renewal = scope.spawn(|| engine.leases().renew_by_key(&name, 20, before));
                 let renewed = renewal.join().expect("no panic");
-                assert_eq!(
-                    renewed.is_ok(),
-                    observed,
-                    "the wheel has ended it otherwise"
-                );
+                assert_eq!(renewed.is_ok(), observed, "else the wheel has ended it");
             });
         });
-        let next = Request::plain(PlainRequest { owner: 2, ..plain });
-        let Ok(Entered::Waiting(waiter)) = engine.queues().enter(&next, observed) else {
+        let Ok(Entered::Waiting(waiter)) = engine.queues().enter(&request(1, 2, 10), observed)
+        else {
             assert!(!observed, "it was renewed");
             continue;
         };
@@ -75,42 +108,18 @@ fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
             engine.expiry().advance();
         }
         assert!(waiter.take().is_some(), "40 ticks past the deadline");
-        assert_eq!(
-            engine.threads.totals().leases,
-            0,
-            "40 ticks past its deadline"
-        );
+        assert_eq!(engine.threads.totals().leases, 0, "past its deadline");
     }
-}
-
-fn narrow(clock: &ManualClock, max_leases: Option<usize>) -> Arc<Engine<Narrow>> {
-    let time = Timeline::new(
-        Arc::new(clock.clone()),
-        1_000_000,
-        Duration::from_nanos(1),
-        Duration::from_millis(500),
-    );
-    Engine::new(Options {
-        max_leases,
-        ..Options::plain(time, 64)
-    })
-    .expect("memory")
 }
 
 /// I9: a key that is under a lock-delay takes two cells and a queue, so it counts within the limit
 /// on leases. Otherwise the memory would grow with the number of keys that were ever used.
 #[test]
 fn keys_under_a_lock_delay_are_within_the_limit() {
-    let clock = ManualClock::new();
-    let engine = narrow(&clock, Some(10));
+    let (clock, engine) = narrow(Some(10));
     let mut memory = [0; 2];
     for key in 0..20_000_u128 {
-        let mut request = Request::plain(PlainRequest {
-            key: Key::from_raw(key),
-            owner: 1,
-            ttl: MS,
-            at_least: 0,
-        });
+        let mut request = request(key, 1, 1);
         request.options.lock_delay = Duration::from_secs(3600);
         let _ = engine.queues().enter_now(&request);
         clock.advance(MS);
@@ -118,22 +127,13 @@ fn keys_under_a_lock_delay_are_within_the_limit() {
         assert_eq!(engine.threads.totals().leases, 0);
         memory[usize::from(key > 100)] = engine.memory();
     }
-    let plain = PlainRequest {
-        key: Key::from_raw(1 << 64),
-        owner: 1,
-        ttl: MS,
-        at_least: 0,
-    };
-    let full = engine.queues().enter_now(&Request::plain(plain)).map(drop);
-    assert!(full.is_err(), "ten keys are kept free");
+    let full = grant(&engine, 1 << 64, 1);
+    assert!(full.is_err(), "ten keys are under a lock-delay");
     assert!(memory[1] < 4 * memory[0], "{memory:?} bytes");
     clock.advance(Duration::from_secs(3700));
     engine.expiry().advance();
     for key in 0..10 {
-        let key = Key::from_raw(key);
-        let granted = engine
-            .queues()
-            .enter_now(&Request::plain(PlainRequest { key, ..plain }));
+        let granted = grant(&engine, key, 1);
         assert!(granted.is_ok(), "{key}: {granted:?}");
     }
 }
@@ -142,8 +142,7 @@ fn keys_under_a_lock_delay_are_within_the_limit() {
 /// after 16,777,216.)
 #[test]
 fn one_session_too_many_is_refused() {
-    let clock = ManualClock::new();
-    let engine = narrow(&clock, Some(10));
+    let (_, engine) = narrow(Some(10));
     let sessions: Vec<_> = (0..70_000)
         .map(|_| engine.sessions().open(crate::OwnerId(1), 100 * MS, false))
         .collect();
@@ -154,66 +153,33 @@ fn one_session_too_many_is_refused() {
 /// that.
 #[test]
 fn all_leases_of_a_full_table_can_be_watched() {
-    let clock = ManualClock::new();
-    let engine = narrow(&clock, None);
+    let (_, engine) = narrow(None);
     let mut signals = vec![];
     for key in 0.. {
-        let plain = PlainRequest {
-            key: Key::from_raw(key),
-            owner: 1,
-            ttl: 500 * MS,
-            at_least: 0,
-        };
-        let Ok(granted) = engine.queues().enter_now(&Request::plain(plain)) else {
+        let Ok(granted) = engine.queues().enter_now(&request(key, 1, 500)) else {
             break;
         };
-        signals.push((engine.name(plain.key, granted.token), granted.deadline));
+        signals.push((
+            engine.name(Key::from_raw(key), granted.token),
+            granted.deadline,
+        ));
     }
     let mut unwatched = 0;
     for (name, deadline) in &signals {
         let signal = crate::Lost::new(engine.queues().signal(name, *deadline));
         unwatched += usize::from(signal.now() == Some(crate::Loss::Unwatched));
     }
-    assert!(
-        unwatched > signals.len() / 2,
-        "{unwatched} of {}",
-        signals.len()
-    );
-}
-
-/// Takes plain leases until the table is full, and returns their number.
-fn fill(engine: &Arc<Engine<Narrow>>) -> u64 {
-    let mut leases = 0;
-    while engine
-        .queues()
-        .enter_now(&Request::plain(plain(leases, 500)))
-        .is_ok()
-    {
-        leases += 1;
-    }
-    leases
-}
-
-fn plain(key: u64, ttl: u32) -> PlainRequest {
-    PlainRequest {
-        key: Key::from_raw(u128::from(key)),
-        owner: 1,
-        ttl: ttl * MS,
-        at_least: 0,
-    }
+    let all = signals.len();
+    assert!(unwatched > all / 2, "{unwatched} of {all}");
 }
 
 /// If there is no memory for a mark, no caller can wait, and no owner can enter its plain lease
 /// again. Both are refused.
 #[test]
 fn a_full_table_refuses_a_request_that_needs_a_mark() {
-    let clock = ManualClock::new();
-    let engine = narrow(&clock, None);
-    assert!(fill(&engine) > 0);
-    let mut request = Request::plain(PlainRequest {
-        owner: 2,
-        ..plain(0, 500)
-    });
+    let (_, engine) = narrow(None);
+    assert!(fill(&engine, 0) > 0);
+    let mut request = request(0, 2, 500);
     let waits = engine.queues().enter(&request, true);
     let full = |denied| matches!(denied, Denied::Other(AcquireError::CapacityExceeded { .. }));
     assert!(waits.is_err_and(full));
@@ -226,26 +192,23 @@ fn a_full_table_refuses_a_request_that_needs_a_mark() {
 /// A lease must not be granted if the wheel could not end it.
 #[test]
 fn a_full_table_ends_in_time_each_lease_that_it_grants() {
-    let clock = ManualClock::new();
-    let engine = narrow(&clock, None);
-    let session = engine.sessions().open(crate::OwnerId(1), 500 * MS, false);
-    let session = session.expect("there is room");
-    let leases = fill(&engine);
+    let (clock, engine) = narrow(None);
+    let (session, _) = in_session(&engine, 500);
+    let leases = fill(&engine, 0);
     // The session has a timer already. Its lease needs only a mark, so one free cell is enough.
     engine.leases().revoke(Key::from_raw(50), engine.time.now());
-    let mut request = Request::plain(plain(leases + 50, 100));
-    request.session = Some(Arc::clone(&session));
-    assert!(engine.queues().enter_now(&request).is_ok());
+    let mut first = request(leases + 50, 1, 100);
+    first.session = Some(Arc::clone(&session));
+    assert!(engine.queues().enter_now(&first).is_ok());
     let mut granted = 0;
     for key in 0..20 {
         // One more free cell each time.
-        engine
-            .leases()
-            .revoke(Key::from_raw(u128::from(key)), engine.time.now());
-        let mut request = Request::plain(plain(leases + key, 100));
+        let now = engine.time.now();
+        engine.leases().revoke(Key::from_raw(key), now);
+        let mut request = request(leases + key, 1, 100);
         request.mode = Mode::Shared;
         granted += i64::from(engine.queues().enter_now(&request).is_ok());
-        request.plain.key = Key::from_raw(u128::from(leases + 100 + key));
+        request.plain.key = Key::from_raw(leases + 100 + key);
         request.session = Some(Arc::clone(&session));
         request.options.lock_delay = 100 * MS;
         granted += i64::from(engine.queues().enter_now(&request).is_ok());
@@ -264,11 +227,10 @@ fn a_full_table_ends_in_time_each_lease_that_it_grants() {
 /// Leases that are over but not swept yet do not block new ones.
 #[test]
 fn a_table_that_is_full_of_expired_leases_grants() {
-    let clock = ManualClock::new();
-    let engine = narrow(&clock, None);
-    let leases = fill(&engine);
+    let (clock, engine) = narrow(None);
+    let leases = fill(&engine, 0);
     clock.advance(500 * MS);
-    let plain = plain(leases, 500);
+    let plain = request(leases, 1, 500).plain;
     assert!(engine.grant_in_mode(plain, crate::Mode::Exclusive).is_ok());
     assert_eq!(engine.threads.totals().leases, 1);
 }
@@ -276,49 +238,31 @@ fn a_table_that_is_full_of_expired_leases_grants() {
 /// A thread may die before it has left the queue. The next waiter gets the key all the same.
 #[test]
 fn an_abandoned_waiter_is_passed_over() {
-    let clock = ManualClock::new();
-    let engine = engine(&clock);
-    let held = engine
-        .queues()
-        .enter_now(&Request::plain(plain(1, 500)))
-        .expect("free");
-    let wait = |owner| {
-        let request = Request::plain(PlainRequest {
-            owner,
-            ..plain(1, 500)
-        });
-        match engine.queues().enter(&request, true) {
-            Ok(Entered::Waiting(waiter)) => waiter,
-            other => panic!("{other:?}"),
-        }
+    let (_, engine) = wide();
+    let name = grant(&engine, 1, 500).expect("free");
+    let wait = |owner| match engine.queues().enter(&request(1, owner, 500), true) {
+        Ok(Entered::Waiting(waiter)) => waiter,
+        other => panic!("{other:?}"),
     };
     drop(wait(2));
     let next = wait(3);
     drop(wait(4));
-    let name = engine.name(Key::from_raw(1), held.token);
     let released = engine.leases().release_by_key(&name, engine.time.now());
     assert_eq!(released, Ok(()));
     assert!(matches!(next.take(), Some(Ok(_))));
     drop(next);
-    assert!(
-        !engine
-            .leases()
-            .revoke(Key::from_raw(1), engine.time.now())
-            .is_empty()
-    );
-    assert_eq!(
-        (engine.queues().waiting(), engine.threads.totals().leases),
-        (0, 0)
-    );
+    let revoked = engine.leases().revoke(name.key, engine.time.now());
+    assert!(!revoked.is_empty());
+    assert_eq!(engine.queues().waiting(), 0);
+    assert_eq!(engine.threads.totals().leases, 0);
 }
 
 /// A lease that is entered again and again and never left must not become free because the count of
 /// its entries overflows.
 #[test]
 fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
-    let clock = ManualClock::new();
-    let engine = engine(&clock);
-    let mut request = Request::plain(plain(1, 500));
+    let (_, engine) = wide();
+    let mut request = request(1, 1, 500);
     request.reentrant = true;
     request.mode = Mode::Shared;
     engine.queues().enter_now(&request).expect("free");
@@ -338,24 +282,17 @@ fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
     assert!(engine.queues().enter_now(&request).is_ok());
     for _ in 0..2 {
         let full = engine.queues().enter_now(&request);
-        assert!(matches!(
-            full,
-            Err(Denied::Other(AcquireError::CapacityExceeded {
-                capacity: 4_294_967_295
-            }))
-        ));
+        let capacity = 4_294_967_295;
+        let expected = AcquireError::CapacityExceeded { capacity };
+        assert!(matches!(full, Err(Denied::Other(error)) if error == expected));
     }
 }
 
 /// A grant is counted after it is published. So counts of zero do not prove that no lease is held.
 #[test]
 fn a_lease_that_is_not_counted_yet_keeps_the_authority() {
-    let clock = ManualClock::new();
-    let engine = engine(&clock);
-    engine
-        .queues()
-        .enter_now(&Request::plain(plain(1, 500)))
-        .expect("free");
+    let (clock, engine) = wide();
+    grant(&engine, 1, 500).expect("free");
     assert!(!engine.authority().is_idle(), "it may grant");
     assert!(engine.authority().close_to_grants());
     engine.with(engine.time.now(), |thread| thread.counters.add_end());
@@ -371,23 +308,17 @@ fn a_lease_that_is_not_counted_yet_keeps_the_authority() {
 /// no lease, and leaves nothing behind.
 #[test]
 fn a_session_that_closes_during_a_grant_leaves_no_lease() {
-    let clock = ManualClock::new();
-    let engine = engine(&clock);
-    let session = engine.sessions().open(crate::OwnerId(1), 500 * MS, false);
-    let session = session.expect("there is room");
-    let mut request = Request::plain(plain(1, 500));
-    request.session = Some(Arc::clone(&session));
+    let (_, engine) = wide();
+    let (session, mut request) = in_session(&engine, 500);
     let held = engine.queues().enter_now(&request).expect("free");
     let name = engine.name(Key::from_raw(1), held.token);
-    engine
-        .leases()
-        .release_by_key(&name, engine.time.now())
-        .expect("held");
+    let released = engine.leases().release_by_key(&name, engine.time.now());
+    assert_eq!(released, Ok(()));
     // Another thread has closed the session halfway.
     session.book.lock().closed = true;
     let before = engine.cells();
     for key in 1..2_000 {
-        request.plain = plain(key, 500);
+        request.plain.key = Key::from_raw(key);
         request.mode = [Mode::Exclusive, Mode::Shared][key as usize % 2];
         let refused = engine.queues().enter_now(&request);
         assert!(
@@ -398,27 +329,19 @@ fn a_session_that_closes_during_a_grant_leaves_no_lease() {
     let more = engine.cells() - before;
     assert!(more < 500, "{more} cells for what was refused");
     assert_eq!(engine.threads.totals().leases, 0);
-    let next = engine.queues().enter_now(&Request::plain(plain(1, 500)));
-    assert!(next.expect("it is free").token > held.token);
+    assert!(grant(&engine, 1, 500).expect("it is free").token > held.token);
 }
 
 /// The leases of a closed session are over for `iter` and for checkpoints too, even before they are
 /// taken out of the queues.
 #[test]
 fn a_walk_passes_over_leases_of_a_session_that_is_over() {
-    let clock = ManualClock::new();
-    let engine = engine(&clock);
-    let session = engine.sessions().open(crate::OwnerId(1), 500 * MS, false);
-    let session = session.expect("there is room");
-    let mut request = Request::plain(plain(1, 500));
-    request.session = Some(Arc::clone(&session));
+    let (_, engine) = wide();
+    let (session, request) = in_session(&engine, 500);
     engine.queues().enter_now(&request).expect("free");
-    let bits = engine.scan().class_bits();
-    let walked = || (0..1 << bits).map(|class| engine.scan().collect(class, bits).len());
-    let walked = || walked().sum::<usize>();
-    assert_eq!(walked(), 1);
+    assert_eq!(scanned(&engine), 1);
     assert!(session.close());
-    assert_eq!(walked(), 0);
+    assert_eq!(scanned(&engine), 0);
     assert!(save(&engine).leases.is_empty());
 }
 
@@ -426,13 +349,12 @@ fn a_walk_passes_over_leases_of_a_session_that_is_over() {
 /// The timer must fire all the same.
 #[test]
 fn a_timer_that_is_set_as_its_session_ends_fires() {
-    let clock = ManualClock::new();
+    let (clock, engine) = wide();
     clock.advance(100 * MS);
-    let engine = engine(&clock);
     // Like the session of an `acquire_all`, with a time that begins now.
     let session = engine.sessions().open(crate::OwnerId(1), 50 * MS, true);
-    let session = session.expect("there is room");
-    let mut request = Request::plain(plain(1, 50));
+    let session = session.expect("a cell");
+    let mut request = request(1, 1, 50);
     request.session = Some(Arc::clone(&session));
     engine.queues().enter_now(&request).expect("free");
     let now = engine.time.now();
@@ -450,10 +372,8 @@ fn a_timer_that_is_set_as_its_session_ends_fires() {
 /// the session is dropped.
 #[test]
 fn a_timer_of_a_session_that_was_closed_as_it_opened_is_given_back() {
-    let clock = ManualClock::new();
-    let engine = engine(&clock);
-    let session = engine.sessions().open(crate::OwnerId(1), 50 * MS, false);
-    let session = session.expect("there is room");
+    let (_, engine) = wide();
+    let (session, _) = in_session(&engine, 50);
     let timer = session.book.lock().timer.take();
     engine.sessions().close(&session);
     assert!(engine.sessions.is_empty());
@@ -468,38 +388,22 @@ fn a_timer_of_a_session_that_was_closed_as_it_opened_is_given_back() {
 /// is.
 #[test]
 fn a_full_table_downgrades_and_refuses_to_wait() {
-    let clock = ManualClock::new();
-    let engine = narrow(&clock, None);
-    let held = engine
-        .queues()
-        .enter_now(&Request::plain(plain(0, 500)))
-        .expect("free");
-    let share = || {
-        engine
-            .queues()
-            .enter_now(&Request::in_mode(plain(1, 500), Mode::Shared))
-    };
+    let (clock, engine) = narrow(None);
+    let name = grant(&engine, 0, 500).expect("free");
+    let sharing = Request::in_mode(request(1, 1, 500).plain, Mode::Shared);
+    let share = || engine.queues().enter_now(&sharing);
     let [shared, _other] = [(); 2].map(|()| share().expect("shared"));
     // The first leases took the cells that marks and timers would need.
-    for key in 2.. {
-        if engine
-            .queues()
-            .enter_now(&Request::plain(plain(key, 500)))
-            .is_err()
-        {
-            break;
-        }
-    }
-    let name = engine.name(Key::from_raw(0), held.token);
+    fill(&engine, 2);
     assert!(engine.leases().weaken(&name, Mode::Shared).is_ok());
-    let mut upgrade = Request::plain(plain(1, 500));
+    let mut upgrade = request(1, 1, 500);
     upgrade.upgrade = Some(shared.token);
     let refused = engine.queues().enter_upgrade(&upgrade);
     assert!(
         matches!(refused, Err(AcquireError::CapacityExceeded { .. })),
         "{refused:?}"
     );
-    for (key, token) in [(0, held.token), (1, shared.token)] {
+    for (key, token) in [(0, name.token), (1, shared.token)] {
         let name = engine.name(Key::from_raw(key), token);
         let seen = engine.leases().validate(&name, engine.time.now());
         assert!(seen.is_ok_and(|seen| seen.mode == Mode::Shared));
@@ -513,45 +417,25 @@ fn a_full_table_downgrades_and_refuses_to_wait() {
 /// it.
 #[test]
 fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
-    let clock = ManualClock::new();
-    let engine = engine(&clock);
+    let (clock, engine) = wide();
     let views: [fn(&Engine<Wide>) -> bool; 3] = [
         |engine| save(engine).leases.is_empty(),
+        |engine| scanned(engine) == 0,
         |engine| {
-            (0..1 << engine.scan().class_bits()).all(|class| {
-                engine
-                    .scan()
-                    .collect(class, engine.scan().class_bits())
-                    .is_empty()
-            })
-        },
-        |engine| {
-            engine
-                .scan()
-                .snapshot()
-                .iter()
-                .all(|key| key.holders.is_empty())
+            let keys = engine.scan().snapshot();
+            keys.iter().all(|key| key.holders.is_empty())
         },
     ];
     for (key, is_empty) in (0..).zip(views) {
-        let held = engine
-            .queues()
-            .enter_now(&Request::plain(plain(key, 10)))
-            .expect("free");
-        let next = Request::plain(PlainRequest {
-            owner: 2,
-            ..plain(key, 10)
-        });
+        let name = grant(&engine, key, 10).expect("free");
+        let next = request(key, 2, 10);
         // With a queue, a key is scanned another way.
         let _waiter = (key == 2).then(|| engine.queues().enter(&next, true));
         let before = engine.time.now();
         clock.advance(10 * MS);
         assert!(is_empty(&engine), "{key}");
-        let name = engine.name(Key::from_raw(u128::from(key)), held.token);
-        assert!(
-            engine.leases().renew_by_key(&name, 100, before).is_err(),
-            "{key}"
-        );
+        let renewed = engine.leases().renew_by_key(&name, 100, before);
+        assert!(renewed.is_err(), "{key}");
     }
 }
 
@@ -559,23 +443,14 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
 /// shorten the lock-delay.
 #[test]
 fn a_lock_delay_begins_at_the_deadline_of_the_session() {
-    let clock = ManualClock::new();
-    let engine = engine(&clock);
-    let session = engine.sessions().open(crate::OwnerId(1), 50 * MS, false);
-    let session = session.expect("there is room");
-    let mut request = Request::plain(plain(1, 50));
-    request.session = Some(Arc::clone(&session));
+    let (clock, engine) = wide();
+    let (session, mut request) = in_session(&engine, 50);
     request.options.lock_delay = 10 * MS;
     engine.queues().enter_now(&request).expect("free");
     clock.advance(49 * MS);
     assert!(session.is_over(session.deadline()));
-    let next = Request::plain(plain(1, 50));
-    assert!(matches!(
-        engine.queues().enter_now(&next),
-        Err(Denied::Delayed {
-            remaining: 11_000_000
-        })
-    ));
+    let next = grant(&engine, 1, 50);
+    assert!(matches!(next, Err(Denied::Delayed { remaining }) if remaining == 11_000_000));
 }
 
 /// The manager may close for a moment, while a block of tokens that does not follow the last one
@@ -584,15 +459,11 @@ fn a_lock_delay_begins_at_the_deadline_of_the_session() {
 fn an_acquisition_that_comes_while_the_manager_is_closed_enters_its_owners_lease_afterwards() {
     for (detects, shared) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut tokens = Memory::new();
-        let builder = LockManager::builder()
-            .clock(ManualClock::new())
-            .driver(false);
-        let builder = builder.reservation(tokens.clone());
-        let builder = if detects {
-            builder.deadlock_detection(8)
-        } else {
-            builder
-        };
+        let mut builder = LockManager::builder().clock(ManualClock::new());
+        builder = builder.driver(false).reservation(tokens.clone());
+        if detects {
+            builder = builder.deadlock_detection(8);
+        }
         let locks = builder.build().expect("a block");
         let ttl = Duration::from_secs(10);
         let outer = locks.acquire("a", 1, ttl);

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use fastrand::Rng;
+
 use crate::engine::ticks::Timeline;
 use crate::engine::{Engine, Options};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Entered, PlainRequest};
+use crate::queue::{Acquired, Entered, PlainRequest, Request};
 use crate::table::{Name, Narrow};
 use crate::{Key, ManualClock};
 
@@ -22,20 +24,18 @@ const ROUNDS: usize = if cfg!(debug_assertions) {
 };
 
 fn engine(clock: &ManualClock) -> Arc<Engine<Narrow>> {
-    let time = Timeline::new(
-        Arc::new(clock.clone()),
-        TICK,
-        Duration::from_nanos(1),
-        Duration::from_secs(10),
-    );
+    let (shortest, longest) = (Duration::from_nanos(1), Duration::from_secs(10));
+    let time = Timeline::new(Arc::new(clock.clone()), TICK, shortest, longest);
     Engine::new(Options::plain(time, 2)).expect("memory")
 }
 
-fn next(random: &mut u64) -> u64 {
-    *random ^= *random << 13;
-    *random ^= *random >> 7;
-    *random ^= *random << 17;
-    *random
+fn plain(key: usize, ticks: u64) -> PlainRequest {
+    PlainRequest {
+        key: Key::from_raw(key as u128),
+        owner: 1,
+        ttl: Duration::from_nanos(ticks * TICK),
+        at_least: 0,
+    }
 }
 
 struct World {
@@ -52,36 +52,20 @@ struct World {
 
 impl World {
     fn grant(&self, key: usize, ticks: u64) -> Result<Acquired, AcquireError> {
-        let ttl = Duration::from_nanos(ticks * TICK);
-        let plain = PlainRequest {
-            key: Key::from_raw(key as u128),
-            owner: 1,
-            ttl,
-            at_least: 0,
-        };
+        let plain = plain(key, ticks);
         Ok(self.engine.grant_in_mode(plain, crate::Mode::Exclusive)?.0)
     }
 
     /// Waits in the queue, or gives up after a while.
     fn wait(&self, key: usize, ticks: u64, leaves: bool) -> Option<Acquired> {
-        let plain = PlainRequest {
-            key: Key::from_raw(key as u128),
-            owner: 1,
-            ttl: Duration::from_nanos(ticks * TICK),
-            at_least: 0,
-        };
-        let waiter = match self
-            .engine
-            .queues()
-            .enter(&crate::queue::Request::plain(plain), true)
-            .expect("there is room")
-        {
+        let request = Request::plain(plain(key, ticks));
+        let waiter = match self.engine.queues().enter(&request, true).expect("a cell") {
             Entered::Granted(acquired) => return Some(acquired),
             Entered::Waiting(waiter) => waiter,
         };
         for polls in 0.. {
             if let Some(granted) = waiter.take() {
-                return Some(granted.expect("there is room"));
+                return Some(granted.expect("a cell"));
             }
             if leaves && polls == 20 {
                 self.engine.queues().leave(&waiter);
@@ -96,71 +80,61 @@ impl World {
         self.engine.name(Key::from_raw(key as u128), acquired.token)
     }
 
+    /// Counts a grant. Its token must be above the highest from `before` the request (I2).
+    fn record(&self, key: usize, token: u64, before: u64) {
+        self.granted.fetch_add(1, Ordering::Relaxed);
+        assert!(token > before, "I2: {token} after {before}");
+        self.highest[key].fetch_max(token, Ordering::SeqCst);
+    }
+
     /// One lease that is always released before it expires: granted, renewed, released.
-    fn hold(&self, key: usize, random: &mut u64) {
+    fn hold(&self, key: usize, random: &mut Rng) {
         let before = self.highest[key].load(Ordering::SeqCst);
-        let granted = match next(random) % 4 {
-            0 => self.wait(key, 400, next(random).is_multiple_of(3)),
+        let granted = match random.u8(..4) {
+            0 => self.wait(key, 400, random.u8(..3) == 0),
             _ => self.grant(key, 400).ok(),
         };
         let Some(granted) = granted else {
             return;
         };
-        self.granted.fetch_add(1, Ordering::Relaxed);
-        assert!(
-            granted.token > before,
-            "I2: {} after {before}",
-            granted.token
-        );
-        self.highest[key].fetch_max(granted.token, Ordering::SeqCst);
+        self.record(key, granted.token, before);
         let other = self.inside[key].swap(granted.token, Ordering::SeqCst);
         assert_eq!(other, 0, "I1: key {key} had a holder");
         let name = self.name(key, &granted);
         let (mut handle, mut until) = (granted.handle, granted.deadline);
-        for _ in 0..next(random) % 3 {
-            let now = self.engine.time.now();
-            let deadline = self.engine.time.tick_of(now) + 400;
-            let wanted = (self.engine.time.tick_of(now), deadline);
-            let (key, token) = (name.key, name.token);
-            let renewed = self
-                .engine
-                .renew_unchanged(handle, key, token, &wanted)
-                .or_else(|| self.engine.renew_fast(handle, &name, &wanted))
-                .map_or_else(
-                    || self.engine.leases().renew_by_key(&name, deadline, now),
-                    Ok,
-                );
+        let (
+            engine,
+            Name {
+                key: raw, token, ..
+            },
+        ) = (&self.engine, name);
+        for _ in 0..random.u8(..3) {
+            let now = engine.time.now();
+            let deadline = engine.time.tick_of(now) + 400;
+            let wanted = (engine.time.tick_of(now), deadline);
+            let unchanged = engine.renew_unchanged(handle, raw, token, &wanted);
+            let fast = unchanged.or_else(|| engine.renew_fast(handle, &name, &wanted));
+            let renewed =
+                fast.map_or_else(|| engine.leases().renew_by_key(&name, deadline, now), Ok);
             (until, handle) = renewed.expect("I3: ended early");
         }
         let inside = self.inside[key].swap(0, Ordering::SeqCst);
         assert_eq!(inside, granted.token, "I1: another holder came in");
-        let released = match next(random) % 2 {
-            0 => self
-                .engine
-                .release((handle, None), until, name.key, name.token),
-            _ => self
-                .engine
-                .leases()
-                .release_by_key(&name, self.engine.time.now())
-                .map_err(crate::engine::ReleaseFailure::Ended),
+        let released = if random.bool() {
+            engine.release((handle, None), until, raw, token)
+        } else {
+            let released = engine.leases().release_by_key(&name, engine.time.now());
+            released.map_err(crate::engine::ReleaseFailure::Ended)
         };
         assert_eq!(released, Ok(()), "I3: ended early");
     }
 
     /// One lease that is left to expire, or is revoked.
-    fn abandon(&self, key: usize, random: &mut u64) {
+    fn abandon(&self, key: usize, random: &mut Rng) {
         let before = self.highest[key].load(Ordering::SeqCst);
-        match self.grant(key, 1 + next(random) % 20) {
-            Ok(granted) => {
-                self.granted.fetch_add(1, Ordering::Relaxed);
-                assert!(
-                    granted.token > before,
-                    "I2: {} after {before}",
-                    granted.token
-                );
-                self.highest[key].fetch_max(granted.token, Ordering::SeqCst);
-            }
-            Err(AcquireError::Held { .. }) if next(random).is_multiple_of(4) => {
+        match self.grant(key, random.u64(1..=20)) {
+            Ok(granted) => self.record(key, granted.token, before),
+            Err(AcquireError::Held { .. }) if random.u8(..4) == 0 => {
                 let now = self.engine.time.now();
                 let _ = self.engine.leases().revoke(Key::from_raw(key as u128), now);
             }
@@ -170,8 +144,8 @@ impl World {
     }
 
     /// Many leases at once, so that the array grows, and shrinks afterwards.
-    fn crowd(&self, base: usize, random: &mut u64) {
-        let count = next(random) as usize % 600;
+    fn crowd(&self, base: usize, random: &mut Rng) {
+        let count = random.usize(..600);
         let held: Vec<_> = (0..count)
             .filter_map(|i| {
                 let key = 1_000 + base * 1_000 + i;
@@ -206,10 +180,10 @@ fn nothing_is_lost_while_every_word_wraps_and_the_array_changes_size() {
             .map(|worker| {
                 let world = &world;
                 scope.spawn(move || {
-                    let mut random = 0x9e37_79b9_7f4a_7c15 ^ (worker as u64 + 1);
+                    let mut random = Rng::with_seed(worker as u64);
                     for round in 0..ROUNDS {
-                        let key = next(&mut random) as usize % (KEYS / 2);
-                        match next(&mut random) % 8 {
+                        let key = random.usize(..KEYS / 2);
+                        match random.u8(..8) {
                             0..=4 => world.hold(key, &mut random),
                             _ => world.abandon(KEYS / 2 + key, &mut random),
                         }
@@ -226,20 +200,13 @@ fn nothing_is_lost_while_every_word_wraps_and_the_array_changes_size() {
         // 400 ticks expires between two steps of its holder.
         let (world, done) = (&world, &done);
         let driver = scope.spawn(move || {
-            let rounds = || {
-                world
-                    .rounds
-                    .each_ref()
-                    .map(|rounds| rounds.load(Ordering::Relaxed))
-            };
+            let load = |rounds: &AtomicUsize| rounds.load(Ordering::Relaxed);
+            let rounds = || world.rounds.each_ref().map(load);
             let (mut mark, mut ticks, mut seen) = (rounds(), 0, 0);
             while !done.load(Ordering::Relaxed) {
                 let now = rounds();
-                if now
-                    .iter()
-                    .zip(&mark)
-                    .all(|(now, mark)| now != mark || *now == usize::MAX)
-                {
+                let mut workers = now.iter().zip(&mark);
+                if workers.all(|(now, mark)| now != mark || *now == usize::MAX) {
                     (mark, ticks) = (now, 0);
                 }
                 let granted = world.granted.load(Ordering::Relaxed);
@@ -262,16 +229,9 @@ fn nothing_is_lost_while_every_word_wraps_and_the_array_changes_size() {
     while world.engine.expiry().next_due() == Some(0) {
         world.engine.expiry().advance();
     }
-    assert_eq!(
-        world.engine.threads.totals().leases,
-        0,
-        "a lease was lost or ended twice"
-    );
+    let (totals, memory) = (world.engine.threads.totals(), world.engine.memory());
+    assert_eq!(totals.leases, 0, "a lease was lost or ended twice");
     assert_eq!(world.engine.queues().waiting(), 0);
-    assert!(world.engine.threads.totals().expired > 0 && world.engine.threads.totals().revoked > 0);
-    assert!(
-        world.engine.memory() < 4 << 20,
-        "I9: {} bytes",
-        world.engine.memory()
-    );
+    assert!(totals.expired > 0 && totals.revoked > 0);
+    assert!(memory < 4 << 20, "I9: {memory} bytes");
 }

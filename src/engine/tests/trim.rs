@@ -11,8 +11,8 @@ use crate::{LockManager, Session};
 const TTL: Duration = Duration::from_secs(10);
 const MANY: u64 = 20_000;
 
-fn manager(clock: &ManualClock) -> LockManager {
-    let builder = LockManager::builder().clock(clock.clone());
+fn manager() -> LockManager {
+    let builder = LockManager::builder().clock(ManualClock::new());
     let builder = builder.introspection(true).deadlock_detection(2);
     builder.build().unwrap()
 }
@@ -52,8 +52,7 @@ fn spike(locks: &LockManager) {
 
 #[test]
 fn a_thread_that_turns_the_wheel_keeps_no_old_buckets() {
-    let clock = ManualClock::new();
-    let locks = manager(&clock);
+    let locks = manager();
     locks.advance();
     let kept = locks.engine().table.watch_newest();
     assert!(kept());
@@ -63,8 +62,7 @@ fn a_thread_that_turns_the_wheel_keeps_no_old_buckets() {
 
 #[test]
 fn a_thread_keeps_old_buckets_until_it_trims_and_is_counted_again_afterwards() {
-    let clock = ManualClock::new();
-    let locks = manager(&clock);
+    let locks = manager();
     let kept = locks.engine().table.watch_newest();
     thread::scope(|scope| {
         // If an assertion fails here, the channels are dropped, which ends the other thread too.
@@ -99,21 +97,13 @@ fn a_thread_keeps_old_buckets_until_it_trims_and_is_counted_again_afterwards() {
 /// I9: the memory follows the leases that are held, of every kind.
 #[test]
 fn maps_shrink_after_many_leases_have_ended() {
-    let clock = ManualClock::new();
-    let locks = manager(&clock);
+    let locks = manager();
     let before = capacity(&locks);
     let sessions: Vec<Session<'_>> = (0..MANY)
         .map(|owner| locks.session(owner, TTL).unwrap())
         .collect();
-    let shared: Vec<_> = (0..MANY)
-        .map(|key| {
-            locks
-                .acquire(key, key, TTL)
-                .lock_delay(TTL)
-                .try_now()
-                .unwrap()
-        })
-        .collect();
+    let delayed = |key| locks.acquire(key, key, TTL).lock_delay(TTL).try_now();
+    let mut shared: Vec<_> = (0..MANY).map(|key| delayed(key).unwrap()).collect();
     let plain: Vec<_> = (MANY..2 * MANY)
         .map(|key| locks.try_acquire(key, key, TTL).unwrap())
         .collect();
@@ -128,7 +118,6 @@ fn maps_shrink_after_many_leases_have_ended() {
     // A few leases stay, and must be found afterwards.
     drop(sessions);
     drop(plain);
-    let mut shared = shared;
     shared.truncate(10);
     settle(&locks);
     let after = capacity(&locks);

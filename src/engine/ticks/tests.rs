@@ -41,15 +41,11 @@ fn the_shortest_and_the_longest_ttl_are_good_ones() {
     let (min, max) = (Duration::from_nanos(1), Duration::from_secs(1 << 30));
     assert_eq!(time.deadline(0, min), Ok(1));
     assert_eq!(time.deadline(0, max), Ok(1_000 << 30));
-    assert_eq!(
-        time.deadline(0, Duration::ZERO),
-        Err(BadTtl::TooShort { min })
-    );
-    assert_eq!(time.deadline(0, max + min), Err(BadTtl::TooLong { max }));
-    assert_eq!(
-        time.deadline(0, Duration::MAX),
-        Err(BadTtl::TooLong { max })
-    );
+    let too_short = time.deadline(0, Duration::ZERO);
+    assert_eq!(too_short, Err(BadTtl::TooShort { min }));
+    for ttl in [max + min, Duration::MAX] {
+        assert_eq!(time.deadline(0, ttl), Err(BadTtl::TooLong { max }));
+    }
 }
 
 #[test]

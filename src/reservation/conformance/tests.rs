@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use self::shard::{Fault, SLACK, Shard, TERM};
+use self::shard::{Fault, SLACK, Shard, TERM, held};
 use super::*;
 use crate::reservation::{Block, Memory};
 
@@ -66,11 +66,16 @@ fn is_noticed(outcome: &Result<(), Failure>, check: &str, words: &str) -> bool {
     outcome.as_ref().is_err_and(as_expected)
 }
 
-/// In a thread each, since most of them wait.
-fn assert_each_noticed(kind: &Options, faults: &[(Fault, &str, &str)]) {
+/// Faults, each with words from the message of its failure.
+type Faults<'a> = &'a [(Fault, &'a str)];
+
+/// Each check must notice its faults. In a thread each, since most of them wait.
+fn assert_each_noticed(kind: &Options, checks: &[(&str, Faults<'_>)]) {
     thread::scope(|scope| {
-        for (fault, check, words) in faults {
-            scope.spawn(|| assert_noticed(kind, *fault, check, words));
+        for (check, faults) in checks {
+            for (fault, words) in *faults {
+                scope.spawn(|| assert_noticed(kind, *fault, check, words));
+            }
         }
     });
 }
@@ -98,10 +103,7 @@ fn a_failure_reads_the_same_when_a_test_ends_with_it() {
 
 /// The outcome for a shard of that kind that is held forever.
 fn held_for_ever(options: &Options) -> Result<(), Failure> {
-    blocks_of_many_clients_never_overlap(options, || {
-        let holder = "another client".to_owned();
-        Err::<Memory, _>(ReservationError::Held { holder })
-    })
+    blocks_of_many_clients_never_overlap(options, || Err::<Memory, _>(held()))
 }
 
 #[test]
@@ -122,8 +124,7 @@ impl Reservation for Late {
     fn campaign(&mut self, _: Duration) -> Result<(), ReservationError> {
         if self.campaigns > 0 {
             self.campaigns -= 1;
-            let holder = "another client".to_owned();
-            return Err(ReservationError::Held { holder });
+            return Err(held());
         }
         Ok(())
     }
@@ -213,37 +214,26 @@ fn a_term_that_ends_while_the_machine_stands_still_is_no_failure() {
 
 #[test]
 fn wrong_blocks_are_noticed() {
-    let faults = [
-        (Fault::OneTooFew, "blocks_are_as_asked_for", "asked for"),
-        (Fault::OneTooMany, "blocks_are_as_asked_for", "asked for"),
-        (Fault::FirstTokenTwice, "blocks_are_as_asked_for", "above"),
-        (
-            Fault::RunsOutEarly,
-            "blocks_are_as_asked_for",
-            "not to be had",
-        ),
-        (
-            Fault::BeginsAnewWhenOpened,
-            "blocks_rise_through_crashes",
-            "above",
-        ),
-        (
-            Fault::ForgetsWhatACrashedClientTook,
-            "blocks_rise_through_crashes",
-            "above",
-        ),
-        (
-            Fault::HandsOutOfAPrivateStock,
-            "blocks_of_many_clients_never_overlap",
-            "above",
-        ),
-        (
-            Fault::ReadsAndWritesInTwoSteps,
-            "blocks_of_many_clients_never_overlap",
-            "",
-        ),
+    let single: Faults<'_> = &[
+        (Fault::OneTooFew, "asked for"),
+        (Fault::OneTooMany, "asked for"),
+        (Fault::FirstTokenTwice, "above"),
+        (Fault::RunsOutEarly, "not to be had"),
     ];
-    assert_each_noticed(&Options::shared(), &faults);
+    let crashes: Faults<'_> = &[
+        (Fault::BeginsAnewWhenOpened, "above"),
+        (Fault::ForgetsWhatACrashedClientTook, "above"),
+    ];
+    let overlaps: Faults<'_> = &[
+        (Fault::HandsOutOfAPrivateStock, "above"),
+        (Fault::ReadsAndWritesInTwoSteps, ""),
+    ];
+    let checks = [
+        ("blocks_are_as_asked_for", single),
+        ("blocks_rise_through_crashes", crashes),
+        ("blocks_of_many_clients_never_overlap", overlaps),
+    ];
+    assert_each_noticed(&Options::shared(), &checks);
 }
 
 #[test]
@@ -254,110 +244,80 @@ fn a_wrong_end_of_the_tokens_is_noticed() {
         (Fault::HandsOutWhatIsLeft, "asked for"),
         (Fault::SpendsAllOnAFailedTry, "not to be had"),
         (Fault::UnavailableAtTheEnd, "more than there are"),
-    ]
-    .map(|(fault, words)| (fault, "the_last_token_is_the_end", words));
-    assert_each_noticed(&Options::shared(), &faults);
+    ];
+    assert_each_noticed(
+        &Options::shared(),
+        &[("the_last_token_is_the_end", &faults)],
+    );
 }
 
 #[test]
 fn a_shard_that_opens_twice_or_is_held_by_nobody_is_noticed() {
-    let faults = [Fault::OpensTwice, Fault::HeldByNobody]
-        .map(|fault| (fault, "a_second_client_is_refused", ""));
-    assert_each_noticed(&Options::one_at_a_time(), &faults);
+    let faults: Faults<'_> = &[(Fault::OpensTwice, ""), (Fault::HeldByNobody, "")];
+    let checks = [("a_second_client_is_refused", faults)];
+    assert_each_noticed(&Options::one_at_a_time(), &checks);
 }
 
 #[test]
 fn a_lost_campaign_or_a_term_without_authority_is_noticed() {
     let faults = [
-        (Fault::LosesCampaigns, "blocks_are_as_asked_for", "won"),
-        (Fault::SaysATerm, "blocks_are_as_asked_for", "no terms"),
+        (Fault::LosesCampaigns, "won"),
+        (Fault::SaysATerm, "no terms"),
     ];
-    assert_each_noticed(&Options::shared(), &faults);
+    assert_each_noticed(&Options::shared(), &[("blocks_are_as_asked_for", &faults)]);
 }
 
 #[test]
 fn a_wrong_term_is_noticed() {
-    let faults = [
-        (
-            Fault::LongerThanItSaid,
-            "blocks_are_as_asked_for",
-            "at the most",
-        ),
-        (Fault::ForEver, "blocks_are_as_asked_for", "for ever"),
-        (
-            Fault::NoTimeAtAll,
-            "blocks_are_as_asked_for",
-            "more than nothing",
-        ),
-        (Fault::SaysLostTooEarly, ANY, "before the end"),
-        (Fault::DoesNotExtend, "a_kept_authority_stays", ""),
-        (
-            Fault::NeverEnds,
-            "blocks_rise_through_crashes",
-            "could not be won",
-        ),
+    let lengths: Faults<'_> = &[
+        (Fault::LongerThanItSaid, "at the most"),
+        (Fault::ForEver, "for ever"),
+        (Fault::NoTimeAtAll, "more than nothing"),
     ];
-    assert_each_noticed(&Options::elected(TERM), &faults);
+    let endless: Faults<'_> = &[(Fault::NeverEnds, "could not be won")];
+    let checks = [
+        ("blocks_are_as_asked_for", lengths),
+        (ANY, &[(Fault::SaysLostTooEarly, "before the end")]),
+        ("a_kept_authority_stays", &[(Fault::DoesNotExtend, "")]),
+        ("blocks_rise_through_crashes", endless),
+    ];
+    assert_each_noticed(&Options::elected(TERM), &checks);
 }
 
 #[test]
 fn a_wrong_authority_is_noticed() {
-    let faults = [
-        (
-            Fault::ServesTheResigned,
-            "authority_passes_on_after_resigning",
-            "",
-        ),
-        (
-            Fault::ReservesForTheResigned,
-            "authority_passes_on_after_resigning",
-            "while another had authority",
-        ),
-        (Fault::LiesAboutItsTerm, ANY, "two clients have authority"),
-        (
-            Fault::ExtendsByHalf,
-            "authority_passes_on_after_its_term",
-            "two clients have authority",
-        ),
-        (Fault::LetsEverybodyWin, ANY, ""),
-        (
-            Fault::LetsContendersResign,
-            "a_contender_is_handed_nothing",
-            "",
-        ),
-        (Fault::ServesContenders, "a_contender_is_handed_nothing", ""),
-        (Fault::UnavailableWhenHeld, "patience_is_kept_to", "`Held`"),
-        (Fault::WaitsTooLong, "patience_is_kept_to", "took"),
-        (
-            Fault::IgnoresResigning,
-            "authority_passes_on_after_resigning",
-            "before its term",
-        ),
-        (
-            Fault::ServesTheLost,
-            "after_a_loss_nothing_is_handed_out",
-            "",
-        ),
-        (
-            Fault::ServesTheLostWhenFree,
-            "after_a_loss_nothing_is_handed_out",
-            "",
-        ),
-        (
-            Fault::KeepsTheLostAlive,
-            "after_a_loss_nothing_is_handed_out",
-            "",
-        ),
-        (
-            Fault::RefusesTheLostForEver,
-            "after_a_loss_nothing_is_handed_out",
-            "could not be won",
-        ),
-        (
-            Fault::UnavailableAfterALoss,
-            "after_a_loss_nothing_is_handed_out",
-            "`Lost`",
-        ),
+    let resigning: Faults<'_> = &[
+        (Fault::ServesTheResigned, ""),
+        (Fault::ReservesForTheResigned, "while another had authority"),
+        (Fault::IgnoresResigning, "before its term"),
     ];
-    assert_each_noticed(&Options::elected(TERM), &faults);
+    let two_winners: Faults<'_> = &[
+        (Fault::LiesAboutItsTerm, "two clients have authority"),
+        (Fault::LetsEverybodyWin, ""),
+    ];
+    let too_short: Faults<'_> = &[(Fault::ExtendsByHalf, "two clients have authority")];
+    let contenders: Faults<'_> = &[
+        (Fault::LetsContendersResign, ""),
+        (Fault::ServesContenders, ""),
+    ];
+    let timeouts: Faults<'_> = &[
+        (Fault::UnavailableWhenHeld, "`Held`"),
+        (Fault::WaitsTooLong, "took"),
+    ];
+    let losses: Faults<'_> = &[
+        (Fault::ServesTheLost, ""),
+        (Fault::ServesTheLostWhenFree, ""),
+        (Fault::KeepsTheLostAlive, ""),
+        (Fault::RefusesTheLostForEver, "could not be won"),
+        (Fault::UnavailableAfterALoss, "`Lost`"),
+    ];
+    let checks = [
+        ("authority_passes_on_after_resigning", resigning),
+        (ANY, two_winners),
+        ("authority_passes_on_after_its_term", too_short),
+        ("a_contender_is_handed_nothing", contenders),
+        ("patience_is_kept_to", timeouts),
+        ("after_a_loss_nothing_is_handed_out", losses),
+    ];
+    assert_each_noticed(&Options::elected(TERM), &checks);
 }

@@ -15,7 +15,7 @@ fn path() -> PathBuf {
 }
 
 /// A shard on a disk, across all processes that open it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Shard {
     disk: Model,
     /// The lock file says that there was a mark.
@@ -25,14 +25,6 @@ struct Shard {
 }
 
 impl Shard {
-    fn new() -> Self {
-        Self {
-            disk: Model::default(),
-            is_used: false,
-            highest: 0,
-        }
-    }
-
     fn on(&self, disk: Model) -> Self {
         Self {
             disk,
@@ -57,6 +49,13 @@ impl Shard {
         assert_eq!(length(block), tokens);
         self.highest = block.last().get();
         Ok(())
+    }
+
+    /// The error of a reservation of ten tokens that fails at that step.
+    fn reserve_failing(&mut self, store: &mut Store<Model>, step: usize, done: Done) -> String {
+        let dies = false;
+        self.disk.fail(Some(Fault { step, done, dies }));
+        self.reserve(store, 10).unwrap_err().to_string()
     }
 
     /// Opens it and takes some blocks, until something fails.
@@ -85,9 +84,9 @@ fn length(block: Block) -> u64 {
 
 /// A new shard, and one with a past.
 fn shards() -> [Shard; 2] {
-    let mut with_a_past = Shard::new();
+    let mut with_a_past = Shard::default();
     with_a_past.live().unwrap();
-    [Shard::new(), with_a_past]
+    [Shard::default(), with_a_past]
 }
 
 /// Every step of a process with every way to fail at it.
@@ -143,48 +142,35 @@ fn a_failure_of_any_step_repeats_no_token_and_the_next_try_works() {
 
 #[test]
 fn a_mark_of_which_nobody_knows_whether_it_is_stored_is_given_up() {
-    let mut shard = Shard::new();
+    let mut shard = Shard::default();
     let mut store = shard.open().unwrap();
     shard.reserve(&mut store, 10).unwrap();
     // Read, create, write, sync, rename; then the directory is synced.
-    shard.disk.fail(Some(Fault {
-        step: 5,
-        done: Done::Nothing,
-        dies: false,
-    }));
-    let error = shard.reserve(&mut store, 10).unwrap_err();
-    assert!(error.to_string().contains("could not sync"), "{error}");
+    let error = shard.reserve_failing(&mut store, 5, Done::Nothing);
+    assert!(error.contains("could not sync"), "{error}");
     let block = store.reserve(NonZeroU64::MIN).unwrap();
     assert_eq!(block.first().get(), 21);
 }
 
 #[test]
 fn a_mark_that_was_never_in_place_is_not_given_up() {
-    let mut shard = Shard::new();
+    let mut shard = Shard::default();
     let mut store = shard.open().unwrap();
-    shard.disk.fail(Some(Fault {
-        step: 2,
-        done: Done::Half,
-        dies: false,
-    }));
-    let error = shard.reserve(&mut store, 10).unwrap_err();
-    assert!(error.to_string().contains("could not write"), "{error}");
+    let error = shard.reserve_failing(&mut store, 2, Done::Half);
+    assert!(error.contains("could not write"), "{error}");
     let block = store.reserve(NonZeroU64::MIN).unwrap();
     assert_eq!(block.first().get(), 1);
 }
 
 #[test]
 fn what_another_writes_is_noticed_before_anything_is_handed_out() {
-    let mut shard = Shard::new();
+    let mut shard = Shard::default();
     let mut store = shard.open().unwrap();
     shard.reserve(&mut store, 10).unwrap();
     for other in [9, 11] {
         shard.disk.put(&path(), super::mark::line(other).as_bytes());
-        let error = shard.reserve(&mut store, 1).unwrap_err();
-        assert!(
-            error.to_string().contains("another program writes"),
-            "{error}"
-        );
+        let error = shard.reserve(&mut store, 1).unwrap_err().to_string();
+        assert!(error.contains("another program writes"), "{error}");
     }
     shard.disk.put(&path(), super::mark::line(10).as_bytes());
     shard.reserve(&mut store, 1).unwrap();
@@ -194,7 +180,7 @@ fn what_another_writes_is_noticed_before_anything_is_handed_out() {
 fn a_left_over_temporary_file_is_of_no_importance() {
     let temporary = Path::new("directory/tokens.tmp");
     for content in [String::new(), super::mark::line(0), super::mark::line(77)] {
-        let mut shard = Shard::new();
+        let mut shard = Shard::default();
         shard.live().unwrap();
         shard.disk.put(temporary, content.as_bytes());
         shard.live().unwrap();

@@ -47,15 +47,12 @@ fn the_end_of_the_first_cell_frees_the_dead_ones_behind_it() {
     });
     assert_none_lost(|bench| {
         let top = one_on_two_dead(bench);
-        let name = bench.name(3, top.token);
-        let released = bench.table.release_by_key(&mut bench.local, &name);
-        assert_eq!(released, Ok(()));
+        assert_eq!(bench.release_by_key(3, top.token), Ok(()));
     });
     assert_none_lost(|bench| {
         let top = one_on_two_dead(bench);
         bench.local.now += 10;
-        let visited = bench.table.visit(&mut bench.local, top.handle.cell());
-        assert_eq!(visited, Visit::Nothing);
+        assert_eq!(bench.visit(top), Visit::Nothing);
     });
 }
 
@@ -72,17 +69,7 @@ fn a_grant_to_a_queue_frees_the_dead_cells_before_the_first_live_one() {
         let cell = bench.table.cell(next.handle.cell());
         cell.set_state(cell.state::<Narrow>().with_tag(DEAD));
         bench.local.counters.add_end();
-        let name = bench.name(2, 0);
-        let ask = Ask {
-            key: name.key,
-            hash: name.hash,
-            owner: 1,
-            deadline: bench.local.now + 10,
-            at_least: 0,
-            admitted: true,
-            mode: Mode::Exclusive,
-            permits_out: 0,
-        };
+        let ask = bench.ask_as_head(2, 0);
         let issued = bench.table.issue(&mut bench.local, &ask, false);
         assert!(issued.is_ok_and(|token| token > next.token));
         assert_eq!(bench.release(1, below), Ok(()));
@@ -93,12 +80,10 @@ fn a_grant_to_a_queue_frees_the_dead_cells_before_the_first_live_one() {
 fn taking_a_mark_away_frees_the_dead_cells_behind_it() {
     assert_none_lost(|bench| {
         let (below, held) = (bench.grant(2, 10), bench.grant(1, 10));
-        let name = bench.name(1, 0);
-        let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-        assert_eq!(marked, Marked::Yes);
+        assert_eq!(bench.mark(1), Marked::Yes);
         assert_eq!(bench.release(1, held), Ok(()));
         assert_eq!(bench.release(2, below), Ok(()));
-        bench.table.take_mark(&mut bench.local, name.key, name.hash);
+        bench.unmark(1);
         bench.local.lease_ends.clear();
     });
 }
@@ -122,13 +107,10 @@ fn a_timer_that_is_stopped_is_no_timer_and_gives_its_cell_back() {
 fn a_refused_request_gives_its_cell_back() {
     assert_none_lost(|bench| {
         let held = bench.grant(1, 10);
-        let refused = bench.grant_at_least(1, 10, 0).err();
-        assert!(matches!(refused, Some(Refused::Held { .. })));
+        assert!(bench.is_held(1));
         let refused = bench.grant_at_least(2, 10, MAX_TOKEN + 1).err();
         assert!(matches!(refused, Some(Refused::NoToken { .. })));
-        let name = bench.name(2, 0);
-        let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-        assert_eq!(marked, Marked::Free);
+        assert_eq!(bench.mark(2), Marked::Free);
         assert_eq!(bench.release(1, held), Ok(()));
     });
 }
@@ -138,25 +120,14 @@ fn a_refused_request_gives_its_cell_back() {
 fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
     let mut bench = Bench::new(1);
     bench.grant(1, 10);
-    let contents = Contents {
-        mode: Mode::Exclusive.into(),
-        key: crate::Key::from_raw(7),
-        token: 9,
-        owner: 1,
-        deadline: 5,
-    };
     let next = bench.local.free.peek().expect("a cell");
-    bench
-        .table
-        .cell(next)
-        .prepare::<Narrow>(&contents, Head::EMPTY);
+    let cell = bench.table.cell(next);
+    cell.prepare::<Narrow>(&contents(7, 9, 5), Head::EMPTY);
     bench.table.reset_next(&bench.local);
     assert_eq!(bench.table.cell(next).state::<Narrow>().tag(), DEAD);
     let taken = bench.local.free.pop().expect("a cell");
-    bench
-        .table
-        .cell(taken)
-        .prepare::<Narrow>(&contents, Head::EMPTY);
+    let cell = bench.table.cell(taken);
+    cell.prepare::<Narrow>(&contents(7, 9, 5), Head::EMPTY);
     bench.table.return_unused(&mut bench.local, taken);
     assert_eq!(bench.local.free.peek(), Some(taken), "it is given back");
     let visited = bench.table.visit(&mut bench.local, taken);
@@ -170,9 +141,7 @@ fn cells_that_one_thread_frees_are_reused_by_another() {
     let mut cells = 0;
     for round in 0..10 {
         let held: Vec<_> = (0..LEASES).map(|key| bench.grant(key, 10)).collect();
-        for (key, granted) in held.into_iter().enumerate() {
-            assert_eq!(bench.release(key as u128, granted), Ok(()));
-        }
+        bench.release_all(held);
         assert!(std::mem::take(&mut bench.local.spilled));
         if round == 0 {
             cells = bench.table.cells();
@@ -219,25 +188,10 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
                 bench.grant(key, 10);
             }
             for key in 100..100 + marks {
-                let name = bench.name(key, 0);
-                let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-                assert_eq!(marked, Marked::Yes);
+                assert_eq!(bench.mark(key), Marked::Yes);
             }
-            for (key, granted) in over.into_iter().enumerate() {
-                assert_eq!(bench.release(key as u128, granted), Ok(()));
-            }
-            let name = bench.name(1_000, 0);
-            let ask = Ask {
-                key: name.key,
-                hash: name.hash,
-                owner: 1,
-                deadline: 10,
-                at_least: 0,
-                admitted: false,
-                mode: Mode::Exclusive,
-                permits_out: 0,
-            };
-            let word = bench.local.array.bucket(name.hash).load::<Narrow>();
+            bench.release_all(over);
+            let (ask, word) = (bench.ask(1_000, 10, 0), bench.word());
             match bench.table.walk_for_grant(&bench.local, word, &ask) {
                 Walk::Free(Opening { crowded, .. }) => {
                     assert_eq!(crowded, dead > live + marks + 4, "{dead} on {live}");
@@ -245,12 +199,9 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
                 _ => panic!("the key is free"),
             }
             // No grant comes by where there are marks only, so the thread that puts a mark does it.
-            let name = bench.name(100 + marks, 0);
-            let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-            assert_eq!(marked, Marked::Yes);
-            let after = bench.local.array.bucket(name.hash).load::<Narrow>();
+            assert_eq!(bench.mark(100 + marks), Marked::Yes);
             let crowded = dead > live + marks + 1 + 4;
-            let raised = after.version() - word.version();
+            let raised = bench.word().version() - word.version();
             assert_eq!(raised, 1 + u64::from(crowded), "{dead} on {live}");
         }
     }
@@ -259,49 +210,28 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
 /// Rule 8: by whatever it ends.
 #[test]
 fn the_end_of_a_lease_on_top_of_its_mark_is_noted() {
-    let admitted = |bench: &mut Bench| {
-        let first = bench.grant(1, 10);
-        let name = bench.name(1, 0);
-        let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-        assert_eq!(marked, Marked::Yes);
-        assert_eq!(bench.release(1, first), Ok(()));
-        let ask = Ask {
-            key: name.key,
-            hash: name.hash,
-            owner: 1,
-            deadline: bench.local.now + 10,
-            at_least: 0,
-            admitted: true,
-            mode: Mode::Exclusive,
-            permits_out: 0,
-        };
-        let granted = bench.table.grant(&mut bench.local, &ask).expect("admitted");
-        bench.local.lease_ends.clear();
-        granted
-    };
     let ends = |end: fn(&mut Bench, Granted), loss: Loss| {
         let mut bench = Bench::new(1);
-        let granted = admitted(&mut bench);
+        let first = bench.grant(1, 10);
+        assert_eq!(bench.mark(1), Marked::Yes);
+        assert_eq!(bench.release(1, first), Ok(()));
+        let ask = bench.ask_as_head(1, 0);
+        let granted = bench.table.grant(&mut bench.local, &ask).expect("admitted");
+        bench.local.lease_ends.clear();
         end(&mut bench, granted);
-        let lease_ends = std::mem::take(&mut bench.local.lease_ends);
-        let ends: Vec<_> = lease_ends
-            .iter()
-            .map(|note| (note.token, note.loss))
-            .collect();
+        let notes = bench.local.lease_ends.iter();
+        let ends: Vec<_> = notes.map(|note| (note.token, note.loss)).collect();
         assert_eq!(ends, [(granted.token, loss)]);
     };
     let by_handle = |bench: &mut Bench, granted| assert_eq!(bench.release(1, granted), Ok(()));
     let by_force = |bench: &mut Bench, _| {
-        let name = bench.name(1, 0);
-        let revoked = bench
-            .table
-            .revoke(&mut bench.local, (name.key, name.hash), 0);
+        let Name { key, hash, .. } = bench.name(1, 0);
+        let revoked = bench.table.revoke(&mut bench.local, (key, hash), 0);
         assert!(revoked.is_ok());
     };
     let by_time = |bench: &mut Bench, granted: Granted| {
         bench.local.now += 10;
-        let visited = bench.table.visit(&mut bench.local, granted.handle.cell());
-        assert_eq!(visited, Visit::Nothing);
+        assert_eq!(bench.visit(granted), Visit::Nothing);
     };
     ends(by_handle, Loss::Released);
     ends(by_force, Loss::Revoked);
@@ -314,15 +244,11 @@ fn the_wheel_leaves_the_leases_of_an_observed_manager_to_their_queues() {
     let mut bench = Bench::new(1);
     bench.local.observed = true;
     let granted = bench.grant(1, 10);
-    let name = bench.name(1, granted.token);
+    let Name { key, hash, .. } = bench.name(1, granted.token);
     bench.local.now = 10;
-    let visited = bench.table.visit(&mut bench.local, granted.handle.cell());
+    let visited = bench.visit(granted);
     assert_eq!(visited, Visit::At(11), "it may be renewed until then");
-    let due = Due::KeyQueue {
-        key: name.key,
-        hash: name.hash,
-    };
-    assert_eq!(bench.local.due, [due]);
+    assert_eq!(bench.local.due, [Due::KeyQueue { key, hash }]);
     assert_eq!(bench.leases(), 1);
 }
 
@@ -377,9 +303,7 @@ fn a_lease_that_is_over_is_ended_and_not_marked() {
     let mut bench = Bench::new(1);
     bench.grant(1, 10);
     bench.local.now = 10;
-    let name = bench.name(1, 0);
-    let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-    assert_eq!((marked, bench.leases()), (Marked::Free, 0));
+    assert_eq!((bench.mark(1), bench.leases()), (Marked::Free, 0));
 }
 
 #[test]
@@ -388,27 +312,16 @@ fn marks_that_are_taken_away_under_others_do_not_pile_up() {
     let held = [bench.grant(0, 10), bench.grant(1, 10)];
     let (before, after) = cells_of_rounds(&mut bench, |bench| {
         for key in [0, 1, 0, 1] {
-            let (name, other) = (bench.name(key, 0), bench.name(1 - key, 0));
-            let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-            assert_eq!(marked, Marked::Yes);
-            bench
-                .table
-                .take_mark(&mut bench.local, other.key, other.hash);
+            assert_eq!(bench.mark(key), Marked::Yes);
+            bench.unmark(1 - key);
         }
-        let name = bench.name(1, 0);
-        assert!(
-            bench
-                .table
-                .find(&mut bench.local, name.key, name.hash)
-                .is_ok()
-        );
-        bench.table.take_mark(&mut bench.local, name.key, name.hash);
+        let Name { key, hash, .. } = bench.name(1, 0);
+        assert!(bench.table.find(&mut bench.local, key, hash).is_ok());
+        bench.unmark(1);
     });
     assert_eq!(after, before);
-    for (key, granted) in (0..).zip(held) {
-        assert_eq!(bench.release(key, granted), Ok(()));
-        assert!(bench.local.lease_ends.is_empty(), "no mark is left");
-    }
+    bench.release_all(held);
+    assert!(bench.local.lease_ends.is_empty(), "no mark is left");
 }
 
 #[test]

@@ -1,29 +1,18 @@
 //! Rule M: the hints in the word of a bucket.
 
-use super::short_paths::ask;
 use super::*;
-
-fn head(bench: &Bench) -> Head {
-    bench.local.array.at(0).load::<Narrow>().head()
-}
 
 /// As the engine does it: the fast path first.
 fn grant(bench: &mut Bench, key: u128) -> Option<Granted> {
-    let (ask, stamp) = (ask(bench, key, 0), Stamp::new::<Narrow>(10));
-    match bench
-        .table
-        .grant_chain(&mut bench.local, (&ask, Given::Pinned), |_| stamp, |_| true)
-    {
+    let ask = bench.ask(key, 10, 0);
+    match bench.grant_chain(&ask, |_| true) {
         ChainGrant::Neither => bench.table.grant(&mut bench.local, &ask).ok(),
         answer => answer.granted(),
     }
 }
 
 fn release(bench: &mut Bench, key: u128, granted: Granted) {
-    if !bench
-        .table
-        .release_fast(&mut bench.local, granted.handle, granted.token)
-    {
+    if !bench.release_fast(granted) {
         assert_eq!(bench.release(key, granted), Ok(()));
     }
 }
@@ -33,15 +22,15 @@ fn release(bench: &mut Bench, key: u128, granted: Granted) {
 fn a_lease_has_its_hint_again_when_the_one_in_front_has_ended() {
     let mut bench = Bench::new(1);
     bench.grant(0, 10);
-    let alone = head(&bench);
+    let alone = bench.word().head();
     assert!(alone.is_alone());
     assert!((1..100).any(|key| alone.suggests(bench.name(key, 0).hash)));
     for key in 1..100 {
         let granted = grant(&mut bench, key).expect("free");
-        assert!(head(&bench).is_clear());
+        assert!(bench.word().head().is_clear());
         assert_eq!((grant(&mut bench, 0), grant(&mut bench, key)), (None, None));
         release(&mut bench, key, granted);
-        assert_eq!(head(&bench), alone);
+        assert_eq!(bench.word().head(), alone);
     }
 }
 
@@ -59,11 +48,10 @@ fn no_dead_cell_stays_in_whichever_order_leases_end() {
             if random.bool() {
                 release(&mut bench, key, granted);
             } else {
-                let name = bench.name(key, granted.token);
-                assert_eq!(bench.table.release_by_key(&mut bench.local, &name), Ok(()));
+                assert_eq!(bench.release_by_key(key, granted.token), Ok(()));
             }
         }
-        assert_eq!(head(&bench), Head::EMPTY, "seed {seed}");
+        assert_eq!(bench.word().head(), Head::EMPTY, "seed {seed}");
     }
 }
 
@@ -77,7 +65,7 @@ fn hints_stay_true_and_hide_no_mark() {
         for _ in 0..100 {
             let key = random.u128(0..3);
             let (held, marked) = &mut keys[key as usize];
-            let mut ask = ask(&bench, key, 0);
+            let mut ask = bench.ask(key, 10, 0);
             let Bench { table, local } = &mut bench;
             match (random.u8(0..5), *held) {
                 (0, _) => assert!(table.rebuild_bucket(local, ask.hash)),

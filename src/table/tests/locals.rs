@@ -82,16 +82,8 @@ fn unfinished_work_of_an_operation_is_deferred() {
             });
         },
         |local| {
-            let contents = Contents {
-                mode: Mode::Exclusive.into(),
-                key: crate::Key::from_raw(1),
-                token: 1,
-                owner: 1,
-                deadline: 1,
-            };
-            local
-                .lease_ends
-                .push(LeaseEnd::new(&contents, 1, Loss::Expired));
+            let end = LeaseEnd::new(&contents(1, 1, 1), 1, Loss::Expired);
+            local.lease_ends.push(end);
         },
         |local| local.add_due(Due::Session(1)),
     ];
@@ -123,10 +115,7 @@ fn a_due_timer_is_remembered_once() {
 fn a_token_up_to_the_last_of_its_bucket_is_over_and_a_later_one_was_never_granted() {
     let mut bench = Bench::new(1);
     let (first, last) = (bench.grant(1, 10), bench.grant(2, 10));
-    let error_of = |bench: &mut Bench, key, token| {
-        let name = bench.name(key, token);
-        bench.table.validate(&mut bench.local, &name).err()
-    };
+    let error_of = |bench: &mut Bench, key, token| bench.validate(key, token).err();
     assert_eq!(error_of(&mut bench, 1, first.token), None);
     // Of the key that is held, of one that was, and of one that was not.
     assert_eq!(bench.release(2, last), Ok(()));
@@ -135,9 +124,7 @@ fn a_token_up_to_the_last_of_its_bucket_is_over_and_a_later_one_was_never_grante
         let beyond = error_of(&mut bench, key, last.token + 1);
         assert_eq!(beyond, Some(Ended::NeverGranted));
     }
-    let name = bench.name(1, first.token);
-    let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-    assert_eq!(marked, Marked::Yes);
+    assert_eq!(bench.mark(1), Marked::Yes);
     assert_eq!(bench.release(1, first), Ok(()));
     assert_eq!(error_of(&mut bench, 1, first.token), Some(Ended::Queued));
     for key in [2, 3] {

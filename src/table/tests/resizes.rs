@@ -87,8 +87,7 @@ fn help_moves_as_many_groups_as_it_is_asked_for() {
         }
         assert!(!bench.table.help_resize(&mut bench.local, 1));
         for key in 0..16 {
-            let held = bench.grant_at_least(key, 10, 0).err();
-            assert!(matches!(held, Some(Refused::Held { .. })), "{key} is lost");
+            assert!(bench.is_held(key), "{key} is lost");
         }
     }
 }
@@ -145,12 +144,16 @@ fn a_bucket_that_has_moved_goes_on_above_its_last_token() {
 fn a_rebuild_that_another_thread_has_begun_is_finished_when_the_bucket_is_needed() {
     let mut bench = Bench::new(1);
     let held = bench.grant(1, 10);
-    let name = bench.name(1, held.token);
-    let word = bench.local.array.bucket(name.hash).load::<Narrow>();
-    let begun = word.with_flag(REBUILD);
-    assert!(bench.local.array.bucket(name.hash).change(word, begun));
-    assert!(bench.table.validate(&mut bench.local, &name).is_ok());
-    let rebuilt = bench.local.array.bucket(name.hash).load::<Narrow>();
+    let word = bench.word();
+    assert!(
+        bench
+            .local
+            .array
+            .at(0)
+            .change(word, word.with_flag(REBUILD))
+    );
+    assert!(bench.validate(1, held.token).is_ok());
+    let rebuilt = bench.word();
     assert!(rebuilt.is_normal() && rebuilt.version() == word.version() + 1);
     assert_eq!(bench.release(1, held), Ok(()));
 }

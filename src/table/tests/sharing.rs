@@ -6,17 +6,8 @@ const KEY: u128 = 1;
 
 impl Bench {
     fn share(&mut self, mode: Mode, ttl: u64) -> Result<Granted, Refused> {
-        let name = self.name(KEY, 0);
-        let ask = Ask {
-            key: name.key,
-            hash: name.hash,
-            owner: 1,
-            deadline: self.local.now + ttl,
-            at_least: 0,
-            admitted: false,
-            mode,
-            permits_out: 0,
-        };
+        let mut ask = self.ask(KEY, ttl, 0);
+        ask.mode = mode;
         // The fast path and the long one agree.
         let stamp = Stamp::new::<Narrow>(ask.deadline).of_mode(mode);
         let now = self.local.now;
@@ -54,8 +45,7 @@ fn shared_leases_coexist_and_conflict_with_others() {
     }
     // One expires, deep in the chain; the other stays.
     bench.local.now = 10;
-    let cell = short.handle.cell();
-    assert_eq!(bench.table.visit(&mut bench.local, cell), Visit::Nothing);
+    assert_eq!(bench.visit(short), Visit::Nothing);
     assert_eq!(bench.leases(), 1);
     assert_eq!(bench.release(KEY, short), Err(Ended::Expired));
     assert!(bench.grant_at_least(KEY, 10, 0).is_err());
@@ -83,11 +73,7 @@ fn intention_modes_are_compatible_as_in_the_literature() {
             let mut bench = Bench::new(1);
             let first = bench.share(held, 10).expect("free");
             let second = bench.share(wanted, 10);
-            assert_eq!(
-                second.is_ok(),
-                expected == 'y',
-                "{wanted:?} beside {held:?}"
-            );
+            assert_eq!(second.is_ok(), expected == 'y', "{wanted:?}, {held:?}");
             let mut all = vec![(first.token, held)];
             all.extend(second.ok().map(|second| (second.token, wanted)));
             assert_eq!(bench.held(), all);
@@ -118,16 +104,9 @@ fn permits_are_counted_and_those_that_are_over_are_not() {
 #[test]
 fn copies_have_the_modes_of_their_leases() {
     let mut bench = Bench::new(1);
-    let modes = [
-        Mode::Shared,
-        Mode::IntentionShared,
-        Mode::IntentionShared,
-        Mode::Shared,
-    ];
-    let mut held: Vec<(Granted, Mode)> = modes
-        .into_iter()
-        .map(|mode| (bench.share(mode, 400).expect("free"), mode))
-        .collect();
+    let modes = [Mode::Shared, Mode::IntentionShared];
+    let share = |at: usize| (bench.share(modes[at], 400).expect("free"), modes[at]);
+    let mut held = Vec::from([0, 1, 1, 0].map(share));
     for round in 0..1_000 {
         // Any of them, and another one: with dead cells, rebuilds, and versions that end.
         let (gone, mode) = held.remove(round % held.len());
@@ -145,9 +124,7 @@ fn copies_have_the_modes_of_their_leases() {
 fn no_lease_joins_those_of_a_key_that_others_wait_for() {
     let mut bench = Bench::new(1);
     let sharers = [(); 2].map(|()| bench.share(Mode::Shared, 100).expect("free"));
-    let name = bench.name(KEY, 0);
-    let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-    assert_eq!(marked, Marked::Ended, "the queue has to check both");
+    assert_eq!(bench.mark(KEY), Marked::Ended, "the queue checks both");
     assert_eq!(bench.share(Mode::Shared, 100), Err(Refused::Marked));
     for (ended, lease) in sharers.into_iter().enumerate() {
         assert_eq!(bench.release(KEY, lease), Ok(()));
@@ -171,12 +148,9 @@ fn an_upgrade_replaces_a_lease_that_is_alone() {
     let start = bench.local.now;
     let upgrade = |bench: &mut Bench, token, mode, tick| {
         let name = bench.name(KEY, token);
-        let terms = (mode, start + 100);
-        let upgraded = bench
-            .table
-            .upgrade(&mut bench.local, &name, terms, || start + tick)?;
-        let moved = &bench.local.moved;
-        assert!(moved.iter().any(|copy| copy.deadline == start + 120));
+        let Bench { table, local } = bench;
+        let upgraded = table.upgrade(local, &name, (mode, start + 100), || start + tick)?;
+        assert!(local.moved.iter().any(|copy| copy.deadline == start + 120));
         Some(upgraded.0)
     };
     let first = bench.share(Mode::Shared, 120).expect("free");
@@ -203,25 +177,20 @@ fn an_upgrade_replaces_a_lease_that_is_alone() {
 fn an_upgrade_behind_another_lease_is_never_released_by_the_word_of_its_grant() {
     let mut bench = Bench::new(1);
     let other = bench.grant(2, 100);
-    let shared = bench.share(Mode::Shared, 100).expect("free");
-    let name = bench.name(KEY, shared.token);
+    let mut held = bench.share(Mode::Shared, 100).expect("free");
+    let name = bench.name(KEY, held.token);
     // The copy turns the chain round.
-    let upgraded = bench
-        .table
-        .upgrade(&mut bench.local, &name, (Mode::Exclusive, 100), || 0);
-    let (Contents { token, .. }, handle) = upgraded.expect("it is the only one");
+    let Bench { table, local } = &mut bench;
+    let upgraded = table.upgrade(local, &name, (Mode::Exclusive, 100), || 0);
+    (
+        Contents {
+            token: held.token,
+            ..
+        },
+        held.handle,
+    ) = upgraded.expect("it is the only one");
     assert_eq!(bench.release(2, other), Ok(()));
-    assert!(!bench.table.release_fast(&mut bench.local, handle, token));
-    assert_eq!(
-        bench.release(
-            KEY,
-            Granted {
-                handle,
-                token,
-                ..shared
-            }
-        ),
-        Ok(())
-    );
+    assert!(!bench.release_fast(held));
+    assert_eq!(bench.release(KEY, held), Ok(()));
     assert_eq!(bench.leases(), 0);
 }

@@ -4,20 +4,6 @@ use super::*;
 use crate::table::grant::FEW;
 use crate::table::renew::Wanted;
 
-pub(super) fn ask(bench: &Bench, key: u128, at_least: u64) -> Ask {
-    let name = bench.name(key, 0);
-    Ask {
-        key: name.key,
-        hash: name.hash,
-        owner: 1,
-        deadline: bench.local.now + 10,
-        at_least,
-        admitted: false,
-        mode: Mode::Exclusive,
-        permits_out: 0,
-    }
-}
-
 /// Rule 1, without a walk.
 #[test]
 fn an_empty_bucket_is_granted_on_the_fast_path_up_to_its_last_version() {
@@ -26,32 +12,19 @@ fn an_empty_bucket_is_granted_on_the_fast_path_up_to_its_last_version() {
     assert_eq!(bench.release(1, first), Ok(()));
     let limit = bench.local.array.version_limit;
     let stamp = Stamp::new::<Narrow>(10);
+    let grant = |bench: &mut Bench, at_least| {
+        let ask = bench.ask(1, 10, at_least);
+        let Bench { table, local } = bench;
+        table.grant_if_empty(local, (&ask, Checks::Unnoted), &stamp)
+    };
     for token in 2..=limit {
-        let beyond = ask(&bench, 1, token + 1);
-        let local = &mut bench.local;
-        assert!(
-            bench
-                .table
-                .grant_if_empty(local, (&beyond, Checks::Unnoted), &stamp)
-                .is_none()
-        );
-        let ask = ask(&bench, 1, token);
-        let granted = bench
-            .table
-            .grant_if_empty(&mut bench.local, (&ask, Checks::Unnoted), &stamp);
-        let granted = granted.expect("an empty bucket");
+        assert!(grant(&mut bench, token + 1).is_none());
+        let granted = grant(&mut bench, token).expect("an empty bucket");
         assert_eq!(granted.token, token);
-        let again = bench
-            .table
-            .grant_if_empty(&mut bench.local, (&ask, Checks::Unnoted), &stamp);
-        assert!(again.is_none(), "the bucket is not empty");
+        assert!(grant(&mut bench, token).is_none(), "it is not empty");
         assert_eq!(bench.release(1, granted), Ok(()));
     }
-    let ask = ask(&bench, 1, 0);
-    let none = bench
-        .table
-        .grant_if_empty(&mut bench.local, (&ask, Checks::Unnoted), &stamp);
-    assert!(none.is_none(), "no version is left");
+    assert!(grant(&mut bench, 0).is_none(), "no version is left");
 }
 
 #[test]
@@ -63,44 +36,24 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_fast_path() {
         }
         bench.grant(100, 10);
         let live = |deadline| deadline > 0;
-        let stamp = Stamp::new::<Narrow>(10);
         for key in 0..few {
-            let ask = ask(&bench, key, 0);
-            let beside =
-                bench
-                    .table
-                    .grant_chain(&mut bench.local, (&ask, Given::Pinned), |_| stamp, live);
+            let ask = bench.ask(key, 10, 0);
             let is_seen = few - key < FEW as u128;
-            match beside {
+            match bench.grant_chain(&ask, live) {
                 ChainGrant::Held(held) => assert!(is_seen && held.key == ask.key),
                 ChainGrant::Neither => assert!(!is_seen, "{key} of {few}"),
                 ChainGrant::Granted(..) => panic!("{key} is held"),
             }
-            let over = |_| false;
-            let beside =
-                bench
-                    .table
-                    .grant_chain(&mut bench.local, (&ask, Given::Pinned), |_| stamp, over);
-            assert!(
-                matches!(beside, ChainGrant::Neither),
-                "a thief takes the long way"
-            );
+            // A grant that would expire the lease takes the slow path.
+            let over = bench.grant_chain(&ask, |_| false);
+            assert!(matches!(over, ChainGrant::Neither));
         }
-        let ask = ask(&bench, 1_000, 0);
+        let ask = bench.ask(1_000, 10, 0);
         // The last cell is not read if its fingerprint is another (rule M).
         let oldest = Head::over(Head::EMPTY, 1, bench.name(0, 0).hash);
         let most = FEW as u128 + u128::from(oldest.rules_out(ask.hash));
-        let last = bench
-            .local
-            .array
-            .bucket(ask.hash)
-            .load::<Narrow>()
-            .version();
-        let beside =
-            bench
-                .table
-                .grant_chain(&mut bench.local, (&ask, Given::Pinned), |_| stamp, live);
-        match beside {
+        let last = bench.word().version();
+        match bench.grant_chain(&ask, live) {
             ChainGrant::Granted(granted, _) => {
                 assert!(few < most && granted.token == last + 1);
             }
@@ -117,15 +70,15 @@ fn a_lease_is_released_by_key_on_the_fast_path_if_it_is_live_and_the_one_that_is
     let wrong = bench.name(1, granted.token + 1);
     let other = bench.name(2, granted.token);
     let live = |deadline| deadline == 10;
-    let local = &mut bench.local;
-    assert!(!bench.table.release_by_key_fast(local, &wrong, live));
-    assert!(!bench.table.release_by_key_fast(local, &other, live));
-    assert!(!bench.table.release_by_key_fast(local, &name, |_| false));
-    assert!(bench.table.release_by_key_fast(local, &name, live));
-    assert!(
-        !bench.table.release_by_key_fast(local, &name, live),
-        "it is over"
-    );
+    let mut release = |name, is_live: fn(u64) -> bool| {
+        bench
+            .table
+            .release_by_key_fast(&mut bench.local, name, is_live)
+    };
+    assert!(!release(&wrong, live) && !release(&other, live));
+    assert!(!release(&name, |_| false));
+    assert!(release(&name, live));
+    assert!(!release(&name, live), "it is over");
     assert_eq!(bench.leases(), 0);
 }
 
@@ -135,14 +88,10 @@ fn a_lease_alone_in_its_bucket_is_released_by_the_word_of_its_grant() {
     let mut bench = Bench::new(64);
     for key in 0..16 {
         let granted = bench.grant(key, 10);
-        let (handle, token) = (granted.handle, granted.token);
-        let local = &mut bench.local;
-        assert!(!bench.table.release_fast(local, handle, token + 1));
-        assert!(bench.table.release_fast(local, handle, token));
-        assert!(
-            !bench.table.release_fast(local, handle, token),
-            "it is over"
-        );
+        let token = granted.token + 1;
+        assert!(!bench.release_fast(Granted { token, ..granted }));
+        assert!(bench.release_fast(granted));
+        assert!(!bench.release_fast(granted), "it is over");
         assert_eq!(bench.leases(), 0);
     }
 }
@@ -155,11 +104,9 @@ fn a_lease_on_top_of_others_is_released_by_the_word_of_its_grant() {
             bench.grant(key, 10);
         }
         let top = bench.grant(behind, 10);
-        let local = &mut bench.local;
-        assert!(bench.table.release_fast(local, top.handle, top.token));
+        assert!(bench.release_fast(top));
         for key in 0..behind {
-            let held = bench.grant_at_least(key, 10, 0);
-            assert!(matches!(held, Err(Refused::Held { .. })), "{key} is lost");
+            assert!(bench.is_held(key), "{key} is lost");
         }
     }
 }
@@ -181,11 +128,8 @@ fn a_handle_validates_its_lease_without_a_look_up() {
     assert_eq!(by_handle(&bench, &name), None);
     let again = bench.grant(1, 10);
     assert_eq!(again.handle.cell(), granted.handle.cell());
-    assert_eq!(
-        by_handle(&bench, &bench.name(1, again.token)),
-        None,
-        "a later life"
-    );
+    let later_life = bench.name(1, again.token);
+    assert_eq!(by_handle(&bench, &later_life), None);
 }
 
 /// Rule 3.
@@ -231,8 +175,7 @@ fn a_handle_renews_its_lease_where_it_stands() {
     let (wrong, other) = (bench.name(1, name.token + 1), bench.name(2, name.token));
     assert!(renew(&bench, old, &wrong, (0, 300)).is_none());
     assert!(renew(&bench, old, &other, (0, 300)).is_none());
-    let found = bench.table.validate(&mut bench.local, &name).expect("live");
-    assert_eq!(found.contents.deadline, 200);
+    assert_eq!(bench.validate(1, name.token), Ok(200));
 }
 
 #[test]
@@ -284,14 +227,10 @@ fn a_lease_among_the_first_of_its_bucket_is_found_and_renewed_by_key() {
         assert_eq!(renew(&name, (100, 200)), None, "over");
         assert_eq!(renew(&name, (0, 50)), is_seen.then_some(100));
         assert_eq!(renew(&name, (0, 200)), is_seen.then_some(200));
-        assert_eq!(
-            renew(&name, (0, 2 << Narrow::ERA_SHIFT)),
-            None,
-            "another era"
-        );
-        let is_current = if is_seen { 200 } else { 100 };
-        let found = bench.table.validate(&mut bench.local, &name).expect("live");
-        assert_eq!(found.contents.deadline, is_current);
+        let next_era = 2 << Narrow::ERA_SHIFT;
+        assert_eq!(renew(&name, (0, next_era)), None);
+        let deadline = if is_seen { 200 } else { 100 };
+        assert_eq!(bench.validate(key, name.token), Ok(deadline));
     }
 }
 

@@ -9,13 +9,17 @@ pub(super) fn shut(bench: &mut Bench) {
 }
 
 pub(super) fn open(bench: &mut Bench, tokens: (u64, u64), watermark: u64) {
-    let mut steps = Steps::default();
-    let open = || {
-        bench
-            .table
-            .open(&mut bench.local, &mut steps, tokens, watermark)
-    };
+    let (Bench { table, local }, mut steps) = (bench, Steps::default());
+    let open = || table.open(local, &mut steps, tokens, watermark);
     assert_eq!(std::iter::repeat_with(open).flatten().next(), Some(true));
+}
+
+/// A table that has been opened with a block of the tokens from 1,000 to `last`.
+fn with_block(buckets: usize, last: u64, watermark: u64) -> Bench {
+    let mut bench = Bench::new(buckets);
+    shut(&mut bench);
+    open(&mut bench, (1_000, last), watermark);
+    bench
 }
 
 #[test]
@@ -59,9 +63,7 @@ fn a_thread_that_knows_an_open_array_only_is_led_to_the_shut_one() {
 
 #[test]
 fn every_token_of_a_block_is_granted_and_none_beyond() {
-    let mut bench = Bench::new(1);
-    shut(&mut bench);
-    open(&mut bench, (1_000, 1_200), 1_200);
+    let mut bench = with_block(1, 1_200, 1_200);
     for token in 1_000..=1_200 {
         let granted = bench.grant(1, 10);
         assert_eq!(granted.token, token);
@@ -75,17 +77,13 @@ fn every_token_of_a_block_is_granted_and_none_beyond() {
 #[test]
 fn a_grant_above_the_watermark_has_the_next_block_asked_for() {
     for (wanted, asked) in [(1_090, false), (1_091, true), (1_100, true)] {
-        let mut bench = Bench::new(1);
-        shut(&mut bench);
-        open(&mut bench, (1_000, 1_100), 1_090);
+        let mut bench = with_block(1, 1_100, 1_090);
         let granted = bench.grant_at_least(1, 10, wanted).expect("of the block");
         assert_eq!(granted.token, wanted);
         assert_eq!(bench.local.wants_block, asked, "{wanted}");
     }
     // One from beyond it does not: the next in turn is far from its end.
-    let mut bench = Bench::new(1);
-    shut(&mut bench);
-    open(&mut bench, (1_000, 1_100), 1_090);
+    let mut bench = with_block(1, 1_100, 1_090);
     assert!(bench.grant_at_least(1, 10, 1_101).is_err());
     assert!(!bench.local.wants_block);
 }
@@ -93,9 +91,7 @@ fn a_grant_above_the_watermark_has_the_next_block_asked_for() {
 /// Rule G: then a token of the new array is above every one of the same version before.
 #[test]
 fn every_array_has_the_next_base_after_the_one_before() {
-    let mut bench = Bench::new(2);
-    shut(&mut bench);
-    open(&mut bench, (1_000, 9_000), 1_100);
+    let mut bench = with_block(2, 9_000, 1_100);
     assert_eq!(bench.table.base(), 999);
     // The last one that this array can grant wants no other.
     let last = 999 + bench.local.array.version_limit;
@@ -125,8 +121,7 @@ fn a_bucket_that_rebuilds_have_left_no_versions_goes_on_in_another_array() {
     }
     assert!(bench.table.rebuild_bucket(&mut bench.local, name.hash));
     assert_eq!(bench.table.base(), last, "it goes on where this one ends");
-    let found = bench.table.validate(&mut bench.local, &name).expect("live");
-    assert_eq!(found.contents.deadline, 400);
+    assert_eq!(bench.validate(1, held.token), Ok(400));
     assert!(bench.grant(2, 10).token > last);
     assert_eq!(bench.release(1, held), Ok(()));
 }
@@ -137,14 +132,8 @@ fn a_mark_takes_the_last_version_of_a_bucket_without_another_array() {
     let mut bench = Bench::new(1);
     let limit = bench.local.array.version_limit;
     bench.grant_at_least(1, 10, limit - 1).expect("free");
-    let name = bench.name(1, 0);
-    let local = &mut bench.local;
-    assert_eq!(
-        bench.table.put_mark(local, name.key, name.hash),
-        Marked::Yes
-    );
-    let word = bench.local.array.bucket(name.hash).load::<Narrow>();
-    assert_eq!((word.version(), bench.table.base()), (limit, 0));
+    assert_eq!(bench.mark(1), Marked::Yes);
+    assert_eq!((bench.word().version(), bench.table.base()), (limit, 0));
 }
 
 #[test]
@@ -153,12 +142,7 @@ fn a_mark_is_put_after_the_last_version_of_a_bucket() {
     let limit = bench.local.array.version_limit;
     let held = bench.grant_at_least(1, 10, limit).expect("free");
     assert_eq!(held.token, limit);
-    let name = bench.name(1, 0);
-    let local = &mut bench.local;
-    assert_eq!(
-        bench.table.put_mark(local, name.key, name.hash),
-        Marked::Yes
-    );
+    assert_eq!(bench.mark(1), Marked::Yes);
     assert!(bench.table.base() > 0);
     assert_eq!(bench.release(1, held), Ok(()));
     assert_eq!(bench.grant_at_least(1, 10, 0).err(), Some(Refused::Marked));
@@ -168,12 +152,7 @@ fn a_mark_is_put_after_the_last_version_of_a_bucket() {
 fn no_mark_is_put_where_no_token_is_left() {
     let mut bench = Bench::new(1);
     let held = bench.grant_at_least(1, 10, MAX_TOKEN).expect("free");
-    let name = bench.name(1, 0);
-    let local = &mut bench.local;
-    assert_eq!(
-        bench.table.put_mark(local, name.key, name.hash),
-        Marked::Full
-    );
+    assert_eq!(bench.mark(1), Marked::Full);
     assert_eq!(bench.release(1, held), Ok(()));
 }
 
@@ -186,19 +165,10 @@ fn a_lease_is_restored_where_versions_end_and_takes_one() {
             exact: false,
         };
         let table = Table::new(1, hasher).and_then(|table: Small| table.with_origin(origin));
-        let table = table.expect("memory");
-        let local = table.local(Arc::new(Counters::default()));
-        let mut bench = Bench { table, local };
+        let mut bench = Bench::of(table.expect("memory"));
         let last = 10_000 + bench.local.array.version_limit - left;
         assert_eq!(bench.grant_at_least(1, 10, last).expect("free").token, last);
-        let name = bench.name(2, 5);
-        let contents = Contents {
-            mode: Mode::Exclusive.into(),
-            key: name.key,
-            token: 5,
-            owner: 1,
-            deadline: 400,
-        };
+        let (name, contents) = (bench.name(2, 5), contents(2, 5, 400));
         let put = bench.table.put(&mut bench.local, &contents, name.hash);
         assert_eq!(put.expect("a free cell").token, 5);
         assert_eq!(bench.table.base() > 10_000, left == 0, "{left} are left");
@@ -213,17 +183,7 @@ fn a_lease_is_restored_where_versions_end_and_takes_one() {
 
 /// The token of a lease that its queue holds.
 fn issue(bench: &mut Bench, at_least: u64) -> Result<u64, Refused> {
-    let name = bench.name(1, 0);
-    let ask = Ask {
-        key: name.key,
-        hash: name.hash,
-        owner: 1,
-        deadline: 10,
-        at_least,
-        admitted: true,
-        mode: Mode::Exclusive,
-        permits_out: 0,
-    };
+    let ask = bench.ask_as_head(1, at_least);
     bench.table.issue(&mut bench.local, &ask, false)
 }
 
@@ -241,9 +201,7 @@ fn tokens_that_are_issued_rise_across_version_wraps() {
 #[test]
 fn a_token_out_of_reach_uses_a_block_up_only_if_the_next_in_turn_does() {
     for (granted, asked) in [(3, false), (50, false), (51, true)] {
-        let mut bench = Bench::new(1);
-        shut(&mut bench);
-        open(&mut bench, (1_000, 1_100), 1_050);
+        let mut bench = with_block(1, 1_100, 1_050);
         for token in (1_000..).take(granted) {
             assert_eq!(issue(&mut bench, 0), Ok(token));
         }

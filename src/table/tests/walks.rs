@@ -58,19 +58,6 @@ fn led_in_circles<R: Send>(
     })
 }
 
-fn ask(name: Name) -> Ask {
-    Ask {
-        key: name.key,
-        hash: name.hash,
-        owner: 1,
-        deadline: 10,
-        at_least: 0,
-        admitted: false,
-        mode: Mode::Exclusive,
-        permits_out: 0,
-    }
-}
-
 #[test]
 fn a_walk_in_circles_is_given_up_when_its_bucket_has_changed() {
     let kept = led_in_circles(NORMAL, |table, local, name, circle| {
@@ -103,9 +90,8 @@ fn a_look_up_that_is_led_in_circles_begins_anew() {
 
 #[test]
 fn a_grant_and_a_mark_that_are_led_in_circles_come_to_an_end() {
-    let granted = led_in_circles(NORMAL, |table, local, name, _| {
-        table.grant(local, &ask(name))
-    });
+    let ask = Bench::new(1).ask(KEY, 10, 0);
+    let granted = led_in_circles(NORMAL, |table, local, _, _| table.grant(local, &ask));
     assert!(granted.is_ok_and(|granted| granted.token > 1));
     led_in_circles(NORMAL, |table, local, name, _| {
         let first = crate::Key::from_raw(FIRST);
@@ -147,34 +133,24 @@ fn a_long_chain_is_walked_to_its_end() {
     assert_eq!(bench.table.size(), (1, false));
     let (_, deepest) = held[0];
     let name = bench.name(0, deepest.token);
-    assert!(bench.table.validate(&mut bench.local, &name).is_ok());
-    let refused = bench.grant_at_least(0, 10, 0).err();
-    assert!(matches!(refused, Some(Refused::Held { .. })));
+    assert!(bench.validate(0, deepest.token).is_ok() && bench.is_held(0));
     let mut found = Collected::default();
     bench.table.collect(&mut bench.local, 0, 0, &mut found);
     assert_eq!(found.leases.len(), 100);
-    let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-    assert_eq!(marked, Marked::Yes);
+    assert_eq!(bench.mark(0), Marked::Yes);
     held.extend(grant_deep(&mut bench, 100..150));
     bench.local.now = 1;
     assert_eq!(bench.release(0, held.remove(0).1), Ok(()));
     assert_eq!(bench.local.lease_ends.len(), 1, "the mark is found");
-    bench.table.take_mark(&mut bench.local, name.key, name.hash);
-    let gone = bench
-        .table
-        .find(&mut bench.local, name.key, name.hash)
-        .err();
-    assert!(gone.is_some_and(|gone| !gone.marked));
-    // From the last to the first but one: all that is behind is dead.
-    let (_, first) = held.pop().expect("many");
-    let (key, last) = (149, first);
+    bench.unmark(0);
+    let gone = bench.table.find(&mut bench.local, name.key, name.hash);
+    assert!(gone.is_err_and(|gone| !gone.marked));
+    // The first cell of the chain ends last: all that is behind it is dead.
     for (key, granted) in held {
         assert_eq!(bench.release(key, granted), Ok(()));
     }
-    assert_eq!(bench.release(key, last), Ok(()));
     assert_eq!(bench.leases(), 0);
-    let word = bench.local.array.bucket(0).load::<Narrow>();
-    assert!(word.is_empty());
+    assert!(bench.word().is_empty());
 }
 
 /// Rule 12, however many live ones are before them.
@@ -186,14 +162,7 @@ fn dead_cells_at_the_end_of_a_long_chain_are_counted() {
     for (key, granted) in over {
         assert_eq!(bench.release(key, granted), Ok(()));
     }
-    let name = bench.name(100, 0);
-    let before = bench.local.array.bucket(name.hash).load::<Narrow>();
-    let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-    assert_eq!(marked, Marked::Yes);
-    let after = bench.local.array.bucket(name.hash).load::<Narrow>();
-    assert_eq!(
-        after.version(),
-        before.version() + 2,
-        "a mark, and a rebuild"
-    );
+    let before = bench.word().version();
+    assert_eq!(bench.mark(100), Marked::Yes);
+    assert_eq!(bench.word().version(), before + 2, "a mark, and a rebuild");
 }

@@ -156,11 +156,8 @@ fn a_grant_says_what_the_wheel_knows_of_its_cell() {
     let first = bench.grant(1, 10);
     assert_eq!(first.wheel, 0, "the wheel has never heard of it");
     let cell = first.handle.cell();
-    bench
-        .table
-        .cell(cell)
-        .wheel()
-        .store(77, crate::sync::Ordering::Release);
+    let wheel = bench.table.cell(cell).wheel();
+    wheel.store(77, crate::sync::Ordering::Release);
     assert_eq!(bench.release(1, first), Ok(()));
     let second = bench.grant(1, 10);
     assert_eq!((second.handle.cell(), second.wheel), (cell, 77));
@@ -181,8 +178,6 @@ fn a_table_takes_its_arrays_and_the_cells_that_were_ever_used() {
     while bench.table.help_resize(&mut bench.local, 64) {}
     let moved = bench.table.cells();
     assert_eq!(bench.table.memory(), bytes(1_024) + (moved - cells) * 64);
-    for (key, granted) in held.into_iter().enumerate() {
-        assert_eq!(bench.release(key as u128, granted), Ok(()));
-    }
+    bench.release_all(held);
     assert_eq!(bench.table.cells(), moved, "cells stay");
 }

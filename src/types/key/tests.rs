@@ -9,23 +9,18 @@ fn key(name: impl ToKey) -> Key {
 
 #[test]
 fn a_key_prints_as_what_it_came_from() {
-    let shown = |key: Key| (format!("{key:?}"), key.to_string());
-    let both = |debug: &str, display: &str| (debug.to_owned(), display.to_owned());
-    assert_eq!(shown(key(0)), both("Key(0)", "0"));
-    assert_eq!(
-        shown(key(u64::MAX)),
-        both("Key(18446744073709551615)", "18446744073709551615")
-    );
-    assert_eq!(shown(key(-1)), both("Key(-1)", "-1"));
-    assert_eq!(shown(key("")), both("Key(\"\")", ""));
-    assert_eq!(shown(key("a \"b\"")), both(r#"Key("a \"b\"")"#, "a \"b\""));
-    assert_eq!(shown(key("café")), both("Key(\"café\")", "café"));
-    assert_eq!(
-        shown(key("orders/17 abcde")),
-        both("Key(\"orders/17 abcde\")", "orders/17 abcde")
-    );
-    let newline = "0x4200000000000000000000000000610a";
-    assert_eq!(shown(key("\na")), both(&format!("Key({newline})"), newline));
+    for (key, text) in [
+        (key(0), "0"),
+        (key(u64::MAX), "18446744073709551615"),
+        (key(-1), "-1"),
+        (key("\na"), "0x4200000000000000000000000000610a"),
+    ] {
+        assert_eq!(format!("{key} {key:?}"), format!("{text} Key({text})"));
+    }
+    for text in ["", "a \"b\"", "café", "orders/17 abcde"] {
+        let key = key(text);
+        assert_eq!(format!("{key} {key:?}"), format!("{text} Key({text:?})"));
+    }
     assert_eq!(format!("[{:>5}]", key("ab")), "[   ab]");
 }
 

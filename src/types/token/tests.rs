@@ -7,17 +7,12 @@ fn token(value: u64) -> FencingToken {
 #[test]
 fn every_token_fits_a_positive_signed_column() {
     for value in [1, 2, i64::MAX as u64 - 1, i64::MAX as u64] {
-        assert_eq!(token(value).get(), value);
-        assert!(token(value).as_i64() > 0);
-        assert_eq!(
-            FencingToken::try_from(i64::from(token(value))),
-            Ok(token(value))
-        );
-        assert_eq!(
-            FencingToken::try_from(u64::from(token(value))),
-            Ok(token(value))
-        );
-        assert_eq!(NonZeroU64::from(token(value)).get(), value);
+        let token = token(value);
+        assert_eq!(token.get(), value);
+        assert!(token.as_i64() > 0);
+        assert_eq!(FencingToken::try_from(i64::from(token)), Ok(token));
+        assert_eq!(FencingToken::try_from(u64::from(token)), Ok(token));
+        assert_eq!(NonZeroU64::from(token).get(), value);
     }
 }
 
@@ -54,20 +49,18 @@ fn a_printed_token_parses_back() {
 
 #[test]
 fn text_that_is_no_token_says_why() {
-    let parse = str::parse::<FencingToken>;
-    assert_eq!(parse("0"), Err(TokenError::Zero));
-    assert_eq!(parse("-5"), Err(TokenError::Negative { value: -5 }));
-    assert_eq!(parse(""), Err(TokenError::NotANumber));
-    assert_eq!(parse("five"), Err(TokenError::NotANumber));
-    assert_eq!(parse("5 "), Err(TokenError::NotANumber));
-    assert_eq!(
-        parse("9223372036854775808"),
-        Err(TokenError::TooLarge { value: 1 << 63 })
-    );
-    assert_eq!(
-        parse("99999999999999999999"),
-        Err(TokenError::TooLarge { value: u64::MAX })
-    );
+    let too_large = |value| TokenError::TooLarge { value };
+    for (text, error) in [
+        ("0", TokenError::Zero),
+        ("-5", TokenError::Negative { value: -5 }),
+        ("", TokenError::NotANumber),
+        ("five", TokenError::NotANumber),
+        ("5 ", TokenError::NotANumber),
+        ("9223372036854775808", too_large(1 << 63)),
+        ("99999999999999999999", too_large(u64::MAX)),
+    ] {
+        assert_eq!(text.parse::<FencingToken>(), Err(error), "{text:?}");
+    }
 }
 
 #[test]

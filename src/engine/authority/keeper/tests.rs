@@ -2,25 +2,36 @@ use std::task::{Context, Wake, Waker};
 
 use super::*;
 use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
+use crate::sync::{AtomicBool, Ordering};
 use crate::{LockManager, ManualClock};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Hands out tokens for a term, unless another manager has the authority.
+/// Hands out tokens, unless another manager has the authority.
 struct Backend {
     mark: u64,
-    held: Arc<crate::sync::AtomicBool>,
+    /// The tokens that other managers take before each block.
+    gap: u64,
+    /// How long the authority lasts, if not for ever.
+    term: Option<Duration>,
+    held: Arc<AtomicBool>,
 }
 
-impl Backend {
-    fn is_held(&self) -> bool {
-        self.held.load(crate::sync::Ordering::Acquire)
-    }
+/// A backend, and the flag that says whether another manager has the authority.
+fn backend(gap: u64, term: Option<Duration>) -> (Backend, Arc<AtomicBool>) {
+    let held = Arc::<AtomicBool>::default();
+    let backend = Backend {
+        mark: 0,
+        gap,
+        term,
+        held: Arc::clone(&held),
+    };
+    (backend, held)
 }
 
 impl Reservation for Backend {
     fn campaign(&mut self, _: Duration) -> Result<(), ReservationError> {
-        if self.is_held() {
+        if self.held.load(Ordering::Acquire) {
             let holder = "another manager".to_owned();
             return Err(ReservationError::Held { holder });
         }
@@ -28,15 +39,14 @@ impl Reservation for Backend {
     }
 
     fn keep_alive(&mut self) -> Result<Option<Duration>, ReservationError> {
-        if self.is_held() {
+        if self.term.is_some() && self.held.load(Ordering::Acquire) {
             return Err(ReservationError::Lost);
         }
-        Ok(Some(10 * SECOND))
+        Ok(self.term)
     }
 
     fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
-        // Another manager that has the authority in between is handed tokens too.
-        let block = Block::after(self.mark + 1_000, tokens)?;
+        let block = Block::after(self.mark + self.gap, tokens)?;
         self.mark = block.last().get();
         Ok(block)
     }
@@ -48,11 +58,7 @@ impl Reservation for Backend {
 #[test]
 fn a_delayed_thread_does_not_renew_a_lease_of_an_earlier_term() {
     let clock = ManualClock::new();
-    let held = Arc::new(crate::sync::AtomicBool::new(false));
-    let backend = Backend {
-        mark: 0,
-        held: Arc::clone(&held),
-    };
+    let (backend, held) = backend(1_000, Some(10 * SECOND));
     let builder = LockManager::builder().clock(clock.clone());
     let locks = builder.reservation(backend).build().expect("a block");
     let engine = locks.engine();
@@ -63,37 +69,15 @@ fn a_delayed_thread_does_not_renew_a_lease_of_an_earlier_term() {
 
     let now = engine.time.now();
     clock.advance(4 * SECOND);
-    held.store(true, crate::sync::Ordering::Release);
+    held.store(true, Ordering::Release);
     for _ in 0..2 {
         locks.tend_reservation(Duration::ZERO);
     }
-    held.store(false, crate::sync::Ordering::Release);
+    held.store(false, Ordering::Release);
     locks.tend_reservation(Duration::ZERO);
     assert!(locks.wait_for_authority(Duration::ZERO), "won again");
     let deadline = engine.time.deadline(now, 8 * SECOND).expect("in order");
     assert!(engine.leases().renew_by_key(&name, deadline, now).is_err());
-}
-
-/// An authority without an end, which another manager has at first.
-struct Gate {
-    mark: u64,
-    held: Arc<crate::sync::AtomicBool>,
-}
-
-impl Reservation for Gate {
-    fn campaign(&mut self, _: Duration) -> Result<(), ReservationError> {
-        if self.held.load(crate::sync::Ordering::Acquire) {
-            let holder = "another manager".to_owned();
-            return Err(ReservationError::Held { holder });
-        }
-        Ok(())
-    }
-
-    fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
-        let block = Block::after(self.mark, tokens)?;
-        self.mark = block.last().get();
-        Ok(block)
-    }
 }
 
 /// Uses up half of a block, and then the wake-up that asks the keeper for the next one.
@@ -112,11 +96,8 @@ impl Wake for Parks {
 /// park that thread, and so may use up a wake-up that is meant for the keeper.
 #[test]
 fn a_waker_that_parks_does_not_keep_the_next_block_away() {
-    let held = Arc::new(crate::sync::AtomicBool::new(true));
-    let gate = Gate {
-        mark: 0,
-        held: Arc::clone(&held),
-    };
+    let (gate, held) = backend(0, None);
+    held.store(true, Ordering::Release);
     let tokens = NonZeroU64::new(10).expect("some");
     let builder = LockManager::builder().reservation(gate).block_size(tokens);
     let locks = builder.build().expect("it stands by");
@@ -133,7 +114,7 @@ fn a_waker_that_parks_does_not_keep_the_next_block_away() {
     let waker = Waker::from(Arc::new(Parks(locks.clone())));
     assert!(waiter.poll(&Context::from_waker(&waker)).is_pending());
     drop(waker);
-    held.store(false, crate::sync::Ordering::Release);
+    held.store(false, Ordering::Release);
 
     let began = Instant::now();
     let mut granted = 0;
@@ -149,11 +130,7 @@ fn a_waker_that_parks_does_not_keep_the_next_block_away() {
 
 #[test]
 fn a_keeper_prints_its_state_and_not_its_backend() {
-    let keeper = Keeper::new(
-        Box::new(crate::reservation::Memory::new()),
-        NonZeroU64::MIN,
-        None,
-    );
-    let printed = format!("{keeper:?}");
+    let backend = Box::new(crate::reservation::Memory::new());
+    let printed = format!("{:?}", Keeper::new(backend, NonZeroU64::MIN, None));
     assert_eq!(printed, "Keeper { state: Without, .. }");
 }

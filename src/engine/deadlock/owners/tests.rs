@@ -40,9 +40,7 @@ fn waits_that_have_ended_take_no_memory_for_long() {
     }
     drop(many);
     owners.trim();
-    assert_eq!(
-        (owners.waiters.len(), owners.several.len()),
-        (stay.len(), 0)
-    );
+    assert_eq!(owners.waiters.len(), stay.len());
+    assert_eq!(owners.several.len(), 0);
     assert!(owners.waiters.capacity() < MANY as usize / 2);
 }

@@ -102,11 +102,8 @@ fn created(map: Map) -> (Log, Memory) {
 #[test]
 fn format_1_stays() {
     let (_, store) = created(slots());
-    let hex: Vec<_> = store.read(0).unwrap().entries[0]
-        .1
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let bytes = store.read(0).unwrap().entries.remove(0).1;
+    let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     // Stores of all versions of this crate have to be read.
     let parts = [
         "74656e757265434c01070000000000000000", // the head
@@ -174,14 +171,10 @@ fn an_entry_that_differs_in_a_bit_or_in_length_is_refused() {
             refusal(&|entry| entry[offset] ^= 1 << bit);
         }
     }
-    assert!(matches!(
-        refusal(&|entry| entry[8] = 3),
-        ClusterError::Format { found: 3 }
-    ));
-    assert!(matches!(
-        refusal(&|entry| entry[9] = 0),
-        ClusterError::Damaged { index: 1 }
-    ));
+    let newer = refusal(&|entry| entry[8] = 3);
+    assert!(matches!(newer, ClusterError::Format { found: 3 }));
+    let damaged = refusal(&|entry| entry[9] = 0);
+    assert!(matches!(damaged, ClusterError::Damaged { index: 1 }));
 }
 
 #[test]
@@ -206,10 +199,8 @@ fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
             }
             if let Some((map, _)) = decode(&base, &bytes) {
                 accepted += usize::from(map.follows(&base));
-                assert_eq!(
-                    decode(&Map::default(), &encode(&Map::default(), &map, None)),
-                    Some((map, None))
-                );
+                let again = encode(&Map::default(), &map, None);
+                assert_eq!(decode(&Map::default(), &again), Some((map, None)));
             }
         }
     }

@@ -43,27 +43,15 @@ fn records_in_chunks_behave_like_one_sorted_list_and_copies_stay_as_they_were() 
         }
         assert!(records.iter().eq(&list) && old_records.iter().eq(&old_list));
         assert_eq!(records.len(), list.len());
-        assert!(
-            records
-                .unsettled()
-                .eq(list.iter().filter(|record| is_unsettled(record)))
-        );
-        assert!(
-            records
-                .missing_in(&old_records)
-                .eq(missing(&list, &old_list))
-        );
-        assert!(
-            old_records
-                .missing_in(&records)
-                .eq(missing(&old_list, &list))
-        );
+        let unsettled = list.iter().filter(|record| is_unsettled(record));
+        assert!(records.unsettled().eq(unsettled));
+        let (added, removed) = (missing(&list, &old_list), missing(&old_list, &list));
+        assert!(records.missing_in(&old_records).eq(added));
+        assert!(old_records.missing_in(&records).eq(removed));
         assert_eq!(records, list.iter().cloned().collect());
         for slot in (0..20).map(|_| Span::from(random.u32(..SLOTS))) {
-            assert_eq!(
-                records.find(&slot),
-                list.iter().find(|record| record.span.contains(&slot))
-            );
+            let expected = list.iter().find(|record| record.span.contains(&slot));
+            assert_eq!(records.find(&slot), expected);
         }
     }
     assert!(records.chunks.len() > 2);
@@ -78,10 +66,6 @@ fn a_change_of_a_copy_shares_all_other_chunks() {
     let mut new = old.clone();
     new.put(record(&mut random, 1_000..1_002));
     let pairs = old.chunks.iter().zip(new.chunks.iter());
-    assert_eq!(
-        pairs
-            .filter(|(old, new)| !Arc::ptr_eq(&old.records, &new.records))
-            .count(),
-        1
-    );
+    let copied = pairs.filter(|(old, new)| !Arc::ptr_eq(&old.records, &new.records));
+    assert_eq!(copied.count(), 1);
 }

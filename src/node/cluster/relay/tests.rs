@@ -71,10 +71,8 @@ impl World {
     }
 
     fn request(&self, request: &str) {
-        self.sides[A]
-            .relay
-            .outbox
-            .push(3.into(), format!("?{request}").into());
+        let outbox = &self.sides[A].relay.outbox;
+        outbox.push(3.into(), format!("?{request}").into());
     }
 
     /// Returns the draft, which is not in the log yet.
@@ -148,13 +146,8 @@ fn many_requests_and_one_longer_than_a_blob_arrive_in_their_order() {
         world.request(request);
     }
     world.rounds(&[A, B].repeat(6));
-    assert!(
-        world
-            .take(A)
-            .iter()
-            .map(|answer| &answer[1..])
-            .eq(&requests)
-    );
+    let answers = world.take(A);
+    assert!(answers.iter().map(|answer| &answer[1..]).eq(&requests));
     assert!(world.is_at_rest());
 }
 

@@ -23,19 +23,14 @@ fn node(clock: &ManualClock) -> Node {
 fn records(leaves: bool) -> Vec<Vec<u8>> {
     let clock = ManualClock::new();
     let (node, mut records) = (node(&clock), Vec::new());
-    let (journal, mut stream) = (
-        Journal::new(&node),
-        Stream::new(SessionId::new(SESSION).unwrap()),
-    );
+    let journal = Journal::new(&node);
+    let mut stream = Stream::new(SessionId::new(SESSION).unwrap());
     let mut change = Change::base(&journal).unwrap();
     for slot in 0..2 {
         change.forget(&slot.into());
         journal.lead(slot, 1).unwrap();
-        let _ = node
-            .shard(slot)
-            .try_acquire("a", 1, 60 * MINUTE)
-            .unwrap()
-            .detach();
+        let lease = node.shard(slot).try_acquire("a", 1, 60 * MINUTE);
+        let _ = lease.unwrap().detach();
         while let Some(delta) = journal.cut() {
             journal.apply(&delta).unwrap();
             change.apply(&delta);
@@ -67,10 +62,8 @@ fn replay_of(records: &[Vec<u8>], node: &Node) -> Result<Journal, StoreError> {
 /// The minutes that the two locks have left after a takeover.
 fn minutes_left(records: &[Vec<u8>]) -> [u64; 2] {
     let successor = node(&ManualClock::new());
-    let (replayed, journal) = (
-        replay_of(records, &successor).unwrap(),
-        Journal::new(&successor),
-    );
+    let replayed = replay_of(records, &successor).unwrap();
+    let journal = Journal::new(&successor);
     [0, 1].map(|slot| {
         journal.apply(&replayed.snapshot_of(slot).unwrap()).unwrap();
         journal.lead(slot, 2).unwrap();

@@ -64,6 +64,16 @@ pub(super) enum Fault {
     UnavailableAfterALoss,
 }
 
+pub(super) fn held() -> ReservationError {
+    let holder = "another client".to_owned();
+    ReservationError::Held { holder }
+}
+
+fn unavailable(reason: &str) -> ReservationError {
+    let reason = reason.to_owned();
+    ReservationError::Unavailable { reason }
+}
+
 /// A shard in memory, with or without authority over it.
 #[derive(Debug)]
 pub(super) struct Shard {
@@ -177,9 +187,7 @@ impl Client {
         };
         match self.shard.fault {
             _ if served => Ok(()),
-            Fault::UnavailableAfterALoss => Err(ReservationError::Unavailable {
-                reason: "the session is closed".to_owned(),
-            }),
+            Fault::UnavailableAfterALoss => Err(unavailable("the session is closed")),
             _ => Err(ReservationError::Lost),
         }
     }
@@ -214,9 +222,7 @@ impl Client {
                 state.mark = block.last().get();
                 Ok(block)
             }
-            Err(_) if self.is(Fault::UnavailableAtTheEnd) => Err(ReservationError::Unavailable {
-                reason: "numeric field overflow".to_owned(),
-            }),
+            Err(_) if self.is(Fault::UnavailableAtTheEnd) => Err(unavailable("an overflow")),
             Err(error) => {
                 if self.is(Fault::SpendsAllOnAFailedTry) {
                     state.mark = FencingToken::MAX.get();
@@ -258,12 +264,8 @@ impl Reservation for Client {
             drop(state);
             if started.elapsed() >= timeout {
                 return Err(match self.shard.fault {
-                    Fault::UnavailableWhenHeld => ReservationError::Unavailable {
-                        reason: "timed out".to_owned(),
-                    },
-                    _ => ReservationError::Held {
-                        holder: "another client".to_owned(),
-                    },
+                    Fault::UnavailableWhenHeld => unavailable("timed out"),
+                    _ => held(),
                 });
             }
             thread::sleep(Duration::from_millis(1));

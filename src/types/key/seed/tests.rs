@@ -37,34 +37,22 @@ fn every_bit_of_the_bucket_hash_is_usable_for_likely_keys() {
     for seed in [0, u128::MAX, SEED.get()] {
         let hasher = BucketHasher::new(&HashSeed::new(seed));
         for shift in [0, 11, 32, 54] {
-            for stride in (0..64).step_by(3) {
-                let spread = unevenness(
-                    (0..16_384_u64).map(|i| Key(u128::from(i.rotate_left(stride)))),
-                    shift,
-                    &hasher,
-                );
+            let check = |name: String, key: &dyn Fn(u64) -> Key| {
+                let spread = unevenness((0..16_384).map(key), shift, &hasher);
                 assert!(
                     spread < 8.0,
-                    "seed {seed:#x}, bits from {shift}, integers << {stride}: {spread}"
+                    "seed {seed:#x}, bits from {shift}, {name}: {spread}"
                 );
+            };
+            for by in (0..64).step_by(3) {
+                let rotated = |i: u64| Key(i.rotate_left(by).into());
+                check(format!("integers << {by}"), &rotated);
             }
-            for stride in (64..112).step_by(3) {
-                let spread = unevenness((0..16_384_u128).map(|i| Key(i << stride)), shift, &hasher);
-                assert!(
-                    spread < 8.0,
-                    "seed {seed:#x}, bits from {shift}, identities << {stride}: {spread}"
-                );
+            for by in (64..112).step_by(3) {
+                check(format!("identities << {by}"), &|i| Key(u128::from(i) << by));
             }
             for prefix in ["", "orders/"] {
-                let spread = unevenness(
-                    (0..16_384).map(|i| key(format!("{prefix}{i}"))),
-                    shift,
-                    &hasher,
-                );
-                assert!(
-                    spread < 8.0,
-                    "seed {seed:#x}, bits from {shift}, {prefix}: {spread}"
-                );
+                check(prefix.to_owned(), &|i| key(format!("{prefix}{i}")));
             }
         }
     }

@@ -3,17 +3,11 @@ use super::*;
 #[test]
 fn keys_and_seeds_survive_text_and_bytes() {
     for raw in [0, 7, u128::from(u64::MAX), 1 << 100, u128::MAX] {
-        let (key, seed) = (Key(raw), HashSeed::new(raw));
-        let text = serde_json::to_string(&(key, seed)).unwrap();
-        assert_eq!(
-            serde_json::from_str::<(Key, HashSeed)>(&text).unwrap(),
-            (key, seed)
-        );
-        let bytes = postcard::to_allocvec(&(key, seed)).unwrap();
-        assert_eq!(
-            postcard::from_bytes::<(Key, HashSeed)>(&bytes).unwrap(),
-            (key, seed)
-        );
+        let both = (Key(raw), HashSeed::new(raw));
+        let text = serde_json::to_string(&both).unwrap();
+        assert_eq!(both, serde_json::from_str(&text).unwrap());
+        let bytes = postcard::to_allocvec(&both).unwrap();
+        assert_eq!(both, postcard::from_bytes(&bytes).unwrap());
     }
     let seven = serde_json::to_string(&Key(7)).unwrap();
     assert_eq!(seven, "\"0x00000000000000000000000000000007\"");
