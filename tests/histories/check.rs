@@ -2,16 +2,14 @@
 //! fails.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use tenure::Mode;
 use tenure_test_support::lock_modes::both;
 use todc_utils::{Action, History, Specification, WGLChecker};
 
-use crate::history::{Acquire, Answer, Ask, By, FOREVER, Op, timeline};
-use crate::spec::{
-    Event, FencedMutex, Found, Grant, Modes, NEVER, Need, OwnerAwareMutex, ReentrantFencedMutex,
-    ReentrantMutex, Request, Step, Until, after, begin_search,
-};
+use crate::history::{Acquire, Answer, Ask, By, FOREVER, Op, Upgrade, timeline};
+use crate::spec::{Event, Grant, Lock, NEVER, Need, Renewal, Step, after, begin_search};
 
 /// A specification to check histories against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +18,7 @@ pub(crate) enum Spec {
     ReentrantMutex,
     FencedMutex,
     ReentrantFencedMutex,
+    /// With shared leases, permits, upgrades and downgrades.
     Modes,
 }
 
@@ -31,11 +30,11 @@ impl Spec {
     pub(crate) fn accepts(self, ops: &[Op]) -> bool {
         begin_search();
         match self {
-            Self::OwnerAwareMutex => is_linearizable::<OwnerAwareMutex>(ops),
-            Self::ReentrantMutex => is_linearizable::<ReentrantMutex>(ops),
-            Self::FencedMutex => is_linearizable::<FencedMutex>(ops),
-            Self::ReentrantFencedMutex => is_linearizable::<ReentrantFencedMutex>(ops),
-            Self::Modes => is_linearizable::<Modes>(ops),
+            Self::OwnerAwareMutex => is_linearizable::<Lock<false, false, false>>(ops),
+            Self::ReentrantMutex => is_linearizable::<Lock<false, true, false>>(ops),
+            Self::FencedMutex => is_linearizable::<Lock<true, false, false>>(ops),
+            Self::ReentrantFencedMutex => is_linearizable::<Lock<true, true, false>>(ops),
+            Self::Modes => is_linearizable::<Lock<true, true, true>>(ops),
         }
     }
 
@@ -136,7 +135,7 @@ pub(crate) fn prefix(ops: &[Op], end: u64) -> Vec<Op> {
 /// - A session, when nothing is left that happens in it.
 ///
 /// A renewal, release or keep-alive alone can't be left out: later operations may depend on it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Unit {
     ops: BTreeSet<u32>,
     /// What must be left out before: refusals; look-ups that found a lease; answers that report a
@@ -151,10 +150,7 @@ impl Unit {
     fn new(ops: BTreeSet<u32>) -> Self {
         Self {
             ops,
-            after_refusals: false,
-            after_sightings: false,
-            after_deadlocks: false,
-            after_session: None,
+            ..Self::default()
         }
     }
 }
@@ -178,7 +174,7 @@ pub(crate) fn units(ops: &[Op]) -> Vec<Unit> {
         }
     }
     let granted: BTreeSet<u64> = rest().filter_map(Op::granted).collect();
-    let upgrades = |op: &Op| matches!(op.ask, Ask::Upgrade { .. });
+    let upgrades = |op: &Op| matches!(op.ask, Ask::Upgrade(_));
     let revokes = |op: &&Op| op.ask == Ask::Revoke && op.answer != Answer::Over;
     let (sharing, crowds) = (ops.iter().any(Op::shares), crowds(ops));
     let unheard_revoked = rest()
@@ -210,7 +206,7 @@ pub(crate) fn units(ops: &[Op]) -> Vec<Unit> {
     }
     for op in rest() {
         let comes_to_nothing = match op.ask {
-            Ask::Acquire(_) | Ask::Upgrade { .. } => op.granted().is_none(),
+            Ask::Acquire(_) | Ask::Upgrade(_) => op.granted().is_none(),
             _ => false,
         };
         // It may have entered a lease of its owner's, which is then as long as that.
@@ -245,8 +241,8 @@ pub(crate) fn without(ops: &[Op], unit: &Unit) -> Option<Vec<Op>> {
     let only_looks = gone.iter().all(|op| op.only_looks());
     let needs_it = |op: &&Op| match op.answer {
         Answer::Delayed { .. } | Answer::Everyone(_) => !only_looks,
-        Answer::Held { .. } => unit.after_refusals,
-        Answer::Found { .. } => unit.after_sightings,
+        Answer::Held(_) => unit.after_refusals,
+        Answer::Found(_) => unit.after_sightings,
         Answer::Deadlock => unit.after_deadlocks,
         _ => false,
     };
@@ -269,24 +265,24 @@ fn is_linearizable<S: Specification<Operation = Step>>(ops: &[Op]) -> bool {
         lo: 0,
         hi: u64::MAX,
     });
-    // Where in the run, whether it is a return, and which step.
-    let mut points: Vec<(u64, bool, usize)> = vec![];
-    for (at, step) in steps.iter().enumerate() {
-        points.push((step.call, false, at));
-        points.push((step.ret, true, at));
+    let timed = steps.iter().map(|step| (step.clone(), step.call..step.ret));
+    has_an_order::<S>(timed)
+}
+
+/// Whether the specification allows the steps in some order, each between its call and its return.
+pub(crate) fn has_an_order<S: Specification>(
+    steps: impl Iterator<Item = (S::Operation, Range<u64>)>,
+) -> bool {
+    let mut actions = vec![];
+    // Each step is a process of its own: those of one operation overlap.
+    for (process, (step, time)) in steps.enumerate() {
+        actions.push(((time.start, false), (process, Action::Call(step.clone()))));
+        actions.push(((time.end, true), (process, Action::Response(step))));
     }
-    points.sort_unstable();
-    let actions = points.into_iter().map(|(_, returns, at)| {
-        let step = steps[at].clone();
-        // Each step is a process of its own: those of one operation overlap.
-        let action = if returns {
-            Action::Response(step)
-        } else {
-            Action::Call(step)
-        };
-        (at, action)
-    });
-    WGLChecker::<S>::is_linearizable(History::from_actions(actions.collect()))
+    // At the same point, calls come before returns.
+    actions.sort_by_key(|&(point, _)| point);
+    let actions = actions.into_iter().map(|(_, action)| action).collect();
+    WGLChecker::<S>::is_linearizable(History::from_actions(actions))
 }
 
 /// Grants that their own callers were not told of, as far as other operations have seen them.
@@ -300,7 +296,7 @@ fn is_linearizable<S: Specification<Operation = Step>>(ops: &[Op]) -> bool {
 ///
 /// A waiter that was granted such a lease, and looks when that is over, joins the queue once more.
 /// If no operation has seen the lease, that is as if the waiter came then.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Unheard {
     permits: bool,
     sharing: bool,
@@ -324,54 +320,46 @@ struct Unheard {
 impl Unheard {
     fn of(ops: &[Op]) -> Self {
         let granted: BTreeSet<u64> = ops.iter().filter_map(Op::granted).collect();
-        let mut seen = vec![];
-        let (mut waiters_seen, mut delayed) = (vec![], None);
-        let (mut refused, mut revoked, mut given_back) = (vec![], vec![], vec![]);
-        let (sharing, crowds) = (ops.iter().any(Op::shares), crowds(ops));
+        let mut all = Self {
+            permits: ops.iter().any(Op::is_of_permit),
+            sharing: ops.iter().any(Op::shares),
+            crowds: crowds(ops),
+            ..Self::default()
+        };
         let owners: BTreeMap<u64, u64> = ops.iter().filter_map(granted_to).collect();
         for op in ops {
-            if sharing && matches!(op.answer, Answer::Held { .. }) {
-                refused.push((op.call, op.ret));
+            if all.sharing && matches!(op.answer, Answer::Held(_)) {
+                all.refused.push((op.call, op.ret));
             }
-            if op.ask == Ask::Revoke && (sharing || !crowds.is_empty()) {
-                revoked.push((op.call, op.ret));
+            if op.ask == Ask::Revoke && (all.sharing || !all.crowds.is_empty()) {
+                all.revoked.push((op.call, op.ret));
             }
             if let Ask::Release { token, by } = op.ask
                 && by == By::Token
                 && let Some(&owner) = owners.get(&token)
-                && crowds.contains(&owner)
+                && all.crowds.contains(&owner)
             {
-                given_back.push((owner, (op.call, op.ret)));
+                all.given_back.push((owner, (op.call, op.ret)));
             }
             let one = match op.answer {
-                Answer::Held { owner, token, .. } | Answer::Found { owner, token, .. } => {
-                    Some((owner, token))
-                }
+                Answer::Held(blocker) => Some((blocker.owner, blocker.token)),
+                Answer::Found(seen) => Some((seen.owner, seen.token)),
                 _ => None,
             };
-            let all = op.everyone().map_or(&[][..], |all| &all.holders);
-            let all = all.iter().map(|seen| (seen.owner, seen.token));
-            let unheard = one.into_iter().chain(all);
+            let listed = op.everyone().map_or(&[][..], |view| &view.holders);
+            let listed = listed.iter().map(|seen| (seen.owner, seen.token));
+            let unheard = one.into_iter().chain(listed);
             let unheard = unheard.filter(|(_, token)| !granted.contains(token));
-            seen.extend(unheard.map(|(owner, token)| (owner, token, op.call, op.ret)));
-            if op.everyone().is_some_and(|all| all.waiters.is_some()) {
-                waiters_seen.push((op.call, op.ret));
+            all.seen
+                .extend(unheard.map(|(owner, token)| (owner, token, op.call, op.ret)));
+            if op.everyone().is_some_and(|view| view.waiters.is_some()) {
+                all.waiters_seen.push((op.call, op.ret));
             }
             if op.is_told_of_delay() {
-                delayed = delayed.max(Some(op.ret));
+                all.delayed = all.delayed.max(Some(op.ret));
             }
         }
-        Self {
-            permits: ops.iter().any(Op::is_of_permit),
-            sharing,
-            crowds,
-            seen,
-            waiters_seen,
-            refused,
-            revoked,
-            given_back,
-            delayed,
-        }
+        all
     }
 
     /// Whether another operation was told the waiters while this one may have waited.
@@ -394,7 +382,7 @@ impl Unheard {
 
     /// How many leases of the operation's owner others were told of while it was under way.
     fn seen(&self, op: &Op, acquire: &Acquire) -> usize {
-        let end = if is_unheard(op) { FOREVER } else { op.ret };
+        let end = if op.is_unheard() { FOREVER } else { op.ret };
         let seen = self.seen.iter().filter(|&&(owner, _, call, ret)| {
             owner == acquire.owner && op.call < ret && call < end
         });
@@ -431,11 +419,9 @@ impl Unheard {
     /// Whether a waiter may have entered its owner's lease, and another have given back that entry
     /// before it looked.
     fn may_be_given_back(&self, op: &Op, acquire: &Acquire) -> bool {
-        let mut own = self
-            .given_back
-            .iter()
-            .filter(|&&(owner, _)| owner == acquire.owner);
-        acquire.reentrant && own.any(|&(_, time)| Self::is_beside(op, &[time]))
+        let is_own =
+            |&(owner, time): &(u64, _)| owner == acquire.owner && Self::is_beside(op, &[time]);
+        acquire.reentrant && self.given_back.iter().any(is_own)
     }
 
     /// How many leases of which it matters a waiter may have been granted, and have lost before it
@@ -478,11 +464,6 @@ fn shortest(acquire: &Acquire) -> u64 {
     }
 }
 
-/// Whether the process has not heard the answer, at least not before the history was cut.
-fn is_unheard(op: &Op) -> bool {
-    op.cut || op.answer == Answer::Lost
-}
-
 /// The token that an acquisition was granted, and its owner.
 fn granted_to(op: &Op) -> Option<(u64, u64)> {
     match &op.ask {
@@ -500,179 +481,96 @@ fn crowds(ops: &[Op]) -> BTreeSet<u64> {
             of_owner.insert(op.process);
         }
     }
-    let crowds = processes
-        .into_iter()
-        .filter(|(_, processes)| processes.len() > 1);
-    crowds.map(|(owner, _)| owner).collect()
+    processes.retain(|_, of_owner| of_owner.len() > 1);
+    processes.into_keys().collect()
 }
 
-/// What has to happen, or may, for the operation to be answered so.
-fn steps_of(op: &Op, others: &Unheard) -> Vec<Step> {
-    let unheard = is_unheard(op);
-    let step = |event| Step {
+/// The latest reading of the clock at which the operation may have happened.
+fn latest_time(op: &Op) -> u64 {
+    match op.answer {
+        Answer::Lost => u64::MAX,
+        _ => op.hi,
+    }
+}
+
+/// A step of the operation that has to happen, if its answer was heard.
+fn must(op: &Op, event: Event) -> Step {
+    let unheard = op.is_unheard();
+    Step {
         event,
         need: if unheard { Need::MayEver } else { Need::Must },
         call: op.call,
         ret: if unheard { FOREVER } else { op.ret },
         lo: op.lo,
-        hi: if op.answer == Answer::Lost {
-            u64::MAX
-        } else {
-            op.hi
-        },
-    };
-    let seen = |owner, token, deadline, mode| {
-        Event::Found(Found {
-            token,
-            owner,
-            mode,
-            deadline,
-        })
-    };
-    let one = |event| vec![step(event)];
-    match (&op.ask, &op.answer) {
+        hi: latest_time(op),
+    }
+}
+
+/// What has to happen, or may, for the operation to be answered so.
+fn steps_of(op: &Op, others: &Unheard) -> Vec<Step> {
+    let lease = || op.ask.lease().expect("the answer is about a lease");
+    let event = match (op.ask, &op.answer) {
         // Refused like a reentrant acquisition, but before it joins a queue.
-        (Ask::Acquire(acquire), Answer::Deadlock) if acquire.one_of_many => {
-            let mut request = request_of(acquire);
-            request.reentrant = true;
-            one(Event::Barred(op.id, request))
+        (Ask::Acquire(mut acquire), Answer::Deadlock) if acquire.one_of_many => {
+            acquire.reentrant = true;
+            Event::Barred(op.id, acquire)
         }
-        (Ask::Acquire(acquire), answer) => acquisition(op, acquire, answer, &step, others),
-        (
-            &Ask::Upgrade {
-                token,
-                guard,
-                from,
-                to,
-                ttl,
-            },
-            answer,
-        ) => upgrade(
-            op,
-            (token, guard, ttl),
-            (from, both(from, to)),
-            answer,
-            &step,
-        ),
-        (&Ask::Downgrade { token, guard }, Answer::Done) => one(Event::Downgrade { token, guard }),
-        (&Ask::Renew { token, ttl, by }, answer) if *answer != Answer::Over => {
-            if *answer == Answer::NeverGranted {
-                return one(Event::NeverGranted { token });
+        (Ask::Acquire(acquire), _) if acquire.waits => return waiter(op, &acquire, others),
+        (Ask::Acquire(acquire), answer) => match (answer, acquire.session) {
+            (&Answer::Held(blocker), _) => Event::Refuse(acquire, blocker),
+            (&Answer::Delayed { remaining }, _) => {
+                Event::Delayed(op.lo + remaining, op.hi.saturating_add(remaining))
             }
-            let until = match (answer, by) {
-                (&Answer::Renewed(deadline), By::Token) => Until::Exactly(deadline),
-                // A guard may know of an earlier deadline than stands.
-                (&Answer::Renewed(deadline), By::Guard(_)) => Until::AtLeast(deadline),
-                _ => Until::Unknown,
-            };
-            let (end, latest) = after_ttl(op, ttl);
-            one(Event::Renew {
-                token,
-                guard: guard_of(&op.ask),
-                end,
-                latest,
-                until,
-            })
-        }
-        (&Ask::Release { token, .. }, Answer::Done | Answer::Lost) => one(Event::Release {
-            token,
-            guard: guard_of(&op.ask),
-        }),
-        (&Ask::Drop { token, guard }, _) => one(Event::Drop { token, guard }),
-        (&Ask::Detach { token, guard }, _) => one(Event::Detach { token, guard }),
-        (
-            Ask::Validate { .. } | Ask::Holder,
-            &Answer::Found {
-                owner,
-                token,
-                deadline,
-                mode,
-            },
-        ) => one(seen(owner, token, deadline, mode)),
-        (Ask::Everyone(_), Answer::Everyone(all)) => one(Event::Everyone(Box::new(all.clone()))),
-        (Ask::Holder | Ask::Revoke, Answer::Over) => one(Event::Free),
-        (Ask::Revoke, &Answer::Found { owner, token, .. }) => one(Event::Revoke { token, owner }),
-        (Ask::Open { .. } | Ask::KeepAlive { .. } | Ask::Close { .. }, answer) => {
-            one(of_session(op, answer))
-        }
-        (ask, Answer::NeverGranted) => one(Event::NeverGranted {
-            token: token_of(ask),
-        }),
-        (ask, Answer::Over) => one(Event::Over {
-            token: token_of(ask),
-            guard: guard_of(ask),
-        }),
-        (ask, answer) => panic!("{ask} is never answered by {answer}"),
-    }
-}
-
-fn token_of(ask: &Ask) -> u64 {
-    match *ask {
-        Ask::Upgrade { token, .. }
-        | Ask::Downgrade { token, .. }
-        | Ask::Renew { token, .. }
-        | Ask::Release { token, .. }
-        | Ask::Validate { token } => token,
-        _ => panic!("{ask} names no token"),
-    }
-}
-
-/// An acquisition that does not wait.
-fn at_once(
-    op: &Op,
-    acquire: &Acquire,
-    (request, grant): (Request, Event),
-    matters: bool,
-    step: &impl Fn(Event) -> Step,
-) -> Vec<Step> {
-    match (&op.answer, acquire.session) {
-        (
-            &Answer::Held {
-                owner,
-                token,
-                remaining,
-            },
-            _,
-        ) => vec![step(Event::Refuse {
-            request,
-            owner,
-            token,
-            remaining,
-        })],
-        (&Answer::Delayed { remaining }, _) => {
-            let (from, till) = (op.lo + remaining, op.hi.saturating_add(remaining));
-            vec![step(Event::Delayed(from, till))]
-        }
-        (Answer::SessionOver, Some(session)) => vec![step(Event::SessionOver(session))],
-        (Answer::Lost, _) if !matters => vec![],
-        _ => vec![step(grant)],
-    }
-}
-
-/// The guard by which it names a lease, if it does.
-fn guard_of(ask: &Ask) -> Option<u32> {
-    match *ask {
-        Ask::Upgrade { guard, .. } | Ask::Downgrade { guard, .. } => Some(guard),
-        Ask::Renew { by, .. } | Ask::Release { by, .. } => match by {
-            By::Guard(guard) => Some(guard),
-            By::Token => None,
+            (Answer::SessionOver, Some(session)) => Event::SessionOver(session),
+            (Answer::Lost, _) if !others.matters(op, &acquire) => return vec![],
+            _ => Event::Grant(grant_of(op, &acquire)),
         },
+        (Ask::Upgrade(asked), _) => return upgrade(op, asked),
+        (Ask::Drop(guard), _) => Event::Drop(guard),
+        (Ask::Detach(guard), _) => Event::Detach(guard),
+        (Ask::Holder | Ask::Revoke, Answer::Over) => Event::Free,
+        (Ask::KeepAlive { session, .. } | Ask::Close { session }, Answer::Over) => {
+            Event::SessionOver(session)
+        }
+        (_, Answer::Over) => Event::Over(lease().0, lease().1),
+        (_, Answer::NeverGranted) => Event::NeverGranted(lease().0),
+        (Ask::Downgrade(guard), Answer::Done) => Event::Downgrade(guard),
+        (Ask::Renew { token, ttl, by }, _) => Event::Renew(token, by, renewal(op, ttl)),
+        (Ask::Release { token, by }, Answer::Done | Answer::Lost) => Event::Release(token, by),
+        (Ask::Validate { .. } | Ask::Holder, &Answer::Found(seen)) => Event::Found(seen),
+        (Ask::Everyone(_), Answer::Everyone(all)) => Event::Everyone(Box::new(all.clone())),
+        (Ask::Revoke, &Answer::Found(seen)) => Event::Revoke(seen),
+        (Ask::Open { session, ttl }, Answer::Renewed(_)) => Event::Open(session, renewal(op, ttl)),
+        (Ask::KeepAlive { session, ttl }, Answer::Renewed(_)) => {
+            Event::KeepAlive(session, renewal(op, ttl))
+        }
+        (Ask::Close { session }, Answer::Done) => Event::Close(session),
+        (ask, answer) => panic!("{ask} is never answered by {answer}"),
+    };
+    vec![must(op, event)]
+}
+
+fn renewal(op: &Op, ttl: u64) -> Renewal {
+    let (end, latest) = after((op.lo, latest_time(op)), ttl);
+    let told = match op.answer {
+        Answer::Renewed(deadline) => Some(deadline),
         _ => None,
-    }
+    };
+    Renewal { end, latest, told }
 }
 
 /// What the acquisition is granted, if it is.
-fn grant_of(op: &Op, acquire: &Acquire, request: &Request) -> Grant {
+fn grant_of(op: &Op, acquire: &Acquire) -> Grant {
+    let Renewal { end, latest, .. } = renewal(op, acquire.ttl);
     let (token, least, most) = match op.answer {
         Answer::Granted { token, least, most } => (Some(token), least, most),
         _ => (None, 0, u64::MAX),
     };
     Grant {
         id: op.id,
-        request: request.clone(),
-        queued: acquire.waits,
+        request: *acquire,
         unheard: false,
-        unsure: is_unheard(op),
+        unsure: op.is_unheard(),
         heard: if acquire.waits {
             (op.ret, op.hi)
         } else {
@@ -688,34 +586,19 @@ fn grant_of(op: &Op, acquire: &Acquire, request: &Request) -> Grant {
             0 => NEVER,
             length => after((op.lo, op.hi), length),
         },
-        end: after_ttl(op, acquire.ttl).0,
-        latest: after_ttl(op, acquire.ttl).1,
+        end,
+        latest,
         token,
         least,
         most,
     }
 }
 
-fn request_of(acquire: &Acquire) -> Request {
-    Request {
-        owner: acquire.owner,
-        mode: acquire.mode,
-        reentrant: acquire.reentrant,
-        session: acquire.session,
-    }
-}
-
-fn acquisition(
-    op: &Op,
-    acquire: &Acquire,
-    answer: &Answer,
-    step: &impl Fn(Event) -> Step,
-    others: &Unheard,
-) -> Vec<Step> {
+/// The steps of an acquisition that waits.
+fn waiter(op: &Op, acquire: &Acquire, others: &Unheard) -> Vec<Step> {
+    let (answer, step) = (&op.answer, |event| must(op, event));
     let matters = others.matters(op, acquire);
-
-    let request = request_of(acquire);
-    let grant = grant_of(op, acquire, &request);
+    let grant = grant_of(op, acquire);
     // No caller has had it: it has no delays, and is not renewed. But it ends at its limit.
     let vain = Grant {
         delay: 0,
@@ -736,16 +619,15 @@ fn acquisition(
         ..vain.clone()
     });
     let grant = Event::Grant(grant);
-    if !acquire.waits {
-        return at_once(op, acquire, (request, grant), matters, step);
-    }
     let mut arrive = step(Event::Arrive(op.id, acquire.owner));
-    let may = |event| {
-        let unheard = is_unheard(op);
-        Step {
-            need: if unheard { Need::MayEver } else { Need::May },
-            ..step(event)
-        }
+    let need = if op.is_unheard() {
+        Need::MayEver
+    } else {
+        Need::May
+    };
+    let may = |event| Step {
+        need,
+        ..step(event)
     };
     let rounds = others.lost(op, acquire);
     let again = Event::Again(op.id, acquire.owner);
@@ -802,7 +684,7 @@ fn acquisition(
             }
             steps
         }
-        Answer::Deadlock => vec![arrive, step(Event::Barred(op.id, request))],
+        Answer::Deadlock => vec![arrive, step(Event::Barred(op.id, *acquire))],
         Answer::SessionOver => {
             let fail = step(fail.expect("it was told of its session's end"));
             // It may have had a lease that ended with the session. Unless that excluded others,
@@ -818,96 +700,24 @@ fn acquisition(
     }
 }
 
-/// When a TTL is over that begins during the operation: at the earliest, and at the latest.
-fn after_ttl(op: &Op, ttl: u64) -> (u64, u64) {
-    let hi = if op.answer == Answer::Lost {
-        u64::MAX
-    } else {
-        op.hi
-    };
-    after((op.lo, hi), ttl)
-}
-
-fn of_session(op: &Op, answer: &Answer) -> Event {
-    match (&op.ask, answer) {
-        (&Ask::Open { session, ttl }, &Answer::Renewed(deadline)) => {
-            let (end, latest) = after_ttl(op, ttl);
-            Event::Open {
-                session,
-                end,
-                latest,
-                deadline,
-            }
+fn upgrade(op: &Op, asked: Upgrade) -> Vec<Step> {
+    let (guard, mode) = (asked.guard, both(asked.from, asked.to));
+    let mut rise = must(op, Event::Rise(op.id, guard.token, mode));
+    let stay = must(op, Event::Stay(op.id));
+    match op.answer {
+        Answer::Granted { .. } => {
+            // The owner and the options remain those of the lease.
+            let mut grant = grant_of(op, &Acquire::exclusive(0, asked.ttl));
+            grant.request.mode = mode;
+            vec![rise, must(op, Event::Upgrade(guard, asked.from, grant))]
         }
-        (&Ask::KeepAlive { session, ttl }, &Answer::Renewed(deadline)) => {
-            let (end, latest) = after_ttl(op, ttl);
-            Event::KeepAlive {
-                session,
-                end,
-                latest,
-                deadline,
-            }
-        }
-        (&Ask::Close { session }, Answer::Done) => Event::Close(session),
-        (&Ask::KeepAlive { session, .. } | &Ask::Close { session }, Answer::Over) => {
-            Event::SessionOver(session)
-        }
-        (ask, answer) => panic!("{ask} is never answered by {answer}"),
-    }
-}
-
-fn upgrade(
-    op: &Op,
-    (token, guard, ttl): (u64, u32, u64),
-    (from, to): (Mode, Mode),
-    answer: &Answer,
-    step: &impl Fn(Event) -> Step,
-) -> Vec<Step> {
-    let mut rise = step(Event::Rise(op.id, token, to));
-    let then = match *answer {
-        Answer::Granted {
-            token: new,
-            least,
-            most,
-        } => Event::Upgrade {
-            of: token,
-            guard,
-            from,
-            grant: Grant {
-                id: op.id,
-                // Of the lease that it has been.
-                request: Request {
-                    owner: 0,
-                    mode: to,
-                    reentrant: false,
-                    session: None,
-                },
-                queued: false,
-                unheard: false,
-                unsure: false,
-                heard: (0, 0),
-                whole: 0,
-                delay: 0,
-                hold: (0, 0),
-                cap: NEVER,
-                end: op.lo.saturating_add(ttl),
-                // The deadline that it has had may be later.
-                latest: u64::MAX,
-                token: Some(new),
-                least,
-                most,
-            },
-        },
-        Answer::Deadlock => return vec![step(Event::Deadlock(token, to))],
+        Answer::Deadlock => vec![must(op, Event::Deadlock(guard.token, mode))],
         Answer::Lapsed => {
             if !op.cut {
                 rise.need = Need::May;
             }
-            let stay = step(Event::Stay(op.id));
-            let over = Event::Outgrown { token, guard };
-            return vec![rise, step(over), stay];
+            vec![rise, must(op, Event::Outgrown(guard)), stay]
         }
-        _ => Event::Stay(op.id),
-    };
-    vec![rise, step(then)]
+        _ => vec![rise, stay],
+    }
 }

@@ -9,21 +9,11 @@ use tenure::Mode;
 pub(crate) const FOREVER: u64 = u64::MAX;
 
 /// What a process asks of the manager. Times are nanoseconds.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
     Acquire(Acquire),
-    Upgrade {
-        token: u64,
-        guard: u32,
-        /// The mode that the lease has, and the one that is asked for.
-        from: Mode,
-        to: Mode,
-        ttl: u64,
-    },
-    Downgrade {
-        token: u64,
-        guard: u32,
-    },
+    Upgrade(Upgrade),
+    Downgrade(GuardId),
     Renew {
         token: u64,
         ttl: u64,
@@ -34,15 +24,9 @@ pub(crate) enum Ask {
         by: By,
     },
     /// A guard goes out of scope, and says nothing.
-    Drop {
-        token: u64,
-        guard: u32,
-    },
+    Drop(GuardId),
     /// A guard is given up, and its entry of the lease kept.
-    Detach {
-        token: u64,
-        guard: u32,
-    },
+    Detach(GuardId),
     Validate {
         token: u64,
     },
@@ -62,7 +46,7 @@ pub(crate) enum Ask {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Acquire {
     pub(crate) owner: u64,
     pub(crate) ttl: u64,
@@ -80,6 +64,40 @@ pub(crate) struct Acquire {
     pub(crate) limit: u64,
 }
 
+impl Acquire {
+    /// For an exclusive lease without options, and without waiting.
+    pub(crate) fn exclusive(owner: u64, ttl: u64) -> Self {
+        Self {
+            owner,
+            ttl,
+            mode: Mode::Exclusive,
+            reentrant: false,
+            session: None,
+            waits: false,
+            one_of_many: false,
+            lock_delay: 0,
+            min_hold: 0,
+            limit: 0,
+        }
+    }
+}
+
+/// A guard: the token of its lease, and the number of the operation that was granted it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct GuardId {
+    pub(crate) token: u64,
+    pub(crate) id: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Upgrade {
+    pub(crate) guard: GuardId,
+    /// The mode that the lease has, and the one that is asked for.
+    pub(crate) from: Mode,
+    pub(crate) to: Mode,
+    pub(crate) ttl: u64,
+}
+
 /// Which query has listed the holders of a key, and its waiters if it knows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum View {
@@ -89,7 +107,7 @@ pub(crate) enum View {
 }
 
 /// A lease that was seen, whose deadline is between these.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) token: u64,
     pub(crate) owner: u64,
@@ -119,6 +137,14 @@ pub(crate) enum By {
     Token,
 }
 
+/// The lease that a refusal names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Blocker {
+    pub(crate) owner: u64,
+    pub(crate) token: u64,
+    pub(crate) remaining: u64,
+}
+
 /// What the manager says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
@@ -129,11 +155,7 @@ pub(crate) enum Answer {
         least: u64,
         most: u64,
     },
-    Held {
-        owner: u64,
-        token: u64,
-        remaining: u64,
-    },
+    Held(Blocker),
     /// It has left the queue: its time was up, or its future was dropped.
     GaveUp,
     /// The key has no holder, and is delayed for so long.
@@ -146,12 +168,7 @@ pub(crate) enum Answer {
     /// Until then.
     Renewed(u64),
     Done,
-    Found {
-        owner: u64,
-        token: u64,
-        deadline: u64,
-        mode: Mode,
-    },
+    Found(Seen),
     Everyone(Everyone),
     /// The lease or session is over, or the key has no holder.
     Over,
@@ -184,23 +201,34 @@ pub(crate) struct Op {
     pub(crate) cut: bool,
 }
 
+impl Ask {
+    /// How it names a lease, if it does.
+    pub(crate) fn lease(&self) -> Option<(u64, By)> {
+        match *self {
+            Self::Upgrade(Upgrade { guard, .. })
+            | Self::Downgrade(guard)
+            | Self::Drop(guard)
+            | Self::Detach(guard) => Some((guard.token, By::Guard(guard.id))),
+            Self::Renew { token, by, .. } | Self::Release { token, by } => Some((token, by)),
+            Self::Validate { token } => Some((token, By::Token)),
+            _ => None,
+        }
+    }
+}
+
 impl Op {
+    /// Whether the process has not heard the answer, at least not before the history was cut.
+    pub(crate) fn is_unheard(&self) -> bool {
+        self.cut || self.answer == Answer::Lost
+    }
+
     /// The tokens that it names, in the question or the answer.
     pub(crate) fn tokens(&self) -> Vec<u64> {
-        let asked = match self.ask {
-            Ask::Upgrade { token, .. }
-            | Ask::Downgrade { token, .. }
-            | Ask::Renew { token, .. }
-            | Ask::Release { token, .. }
-            | Ask::Drop { token, .. }
-            | Ask::Detach { token, .. }
-            | Ask::Validate { token } => Some(token),
-            _ => None,
-        };
+        let asked = self.ask.lease().map(|(token, _)| token);
         let answered = match self.answer {
             Answer::Granted { token, .. }
-            | Answer::Held { token, .. }
-            | Answer::Found { token, .. } => Some(token),
+            | Answer::Held(Blocker { token, .. })
+            | Answer::Found(Seen { token, .. }) => Some(token),
             _ => None,
         };
         let seen = self.everyone().map_or(&[][..], |all| &all.holders);
@@ -234,16 +262,13 @@ impl Op {
     pub(crate) fn shares(&self) -> bool {
         match &self.ask {
             Ask::Acquire(acquire) => acquire.mode != Mode::Exclusive,
-            Ask::Upgrade { .. } | Ask::Downgrade { .. } => true,
+            Ask::Upgrade(_) | Ask::Downgrade(_) => true,
             _ => false,
         }
     }
 
     pub(crate) fn is_of_permit(&self) -> bool {
-        match &self.ask {
-            Ask::Acquire(acquire) => matches!(acquire.mode, Mode::Permit { .. }),
-            _ => false,
-        }
+        matches!(self.ask, Ask::Acquire(acquire) if matches!(acquire.mode, Mode::Permit { .. }))
     }
 
     pub(crate) fn session(&self) -> Option<u32> {
@@ -259,13 +284,13 @@ impl Op {
     /// Whether it leaves the key as it was, whatever that was.
     pub(crate) fn only_looks(&self) -> bool {
         match self.answer {
-            Answer::Held { .. }
+            Answer::Held(_)
             | Answer::Delayed { .. }
             | Answer::Everyone(_)
             | Answer::Deadlock
             | Answer::NeverGranted => true,
             Answer::Over => !matches!(self.ask, Ask::Close { .. }),
-            Answer::Found { .. } => self.ask != Ask::Revoke,
+            Answer::Found(_) => self.ask != Ask::Revoke,
             _ => false,
         }
     }
@@ -291,21 +316,15 @@ impl fmt::Display for Ask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Acquire(acquire) => acquire.fmt(f),
-            Self::Upgrade {
-                token,
-                guard,
-                from,
-                to,
-                ttl,
-            } => {
-                let (from, to) = (short(*from), short(*to));
-                write!(f, "upgrade{from} to{to} g{guard} #{token} {}", millis(*ttl))
+            Self::Upgrade(upgrade) => {
+                let (from, to, ttl) = (short(upgrade.from), short(upgrade.to), millis(upgrade.ttl));
+                write!(f, "upgrade{from} to{to} {} {ttl}", upgrade.guard)
             }
-            Self::Downgrade { token, guard } => write!(f, "downgrade g{guard} #{token}"),
+            Self::Downgrade(guard) => write!(f, "downgrade {guard}"),
             Self::Renew { token, ttl, by } => write!(f, "renew{by} #{token} {}", millis(*ttl)),
             Self::Release { token, by } => write!(f, "release{by} #{token}"),
-            Self::Drop { token, guard } => write!(f, "drop g{guard} #{token}"),
-            Self::Detach { token, guard } => write!(f, "detach g{guard} #{token}"),
+            Self::Drop(guard) => write!(f, "drop {guard}"),
+            Self::Detach(guard) => write!(f, "detach {guard}"),
             Self::Validate { token } => write!(f, "validate #{token}"),
             Self::Holder => f.write_str("holder"),
             Self::Everyone(View::Holders) => f.write_str("holders"),
@@ -360,19 +379,31 @@ impl fmt::Display for By {
     }
 }
 
+impl fmt::Display for GuardId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "g{} #{}", self.id, self.token)
+    }
+}
+
+impl fmt::Display for Seen {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "o{} #{} to {}",
+            self.owner,
+            self.token,
+            millis(self.till)
+        )
+    }
+}
+
 impl fmt::Display for Everyone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.holders.is_empty() {
             f.write_str("nobody")?;
         }
         for seen in &self.holders {
-            write!(
-                f,
-                "o{} #{} to {} ",
-                seen.owner,
-                seen.token,
-                millis(seen.till)
-            )?;
+            write!(f, "{seen} ")?;
         }
         if let Some((_, till @ 1..)) = self.kept {
             write!(f, " kept to {}", millis(till))?;
@@ -391,11 +422,10 @@ impl fmt::Display for Answer {
             Self::Granted { token, most, .. } => {
                 write!(f, "granted #{token} to {}", millis(*most))
             }
-            Self::Held {
-                owner,
-                token,
-                remaining,
-            } => write!(f, "held by o{owner} #{token}, {} left", millis(*remaining)),
+            Self::Held(by) => {
+                let left = millis(by.remaining);
+                write!(f, "held by o{} #{}, {left} left", by.owner, by.token)
+            }
             Self::GaveUp => f.write_str("gave up"),
             Self::Delayed { remaining } => write!(f, "delayed, {} left", millis(*remaining)),
             Self::Everyone(everyone) => everyone.fmt(f),
@@ -404,12 +434,7 @@ impl fmt::Display for Answer {
             Self::Deadlock => f.write_str("deadlock"),
             Self::Renewed(deadline) => write!(f, "ok, to {}", millis(*deadline)),
             Self::Done => f.write_str("ok"),
-            Self::Found {
-                owner,
-                token,
-                deadline,
-                ..
-            } => write!(f, "o{owner} #{token} to {}", millis(*deadline)),
+            Self::Found(seen) => seen.fmt(f),
             Self::Over => f.write_str("over"),
             Self::NeverGranted => f.write_str("never granted"),
             Self::Lost => f.write_str("(not heard)"),
@@ -428,8 +453,7 @@ pub(crate) fn timeline(ops: &[Op]) -> String {
     let mut points = vec![];
     for (at, op) in ops.iter().enumerate() {
         points.push((op.call, at, false, op.lo));
-        let heard = !op.cut && op.answer != Answer::Lost;
-        if heard {
+        if !op.is_unheard() {
             points.push((op.ret, at, true, op.hi));
         }
     }
@@ -458,8 +482,7 @@ pub(crate) fn timeline(ops: &[Op]) -> String {
             cells[lane] = format!("└ {}", op.answer);
         } else {
             under_way[lane] += 1;
-            let heard = !op.cut && op.answer != Answer::Lost;
-            let unheard = if heard { "" } else { " …" };
+            let unheard = if op.is_unheard() { " …" } else { "" };
             cells[lane] = format!("┌ {}{unheard}", op.ask);
         }
         text += &row(&millis(clock), &cells);

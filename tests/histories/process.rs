@@ -14,7 +14,9 @@ use tenure::{
 };
 use tenure_test_support::lock_modes::covers;
 
-use crate::history::{Acquire, Answer, Ask, By, Everyone, FOREVER, Op, Seen, View};
+use crate::history::{
+    Acquire, Answer, Ask, Blocker, By, Everyone, FOREVER, GuardId, Op, Seen, Upgrade, View,
+};
 
 /// What processes choose from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,18 +83,25 @@ pub(crate) struct Pace {
 }
 
 /// What all processes of a run share.
-pub(crate) struct Shared<'r> {
-    pub(crate) manager: &'r LockManager,
-    pub(crate) clock: &'r dyn Clock,
+pub(crate) struct Shared {
+    pub(crate) manager: LockManager,
+    pub(crate) clock: Box<dyn Clock>,
     /// Where the run is.
-    pub(crate) point: &'r AtomicU64,
+    pub(crate) point: AtomicU64,
     /// The token that was published last, by key of the round.
-    pub(crate) board: &'r [AtomicU64],
+    pub(crate) board: Vec<AtomicU64>,
     pub(crate) pace: Pace,
-    pub(crate) menu: &'r Menu,
+    pub(crate) menu: Menu,
+    pub(crate) seed: u64,
 }
 
-impl Shared<'_> {
+impl Shared {
+    pub(crate) fn clear_board(&self) {
+        for slot in &self.board {
+            slot.store(0, Ordering::Release);
+        }
+    }
+
     fn point(&self) -> u64 {
         self.point.fetch_add(1, Ordering::SeqCst)
     }
@@ -101,9 +110,11 @@ impl Shared<'_> {
         self.manager.now().as_nanos()
     }
 
-    fn ahead(&self) -> u64 {
+    /// The freshest reading of the clock after a return, and then the point of that return.
+    fn end(&self) -> (u64, u64) {
         // The thread that turns the wheel reads a coarse clock more precisely than others do.
-        self.manager.now().max(self.clock.precise_now()).as_nanos()
+        let now = self.manager.now().max(self.clock.precise_now());
+        (now.as_nanos(), self.point())
     }
 }
 
@@ -114,7 +125,15 @@ struct Guard<'m> {
     lease: Lease<'m>,
 }
 
+impl Guard<'_> {
+    fn name(&self) -> (u64, GuardId) {
+        let (token, id) = (self.lease.token().get(), self.id);
+        (self.key, GuardId { token, id })
+    }
+}
+
 /// A call that has not returned.
+#[derive(Clone, Copy)]
 struct Call {
     ask: Ask,
     point: u64,
@@ -124,7 +143,7 @@ struct Call {
 pub(crate) struct Process<'m> {
     number: usize,
     owner: u64,
-    shared: &'m Shared<'m>,
+    shared: &'m Shared,
     rng: Rng,
     guards: Vec<Guard<'m>>,
     /// Of leases that it has held.
@@ -156,16 +175,17 @@ fn nanos(nanos: u64) -> Duration {
     Duration::from_nanos(nanos)
 }
 
-fn token(value: u64) -> FencingToken {
+fn fencing(value: u64) -> FencingToken {
     FencingToken::new(value).expect("it was granted")
 }
 
-fn found(holder: &Holder) -> Answer {
-    Answer::Found {
-        owner: holder.owner.0,
+fn seen(holder: Holder) -> Seen {
+    Seen {
         token: holder.token.get(),
-        deadline: holder.deadline.as_nanos(),
+        owner: holder.owner.0,
         mode: holder.mode,
+        from: holder.deadline.as_nanos(),
+        till: holder.deadline.as_nanos(),
     }
 }
 
@@ -175,11 +195,11 @@ fn denied(error: &AcquireError) -> Answer {
             owner,
             token,
             remaining,
-        } => Answer::Held {
+        } => Answer::Held(Blocker {
             owner: owner.0,
             token: token.get(),
             remaining: remaining.as_nanos() as u64,
-        },
+        }),
         AcquireError::Delayed { remaining } => Answer::Delayed {
             remaining: remaining.as_nanos() as u64,
         },
@@ -210,12 +230,12 @@ fn released(result: Result<(), ReleaseError>) -> Answer {
 }
 
 impl<'m> Process<'m> {
-    pub(crate) fn new(number: usize, seed: u64, shared: &'m Shared<'m>) -> Self {
+    pub(crate) fn new(number: usize, shared: &'m Shared) -> Self {
         Self {
             number,
             owner: 1 + (number / shared.menu.processes_per_owner) as u64,
             shared,
-            rng: Rng::with_seed(seed),
+            rng: Rng::with_seed(shared.seed << 8 | number as u64),
             guards: vec![],
             old: vec![],
             session: None,
@@ -240,8 +260,7 @@ impl<'m> Process<'m> {
 
     /// The operation has returned, just now.
     fn returned(&mut self, key: u64, call: Call, answer: Answer) -> &mut Op {
-        let (hi, ret) = (self.shared.ahead(), self.shared.point());
-        self.record(key, call, answer, (hi, ret))
+        self.record(key, call, answer, self.shared.end())
     }
 
     /// That of the operation which is recorded next.
@@ -334,12 +353,8 @@ impl<'m> Process<'m> {
     /// Gives back what it holds.
     fn finish(&mut self) {
         while !self.guards.is_empty() {
-            let choice = if self.rng.bool() {
-                Choice::Release
-            } else {
-                Choice::Drop
-            };
-            self.step(choice);
+            let how = [Choice::Release, Choice::Drop][self.rng.usize(..2)];
+            self.part(how);
         }
         self.close();
     }
@@ -362,11 +377,9 @@ impl<'m> Process<'m> {
             Choice::Many => self.acquire_all(),
             Choice::Lost => self.lose(),
             Choice::Renew => self.renew(),
-            Choice::Release => self.release(),
-            Choice::Drop => self.drop_guard(),
+            Choice::Release | Choice::Drop | Choice::Detach => self.part(choice),
             Choice::Upgrade => self.upgrade(),
             Choice::Downgrade => self.downgrade(),
-            Choice::Detach => self.detach(),
             Choice::KeepAlive => self.keep_alive(),
             Choice::Close => {
                 self.close();
@@ -456,7 +469,7 @@ impl<'m> Process<'m> {
         // Read before the end is noted: another process may know the token and renew the lease,
         // which moves the deadline.
         let told = result.as_ref().map(|lease| lease.deadline().as_nanos());
-        let end = (self.shared.ahead(), self.shared.point());
+        let end = self.shared.end();
         let (Ok(lease), Ok(deadline)) = (&result, told) else {
             let answer = denied(&result.expect_err("it is one"));
             return self.record(key, call, answer, end);
@@ -559,31 +572,17 @@ impl<'m> Process<'m> {
         let (shared, keys) = (self.shared, self.keys());
         let ttl = self.between(shared.pace.ttl);
         let patience = nanos(self.between(shared.pace.patience));
-        let call = self.call(Ask::Holder);
+        let mut request = Acquire::exclusive(self.owner, ttl);
+        (request.waits, request.one_of_many) = (true, true);
+        let call = self.call(Ask::Acquire(request));
         let all = shared
             .manager
             .acquire_all(keys.clone(), self.owner, nanos(ttl));
         let result = all.wait_timeout(patience);
-        let end = (shared.ahead(), shared.point());
-        let again = |ask: Ask| Call { ask, ..call };
-        let ask = || {
-            Ask::Acquire(Acquire {
-                owner: self.owner,
-                ttl,
-                mode: Mode::Exclusive,
-                reentrant: false,
-                session: None,
-                waits: true,
-                one_of_many: true,
-                lock_delay: 0,
-                min_hold: 0,
-                limit: 0,
-            })
-        };
-        let asks: Vec<Call> = keys.clone().map(|_| again(ask())).collect();
+        let end = shared.end();
         let Ok(all) = result else {
             let error = result.expect_err("it is one");
-            for (key, call) in keys.zip(asks) {
+            for key in keys {
                 // A deadlock is about the one key that the owner holds.
                 let is_other = match &error {
                     AcquireError::Deadlock { cycle } => cycle.waits[0].1 != shared.manager.key(key),
@@ -597,7 +596,7 @@ impl<'m> Process<'m> {
         };
         let deadline = all.deadline().as_nanos();
         let mut held = vec![];
-        for (key, call) in keys.clone().zip(asks) {
+        for key in keys.clone() {
             let token = all.token(shared.manager.key(key)).expect("it has them all");
             held.push((token.get(), self.next_id()));
             let (token, least, most) = (token.get(), deadline, deadline);
@@ -609,7 +608,7 @@ impl<'m> Process<'m> {
         } else {
             let call = self.call(Ask::Holder);
             let answer = renewed(all.renew(nanos(ttl)));
-            let end = (shared.ahead(), shared.point());
+            let end = shared.end();
             for (key, &(token, id)) in keys.clone().zip(&held) {
                 let by = By::Guard(id);
                 let ask = Ask::Renew { token, ttl, by };
@@ -621,7 +620,7 @@ impl<'m> Process<'m> {
             Ok(()) => Answer::Done,
             Err(_) => Answer::Over,
         };
-        let end = (shared.ahead(), shared.point());
+        let end = shared.end();
         for (key, &(token, id)) in keys.zip(&held) {
             let by = By::Guard(id);
             let ask = Ask::Release { token, by };
@@ -631,54 +630,27 @@ impl<'m> Process<'m> {
 
     /// Asks, and goes away before the answer is there.
     fn lose(&mut self) {
-        let (shared, key) = (self.shared, self.key());
-        let ttl = self.between(shared.pace.ttl);
-        let known = shared.board[(key % shared.menu.keys) as usize].load(Ordering::Acquire);
-        let by = By::Token;
+        let (manager, key) = (&self.shared.manager, self.key());
+        let ttl = self.between(self.shared.pace.ttl);
+        let (token, by) = (self.board(key).load(Ordering::Acquire), By::Token);
         // A lease that it knows nothing of must not be there for it to enter again.
-        let first = u8::from(shared.menu.reentrant);
-        let choice = if known == 0 {
-            first
-        } else {
-            self.rng.u8(first..3)
+        let first = u8::from(self.shared.menu.reentrant);
+        let choice = match (first, token) {
+            (0, 0) => 0,
+            (_, 0) => return,
+            _ => self.rng.u8(first..3),
         };
-        if choice > 0 && known == 0 {
-            return;
+        let call = self.call(match choice {
+            0 => Ask::Acquire(Acquire::exclusive(self.owner, ttl)),
+            1 => Ask::Renew { token, ttl, by },
+            _ => Ask::Release { token, by },
+        });
+        let ttl = nanos(ttl);
+        match choice {
+            0 => _ = manager.try_acquire(key, self.owner, ttl).map(Lease::detach),
+            1 => _ = manager.renew(Slow(key), fencing(token), ttl),
+            _ => _ = manager.release(Slow(key), fencing(token)),
         }
-        let call = match choice {
-            0 => {
-                let call = self.call(Ask::Acquire(Acquire {
-                    owner: self.owner,
-                    ttl,
-                    mode: Mode::Exclusive,
-                    reentrant: false,
-                    session: None,
-                    waits: false,
-                    one_of_many: false,
-                    lock_delay: 0,
-                    min_hold: 0,
-                    limit: 0,
-                }));
-                let result = shared.manager.try_acquire(key, self.owner, nanos(ttl));
-                let _ = result.map(Lease::detach);
-                call
-            }
-            1 => {
-                let ask = Ask::Renew {
-                    token: known,
-                    ttl,
-                    by,
-                };
-                let call = self.call(ask);
-                let _ = shared.manager.renew(Slow(key), token(known), nanos(ttl));
-                call
-            }
-            _ => {
-                let call = self.call(Ask::Release { token: known, by });
-                let _ = shared.manager.release(Slow(key), token(known));
-                call
-            }
-        };
         self.returned(key, call, Answer::Lost);
     }
 
@@ -686,18 +658,11 @@ impl<'m> Process<'m> {
         (!self.guards.is_empty()).then(|| self.rng.usize(0..self.guards.len()))
     }
 
-    fn part(&mut self) -> Option<Guard<'m>> {
-        let at = self.pick()?;
-        let guard = self.guards.swap_remove(at);
-        self.old.push((guard.key, guard.lease.token().get()));
-        Some(guard)
-    }
-
     fn renew(&mut self) {
         let ttl = self.between(self.shared.pace.ttl);
         let Some(at) = self.pick() else { return };
-        let (key, token) = (self.guards[at].key, self.guards[at].lease.token().get());
-        let by = By::Guard(self.guards[at].id);
+        let (key, guard) = self.guards[at].name();
+        let (token, by) = (guard.token, By::Guard(guard.id));
         let call = self.call(Ask::Renew { token, ttl, by });
         match self.guards[at].lease.renew(nanos(ttl)) {
             // It lasts as long as its session.
@@ -706,73 +671,53 @@ impl<'m> Process<'m> {
         }
     }
 
-    fn release(&mut self) {
-        let Some(Guard { key, id, lease }) = self.part() else {
-            return;
-        };
-        let token = lease.token().get();
-        let by = By::Guard(id);
-        let call = self.call(Ask::Release { token, by });
-        let answer = released(lease.release());
+    /// Releases, drops or detaches one of its guards.
+    fn part(&mut self, how: Choice) {
+        let Some(at) = self.pick() else { return };
+        let (key, guard) = self.guards[at].name();
+        let lease = self.guards.swap_remove(at).lease;
+        let (token, by) = (guard.token, By::Guard(guard.id));
+        self.old.push((key, token));
+        let call = self.call(match how {
+            Choice::Release => Ask::Release { token, by },
+            Choice::Detach => Ask::Detach(guard),
+            _ => Ask::Drop(guard),
+        });
+        let mut answer = Answer::Done;
+        match how {
+            Choice::Release => answer = released(lease.release()),
+            Choice::Detach => _ = lease.detach(),
+            _ => drop(lease),
+        }
         self.returned(key, call, answer);
     }
 
-    fn drop_guard(&mut self) {
-        let Some(Guard { key, id, lease }) = self.part() else {
-            return;
-        };
-        let (token, guard) = (lease.token().get(), id);
-        let call = self.call(Ask::Drop { token, guard });
-        drop(lease);
-        self.returned(key, call, Answer::Done);
-    }
-
-    fn detach(&mut self) {
-        let Some(Guard { key, id, lease }) = self.part() else {
-            return;
-        };
-        let (token, guard) = (lease.token().get(), id);
-        let call = self.call(Ask::Detach { token, guard });
-        lease.detach();
-        self.returned(key, call, Answer::Done);
-    }
-
     fn upgrade(&mut self) {
-        let (ttl, patience) = (
-            self.between(self.shared.pace.ttl),
-            self.between(self.shared.pace.patience),
-        );
+        let ttl = self.between(self.shared.pace.ttl);
+        let patience = self.between(self.shared.pace.patience);
         let Some(at) = self.pick() else { return };
-        let (key, token) = (self.guards[at].key, self.guards[at].lease.token().get());
+        let (key, guard) = self.guards[at].name();
         let from = self.guards[at].lease.mode();
         let is_permit = |mode| matches!(mode, Mode::Permit { .. });
         let stronger = |to: &&Mode| !covers(from, **to) && !is_permit(**to);
-        let stronger: Vec<Mode> = self
-            .shared
-            .menu
-            .modes
-            .iter()
-            .filter(stronger)
-            .copied()
-            .collect();
+        let modes = self.shared.menu.modes.iter();
+        let stronger: Vec<Mode> = modes.filter(stronger).copied().collect();
         let to = self.rng.choice(&stronger).filter(|_| !is_permit(from));
         let Some(&to) = to else { return };
-        let guard = self.guards[at].id;
-        let call = self.call(Ask::Upgrade {
-            token,
+        let call = self.call(Ask::Upgrade(Upgrade {
             guard,
             from,
             to,
             ttl,
-        });
+        }));
         let lease = &mut self.guards[at].lease;
         let result = lease
             .upgrade_to(to, nanos(ttl))
             .wait_timeout(nanos(patience));
-        let end = (self.shared.ahead(), self.shared.point());
+        let end = self.shared.end();
         let (new, deadline) = (lease.token().get(), lease.deadline().as_nanos());
         let answer = match result {
-            Err(error) if new == token => denied(&error),
+            Err(error) if new == guard.token => denied(&error),
             // Or it has given up at the very moment when it was granted.
             _ => Answer::Granted {
                 token: new,
@@ -785,12 +730,11 @@ impl<'m> Process<'m> {
 
     fn downgrade(&mut self) {
         let Some(at) = self.pick() else { return };
-        let (key, token) = (self.guards[at].key, self.guards[at].lease.token().get());
+        let (key, guard) = self.guards[at].name();
         if matches!(self.guards[at].lease.mode(), Mode::Permit { .. }) {
             return;
         }
-        let guard = self.guards[at].id;
-        let call = self.call(Ask::Downgrade { token, guard });
+        let call = self.call(Ask::Downgrade(guard));
         let answer = match self.guards[at].lease.downgrade() {
             Ok(()) => Answer::Done,
             Err(error) => renewed(Err(error)),
@@ -799,13 +743,9 @@ impl<'m> Process<'m> {
     }
 
     /// The session has to do with all keys of the round.
-    fn record_for_all(&mut self, call: &Call, answer: &Answer) {
-        let end = (self.shared.ahead(), self.shared.point());
+    fn record_for_all(&mut self, call: Call, answer: &Answer) {
+        let end = self.shared.end();
         for key in self.keys() {
-            let call = Call {
-                ask: call.ask.clone(),
-                ..*call
-            };
             self.record(key, call, answer.clone(), end);
         }
     }
@@ -821,27 +761,23 @@ impl<'m> Process<'m> {
         let opened = self.shared.manager.session(self.owner, nanos(ttl));
         let opened = opened.expect("the TTL is in range");
         let answer = Answer::Renewed(opened.deadline().as_nanos());
-        self.record_for_all(&call, &answer);
+        self.record_for_all(call, &answer);
         self.session_delay = self.delay();
         let opened = opened.lock_delay(nanos(self.session_delay));
         self.session = Some((session, opened));
     }
 
     fn keep_alive(&mut self) {
-        let Some((number, session)) = &self.session else {
+        let Some((session, opened)) = &self.session else {
             return;
         };
-        let (session, ttl) = (*number, session.ttl().as_nanos() as u64);
+        let (session, ttl) = (*session, opened.ttl().as_nanos() as u64);
         let call = self.call(Ask::KeepAlive { session, ttl });
-        let kept = self
-            .session
-            .as_ref()
-            .map(|(_, session)| session.keep_alive());
-        let answer = match kept {
-            Some(Ok(deadline)) => Answer::Renewed(deadline.as_nanos()),
-            _ => Answer::Over,
+        let answer = match opened.keep_alive() {
+            Ok(deadline) => Answer::Renewed(deadline.as_nanos()),
+            Err(_) => Answer::Over,
         };
-        self.record_for_all(&call, &answer);
+        self.record_for_all(call, &answer);
         if answer == Answer::Over {
             // It is over already, so that this says nothing.
             self.session = None;
@@ -858,50 +794,36 @@ impl<'m> Process<'m> {
             Ok(()) => Answer::Done,
             Err(_) => Answer::Over,
         };
-        self.record_for_all(&call, &answer);
+        self.record_for_all(call, &answer);
     }
 
     fn by_token(&mut self) {
-        let shared = self.shared;
-        let (mut key, mut value) = (self.key(), 0);
-        if let (true, Some(&old)) = (self.rng.bool(), self.rng.choice(&self.old)) {
-            (key, value) = old;
-        } else {
-            value = value.max(self.board(key).load(Ordering::Acquire));
-        }
-        if value == 0 {
+        let (manager, key) = (&self.shared.manager, self.key());
+        let (key, token) = match (self.rng.bool(), self.rng.choice(&self.old)) {
+            (true, Some(&old)) => old,
+            _ => (key, self.board(key).load(Ordering::Acquire)),
+        };
+        if token == 0 {
             return;
         }
-        let ttl = self.between(shared.pace.ttl);
-        let by = By::Token;
-        let (call, answer) = match self.rng.u8(0..10) {
-            0..4 => {
-                let call = self.call(Ask::Renew {
-                    token: value,
-                    ttl,
-                    by,
-                });
-                match shared.manager.renew(Slow(key), token(value), nanos(ttl)) {
-                    Err(RenewError::InSession { .. }) => return,
-                    result => (call, renewed(result)),
-                }
-            }
-            4..6 => {
-                let call = self.call(Ask::Release { token: value, by });
-                (
-                    call,
-                    released(shared.manager.release(Slow(key), token(value))),
-                )
-            }
-            _ => {
-                let call = self.call(Ask::Validate { token: value });
-                let answer = match shared.manager.validate(Slow(key), token(value)) {
-                    Ok(holder) => found(&holder),
-                    Err(ValidateError::NeverGranted { .. }) => Answer::NeverGranted,
-                    Err(_) => Answer::Over,
-                };
-                (call, answer)
-            }
+        let (ttl, by) = (self.between(self.shared.pace.ttl), By::Token);
+        let ask = match self.rng.u8(0..10) {
+            0..4 => Ask::Renew { token, ttl, by },
+            4..6 => Ask::Release { token, by },
+            _ => Ask::Validate { token },
+        };
+        let call = self.call(ask);
+        let answer = match ask {
+            Ask::Renew { .. } => match manager.renew(Slow(key), fencing(token), nanos(ttl)) {
+                Err(RenewError::InSession { .. }) => return,
+                result => renewed(result),
+            },
+            Ask::Release { .. } => released(manager.release(Slow(key), fencing(token))),
+            _ => match manager.validate(Slow(key), fencing(token)) {
+                Ok(holder) => Answer::Found(seen(holder)),
+                Err(ValidateError::NeverGranted { .. }) => Answer::NeverGranted,
+                Err(_) => Answer::Over,
+            },
         };
         self.returned(key, call, answer);
     }
@@ -910,17 +832,13 @@ impl<'m> Process<'m> {
         let key = self.key();
         let call = self.call(Ask::Holder);
         let holder = self.shared.manager.holder(Slow(key));
-        let answer = holder.as_ref().map_or(Answer::Over, found);
+        let answer = holder.map(seen).map_or(Answer::Over, Answer::Found);
         self.returned(key, call, answer);
     }
 
     fn scan(&mut self) {
-        let manager = self.shared.manager;
-        let view = match self.rng.u8(0..3) {
-            0 => View::Holders,
-            1 => View::Snapshot,
-            _ => View::Checkpoint,
-        };
+        let manager = &self.shared.manager;
+        let view = [View::Holders, View::Snapshot, View::Checkpoint][self.rng.usize(..3)];
         let call = self.call(Ask::Everyone(view));
         let lo = call.lo;
         let keys: Vec<u64> = self.keys().collect();
@@ -931,14 +849,7 @@ impl<'m> Process<'m> {
             View::Snapshot => snapshot = manager.snapshot(),
             View::Checkpoint => checkpoint = Some(manager.checkpoint()),
         }
-        let end = (self.shared.ahead(), self.shared.point());
-        let seen = |holder: Holder| Seen {
-            token: holder.token.get(),
-            owner: holder.owner.0,
-            mode: holder.mode,
-            from: holder.deadline.as_nanos(),
-            till: holder.deadline.as_nanos(),
-        };
+        let end = self.shared.end();
         // The remaining time counts from a reading that is not known.
         let within = |left: Duration| {
             let left = left.as_nanos() as u64;
@@ -993,13 +904,7 @@ impl<'m> Process<'m> {
                     floor: None,
                 }
             };
-            let ask = Ask::Everyone(view);
-            self.record(
-                number,
-                Call { ask, ..call },
-                Answer::Everyone(everyone),
-                end,
-            );
+            self.record(number, call, Answer::Everyone(everyone), end);
         }
     }
 
@@ -1007,7 +912,7 @@ impl<'m> Process<'m> {
         let key = self.key();
         let call = self.call(Ask::Revoke);
         let revoked = self.shared.manager.revoke(Slow(key));
-        let answer = revoked.as_ref().map_or(Answer::Over, found);
+        let answer = revoked.map(seen).map_or(Answer::Over, Answer::Found);
         self.returned(key, call, answer);
     }
 }

@@ -14,11 +14,12 @@ use std::sync::{Barrier, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use tenure::{
-    AcquireError, Key, LockManager, ManualClock, Mode, TransactionError, TransactionHandle,
-};
+use tenure::{AcquireError, Key, LockManager, Mode, TransactionError, TransactionHandle};
 use tenure_test_support::lock_modes::may_be_beside;
-use todc_utils::{Action, History, Specification, WGLChecker};
+use tenure_test_support::setup::manual;
+use todc_utils::Specification;
+
+use crate::check::has_an_order;
 
 const POSITIONS: u64 = 5;
 const THREADS: u64 = 3;
@@ -32,11 +33,17 @@ struct Lock {
 }
 
 impl Lock {
+    fn new(owner: u64, positions: Range<u64>, mode: Mode) -> Self {
+        Self {
+            owner,
+            positions,
+            mode,
+        }
+    }
+
     fn excludes(&self, other: &Self) -> bool {
-        let overlaps = self
-            .positions
-            .clone()
-            .any(|position| other.positions.contains(&position));
+        let (own, theirs) = (&self.positions, &other.positions);
+        let overlaps = own.start < theirs.end && theirs.start < own.end;
         overlaps && self.owner != other.owner && !may_be_beside(self.mode, other.mode)
     }
 }
@@ -49,15 +56,10 @@ enum Event {
     Refused(u64, Option<Lock>),
     /// A call has failed with `Aborted`.
     FoundAborted(u64),
-    Abort {
-        owner: u64,
-        succeeds: bool,
-    },
-    Commit {
-        owner: u64,
-        succeeds: bool,
-    },
-    /// The lock ends by an unlock, or else with its transaction.
+    /// An abort or a commit of that owner's transaction, and whether it succeeds.
+    Abort(u64, bool),
+    Commit(u64, bool),
+    /// The lock ends: early, by an unlock, or else with its transaction.
     End {
         token: u64,
         is_early: bool,
@@ -99,20 +101,17 @@ impl Specification for State {
                     && !state.locks.values().any(|other| other.excludes(lock))
                     && lock.positions.clone().all(rises)
             }
-            Event::Refused(token, ref request) => {
+            Event::Refused(token, None) => state.locks.contains_key(&token),
+            Event::Refused(token, Some(ref request)) => {
                 let named = state.locks.get(&token);
-                named.is_some_and(|named| {
-                    request
-                        .as_ref()
-                        .is_none_or(|request| request.excludes(named))
-                })
+                named.is_some_and(|named| request.excludes(named))
             }
             Event::FoundAborted(owner) => state.aborted.contains(&owner),
-            Event::Abort { owner, succeeds } => {
+            Event::Abort(owner, succeeds) => {
                 next.aborted.extend(succeeds.then_some(owner));
                 succeeds == state.is_running(owner)
             }
-            Event::Commit { owner, succeeds } => {
+            Event::Commit(owner, succeeds) => {
                 next.ended.insert(owner);
                 succeeds == state.is_running(owner)
             }
@@ -126,14 +125,7 @@ impl Specification for State {
 }
 
 fn is_linearizable(steps: &[Step]) -> bool {
-    let mut actions = vec![];
-    for (process, (event, time)) in steps.iter().enumerate() {
-        actions.push((time.start, (process, Action::Call(event.clone()))));
-        actions.push((time.end, (process, Action::Response(event.clone()))));
-    }
-    actions.sort_by_key(|&(time, _)| time);
-    let actions = actions.into_iter().map(|(_, action)| action).collect();
-    WGLChecker::<State>::is_linearizable(History::from_actions(actions))
+    has_an_order::<State>(steps.iter().cloned())
 }
 
 /// The calls of one run.
@@ -171,7 +163,7 @@ impl Run {
             let (owner, (succeeds, time)) = (handle.owner().0, self.timed(|| handle.abort()));
             self.record()
                 .steps
-                .push((Event::Abort { owner, succeeds }, time));
+                .push((Event::Abort(owner, succeeds), time));
         }
     }
 
@@ -194,13 +186,8 @@ impl Run {
                 let (key, token) = own.swap_remove(rng.usize(..own.len()));
                 let (answer, time) = self.timed(|| transaction.unlock(key));
                 let steps = &mut self.record().steps;
-                steps.push((
-                    Event::End {
-                        token,
-                        is_early: true,
-                    },
-                    time.clone(),
-                ));
+                let is_early = true;
+                steps.push((Event::End { token, is_early }, time.clone()));
                 match answer {
                     Ok(true) => {}
                     Err(TransactionError::Aborted { .. }) => {
@@ -223,14 +210,7 @@ impl Run {
                         .lock_range(&space, positions.clone(), mode)
                         .wait_timeout(timeout),
                 });
-                let (lock, mut record) = (
-                    Lock {
-                        owner,
-                        positions,
-                        mode,
-                    },
-                    self.record(),
-                );
+                let (lock, mut record) = (Lock::new(owner, positions, mode), self.record());
                 match answer {
                     Ok(token) => {
                         own.push((key, token.get()));
@@ -259,14 +239,11 @@ impl Run {
             "{answer:?}"
         );
         let (steps, succeeds) = (&mut self.record().steps, answer.is_ok());
-        let ends = own.into_iter().map(|(_, token)| Event::End {
-            token,
-            is_early: false,
-        });
-        steps.extend(
-            ends.chain([Event::Commit { owner, succeeds }])
-                .map(|event| (event, time.clone())),
-        );
+        let is_early = false;
+        for (_, token) in own {
+            steps.push((Event::End { token, is_early }, time.clone()));
+        }
+        steps.push((Event::Commit(owner, succeeds), time));
     }
 }
 
@@ -278,10 +255,7 @@ impl Record {
                 Event::Granted(token, ref lock) => {
                     assert_eq!(owners.insert(token, lock.owner), None);
                 }
-                Event::Abort {
-                    owner,
-                    succeeds: true,
-                } => assert_eq!(aborts.insert(owner, time.clone()), None),
+                Event::Abort(owner, true) => assert_eq!(aborts.insert(owner, time.clone()), None),
                 _ => {}
             }
         }
@@ -314,9 +288,8 @@ impl Record {
 }
 
 fn history(seed: u64) -> Vec<Step> {
-    let builder = LockManager::builder().clock(ManualClock::new());
     let run = Run {
-        manager: builder.driver(false).build().expect("in order"),
+        manager: manual().0,
         has_waits: seed % 2 == 1,
         stamps: AtomicU64::new(0),
         handles: Mutex::default(),
@@ -358,21 +331,12 @@ fn transactions_over_ranges_are_linearizable() {
 
 #[test]
 fn each_kind_of_bad_history_of_ranges_is_refused() {
-    let lock = |owner, positions| Lock {
-        owner,
-        positions,
-        mode: Mode::Exclusive,
-    };
+    let lock = |owner, positions| Lock::new(owner, positions, Mode::Exclusive);
     let end = |is_early| Event::End { token: 5, is_early };
-    let (owner, succeeds) = (1, true);
     let after_a_range = |events: &[Event]| {
-        let events = [Event::Granted(5, lock(1, 0..3))]
-            .into_iter()
-            .chain(events.iter().cloned());
-        let steps: Vec<_> = events
-            .zip(0..)
-            .map(|(event, at)| (event, 2 * at..2 * at + 1))
-            .collect();
+        let events = [&[Event::Granted(5, lock(1, 0..3))], events].concat();
+        let times = (0..).map(|at| 2 * at..2 * at + 1);
+        let steps: Vec<_> = events.into_iter().zip(times).collect();
         is_linearizable(&steps)
     };
     assert!(after_a_range(&[
@@ -387,14 +351,8 @@ fn each_kind_of_bad_history_of_ranges_is_refused() {
         &[end(true), Event::Refused(5, None)],
         &[end(false)],
         &[Event::FoundAborted(1)],
-        &[
-            Event::Abort { owner, succeeds },
-            Event::Commit { owner, succeeds },
-        ],
-        &[
-            Event::Abort { owner, succeeds },
-            Event::Granted(6, lock(1, 4..5)),
-        ],
+        &[Event::Abort(1, true), Event::Commit(1, true)],
+        &[Event::Abort(1, true), Event::Granted(6, lock(1, 4..5))],
     ];
     for events in bad {
         assert!(!after_a_range(events), "{events:?}");

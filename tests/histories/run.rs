@@ -8,7 +8,7 @@ use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::{Clock, CoarseClock, LockManager, ManualClock, Mode, SystemClock};
+use tenure::{Clock, CoarseClock, LockManager, ManualClock, SystemClock};
 
 use crate::check::Spec;
 use crate::history::{Answer, Ask, Op};
@@ -34,9 +34,11 @@ pub(crate) enum As {
     Tasks,
 }
 
-pub(crate) const PROCESSES: usize = 4;
+const PROCESSES: usize = 4;
 /// Rounds of one manager, each on keys of its own.
 const ROUNDS: u64 = 10;
+
+const OVERLAPS: (Kind, u64) = (Kind::Overlaps, 100);
 
 /// One workload in one setting.
 #[derive(Clone, Debug)]
@@ -48,7 +50,8 @@ pub(crate) struct Workload {
     pub(crate) processes: As,
     /// Leases of other keys come and go meanwhile, so that the table grows and shrinks.
     pub(crate) resizes: bool,
-    /// There must be so many of these for each history that was asked for, in the hundred.
+    /// There must be so many of these for each history that was asked for, in the hundred. Every
+    /// workload also wants [`OVERLAPS`].
     pub(crate) wants: &'static [(Kind, u64)],
 }
 
@@ -80,13 +83,13 @@ pub(crate) enum Kind {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) histories: u64,
-    pub(crate) operations: u64,
-    pub(crate) longest: usize,
+struct Counts {
+    histories: u64,
+    operations: u64,
+    longest: usize,
     /// Of these it is not known whether they are linearizable.
-    pub(crate) undecided: u64,
-    pub(crate) of: BTreeMap<Kind, u64>,
+    undecided: u64,
+    of: BTreeMap<Kind, u64>,
 }
 
 impl Counts {
@@ -101,13 +104,13 @@ impl Counts {
         let mut tokens: Vec<u64> = vec![];
         for (at, op) in ops.iter().enumerate() {
             let kind = match (&op.ask, &op.answer) {
-                (Ask::Upgrade { .. }, Answer::Granted { .. }) => Kind::Upgraded,
+                (Ask::Upgrade(_), Answer::Granted { .. }) => Kind::Upgraded,
                 (_, Answer::Granted { token, .. }) if tokens.contains(token) => Kind::EnteredAgain,
                 (_, Answer::Granted { token, .. }) => {
                     tokens.push(*token);
                     Kind::Granted
                 }
-                (_, Answer::Held { .. }) => Kind::Refused,
+                (_, Answer::Held(_)) => Kind::Refused,
                 (_, Answer::Delayed { .. }) => Kind::Delayed,
                 (_, Answer::Everyone(_)) if op.is_told_of_delay() => Kind::Delayed,
                 (_, Answer::Everyone(all)) if !all.holders.is_empty() => Kind::AllSeen,
@@ -117,8 +120,8 @@ impl Counts {
                 (Ask::Renew { .. }, Answer::Renewed(_)) => Kind::Renewed,
                 (Ask::KeepAlive { .. } | Ask::Close { .. }, Answer::Over)
                 | (_, Answer::SessionOver) => Kind::SessionsOver,
-                (Ask::Revoke, Answer::Found { .. }) => Kind::Revoked,
-                (Ask::Downgrade { .. }, Answer::Done) => Kind::Downgraded,
+                (Ask::Revoke, Answer::Found(_)) => Kind::Revoked,
+                (Ask::Downgrade(_), Answer::Done) => Kind::Downgraded,
                 (Ask::Revoke | Ask::Holder, Answer::Over) => continue,
                 (_, Answer::Over | Answer::Lapsed) => Kind::FoundOver,
                 _ => continue,
@@ -139,23 +142,10 @@ impl Counts {
     }
 }
 
-impl fmt::Display for Counts {
+impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            histories,
-            operations,
-            longest,
-            undecided,
-            of,
-        } = self;
-        write!(
-            f,
-            "{histories} histories ({undecided} undecided), {operations} operations, {longest} in the longest"
-        )?;
-        for (kind, count) in of {
-            write!(f, ", {count} {kind:?}")?;
-        }
-        Ok(())
+        let (name, processes, time) = (self.name, self.processes, self.time);
+        write!(f, "{name}, {processes:?}, {time:?} clock")
     }
 }
 
@@ -180,22 +170,19 @@ impl Workload {
     }
 
     /// Runs and checks so many histories, and more until there was enough of all that it wants.
-    pub(crate) fn check(&self, histories: u64, seed: u64) -> Counts {
+    pub(crate) fn check(&self, histories: u64, seed: u64) {
         let began = Instant::now();
         let mut counts = Counts::default();
         let (mut checking, mut runs) = (Duration::ZERO, 0);
         let upgrading = self.upgrading();
-        while counts.histories < histories || !counts.has(self.wants, histories) {
+        let wants = [self.wants, &[OVERLAPS]].concat();
+        while counts.histories < histories || !counts.has(&wants, histories) {
             assert!(
                 began.elapsed() < Duration::from_secs(120 + 5 * histories),
-                "{}, {:?}, {:?} clock: there is not enough of {:?} in {counts}",
-                self.name,
-                self.processes,
-                self.time,
-                self.wants
+                "{self}: there is not enough of {wants:?} in {counts:?}"
             );
             // With the usual menu, a deadlock may take a thousand histories.
-            let mut others = self.wants.iter().filter(|want| want.0 != Kind::Deadlocks);
+            let mut others = wants.iter().filter(|want| want.0 != Kind::Deadlocks);
             let lacks_only_deadlocks =
                 counts.histories >= histories && others.all(|want| counts.has(&[*want], histories));
             let workload = if lacks_only_deadlocks {
@@ -211,28 +198,17 @@ impl Workload {
                 let fault = self.spec.fault(ops);
                 counts.undecided += u64::from(fault.is_none() && was_cut_short());
                 if let Some(fault) = fault {
-                    panic!(
-                        "{}, {:?}, {:?} clock: {fault}",
-                        self.name, self.processes, self.time
-                    );
+                    panic!("{self}: {fault}");
                 }
             }
             checking += since.elapsed();
         }
         assert!(
             counts.undecided * 2 <= counts.histories,
-            "{}: too many histories take too long to check: {counts}",
-            self.name
+            "{self}: too many histories take too long to check: {counts:?}"
         );
-        println!(
-            "{}, {:?}, {:?} clock, {:?}, in {:.1?} ({checking:.1?} of checking): {counts}",
-            self.name,
-            self.processes,
-            self.time,
-            self.spec,
-            began.elapsed()
-        );
-        counts
+        let (spec, took) = (self.spec, began.elapsed());
+        println!("{self}, {spec:?}, in {took:.1?} ({checking:.1?} of checking): {counts:?}");
     }
 
     /// The same workload, but its holders mostly upgrade their leases of one key.
@@ -272,14 +248,14 @@ impl Workload {
             }
         };
         let manager = builder.build().expect("these options are in order");
-        let point = AtomicU64::new(1);
-        let board: Vec<AtomicU64> = (0..self.menu.keys).map(|_| AtomicU64::new(0)).collect();
-        let world = World {
-            workload: self.clone(),
+        let board = (0..self.menu.keys).map(|_| AtomicU64::new(0));
+        let shared = Shared {
             manager: manager.clone(),
             clock,
-            point,
-            board,
+            point: AtomicU64::new(1),
+            board: board.collect(),
+            pace: self.pace(),
+            menu: self.menu.clone(),
             seed,
         };
         let over = AtomicBool::new(false);
@@ -291,8 +267,8 @@ impl Workload {
                 scope.spawn(|| resize(&manager, &over));
             }
             let ops = match self.processes {
-                As::Threads => on_threads(&world),
-                As::Tasks => as_tasks(world),
+                As::Threads => on_threads(&shared),
+                As::Tasks => as_tasks(shared),
             };
             over.store(true, Ordering::Release);
             ops
@@ -312,52 +288,18 @@ impl Workload {
     }
 }
 
-/// What the processes of a run share, and own together if they are tasks.
-struct World {
-    workload: Workload,
-    manager: LockManager,
-    clock: Box<dyn Clock>,
-    point: AtomicU64,
-    board: Vec<AtomicU64>,
-    seed: u64,
-}
-
-impl World {
-    fn shared(&self) -> Shared<'_> {
-        Shared {
-            manager: &self.manager,
-            clock: &*self.clock,
-            point: &self.point,
-            board: &self.board,
-            pace: self.workload.pace(),
-            menu: &self.workload.menu,
-        }
-    }
-
-    fn seed_of(&self, process: usize) -> u64 {
-        self.seed << 8 | process as u64
-    }
-
-    fn clear_board(&self) {
-        for slot in &self.board {
-            slot.store(0, Ordering::Release);
-        }
-    }
-}
-
-fn on_threads(world: &World) -> Vec<Op> {
+fn on_threads(shared: &Shared) -> Vec<Op> {
     let together = Barrier::new(PROCESSES);
-    let shared = world.shared();
     thread::scope(|scope| {
         let processes: Vec<_> = (0..PROCESSES)
             .map(|number| {
-                let (together, shared) = (&together, &shared);
+                let together = &together;
                 scope.spawn(move || {
-                    let mut process = Process::new(number, world.seed_of(number), shared);
+                    let mut process = Process::new(number, shared);
                     let mut panicked = None;
                     for round in 0..ROUNDS {
                         if together.wait().is_leader() {
-                            world.clear_board();
+                            shared.clear_board();
                         }
                         together.wait();
                         // One that has panicked still comes to the barrier, so that the others
@@ -381,24 +323,23 @@ fn on_threads(world: &World) -> Vec<Op> {
     })
 }
 
-fn as_tasks(world: World) -> Vec<Op> {
+fn as_tasks(shared: Shared) -> Vec<Op> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_time()
         .build()
         .expect("a runtime");
-    let world = Arc::new(world);
+    let shared = Arc::new(shared);
     let together = Arc::new(tokio::sync::Barrier::new(PROCESSES));
     runtime.block_on(async {
         let mut tasks = vec![];
         for number in 0..PROCESSES {
-            let (world, together) = (Arc::clone(&world), Arc::clone(&together));
+            let (shared, together) = (Arc::clone(&shared), Arc::clone(&together));
             tasks.push(tokio::spawn(async move {
-                let shared = world.shared();
-                let mut process = Process::new(number, world.seed_of(number), &shared);
+                let mut process = Process::new(number, &shared);
                 for round in 0..ROUNDS {
                     if together.wait().await.is_leader() {
-                        world.clear_board();
+                        shared.clear_board();
                     }
                     together.wait().await;
                     process.round_as_task(round).await;
@@ -439,6 +380,3 @@ fn resize(manager: &LockManager, over: &AtomicBool) {
         thread::sleep(Duration::from_millis(1));
     }
 }
-
-/// Of permits so many in the workloads that have them.
-pub(crate) const PERMITS: Mode = Mode::Permit { of: 2 };

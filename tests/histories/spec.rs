@@ -10,7 +10,7 @@ use tenure::Mode;
 use tenure_test_support::lock_modes::{covers, may_be_beside};
 use todc_utils::Specification;
 
-use crate::history::Everyone;
+use crate::history::{Acquire, Blocker, By, Everyone, GuardId, Seen};
 
 /// Something that happens at once, at a point between a call and a return.
 #[derive(Clone, Debug)]
@@ -34,6 +34,7 @@ pub(crate) enum Need {
     MayEver,
 }
 
+/// Waiters, upgrades and sessions are named by their numbers (`u32`), leases by their tokens.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     Grant(Grant),
@@ -49,104 +50,46 @@ pub(crate) enum Event {
     Expire(u32),
     /// A waiter is told that its session is over.
     Fail(u32, u32),
-    Refuse {
-        request: Request,
-        owner: u64,
-        token: u64,
-        remaining: u64,
-    },
-    Renew {
-        token: u64,
-        guard: Option<u32>,
-        end: u64,
-        latest: u64,
-        until: Until,
-    },
-    Release {
-        token: u64,
-        guard: Option<u32>,
-    },
-    Drop {
-        token: u64,
-        guard: u32,
-    },
+    Refuse(Acquire, Blocker),
+    Renew(u64, By, Renewal),
+    Release(u64, By),
+    Drop(GuardId),
     /// The guard is given up, and its entry kept.
-    Detach {
-        token: u64,
-        guard: u32,
-    },
+    Detach(GuardId),
     /// The lease is over, or the guard's entry of it.
-    Over {
-        token: u64,
-        guard: Option<u32>,
-    },
+    Over(u64, By),
     /// The lease is over, or the guard's entry of it, or that entry can't be made to last any
     /// longer.
-    Outgrown {
-        token: u64,
-        guard: u32,
-    },
-    NeverGranted {
-        token: u64,
-    },
-    Found(Found),
+    Outgrown(GuardId),
+    NeverGranted(u64),
+    Found(Seen),
     /// The key has no holder, and is delayed until some time between these.
     Delayed(u64, u64),
     Everyone(Box<Everyone>),
     Free,
-    Revoke {
-        token: u64,
-        owner: u64,
-    },
-    Downgrade {
-        token: u64,
-        guard: u32,
-    },
+    Revoke(Seen),
+    Downgrade(GuardId),
     /// An upgrade to that mode is under way, and no more.
     Rise(u32, u64, Mode),
     Stay(u32),
-    Upgrade {
-        of: u64,
-        guard: u32,
-        from: Mode,
-        grant: Grant,
-    },
+    /// With the mode that the lease has had.
+    Upgrade(GuardId, Mode, Grant),
     /// An upgrade of that lease to that mode would wait for another that waits for it.
     Deadlock(u64, Mode),
     /// A waiter is told that its own owner's lease keeps it out.
-    Barred(u32, Request),
-    Open {
-        session: u32,
-        end: u64,
-        latest: u64,
-        deadline: u64,
-    },
-    KeepAlive {
-        session: u32,
-        end: u64,
-        latest: u64,
-        deadline: u64,
-    },
+    Barred(u32, Acquire),
+    Open(u32, Renewal),
+    KeepAlive(u32, Renewal),
     Close(u32),
     SessionOver(u32),
     /// All that is known to have happened has happened.
     Complete,
 }
 
-/// What decides whether an acquisition is admitted.
-#[derive(Clone, Debug)]
-pub(crate) struct Request {
-    pub(crate) owner: u64,
-    pub(crate) mode: Mode,
-    pub(crate) reentrant: bool,
-    pub(crate) session: Option<u32>,
-}
-
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
     pub(crate) id: u32,
-    pub(crate) request: Request,
-    pub(crate) queued: bool,
+    pub(crate) request: Acquire,
     /// It comes to nothing, and the waiter may ask again.
     pub(crate) unheard: bool,
     /// Whether the caller has had it is not known: if not, its delays and its limit don't count.
@@ -171,22 +114,14 @@ pub(crate) struct Grant {
     pub(crate) most: u64,
 }
 
-/// What a renewal says.
+/// A TTL that begins during a step.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Until {
-    /// The deadline is this.
-    Exactly(u64),
-    /// It is at least this.
-    AtLeast(u64),
-    Unknown,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Found {
-    pub(crate) token: u64,
-    pub(crate) owner: u64,
-    pub(crate) mode: Mode,
-    pub(crate) deadline: u64,
+pub(crate) struct Renewal {
+    /// When it ends at the earliest, and at the latest.
+    pub(crate) end: u64,
+    pub(crate) latest: u64,
+    /// The deadline that the caller was told, if it has heard the answer.
+    pub(crate) told: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -236,7 +171,7 @@ struct Held {
     left: (u64, u64),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Session {
     id: u32,
     deadline: u64,
@@ -282,13 +217,6 @@ pub(crate) struct Rules {
 
 /// A specification with so many of the rules.
 pub(crate) struct Lock<const FENCED: bool, const REENTRANT: bool, const SHARING: bool>;
-
-pub(crate) type OwnerAwareMutex = Lock<false, false, false>;
-pub(crate) type ReentrantMutex = Lock<false, true, false>;
-pub(crate) type FencedMutex = Lock<true, false, false>;
-pub(crate) type ReentrantFencedMutex = Lock<true, true, false>;
-/// With shared leases, permits, upgrades and downgrades.
-pub(crate) type Modes = Lock<true, true, true>;
 
 impl<const FENCED: bool, const REENTRANT: bool, const SHARING: bool> Specification
     for Lock<FENCED, REENTRANT, SHARING>
@@ -361,13 +289,11 @@ pub(crate) fn after((from, till): (u64, u64), length: u64) -> (u64, u64) {
 }
 
 impl Session {
-    fn open(id: u32, deadline: u64) -> Self {
-        Self {
-            id,
-            deadline,
-            closed: false,
-            expired: false,
-        }
+    /// Its deadline is never moved back.
+    fn renew(&mut self, Renewal { end, latest, told }: Renewal) -> Option<()> {
+        that((end..=latest.max(self.deadline)).contains(&told?))?;
+        self.deadline = self.deadline.max(told?);
+        Some(())
     }
 }
 
@@ -430,19 +356,27 @@ impl Held {
         self.entries.iter().position(|entry| entry.id == id)
     }
 
+    /// The entries that may last.
+    fn lasting(&self, now: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(move |entry| entry.may_last(now))
+    }
+
     /// Whether the entries that may last can hold the key in that mode, or a stronger one.
     fn may_cover(&self, mode: Mode, now: u64) -> bool {
-        let lasting = || self.entries.iter().filter(|entry| entry.may_last(now));
-        lasting().any(|entry| covers(entry.mode, mode)) || self.may_be_mixed(now)
+        self.lasting(now).any(|entry| covers(entry.mode, mode)) || self.may_be_mixed(now)
     }
 
     /// Shares and permits that an exclusive lease has left over admit no others.
     fn may_be_mixed(&self, now: u64) -> bool {
-        let mut lasting = self.entries.iter().filter(|entry| entry.may_last(now));
-        let Some(first) = lasting.next() else {
-            return false;
-        };
-        lasting.any(|entry| !is_alike(entry.mode, first.mode))
+        let mut lasting = self.lasting(now);
+        let first = lasting.next();
+        first.is_some_and(|first| lasting.any(|entry| !is_alike(entry.mode, first.mode)))
+    }
+
+    /// Whether all entries that may last admit another lease in that mode.
+    fn admits(&self, mode: Mode, now: u64) -> bool {
+        self.lasting(now)
+            .all(|entry| may_be_beside(entry.mode, mode))
     }
 
     /// Whether the guard of an entry can be good.
@@ -465,7 +399,7 @@ impl State {
         match (step.need, &step.event) {
             (Need::Must, _) => false,
             // As long as it is in the queue, its turn may come.
-            (Need::May, Event::Grant(grant)) => !self.queue.iter().any(|&(id, _)| id == grant.id),
+            (Need::May, Event::Grant(grant)) => !self.is_queued(grant.id),
             (Need::May, _) => true,
             (Need::MayEver, _) => self.complete,
         }
@@ -474,8 +408,8 @@ impl State {
     /// How things may be after the step; not at all if the specification doesn't have it.
     fn after(&self, step: &Step, rules: Rules) -> Vec<Self> {
         match &step.event {
-            Event::Release { token, guard } => self.after_release(step, *token, *guard),
-            Event::Drop { token, guard } => self.after_drop(step, *token, *guard),
+            Event::Release(token, by) => self.after_release(step, *token, *by),
+            Event::Drop(guard) => self.after_drop(step, *guard),
             Event::Grant(grant) if grant.request.reentrant => {
                 let mut entered = self.clone();
                 let mut after = vec![];
@@ -498,106 +432,63 @@ impl State {
     /// Takes the step, if the specification has it.
     fn take(&mut self, step: &Step, rules: Rules) -> Option<()> {
         self.at(step, 0)?;
-        match &step.event {
-            Event::Grant(grant) => self.grant(step, grant, rules),
-            Event::Arrive(id, owner) => {
-                self.queue.push((*id, *owner));
-                Some(())
-            }
-            Event::Leave(id) => {
-                self.leave(*id);
-                Some(())
-            }
-            Event::Again(id, owner) => self.come_again(step, *id, *owner),
-            Event::Rejoin(id, owner) => self.rejoin(*id, *owner),
-            Event::Expire(id) => {
-                let at = self.entered(*id)?;
-                self.end(step, at)
-            }
+        match step.event {
+            Event::Grant(ref grant) => self.grant(step, grant, rules)?,
+            Event::Arrive(id, owner) => self.queue.push((id, owner)),
+            Event::Leave(id) => self.leave(id),
+            Event::Again(id, owner) => self.come_again(step, id, owner)?,
+            Event::Rejoin(id, owner) => self.rejoin(id, owner)?,
+            Event::Expire(id) => self.end(step, self.entered(id)?)?,
             Event::Fail(id, session) => {
-                self.end_session(step, *session)?;
-                self.queue.retain(|other| other.0 != *id);
-                Some(())
+                self.end_session(step, session)?;
+                self.dequeue(id);
             }
-            Event::Refuse {
-                request,
-                owner,
-                token,
-                remaining,
-            } => self.refuse(step, request, (*owner, *token, *remaining), rules),
-            Event::Renew {
-                token,
-                guard,
-                end,
-                latest,
-                until,
-            } => match guard {
-                Some(guard) => self.renew_entry(step, (*token, *guard), (*end, *latest), *until),
-                None => self.renew_all(step, *token, (*end, *latest), *until),
-            },
-            Event::Release { .. } | Event::Drop { .. } => {
-                unreachable!("there may be several states after these")
+            Event::Refuse(ref request, named) => self.refuse(step, request, named, rules)?,
+            Event::Renew(token, By::Token, renewal) => self.renew_all(step, token, renewal)?,
+            Event::Renew(token, By::Guard(id), renewal) => {
+                self.renew_entry(step, GuardId { token, id }, renewal)?;
             }
-            Event::Detach { token, guard } => self.detach(step, *token, *guard),
-            Event::Over { token, guard } => self.be_over(step, *token, *guard),
-            Event::Outgrown { token, guard } => self.be_outgrown(step, *token, *guard),
-            Event::NeverGranted { token } => that(*token > self.last),
-            Event::Found(found) => self.find(step, found),
-            Event::Free => self.be_free(step),
+            Event::Release(..) | Event::Drop(_) => unreachable!("several states may follow these"),
+            Event::Detach(guard) => self.detach(guard),
+            Event::Over(token, by) => self.be_over(step, token, by)?,
+            Event::Outgrown(guard) => self.be_outgrown(step, guard)?,
+            Event::NeverGranted(token) => that(token > self.last)?,
+            Event::Found(seen) => {
+                let at = self.find(step, seen)?;
+                self.lasts(at, seen.from, seen.till)?;
+            }
+            Event::Free => self.be_free(step)?,
             Event::Delayed(from, till) => {
                 self.be_free(step)?;
-                self.be_kept((*from, *till))
+                self.be_kept((from, till))?;
             }
-            Event::Everyone(everyone) => self.see(step, everyone),
-            Event::Revoke { token, owner } => self.revoke(step, *token, *owner),
-            Event::Downgrade { token, guard } => self.downgrade(step, *token, *guard, rules),
-            Event::Rise(id, token, mode) => self.rise(step, *id, *token, *mode),
-            Event::Stay(id) => {
-                self.upgraders.retain(|other| other.0 != *id);
-                Some(())
+            Event::Everyone(ref everyone) => self.see(step, everyone)?,
+            Event::Revoke(seen) => self.revoke(step, seen.token, seen.owner)?,
+            Event::Downgrade(guard) => self.downgrade(step, guard, rules)?,
+            Event::Rise(id, token, mode) => self.rise(step, id, token, mode)?,
+            Event::Stay(id) => self.upgraders.retain(|other| other.0 != id),
+            Event::Upgrade(guard, from, ref grant) => {
+                self.upgrade(step, guard, from, grant, rules)?;
             }
-            Event::Upgrade {
-                of,
-                guard,
-                from,
-                grant,
-            } => self.upgrade(step, (*of, *guard), *from, grant, rules),
             Event::Deadlock(token, mode) => {
-                let at = self.live(step, *token)?;
-                that(self.is_deadlocked(at, *mode))
+                let at = self.live(step, token)?;
+                that(self.is_deadlocked(at, mode))?;
             }
-            Event::Barred(id, request) => self.be_barred(*id, request),
-            Event::Open {
-                session,
-                end,
-                latest,
-                deadline,
-            } => {
-                self.sessions.push(Session::open(*session, *deadline));
-                that(deadline >= end && deadline <= latest)
+            Event::Barred(id, ref request) => self.be_barred(id, request)?,
+            Event::Open(id, renewal) => {
+                let mut session = Session {
+                    id,
+                    ..Session::default()
+                };
+                session.renew(renewal)?;
+                self.sessions.push(session);
             }
-            Event::KeepAlive {
-                session,
-                end,
-                latest,
-                deadline,
-            } => {
-                let session = self.live_session(step, *session)?;
-                // It is never moved back.
-                let latest = session.deadline.max(*latest);
-                session.deadline = session.deadline.max(*deadline);
-                that(*deadline >= *end && *deadline <= latest)
-            }
-            Event::Close(session) => {
-                self.live_session(step, *session)?.closed = true;
-                Some(())
-            }
-            Event::SessionOver(session) => self.end_session(step, *session),
-            Event::Complete => {
-                self.complete = true;
-                Some(())
-            }
+            Event::KeepAlive(id, renewal) => self.live_session(step, id)?.renew(renewal)?,
+            Event::Close(id) => self.live_session(step, id)?.closed = true,
+            Event::SessionOver(id) => self.end_session(step, id)?,
+            Event::Complete => self.complete = true,
         }
+        Some(())
     }
 
     fn rise(&mut self, step: &Step, id: u32, token: u64, mode: Mode) -> Option<()> {
@@ -609,10 +500,7 @@ impl State {
 
     /// Whether an upgrade of that lease would wait for another one, and that one for this lease.
     fn is_deadlocked(&self, at: usize, wanted: Mode) -> bool {
-        let keeps_out = |held: &Held, wanted| {
-            let mut lasting = held.entries.iter().filter(|entry| entry.may_last(self.now));
-            lasting.any(|entry| !may_be_beside(entry.mode, wanted))
-        };
+        let keeps_out = |held: &Held, wanted| !held.admits(wanted, self.now);
         self.upgraders.iter().any(|&(_, token, they_want)| {
             let theirs = self.known(token).map(|at| &self.leases[at]);
             theirs.is_some_and(|theirs| {
@@ -621,17 +509,25 @@ impl State {
         })
     }
 
+    fn is_queued(&self, id: u32) -> bool {
+        self.queue.iter().any(|waiter| waiter.0 == id)
+    }
+
+    fn dequeue(&mut self, id: u32) {
+        self.queue.retain(|waiter| waiter.0 != id);
+    }
+
     /// A waiter goes to the end of the queue.
     fn rejoin(&mut self, id: u32, owner: u64) -> Option<()> {
-        let at = self.queue.iter().position(|waiter| waiter.0 == id)?;
-        self.queue.remove(at);
+        that(self.is_queued(id))?;
+        self.dequeue(id);
         self.queue.push((id, owner));
         Some(())
     }
 
     /// A lease of its own owner keeps a waiter out.
-    fn be_barred(&mut self, id: u32, request: &Request) -> Option<()> {
-        self.queue.retain(|other| other.0 != id);
+    fn be_barred(&mut self, id: u32, request: &Acquire) -> Option<()> {
+        self.dequeue(id);
         let bars = |held: &Held| held.owner == request.owner && self.ends(held).1 > self.now;
         that(request.reentrant && self.leases.iter().any(bars))
     }
@@ -716,6 +612,7 @@ impl State {
                 Token::Between(low, high) => low < token && token < high && is_own(held),
             })?,
         };
+        that(is_own(&self.leases[at]))?;
         self.live_at(at)?;
         if self.leases[at].had(token) {
             // Answers that name an owner have the present token.
@@ -740,12 +637,18 @@ impl State {
     }
 
     /// Where the lease of that token stands, and the entry of that guard, if that is good.
-    fn good(&mut self, step: &Step, token: u64, guard: u32) -> Option<(usize, usize)> {
-        let at = self.live(step, token)?;
+    fn good(&mut self, step: &Step, guard: GuardId) -> Option<(usize, usize)> {
+        let at = self.live(step, guard.token)?;
         let held = &self.leases[at];
-        let entry = held.entry(guard)?;
+        let entry = held.entry(guard.id)?;
         that(held.may_be_good(entry, self.now))?;
         Some((at, entry))
+    }
+
+    /// The same, whether it is good or not.
+    fn entry_of(&self, guard: GuardId) -> Option<(usize, usize)> {
+        let at = self.known(guard.token)?;
+        Some((at, self.leases[at].entry(guard.id)?))
     }
 
     /// Those entries of a lease have lapsed by now. (In a session, none does before that is over.)
@@ -770,8 +673,7 @@ impl State {
         if mode == Mode::Exclusive {
             return that(held.may_cover(mode, self.now));
         }
-        let mut entries = held.entries.iter();
-        that(entries.any(|entry| entry.mode == mode && entry.may_last(self.now)))?;
+        that(held.lasting(self.now).any(|entry| entry.mode == mode))?;
         self.lapse(step, at, |entry| !is_alike(entry.mode, mode))?;
         self.live_at(at)
     }
@@ -840,10 +742,7 @@ impl State {
             let leases = self.leases.iter();
             leases.filter(|held| self.now < self.ends(held).1)
         };
-        let alike = |held: &Held| {
-            let mut lasting = held.entries.iter().filter(|entry| entry.may_last(self.now));
-            lasting.all(|entry| may_be_beside(entry.mode, mode))
-        };
+        let alike = |held: &Held| held.admits(mode, self.now);
         match mode {
             Mode::Permit { of } => live().count() < of as usize && live().all(alike),
             Mode::Exclusive => live().next().is_none(),
@@ -915,7 +814,7 @@ impl State {
         }
         that(rules.sharing || request.mode == Mode::Exclusive)?;
         that(self.upgraders.is_empty())?;
-        if grant.queued {
+        if request.waits {
             // In the order of their arrival.
             that(self.queue.first().is_some_and(|&(id, _)| id == grant.id))?;
             self.queue.remove(0);
@@ -948,7 +847,7 @@ impl State {
         that(!self.unheard.contains(&grant.id))?;
         that(held.may_cover(request.mode, self.now))?;
         held.entries.push(grant.entry(false)?);
-        self.queue.retain(|other| other.0 != grant.id);
+        self.dequeue(grant.id);
         Some(())
     }
 
@@ -960,7 +859,7 @@ impl State {
             that(self.known(token).is_none())?;
             self.live_of(step, token, Some(owner))?
         } else {
-            that(self.queue.iter().any(|&(id, _)| id == grant.id))?;
+            that(self.is_queued(grant.id))?;
             let mut leases = self.leases.iter();
             leases.position(|held| held.owner == owner)?
         };
@@ -1004,7 +903,7 @@ impl State {
     /// A waiter goes away. If it was granted the key and has not heard of that yet, the key passes
     /// on.
     fn leave(&mut self, id: u32) {
-        self.queue.retain(|other| other.0 != id);
+        self.dequeue(id);
         self.unheard.remove(&id);
         if let Some(at) = self.entered(id) {
             let held = &mut self.leases[at];
@@ -1016,16 +915,10 @@ impl State {
         }
     }
 
-    fn refuse(
-        &mut self,
-        step: &Step,
-        request: &Request,
-        (owner, token, remaining): (u64, u64, u64),
-        rules: Rules,
-    ) -> Option<()> {
-        let at = self.live_of(step, token, Some(owner))?;
-        that(self.leases[at].owner == owner)?;
-        self.lasts(at, step.lo + remaining, step.hi.saturating_add(remaining))?;
+    fn refuse(&mut self, step: &Step, request: &Acquire, by: Blocker, rules: Rules) -> Option<()> {
+        let at = self.live_of(step, by.token, Some(by.owner))?;
+        let till = step.hi.saturating_add(by.remaining);
+        self.lasts(at, step.lo + by.remaining, till)?;
         if rules.reentrant && request.reentrant {
             // It would enter its own lease, if that held all that it asks for.
             for own in 0..self.leases.len() {
@@ -1068,20 +961,13 @@ impl State {
     }
 
     /// By its guard, an entry is renewed, and the caller told of its deadline.
-    fn renew_entry(
-        &mut self,
-        step: &Step,
-        (token, guard): (u64, u32),
-        (end, latest): (u64, u64),
-        until: Until,
-    ) -> Option<()> {
-        let (at, entry) = self.good(step, token, guard)?;
+    fn renew_entry(&mut self, step: &Step, guard: GuardId, renewal: Renewal) -> Option<()> {
+        let Renewal { end, latest, told } = renewal;
+        let (at, entry) = self.good(step, guard)?;
         let held = &mut self.leases[at];
         let alone = held.entries.len() == 1;
         let entry = &mut held.entries[entry];
-        let (Until::Exactly(deadline) | Until::AtLeast(deadline)) = until else {
-            unreachable!("guards are told of their deadline");
-        };
+        let deadline = told.expect("guards are told of their deadline");
         // It is never moved back.
         let latest = entry.till.max(latest).min(entry.cap.1);
         that(deadline >= end.min(entry.cap.0) && deadline <= latest)?;
@@ -1101,42 +987,31 @@ impl State {
     }
 
     /// By token, all entries that last are renewed, and the caller is told of the lease's deadline.
-    fn renew_all(
-        &mut self,
-        step: &Step,
-        token: u64,
-        (end, latest): (u64, u64),
-        until: Until,
-    ) -> Option<()> {
+    fn renew_all(&mut self, step: &Step, token: u64, renewal: Renewal) -> Option<()> {
+        let Renewal { end, latest, told } = renewal;
+        let latest = told.map_or(u64::MAX, |_| latest);
         let at = self.live(step, token)?;
         let now = self.now;
         let held = &mut self.leases[at];
-        let lasting = held.entries.iter().filter(|entry| entry.may_last(now));
-        let alone = lasting.count() == 1;
+        let alone = held.lasting(now).count() == 1;
         let mut least = end;
         for entry in held.entries.iter_mut().filter(|entry| entry.may_last(now)) {
             least = least.min(entry.cap.0);
             if alone || entry.from > step.hi {
                 entry.from = entry.from.max(end.min(entry.cap.0));
             }
-            let latest = match until {
-                Until::Unknown => u64::MAX,
-                _ => latest,
-            };
             entry.till = entry.till.max(latest.min(entry.cap.1));
         }
-        match until {
-            Until::Exactly(deadline) | Until::AtLeast(deadline) => {
-                that(deadline >= least)?;
-                self.lasts_exactly(at, deadline, deadline)
-            }
-            Until::Unknown => Some(()),
+        if let Some(deadline) = told {
+            that(deadline >= least)?;
+            self.lasts_exactly(at, deadline, deadline)?;
         }
+        Some(())
     }
 
     /// A guard gives back its own entry. By token, the latest entry without a guard is given back,
     /// or else the latest: if some may have lapsed before, it may be one of several.
-    fn after_release(&self, step: &Step, token: u64, guard: Option<u32>) -> Vec<Self> {
+    fn after_release(&self, step: &Step, token: u64, by: By) -> Vec<Self> {
         let mut live = self.clone();
         let Some(at) = live.live(step, token) else {
             // Of two that end it at the same time, both may say that they did.
@@ -1144,8 +1019,8 @@ impl State {
             let both = ended.any(|&(_, ret)| step.call < ret) && live.at(step, 0).is_some();
             return if both { vec![live] } else { vec![] };
         };
-        if let Some(guard) = guard {
-            let entry = live.good(step, token, guard);
+        if let By::Guard(id) = by {
+            let entry = live.good(step, GuardId { token, id });
             let left = entry.map(|(at, entry)| live.leave_entry(step, at, entry, token));
             return left.map(|()| live).into_iter().collect();
         }
@@ -1181,7 +1056,7 @@ impl State {
         let unsure = left.unsure || step.call < left.heard.0;
         held.left.0 = held.left.0.max(if unsure { 0 } else { left.hold.0 });
         held.left.1 = held.left.1.max(left.hold.1);
-        if !held.entries.iter().any(|entry| entry.may_last(now)) {
+        if held.lasting(now).next().is_none() {
             let held = self.leases.remove(at);
             self.keep(&held, None);
             self.ended.insert((token, step.ret));
@@ -1189,27 +1064,29 @@ impl State {
     }
 
     /// A guard that is dropped gives back its entry, or finds that it has lapsed, and says nothing.
-    fn after_drop(&self, step: &Step, token: u64, guard: u32) -> Vec<Self> {
+    fn after_drop(&self, step: &Step, guard: GuardId) -> Vec<Self> {
         let mut next = self.clone();
         if next.at(step, 0).is_none() {
             return vec![];
         }
-        let at = next.known(token);
-        let Some((at, entry)) = at.and_then(|at| Some((at, next.leases[at].entry(guard)?))) else {
+        let Some((at, entry)) = next.entry_of(guard) else {
             return vec![next];
         };
         let mut after = vec![];
         // Without a lock-delay, it comes to the same.
         if next.leases[at].entries[entry].delay > 0 {
             let mut lapsed = next.clone();
-            if lapsed.lapse(step, at, |entry| entry.id == guard).is_some() {
+            if lapsed
+                .lapse(step, at, |entry| entry.id == guard.id)
+                .is_some()
+            {
                 after.push(lapsed);
             }
         }
         // The lease itself may be over, so that this says nothing of its end.
         let held = &next.leases[at];
         if next.now < next.ends(held).1 && held.may_be_good(entry, next.now) {
-            next.leave_entry(step, at, entry, token);
+            next.leave_entry(step, at, entry, guard.token);
             after.push(next);
         } else if after.is_empty() {
             after.push(next);
@@ -1217,19 +1094,15 @@ impl State {
         after
     }
 
-    fn detach(&mut self, step: &Step, token: u64, guard: u32) -> Option<()> {
-        self.at(step, 0)?;
-        if let Some(at) = self.known(token)
-            && let Some(entry) = self.leases[at].entry(guard)
-        {
+    fn detach(&mut self, guard: GuardId) {
+        if let Some((at, entry)) = self.entry_of(guard) {
             self.leases[at].entries[entry].unguarded = true;
         }
-        Some(())
     }
 
-    fn downgrade(&mut self, step: &Step, token: u64, guard: u32, rules: Rules) -> Option<()> {
+    fn downgrade(&mut self, step: &Step, guard: GuardId, rules: Rules) -> Option<()> {
         that(rules.sharing)?;
-        let (at, entry) = self.good(step, token, guard)?;
+        let (at, entry) = self.good(step, guard)?;
         let entry = &mut self.leases[at].entries[entry];
         if covers(entry.mode, Mode::Shared) {
             entry.mode = Mode::Shared;
@@ -1237,15 +1110,15 @@ impl State {
         Some(())
     }
 
-    fn be_over(&mut self, step: &Step, token: u64, guard: Option<u32>) -> Option<()> {
+    fn be_over(&mut self, step: &Step, token: u64, by: By) -> Option<()> {
         let Some(at) = self.known(token) else {
             return that(token <= self.last);
         };
         let held = &self.leases[at];
-        if guard.is_none() && held.had(token) {
+        if by == By::Token && held.had(token) {
             return self.lapse(step, at, |entry| entry.former == Some(token));
         }
-        let Some(guard) = guard.filter(|_| held.session.is_none()) else {
+        let (By::Guard(guard), None) = (by, held.session) else {
             return self.end(step, at);
         };
         // Given back by token, or lapsed, with all that held the key for it.
@@ -1258,22 +1131,20 @@ impl State {
         })
     }
 
-    fn be_outgrown(&mut self, step: &Step, token: u64, guard: u32) -> Option<()> {
-        let capped = self.known(token).filter(|&at| {
-            let entry = self.leases[at].entry(guard);
-            entry.is_some_and(|entry| self.leases[at].entries[entry].cap.0 <= step.hi)
-        });
-        match capped {
-            Some(at) => self.lapse(step, at, |entry| entry.id == guard),
-            None => self.be_over(step, token, Some(guard)),
+    fn be_outgrown(&mut self, step: &Step, guard: GuardId) -> Option<()> {
+        match self.entry_of(guard) {
+            Some((at, entry)) if self.leases[at].entries[entry].cap.0 <= step.hi => {
+                self.lapse(step, at, |entry| entry.id == guard.id)
+            }
+            _ => self.be_over(step, guard.token, By::Guard(guard.id)),
         }
     }
 
-    fn find(&mut self, step: &Step, found: &Found) -> Option<()> {
-        let at = self.live_of(step, found.token, Some(found.owner))?;
-        that(self.leases[at].owner == found.owner)?;
-        self.be_in(step, at, found.mode)?;
-        self.lasts(at, found.deadline, found.deadline)
+    /// Where the lease stands that was seen, with its owner and in its mode.
+    fn find(&mut self, step: &Step, seen: Seen) -> Option<usize> {
+        let at = self.live_of(step, seen.token, Some(seen.owner))?;
+        self.be_in(step, at, seen.mode)?;
+        Some(at)
     }
 
     /// The listed holders and waiters are all that there are.
@@ -1302,9 +1173,7 @@ impl State {
             }
         }
         for seen in &everyone.holders {
-            let at = self.live_of(step, seen.token, Some(seen.owner))?;
-            that(self.leases[at].owner == seen.owner)?;
-            self.be_in(step, at, seen.mode)?;
+            let at = self.find(step, *seen)?;
             // A session may be kept alive after its lease was found, and before its deadline is
             // read.
             let in_session = self.leases[at].session.is_some();
@@ -1316,12 +1185,7 @@ impl State {
             }
         }
         if let Some(waiters) = &everyone.waiters {
-            that(
-                self.queue
-                    .iter()
-                    .map(|&(_, owner)| owner)
-                    .eq(waiters.iter().copied()),
-            )?;
+            that(self.queue.iter().map(|(_, owner)| owner).eq(waiters))?;
         }
         that(everyone.floor.is_none_or(|floor| self.last <= floor))
     }
@@ -1347,8 +1211,7 @@ impl State {
 
     fn revoke(&mut self, step: &Step, token: u64, owner: u64) -> Option<()> {
         if !self.was_shared(step, token, owner) {
-            let at = self.live_of(step, token, Some(owner))?;
-            that(self.leases[at].owner == owner)?;
+            self.live_of(step, token, Some(owner))?;
         }
         while let Some(mut held) = self.leases.first().cloned() {
             let (_, must) = self.ends(&held);
@@ -1375,12 +1238,12 @@ impl State {
     fn upgrade(
         &mut self,
         step: &Step,
-        (token, guard): (u64, u32),
+        guard: GuardId,
         from: Mode,
         grant: &Grant,
         rules: Rules,
     ) -> Option<()> {
-        let (at, _) = self.good(step, token, guard)?;
+        let (at, _) = self.good(step, guard)?;
         let mode = grant.request.mode;
         let own = self.upgraders.iter().position(|&(id, ..)| id == grant.id)?;
         that(rules.sharing)?;
@@ -1388,7 +1251,7 @@ impl State {
         self.upgraders.remove(own);
         self.end_blockers(step, mode, Some(at))?;
         // It must still be in force.
-        let (at, entry) = self.good(step, token, guard)?;
+        let (at, entry) = self.good(step, guard)?;
         let mut held = self.leases.remove(at);
         let Token::Known(old) = held.token else {
             return None;
@@ -1411,10 +1274,9 @@ impl State {
             }
             that(entry.from <= entry.till)?;
         }
-        for other in held
-            .entries
-            .extract_if(.., |entry| entry.id != guard && !covers(from, entry.mode))
-        {
+        for other in held.entries.extract_if(.., |entry| {
+            entry.id != guard.id && !covers(from, entry.mode)
+        }) {
             let (from, till) = after((other.from, other.till), other.delay);
             let has_lapsed = other.delay > 0 && !other.may_last(self.now);
             let may_have = held.session.is_none() && other.from <= step.hi;

@@ -4,37 +4,162 @@
 //! A point of a run is also a reading of the clock here: an operation from 3 to 5 was called when 3
 //! ms had passed, and had returned when 5 ms had. TTLs are 10 ms if not said otherwise.
 
+use std::borrow::Borrow;
+
 use tenure::Mode;
 
-use crate::check::{Spec, prefix, units, without};
-use crate::history::{Acquire, Answer, Ask, By, Everyone, FOREVER, Op, Seen, View, timeline};
+use crate::check::Spec::{
+    self, FencedMutex, Modes, OwnerAwareMutex, ReentrantFencedMutex, ReentrantMutex,
+};
+use crate::check::{prefix, units, without};
+use crate::history::{
+    Acquire, Answer, Ask, Blocker, By, Everyone, FOREVER, GuardId, Op, Seen, Upgrade, View,
+    timeline,
+};
 use crate::process::Choice;
 use crate::run::Workload;
-use crate::{everything, scale};
+use crate::scale;
+use crate::workloads::everything;
 
 const MS: u64 = 1_000_000;
 const TTL: u64 = 10;
+const SESSION: u32 = 3;
 
-const MUTEXES: [Spec; 4] = [
-    Spec::OwnerAwareMutex,
-    Spec::ReentrantMutex,
-    Spec::FencedMutex,
-    Spec::ReentrantFencedMutex,
+const ALL: &[Spec] = &[
+    OwnerAwareMutex,
+    ReentrantMutex,
+    FencedMutex,
+    ReentrantFencedMutex,
+    Modes,
 ];
-const ALL: [Spec; 5] = [
-    Spec::OwnerAwareMutex,
-    Spec::ReentrantMutex,
-    Spec::FencedMutex,
-    Spec::ReentrantFencedMutex,
-    Spec::Modes,
-];
-const FENCED: [Spec; 3] = [Spec::FencedMutex, Spec::ReentrantFencedMutex, Spec::Modes];
-const UNFENCED: [Spec; 2] = [Spec::OwnerAwareMutex, Spec::ReentrantMutex];
-const REENTRANT: [Spec; 3] = [
-    Spec::ReentrantMutex,
-    Spec::ReentrantFencedMutex,
-    Spec::Modes,
-];
+const MUTEXES: &[Spec] = ALL.split_at(4).0;
+const FENCED: &[Spec] = &[FencedMutex, ReentrantFencedMutex, Modes];
+const UNFENCED: &[Spec] = &[OwnerAwareMutex, ReentrantMutex];
+const REENTRANT: &[Spec] = &[ReentrantMutex, ReentrantFencedMutex, Modes];
+const MODES: &[Spec] = &[Modes];
+
+/// A history, and the specifications that judge it.
+#[derive(Clone)]
+struct Given {
+    specs: &'static [Spec],
+    ops: Vec<Op>,
+}
+
+fn given<const N: usize>(specs: &'static [Spec], ops: [impl Borrow<Op>; N]) -> Given {
+    Given { specs, ops: vec![] }.and(ops)
+}
+
+impl Given {
+    fn and<const N: usize>(&self, more: [impl Borrow<Op>; N]) -> Self {
+        let mut longer = self.clone();
+        longer.ops.extend(more.map(|op| op.borrow().clone()));
+        longer
+    }
+
+    fn under(&self, specs: &'static [Spec]) -> Self {
+        let ops = self.ops.clone();
+        Self { specs, ops }
+    }
+
+    #[track_caller]
+    fn is_accepted(&self) {
+        for spec in self.specs {
+            if let Some(fault) = spec.fault(&self.ops) {
+                panic!("{spec:?} refuses\n{fault}");
+            }
+        }
+    }
+
+    #[track_caller]
+    fn is_refused(&self) {
+        let ops = &self.ops;
+        for spec in self.specs {
+            assert!(!spec.accepts(ops), "{spec:?} accepts\n{}", timeline(ops));
+        }
+    }
+
+    /// The history is linearizable with these operations added.
+    #[track_caller]
+    fn accepts<const N: usize>(&self, more: [impl Borrow<Op>; N]) {
+        self.and(more).is_accepted();
+    }
+
+    #[track_caller]
+    fn refuses<const N: usize>(&self, more: [impl Borrow<Op>; N]) {
+        self.and(more).is_refused();
+    }
+}
+
+/// Variants of an operation.
+impl Op {
+    fn asking(&self, change: impl FnOnce(&mut Acquire)) -> Self {
+        let mut op = self.clone();
+        let Ask::Acquire(request) = &mut op.ask else {
+            panic!("{} is no acquisition", op.ask);
+        };
+        change(request);
+        op
+    }
+
+    fn mode(&self, mode: Mode) -> Self {
+        self.asking(|request| request.mode = mode)
+    }
+
+    fn ttl(&self, ttl: u64) -> Self {
+        self.asking(|request| request.ttl = ttl * MS)
+    }
+
+    fn lock_delay(&self, delay: u64) -> Self {
+        self.asking(|request| request.lock_delay = delay * MS)
+    }
+
+    fn min_hold(&self, hold: u64) -> Self {
+        self.asking(|request| request.min_hold = hold * MS)
+    }
+
+    fn one_of_many(&self) -> Self {
+        self.asking(|request| request.one_of_many = true)
+    }
+
+    fn in_session(&self) -> Self {
+        let op = self.asking(|request| request.session = Some(SESSION));
+        op.lasting(0, u64::MAX)
+    }
+
+    /// It was known to be in the queue at that point.
+    fn queued(&self, point: u64) -> Self {
+        let mut op = self.asking(|request| request.waits = true);
+        op.queued = Some(point);
+        op
+    }
+
+    /// Its future began to be dropped at that point.
+    fn dropped(mut self, point: u64) -> Self {
+        self.dropped = Some((point, point * MS));
+        self
+    }
+
+    /// If it is granted, its deadline is only known to be between these nanoseconds.
+    fn lasting(mut self, from: u64, till: u64) -> Self {
+        if let Answer::Granted { least, most, .. } = &mut self.answer {
+            (*least, *most) = (from, till);
+        }
+        self
+    }
+
+    /// It is asked of the guard from the acquisition that was called at that point.
+    fn by_guard(mut self, guard: u32) -> Self {
+        if let Ask::Renew { by, .. } | Ask::Release { by, .. } = &mut self.ask {
+            *by = By::Guard(guard);
+        }
+        self
+    }
+
+    fn told(mut self, answer: Answer) -> Self {
+        self.answer = answer;
+        self
+    }
+}
 
 /// An operation of a process from one point to another.
 fn op(process: usize, from: u64, to: u64, ask: Ask, answer: Answer) -> Op {
@@ -55,21 +180,6 @@ fn op(process: usize, from: u64, to: u64, ask: Ask, answer: Answer) -> Op {
     }
 }
 
-fn request(owner: u64) -> Acquire {
-    Acquire {
-        owner,
-        ttl: TTL * MS,
-        mode: Mode::Exclusive,
-        reentrant: false,
-        session: None,
-        waits: false,
-        one_of_many: false,
-        lock_delay: 0,
-        min_hold: 0,
-        limit: 0,
-    }
-}
-
 fn granted(token: u64, until: u64) -> Answer {
     let deadline = until * MS;
     let (least, most) = (deadline, deadline);
@@ -78,53 +188,75 @@ fn granted(token: u64, until: u64) -> Answer {
 
 fn held(owner: u64, token: u64, remaining: u64) -> Answer {
     let remaining = remaining * MS;
-    Answer::Held {
+    Answer::Held(Blocker {
         owner,
         token,
         remaining,
+    })
+}
+
+fn delayed(remaining: u64) -> Answer {
+    let remaining = remaining * MS;
+    Answer::Delayed { remaining }
+}
+
+fn exclusive(owner: u64, token: u64, until: u64) -> Seen {
+    Seen {
+        token,
+        owner,
+        mode: Mode::Exclusive,
+        from: until * MS,
+        till: until * MS,
     }
+}
+
+/// Owner 1's guard from the acquisition that was called at that point.
+fn guard(id: u32) -> GuardId {
+    GuardId { token: 5, id }
 }
 
 /// The process is the owner.
-fn grant(owner: usize, from: u64, to: u64, token: u64, until: u64) -> Op {
-    let ask = Ask::Acquire(request(owner as u64));
-    op(owner, from, to, ask, granted(token, until))
+fn acquire(owner: usize, from: u64, to: u64, answer: Answer) -> Op {
+    let request = Acquire::exclusive(owner as u64, TTL * MS);
+    op(owner, from, to, Ask::Acquire(request), answer)
 }
 
-fn refuse(owner: usize, from: u64, to: u64, answer: Answer) -> Op {
-    op(owner, from, to, Ask::Acquire(request(owner as u64)), answer)
+fn grant(owner: usize, from: u64, to: u64, token: u64, until: u64) -> Op {
+    acquire(owner, from, to, granted(token, until))
+}
+
+/// The lease that most histories begin with: owner 1 has token 5 until 11.
+fn first() -> Op {
+    grant(1, 1, 2, 5, 11)
+}
+
+fn gives_up(owner: usize, from: u64, queued: u64, to: u64) -> Op {
+    acquire(owner, from, to, Answer::GaveUp).queued(queued)
 }
 
 fn enter(owner: usize, from: u64, to: u64, token: u64, until: u64) -> Op {
-    let again = Acquire {
-        reentrant: true,
-        ..request(owner as u64)
-    };
-    op(owner, from, to, Ask::Acquire(again), granted(token, until))
+    grant(owner, from, to, token, until).asking(|request| request.reentrant = true)
 }
 
-fn with_mode(mode: Mode, mut op: Op) -> Op {
-    if let Ask::Acquire(request) = &mut op.ask {
-        request.mode = mode;
-    }
-    op
+/// An entry of owner 1's lease with a TTL of its own. The lease lasts until then.
+fn entry(from: u64, ttl: u64, until: u64) -> Op {
+    let op = enter(1, from, from + 1, 5, until).ttl(ttl);
+    op.lasting(from * MS, until * MS)
 }
 
 fn share(owner: usize, from: u64, to: u64, token: u64, until: u64) -> Op {
-    with_mode(Mode::Shared, grant(owner, from, to, token, until))
+    grant(owner, from, to, token, until).mode(Mode::Shared)
 }
 
-/// One that was known to be in the queue at a point.
-fn waited(queued: u64, mut op: Op) -> Op {
-    if let Ask::Acquire(request) = &mut op.ask {
-        request.waits = true;
-    }
-    op.queued = Some(queued);
-    op
-}
-
-fn lost(from: u64, owner: usize, ask: Ask) -> Op {
-    op(owner, from, FOREVER, ask, Answer::Lost)
+fn upgrade(process: usize, at: u64, guard: GuardId, (from, to): (Mode, Mode)) -> Op {
+    let ttl = TTL * MS;
+    let ask = Ask::Upgrade(Upgrade {
+        guard,
+        from,
+        to,
+        ttl,
+    });
+    op(process, at, at + 1, ask, Answer::GaveUp)
 }
 
 fn renew(process: usize, from: u64, to: u64, token: u64, answer: Answer) -> Op {
@@ -146,349 +278,242 @@ fn over(process: usize, from: u64, to: u64, token: u64) -> Op {
 }
 
 fn live(process: usize, from: u64, to: u64, (owner, token, until): (u64, u64, u64)) -> Op {
-    let answer = Answer::Found {
-        owner,
-        token,
-        deadline: until * MS,
-        mode: Mode::Exclusive,
-    };
-    op(process, from, to, Ask::Validate { token }, answer)
+    over(process, from, to, token).told(Answer::Found(exclusive(owner, token, until)))
 }
 
 fn revoke(process: usize, from: u64, to: u64, owner: u64, token: u64) -> Op {
-    let answer = Answer::Found {
-        owner,
-        token,
-        deadline: 0,
-        mode: Mode::Exclusive,
-    };
+    let answer = Answer::Found(exclusive(owner, token, 0));
     op(process, from, to, Ask::Revoke, answer)
 }
 
-#[track_caller]
-fn refused(specs: &[Spec], ops: &[Op]) {
-    for spec in specs {
-        assert!(!spec.accepts(ops), "{spec:?} accepts\n{}", timeline(ops));
-    }
+/// Opens owner 1's session, which lasts until 11.
+fn open() -> Op {
+    let (session, ttl) = (SESSION, TTL * MS);
+    op(1, 1, 2, Ask::Open { session, ttl }, until(11))
 }
 
-#[track_caller]
-fn accepted(specs: &[Spec], ops: &[Op]) {
-    for spec in specs {
-        let fault = spec.fault(ops).unwrap_or_default();
-        assert!(spec.accepts(ops), "{spec:?} refuses\n{fault}");
+fn keep_alive(from: u64, to: u64, answer: Answer) -> Op {
+    let (session, ttl) = (SESSION, TTL * MS);
+    op(1, from, to, Ask::KeepAlive { session, ttl }, answer)
+}
+
+fn close(from: u64, to: u64, answer: Answer) -> Op {
+    op(1, from, to, Ask::Close { session: SESSION }, answer)
+}
+
+/// What a checkpoint says, from one point to another: leases by owner, token and deadline.
+fn checkpoint(from: u64, to: u64, leases: &[(u64, u64, u64)], kept: u64, floor: u64) -> Op {
+    let seen = |&(owner, token, until): &_| exclusive(owner, token, until);
+    let all = Everyone {
+        holders: leases.iter().map(seen).collect(),
+        waiters: None,
+        kept: Some((kept * MS, kept * MS)),
+        floor: Some(floor),
+    };
+    let ask = Ask::Everyone(View::Checkpoint);
+    op(9, from, to, ask, Answer::Everyone(all))
+}
+
+fn snapshot(from: u64, to: u64, holder: (u64, u64, u64), waiters: &[u64]) -> Op {
+    let mut op = checkpoint(from, to, &[holder], 0, 0);
+    op.ask = Ask::Everyone(View::Snapshot);
+    if let Answer::Everyone(all) = &mut op.answer {
+        (all.waiters, all.floor) = (Some(waiters.to_vec()), None);
     }
+    op
 }
 
 /// I1.
 #[test]
 fn a_double_grant_is_refused() {
-    let first = grant(1, 1, 2, 5, 11);
-    refused(&ALL, &[first.clone(), grant(2, 3, 4, 6, 13)]);
-    refused(&ALL, &[first.clone(), grant(2, 9, 10, 6, 19)]);
+    let taken = given(ALL, [first()]);
+    taken.refuses([grant(2, 3, 4, 6, 13)]);
+    taken.refuses([grant(2, 9, 10, 6, 19)]);
     // In either order, since both are under way at once.
-    refused(&ALL, &[grant(1, 1, 4, 5, 11), grant(2, 2, 3, 6, 12)]);
-    accepted(&ALL, &[first.clone(), grant(2, 11, 12, 6, 21)]);
+    given(ALL, [grant(1, 1, 4, 5, 11), grant(2, 2, 3, 6, 12)]).is_refused();
+    taken.accepts([grant(2, 11, 12, 6, 21)]);
     // It may have been at its end.
-    accepted(&ALL, &[first.clone(), grant(2, 9, 12, 6, 21)]);
-    let released = |from, to| release(1, from, to, 5);
-    accepted(
-        &ALL,
-        &[first.clone(), released(3, 4), grant(2, 5, 6, 6, 15)],
-    );
-    accepted(
-        &ALL,
-        &[first.clone(), released(3, 6), grant(2, 4, 5, 6, 14)],
-    );
-    refused(
-        &ALL,
-        &[first.clone(), grant(2, 3, 4, 6, 13), released(5, 6)],
-    );
+    taken.accepts([grant(2, 9, 12, 6, 21)]);
+    taken.accepts([release(1, 3, 4, 5), grant(2, 5, 6, 6, 15)]);
+    taken.accepts([release(1, 3, 6, 5), grant(2, 4, 5, 6, 14)]);
+    taken.refuses([grant(2, 3, 4, 6, 13), release(1, 5, 6, 5)]);
 }
 
 /// I2.
 #[test]
 fn a_falling_token_is_refused_where_there_is_fencing() {
+    let freed = given(FENCED, [first(), release(1, 3, 4, 5)]);
     for token in [4, 5] {
-        let ops = [
-            grant(1, 1, 2, 5, 11),
-            release(1, 3, 4, 5),
-            grant(2, 5, 6, token, 15),
-        ];
-        refused(&FENCED, &ops);
-        accepted(&UNFENCED, &ops);
+        freed.refuses([grant(2, 5, 6, token, 15)]);
+        freed.under(UNFENCED).accepts([grant(2, 5, 6, token, 15)]);
     }
     // Whichever came first, the higher token came second.
-    let ops = [
-        grant(1, 1, 9, 6, 11),
-        release(1, 10, 11, 6),
-        grant(2, 2, 8, 5, 12),
-        release(2, 12, 13, 5),
-    ];
-    refused(&ALL, &ops);
-    let [first, _, second, _] = ops;
-    let early = op(
-        2,
-        3,
-        7,
-        Ask::Release {
-            token: 5,
-            by: By::Token,
-        },
-        Answer::Done,
-    );
-    accepted(&ALL, &[first, second, early]);
+    let both = given(ALL, [grant(1, 1, 9, 6, 11), grant(2, 2, 8, 5, 12)]);
+    both.refuses([release(1, 10, 11, 6), release(2, 12, 13, 5)]);
+    both.accepts([release(2, 3, 7, 5)]);
 }
 
 /// I3.
 #[test]
 fn an_early_end_is_refused() {
-    let first = grant(1, 1, 2, 5, 11);
-    for from in [3, 8] {
-        let to = from + 2;
-        refused(&ALL, &[first.clone(), over(2, from, to, 5)]);
-        refused(&ALL, &[first.clone(), renew(1, from, to, 5, Answer::Over)]);
-        refused(
-            &ALL,
-            &[first.clone(), op(2, from, to, Ask::Holder, Answer::Over)],
-        );
-        refused(
-            &ALL,
-            &[first.clone(), op(2, from, to, Ask::Revoke, Answer::Over)],
-        );
+    let taken = given(ALL, [first()]);
+    for (from, to) in [(3, 5), (8, 10)] {
+        taken.refuses([over(2, from, to, 5)]);
+        taken.refuses([renew(1, from, to, 5, Answer::Over)]);
+        taken.refuses([op(2, from, to, Ask::Holder, Answer::Over)]);
+        taken.refuses([op(2, from, to, Ask::Revoke, Answer::Over)]);
     }
-    accepted(&ALL, &[first.clone(), over(2, 9, 11, 5)]);
-    accepted(
-        &ALL,
-        &[first.clone(), revoke(2, 3, 4, 1, 5), over(1, 5, 6, 5)],
-    );
+    taken.accepts([over(2, 9, 11, 5)]);
+    taken.accepts([revoke(2, 3, 4, 1, 5), over(1, 5, 6, 5)]);
     // One that was drawn out, and may be so by rounding.
-    refused(&ALL, &[grant(1, 1, 2, 5, 15)]);
-    accepted(&ALL, &[grant(1, 1, 2, 5, 14)]);
-    refused(&ALL, &[first.clone(), renew(1, 3, 4, 5, until(17))]);
-    accepted(&ALL, &[first.clone(), renew(1, 3, 4, 5, until(16))]);
+    given(ALL, [grant(1, 1, 2, 5, 15)]).is_refused();
+    given(ALL, [grant(1, 1, 2, 5, 14)]).is_accepted();
+    taken.refuses([renew(1, 3, 4, 5, until(17))]);
+    taken.accepts([renew(1, 3, 4, 5, until(16))]);
     // A TTL that was cut short.
-    refused(&ALL, &[grant(1, 1, 2, 5, 10)]);
-    refused(&ALL, &[first.clone(), renew(1, 3, 4, 5, until(12))]);
+    given(ALL, [grant(1, 1, 2, 5, 10)]).is_refused();
+    taken.refuses([renew(1, 3, 4, 5, until(12))]);
 }
 
 /// I4.
 #[test]
 fn a_resurrection_is_refused() {
-    let first = grant(1, 1, 2, 5, 11);
+    let taken = given(ALL, [first()]);
     let late = |from, to| renew(1, from, to, 5, until(22));
-    refused(&ALL, &[first.clone(), over(2, 11, 12, 5), late(13, 14)]);
-    refused(&ALL, &[first.clone(), late(11, 12)]);
+    taken.refuses([over(2, 11, 12, 5), late(13, 14)]);
+    taken.refuses([late(11, 12)]);
     // The renewal read the clock in time, but was held up. Meanwhile another process was told that
     // the lease was over.
-    refused(&ALL, &[first.clone(), late(10, 13), over(2, 11, 12, 5)]);
-    accepted(&ALL, &[first.clone(), late(10, 13)]);
-    refused(&ALL, &[first.clone(), live(2, 11, 12, (1, 5, 11))]);
+    taken.refuses([late(10, 13), over(2, 11, 12, 5)]);
+    taken.accepts([late(10, 13)]);
+    taken.refuses([live(2, 11, 12, (1, 5, 11))]);
     // A late release is refused even if no other process has taken the key.
-    refused(&ALL, &[first, release(1, 12, 13, 5)]);
+    taken.refuses([release(1, 12, 13, 5)]);
 }
 
 /// I5.
 #[test]
 fn a_renewed_lease_that_is_granted_anew_is_refused() {
-    let first = grant(1, 1, 2, 5, 11);
-    let renewed = renew(1, 9, 10, 5, until(19));
-    refused(
-        &ALL,
-        &[first.clone(), renewed.clone(), grant(2, 12, 13, 6, 22)],
-    );
-    refused(&ALL, &[first.clone(), renewed.clone(), over(2, 18, 18, 5)]);
-    accepted(
-        &ALL,
-        &[first.clone(), renewed.clone(), grant(2, 19, 20, 6, 29)],
-    );
+    let renewed = |to| given(ALL, [first(), renew(1, 9, to, 5, until(19))]);
+    renewed(10).refuses([grant(2, 12, 13, 6, 22)]);
+    renewed(10).refuses([over(2, 18, 18, 5)]);
+    renewed(10).accepts([grant(2, 19, 20, 6, 29)]);
     // Under way at the same time, so that it may have come too late; then it would have said so.
-    let beside = renew(1, 9, 14, 5, until(19));
-    refused(&ALL, &[first, beside, grant(2, 12, 13, 6, 22)]);
+    renewed(14).refuses([grant(2, 12, 13, 6, 22)]);
 }
 
 /// I6.
 #[test]
 fn a_release_after_a_take_over_is_refused() {
-    let ops = [grant(1, 1, 2, 5, 11), grant(2, 12, 13, 6, 22)];
-    let then = |op: Op| [ops[0].clone(), ops[1].clone(), op];
-    refused(&ALL, &then(release(1, 14, 15, 5)));
-    refused(&ALL, &then(renew(1, 14, 15, 5, until(24))));
-    let by = By::Token;
-    let told = |answer| op(1, 14, 15, Ask::Release { token: 5, by }, answer);
-    accepted(&ALL, &then(told(Answer::Over)));
-    refused(&FENCED, &then(told(Answer::NeverGranted)));
+    let passed = given(ALL, [first(), grant(2, 12, 13, 6, 22)]);
+    let late = |answer| release(1, 14, 15, 5).told(answer);
+    passed.refuses([late(Answer::Done)]);
+    passed.refuses([renew(1, 14, 15, 5, until(24))]);
+    passed.accepts([late(Answer::Over)]);
+    passed.under(FENCED).refuses([late(Answer::NeverGranted)]);
     // And the successor keeps its own.
-    let [first, second] = ops;
-    refused(
-        &ALL,
-        &[first, second, told(Answer::Over), grant(3, 16, 17, 7, 26)],
-    );
+    passed.refuses([late(Answer::Over), grant(3, 16, 17, 7, 26)]);
 }
 
 #[test]
 fn a_refusal_names_the_lease_in_the_way() {
-    let first = grant(1, 1, 2, 5, 11);
-    accepted(&ALL, &[first.clone(), refuse(2, 3, 4, held(1, 5, 8))]);
-    refused(&ALL, &[first.clone(), refuse(2, 3, 4, held(3, 5, 8))]);
-    refused(&ALL, &[first.clone(), refuse(2, 3, 4, held(1, 4, 8))]);
-    // So much isn't left of it, and so little neither.
-    refused(&ALL, &[first.clone(), refuse(2, 3, 4, held(1, 5, 9))]);
-    refused(&ALL, &[first.clone(), refuse(2, 3, 4, held(1, 5, 6))]);
-    refused(
-        &ALL,
-        &[first, release(1, 3, 4, 5), refuse(2, 5, 6, held(1, 5, 6))],
-    );
+    let taken = given(ALL, [first()]);
+    taken.accepts([acquire(2, 3, 4, held(1, 5, 8))]);
+    // Another owner, another token, too much time left, and too little.
+    for wrong in [held(3, 5, 8), held(1, 4, 8), held(1, 5, 9), held(1, 5, 6)] {
+        taken.refuses([acquire(2, 3, 4, wrong)]);
+    }
+    taken.refuses([release(1, 3, 4, 5), acquire(2, 5, 6, held(1, 5, 6))]);
 }
 
 /// A waiter may have been granted a lease that was over before it looked, so that others came
 /// meanwhile. One that the manager renews is over at its limit.
 #[test]
 fn a_waiter_may_have_lost_a_lease_that_was_over_at_its_limit() {
-    for (limit, good) in [(0, false), (2, true), (12, false)] {
-        let mut waiter = waited(2, share(1, 1, 9, 3, 12));
-        if let Ask::Acquire(request) = &mut waiter.ask {
-            request.limit = limit * MS;
-        }
-        if limit > 0 {
-            let (least, most) = (0, u64::MAX);
-            let token = 3;
-            waiter.answer = Answer::Granted { token, least, most };
-        }
-        let other = share(2, 4, 5, 2, 15);
-        let accepted = Spec::Modes.accepts(&[waiter, other]);
-        assert_eq!(accepted, good, "a limit of {limit}");
-    }
+    let waiter = share(1, 1, 9, 3, 12).queued(2);
+    let limited = |limit| waiter.asking(|request| request.limit = limit * MS);
+    let other = given(MODES, [share(2, 4, 5, 2, 15)]);
+    other.refuses([&waiter]);
+    other.accepts([limited(2).lasting(0, u64::MAX)]);
+    other.refuses([limited(12).lasting(0, u64::MAX)]);
 }
 
 #[test]
 fn entering_again_keeps_the_token() {
-    let first = enter(1, 1, 2, 5, 11);
+    let once = given(REENTRANT, [enter(1, 1, 2, 5, 11)]);
     let again = |token| enter(1, 3, 4, token, 13);
-    accepted(&REENTRANT, &[first.clone(), again(5)]);
-    refused(&ALL, &[first.clone(), again(6)]);
-    refused(
-        &[Spec::OwnerAwareMutex, Spec::FencedMutex],
-        &[first.clone(), again(5)],
-    );
+    once.accepts([again(5)]);
+    once.under(ALL).refuses([again(6)]);
+    let not_reentrant = &[OwnerAwareMutex, FencedMutex];
+    once.under(not_reentrant).refuses([again(5)]);
     // Another owner's.
-    refused(&ALL, &[first.clone(), enter(2, 3, 4, 5, 13)]);
+    once.under(ALL).refuses([enter(2, 3, 4, 5, 13)]);
     // An owner that enters its own lease isn't refused.
-    let mut denied = again(5);
-    denied.answer = held(1, 5, 8);
-    refused(&REENTRANT, &[first.clone(), denied]);
-    let twice = [first, again(5), release(1, 5, 6, 5)];
-    let [a, b, c] = twice.clone();
-    refused(&REENTRANT, &[a, b, c, grant(2, 7, 8, 6, 17)]);
-    let [a, b, c] = twice;
-    accepted(
-        &REENTRANT,
-        &[a, b, c, release(1, 7, 8, 5), grant(2, 9, 10, 6, 19)],
-    );
+    once.refuses([again(5).told(held(1, 5, 8))]);
+    let left_once = once.and([again(5), release(1, 5, 6, 5)]);
+    left_once.refuses([grant(2, 7, 8, 6, 17)]);
+    left_once.accepts([release(1, 7, 8, 5), grant(2, 9, 10, 6, 19)]);
 }
 
 #[test]
 fn more_permits_than_there_are_are_refused() {
-    let permit = |owner: usize, from, token, until| {
-        let op = grant(owner, from, from + 1, token, until);
-        with_mode(Mode::Permit { of: 2 }, op)
-    };
-    let two = [permit(1, 1, 5, 11), permit(2, 3, 6, 13)];
-    let then = |ops: Vec<Op>| [two.to_vec(), ops].concat();
-    let modes = &[Spec::Modes];
-    accepted(modes, &two);
-    refused(&MUTEXES, &two);
-    refused(modes, &then(vec![permit(3, 5, 7, 15)]));
-    accepted(modes, &then(vec![permit(3, 11, 7, 21)]));
-    accepted(modes, &then(vec![release(2, 5, 6, 6), permit(3, 7, 7, 17)]));
-    refused(modes, &then(vec![grant(3, 11, 12, 7, 21)]));
+    let of = |of| Mode::Permit { of };
+    let permit = |owner, at, token| grant(owner, at, at + 1, token, at + TTL).mode(of(2));
+    let one = given(MODES, [permit(1, 1, 5)]);
+    let two = one.and([permit(2, 3, 6)]);
+    two.is_accepted();
+    two.under(MUTEXES).is_refused();
+    two.refuses([permit(3, 5, 7)]);
+    two.accepts([permit(3, 11, 7)]);
+    two.accepts([release(2, 5, 6, 6), permit(3, 7, 7)]);
+    two.refuses([grant(3, 11, 12, 7, 21)]);
     // The acquisition that gave up had a permit, as the refusal shows. That permit is over when the
     // acquisition ends, at the latest.
-    let mut gave_up = waited(6, permit(4, 5, 0, 0));
-    (gave_up.answer, gave_up.ret, gave_up.hi) = (Answer::GaveUp, 30, 30 * MS);
-    let seen = Op {
-        id: 100,
-        ..with_mode(Mode::Permit { of: 1 }, refuse(3, 12, 13, held(4, 7, 9)))
-    };
-    let full = [permit(2, 23, 8, 33), permit(3, 25, 9, 35)];
-    let rest = [
-        two[0].clone(),
-        gave_up,
-        seen,
-        full[0].clone(),
-        full[1].clone(),
-    ];
-    accepted(modes, &rest);
-    let mut denied = permit(3, 5, 7, 15);
-    denied.answer = held(2, 6, 8);
-    accepted(modes, &then(vec![denied.clone()]));
-    refused(
-        modes,
-        &[
-            two[0].clone(),
-            Op {
-                answer: held(1, 5, 6),
-                ..denied
-            },
-        ],
-    );
+    let gave_up = gives_up(4, 5, 6, 30).mode(of(2));
+    let mut seen = acquire(3, 12, 13, held(4, 7, 9)).mode(of(1));
+    seen.id = 100;
+    one.accepts([gave_up, seen, permit(2, 23, 8), permit(3, 25, 9)]);
+    two.accepts([permit(3, 5, 7).told(held(2, 6, 8))]);
+    one.refuses([permit(3, 5, 7).told(held(1, 5, 6))]);
 }
 
 #[test]
 fn shared_and_exclusive_leases_are_kept_apart() {
-    let modes = &[Spec::Modes];
-    let both = [share(1, 1, 2, 5, 11), share(2, 3, 4, 6, 13)];
-    let then = |ops: Vec<Op>| [both.to_vec(), ops].concat();
-    accepted(modes, &both);
-    refused(&MUTEXES, &both);
-    refused(modes, &then(vec![grant(3, 5, 6, 7, 15)]));
-    refused(modes, &[grant(1, 1, 2, 5, 11), share(2, 3, 4, 6, 13)]);
+    let one = given(MODES, [share(1, 1, 2, 5, 11)]);
+    let two = one.and([share(2, 3, 4, 6, 13)]);
+    two.is_accepted();
+    two.under(MUTEXES).is_refused();
+    two.refuses([grant(3, 5, 6, 7, 15)]);
+    given(MODES, [first()]).refuses([share(2, 3, 4, 6, 13)]);
     // One ends the other's: two that share are two leases.
-    refused(modes, &then(vec![release(1, 5, 6, 5), over(2, 7, 8, 6)]));
-    let (token, guard) = (5, 1);
-    let downgrade = op(1, 3, 4, Ask::Downgrade { token, guard }, Answer::Done);
-    let first = grant(1, 1, 2, 5, 11);
-    accepted(
-        modes,
-        &[first.clone(), downgrade.clone(), share(2, 5, 6, 6, 15)],
-    );
-    refused(modes, &[first, downgrade, grant(2, 5, 6, 6, 15)]);
-    let upgrade = |answer| {
-        let ask = Ask::Upgrade {
-            token: 5,
-            guard: 1,
-            from: Mode::Shared,
-            to: Mode::Exclusive,
-            ttl: TTL * MS,
-        };
-        op(1, 5, 6, ask, answer)
-    };
-    refused(modes, &then(vec![upgrade(granted(7, 15))]));
-    let mut alone = vec![both[0].clone(), upgrade(granted(7, 15))];
-    accepted(modes, &alone);
-    alone.push(over(2, 7, 8, 5));
-    accepted(modes, &alone);
-    alone.push(share(2, 9, 10, 8, 19));
-    refused(modes, &alone);
-    refused(modes, &[both[0].clone(), upgrade(granted(5, 15))]);
-    refused(modes, &then(vec![upgrade(Answer::Deadlock)]));
-    accepted(modes, &then(vec![upgrade(Answer::GaveUp)]));
+    two.refuses([release(1, 5, 6, 5), over(2, 7, 8, 6)]);
+    let downgrade = op(1, 3, 4, Ask::Downgrade(guard(1)), Answer::Done);
+    let downgraded = given(MODES, [first(), downgrade]);
+    downgraded.accepts([share(2, 5, 6, 6, 15)]);
+    downgraded.refuses([grant(2, 5, 6, 6, 15)]);
+    let rises = |answer| upgrade(1, 5, guard(1), (Mode::Shared, Mode::Exclusive)).told(answer);
+    two.refuses([rises(granted(7, 15))]);
+    let upgraded = one.and([rises(granted(7, 15))]);
+    upgraded.is_accepted();
+    upgraded.accepts([over(2, 7, 8, 5)]);
+    upgraded.refuses([over(2, 7, 8, 5), share(2, 9, 10, 8, 19)]);
+    one.refuses([rises(granted(5, 15))]);
+    two.refuses([rises(Answer::Deadlock)]);
+    two.accepts([rises(Answer::GaveUp)]);
 }
 
 #[test]
 fn intention_modes_are_kept_apart_as_the_table_says() {
     use Mode::{Exclusive, IntentionExclusive, IntentionShared, Shared, SharedIntentionExclusive};
-    let modes = &[Spec::Modes];
-    let hold =
-        |mode, process, at, token, until| with_mode(mode, grant(process, at, at + 1, token, until));
-    let both = |one, other| [hold(one, 1, 1, 5, 11), hold(other, 2, 3, 6, 13)];
+    let second = grant(2, 3, 4, 6, 13);
+    let both = |one, other| given(MODES, [first().mode(one), second.mode(other)]);
     for (one, other) in [
         (IntentionShared, SharedIntentionExclusive),
         (IntentionShared, Shared),
         (IntentionExclusive, IntentionExclusive),
     ] {
-        accepted(modes, &both(one, other));
-        accepted(modes, &both(other, one));
+        both(one, other).is_accepted();
+        both(other, one).is_accepted();
     }
     for (one, other) in [
         (IntentionShared, Exclusive),
@@ -497,281 +522,161 @@ fn intention_modes_are_kept_apart_as_the_table_says() {
         (SharedIntentionExclusive, SharedIntentionExclusive),
         (IntentionShared, Mode::Permit { of: 2 }),
     ] {
-        refused(modes, &both(one, other));
-        refused(modes, &both(other, one));
+        both(one, other).is_refused();
+        both(other, one).is_refused();
     }
-    let upgrade = |process, at, (token, guard), (from, to), answer| {
-        let ttl = TTL * MS;
-        let ask = Ask::Upgrade {
-            token,
-            guard,
-            from,
-            to,
-            ttl,
-        };
-        op(process, at, at + 1, ask, answer)
-    };
     // Of two that intend to read, one goes on to read, and the other can't go on to write.
-    let [one, other] = both(IntentionShared, IntentionShared);
-    let reads = upgrade(1, 5, (5, 1), (IntentionShared, Shared), granted(7, 15));
-    let writes = |answer| {
-        let modes = (IntentionShared, IntentionExclusive);
-        upgrade(2, 7, (6, 3), modes, answer)
-    };
-    let all = |last| [one.clone(), other.clone(), reads.clone(), last];
-    accepted(modes, &all(writes(Answer::GaveUp)));
-    refused(modes, &all(writes(granted(8, 17))));
-    refused(modes, &all(writes(Answer::Deadlock)));
+    let reads = upgrade(1, 5, guard(1), (IntentionShared, Shared)).told(granted(7, 15));
+    let reading = both(IntentionShared, IntentionShared).and([reads]);
+    let other = GuardId { token: 6, id: 3 };
+    let writes = |answer| upgrade(2, 7, other, (IntentionShared, IntentionExclusive)).told(answer);
+    reading.accepts([writes(Answer::GaveUp)]);
+    reading.refuses([writes(granted(8, 17))]);
+    reading.refuses([writes(Answer::Deadlock)]);
 }
 
 /// The second one is renewed when the first is over.
 #[test]
 fn a_revocation_of_several_leases_may_take_longer_than_one_of_them_lasts() {
-    let revoked = |from| {
-        [
-            share(1, 1, 2, 5, 11),
-            share(2, 3, 4, 6, 13),
-            renew(2, 12, 13, 6, until(23)),
-            revoke(3, from, 15, 1, 5),
-            over(2, 16, 17, 6),
-        ]
-    };
-    accepted(&[Spec::Modes], &revoked(10));
-    refused(&[Spec::Modes], &revoked(14));
+    let two = given(MODES, [share(1, 1, 2, 5, 11), share(2, 3, 4, 6, 13)]);
+    let renewed = two.and([renew(2, 12, 13, 6, until(23))]);
+    renewed.accepts([revoke(3, 10, 15, 1, 5), over(2, 16, 17, 6)]);
+    renewed.refuses([revoke(3, 14, 15, 1, 5), over(2, 16, 17, 6)]);
 }
 
 /// I7.
 #[test]
 fn a_waiter_out_of_turn_is_refused() {
-    let mut first = grant(1, 1, 2, 5, 31);
-    if let Ask::Acquire(request) = &mut first.ask {
-        request.ttl = 30 * MS;
-    }
-    let freed = release(1, 10, 11, 5);
-    let a = waited(4, grant(2, 3, 13, 6, 20));
+    let freed = given(ALL, [grant(1, 1, 2, 5, 31).ttl(30), release(1, 10, 11, 5)]);
     // It came when the other was in the queue.
-    let b = waited(7, grant(3, 6, 12, 6, 20));
-    refused(
-        &ALL,
-        &[
-            first.clone(),
-            freed.clone(),
-            b.clone(),
-            Op {
-                answer: granted(7, 24),
-                ..a.clone()
-            },
-        ],
-    );
-    let gave_up = Op {
-        answer: Answer::GaveUp,
-        ..a.clone()
-    };
+    let later = freed.and([grant(3, 6, 12, 6, 20).queued(7)]);
+    later.refuses([grant(2, 3, 13, 7, 24).queued(4)]);
     // The acquisition that gave up was not in the way once it had left.
-    accepted(
-        &ALL,
-        &[first.clone(), freed.clone(), b.clone(), gave_up.clone()],
-    );
-    let mut later = Op {
-        dropped: Some((13, 13 * MS)),
-        ret: 14,
-        hi: 14 * MS,
-        ..gave_up
-    };
-    if let Ask::Acquire(request) = &mut later.ask {
-        request.ttl = 30 * MS;
-    }
-    let taken = Op {
-        ret: 12,
-        hi: 12 * MS,
-        ..b.clone()
-    };
+    later.accepts([gives_up(2, 3, 4, 13)]);
     // It can't have been granted the key and passed it on: it had not gone by then.
-    refused(&ALL, &[first.clone(), freed.clone(), taken, later]);
+    later.refuses([gives_up(2, 3, 4, 14).ttl(30).dropped(13)]);
     // No acquisition overtakes a waiter.
-    let barges = grant(4, 12, 13, 7, 22);
-    let a = Op {
-        ret: 15,
-        answer: granted(8, 24),
-        ..a
-    };
-    refused(
-        &ALL,
-        &[first.clone(), freed.clone(), a.clone(), barges.clone()],
-    );
-    let a = Op { queued: None, ..a };
+    let barged = freed.and([grant(4, 12, 13, 7, 22)]);
+    let mut waiter = grant(2, 3, 13, 8, 24).queued(4);
+    waiter.ret = 15;
+    barged.refuses([&waiter]);
     // Unless it is not known that the waiter was in the queue.
-    let [barges, left] = [barges, release(4, 13, 14, 7)];
-    let a = Op {
-        ret: 16,
-        call: 3,
-        ..a
-    };
-    accepted(&ALL, &[first, freed, a, barges, left]);
+    (waiter.queued, waiter.ret) = (None, 16);
+    barged.accepts([waiter, release(4, 13, 14, 7)]);
 }
 
 #[test]
 fn an_unanswered_call_may_have_happened_or_not() {
-    let unheard = |from, owner: u64| lost(from, owner as usize, Ask::Acquire(request(owner)));
+    let unheard = given(ALL, [acquire(1, 1, FOREVER, Answer::Lost)]);
     // It did: it is in the way, and its token is as good as another.
-    let known = [unheard(1, 1), refuse(2, 3, 4, held(1, 5, 8))];
-    let then = |op: Op| [known[0].clone(), known[1].clone(), op];
-    accepted(&ALL, &known);
-    refused(&ALL, &then(grant(3, 5, 6, 7, 15)));
-    accepted(&ALL, &then(grant(3, 11, 12, 7, 21)));
-    refused(&FENCED, &then(grant(3, 11, 12, 4, 21)));
+    let seen = unheard.and([acquire(2, 3, 4, held(1, 5, 8))]);
+    seen.is_accepted();
+    seen.refuses([grant(3, 5, 6, 7, 15)]);
+    seen.accepts([grant(3, 11, 12, 7, 21)]);
+    seen.under(FENCED).refuses([grant(3, 11, 12, 4, 21)]);
     // It did not, or not yet.
-    accepted(&ALL, &[unheard(1, 1), grant(2, 3, 4, 5, 13)]);
-    let later = refuse(3, 25, 26, held(1, 6, 9));
-    accepted(&ALL, &[unheard(1, 1), grant(2, 3, 4, 5, 13), later.clone()]);
-    refused(&ALL, &[grant(2, 3, 4, 5, 13), later]);
-    let first = grant(1, 1, 2, 5, 11);
-    let by = By::Token;
-    let released = lost(3, 2, Ask::Release { token: 5, by });
-    let second = grant(2, 5, 6, 6, 15);
-    accepted(&ALL, &[first.clone(), released.clone(), second.clone()]);
-    accepted(
-        &ALL,
-        &[first.clone(), released.clone(), live(3, 5, 6, (1, 5, 11))],
-    );
+    let (other, later) = (grant(2, 3, 4, 5, 13), acquire(3, 25, 26, held(1, 6, 9)));
+    unheard.accepts([&other]);
+    unheard.accepts([&other, &later]);
+    given(ALL, [other, later]).is_refused();
+    let taken = given(ALL, [first()]);
+    let released = taken.and([release(2, 3, FOREVER, 5).told(Answer::Lost)]);
+    released.accepts([grant(2, 5, 6, 6, 15)]);
+    released.accepts([live(3, 5, 6, (1, 5, 11))]);
     // But not both, one after the other.
-    refused(
-        &ALL,
-        &[first.clone(), released, second, live(3, 7, 8, (1, 5, 11))],
+    released.refuses([grant(2, 5, 6, 6, 15), live(3, 7, 8, (1, 5, 11))]);
+    let (ttl, by) = (20 * MS, By::Token);
+    let renewal = op(
+        2,
+        3,
+        FOREVER,
+        Ask::Renew { token: 5, ttl, by },
+        Answer::Lost,
     );
-    let ttl = 20 * MS;
-    let renewed = lost(3, 2, Ask::Renew { token: 5, ttl, by });
-    let denied = refuse(2, 15, 16, held(1, 5, 9));
-    refused(&ALL, &[first.clone(), denied.clone()]);
-    accepted(&ALL, &[first.clone(), renewed.clone(), denied]);
-    accepted(&ALL, &[first, renewed, grant(2, 11, 12, 6, 21)]);
+    let denied = acquire(2, 15, 16, held(1, 5, 9));
+    taken.refuses([&denied]);
+    taken.accepts([&renewal, &denied]);
+    taken.accepts([renewal, grant(2, 11, 12, 6, 21)]);
 }
 
 #[test]
 fn a_waiter_that_gave_up_may_have_held_the_key_until_then_and_no_longer() {
-    let first = grant(1, 1, 2, 5, 11);
-    let mut gave_up = waited(4, grant(2, 3, 9, 0, 0));
-    gave_up.answer = Answer::GaveUp;
-    let freed = release(1, 5, 6, 5);
-    let seen = |from, to| refuse(3, from, to, held(2, 6, 9));
-    let ops = |op: Op| [first.clone(), gave_up.clone(), freed.clone(), op];
-    accepted(&ALL, &ops(seen(7, 8)));
-    accepted(&ALL, &ops(grant(3, 10, 11, 6, 20)));
-    refused(&ALL, &ops(seen(10, 11)));
-    refused(&ALL, &[first.clone(), gave_up.clone(), seen(7, 8)]);
+    let taken = given(ALL, [first(), gives_up(2, 3, 4, 9)]);
+    let freed = taken.and([release(1, 5, 6, 5)]);
+    let seen = |from, to| acquire(3, from, to, held(2, 6, 9));
+    let next = grant(3, 10, 11, 6, 20);
+    freed.accepts([seen(7, 8)]);
+    freed.accepts([&next]);
+    freed.refuses([seen(10, 11)]);
+    taken.refuses([seen(7, 8)]);
     // Granted and given back: the next token is above the one that was seen.
-    let [a, b, c, d] = ops(seen(7, 8));
-    refused(&FENCED, &[a, b, c, d, grant(3, 10, 11, 6, 20)]);
+    freed.under(FENCED).refuses([seen(7, 8), next]);
 }
 
 #[test]
 fn a_waiter_may_lose_a_lease_before_it_looks_and_no_sooner_than_that_ends() {
-    let first = [grant(1, 1, 2, 5, 11), release(1, 5, 6, 5)];
+    let freed = given(ALL, [first(), release(1, 5, 6, 5)]);
     // Seen with a deadline at 16, at the earliest.
-    let seen = refuse(3, 7, 8, held(2, 6, 9));
-    let waits = |to, until| waited(4, grant(2, 3, to, 8, until));
-    let ops = |late: Op, rest: &[Op]| [&first[..], &[seen.clone(), late], rest].concat();
-    accepted(&ALL, &ops(waits(40, 50), &[]));
+    let seen = freed.and([acquire(3, 7, 8, held(2, 6, 9))]);
+    let waits = |to| grant(2, 3, to, 8, to + TTL).queued(4);
     let other = |from| grant(4, from, from + 1, 7, from + 11);
-    accepted(&ALL, &ops(waits(40, 50), &[other(20)]));
-    refused(&ALL, &ops(waits(40, 50), &[other(9)]));
+    seen.accepts([waits(40)]);
+    seen.accepts([waits(40), other(20)]);
+    seen.refuses([waits(40), other(9)]);
     // Another holds the key until 31.
-    refused(&ALL, &ops(waits(25, 35), &[other(20)]));
+    seen.refuses([waits(25), other(20)]);
     // The lease that was seen is not the one that it was told of.
-    refused(&ALL, &ops(waits(12, 22), &[]));
+    seen.refuses([waits(12)]);
 }
 
 #[test]
 fn a_lease_lasts_as_long_as_its_session() {
-    let ttl = TTL * MS;
-    let session = 3;
-    let open = op(1, 1, 2, Ask::Open { session, ttl }, until(11));
-    let mut first = grant(1, 3, 4, 5, 0);
-    first.answer = Answer::Granted {
-        token: 5,
-        least: 0,
-        most: u64::MAX,
-    };
-    if let Ask::Acquire(request) = &mut first.ask {
-        request.session = Some(session);
-    }
-    let kept = op(1, 9, 10, Ask::KeepAlive { session, ttl }, until(19));
-    let ops = |ops: Vec<Op>| [vec![open.clone(), first.clone()], ops].concat();
-    accepted(&ALL, &ops(vec![grant(2, 11, 12, 6, 21)]));
-    refused(&ALL, &ops(vec![kept.clone(), grant(2, 11, 12, 6, 21)]));
-    accepted(&ALL, &ops(vec![kept.clone(), grant(2, 19, 20, 6, 29)]));
-    let close = |answer| op(1, 5, 6, Ask::Close { session }, answer);
-    accepted(&ALL, &ops(vec![close(Answer::Done), grant(2, 7, 8, 6, 17)]));
-    refused(
-        &ALL,
-        &ops(vec![close(Answer::Done), live(2, 7, 8, (1, 5, 11))]),
-    );
-    refused(&ALL, &ops(vec![close(Answer::Over)]));
+    let taken = given(ALL, [open(), grant(1, 3, 4, 5, 0).in_session()]);
+    taken.accepts([grant(2, 11, 12, 6, 21)]);
+    taken.refuses([keep_alive(9, 10, until(19)), grant(2, 11, 12, 6, 21)]);
+    taken.accepts([keep_alive(9, 10, until(19)), grant(2, 19, 20, 6, 29)]);
+    taken.accepts([close(5, 6, Answer::Done), grant(2, 7, 8, 6, 17)]);
+    taken.refuses([close(5, 6, Answer::Done), live(2, 7, 8, (1, 5, 11))]);
+    taken.refuses([close(5, 6, Answer::Over)]);
     // Told that it is over, and then kept alive.
-    let late = op(1, 13, 14, Ask::KeepAlive { session, ttl }, until(23));
-    refused(&ALL, &ops(vec![over(2, 11, 12, 5), late]));
-}
-
-/// The opening of owner 1's session, which lasts until 11, and an acquisition in it.
-fn in_session(mut acquisition: Op) -> [Op; 2] {
-    let (session, ttl) = (3, TTL * MS);
-    if let Ask::Acquire(request) = &mut acquisition.ask {
-        request.session = Some(session);
-    }
-    if let Answer::Granted { least, most, .. } = &mut acquisition.answer {
-        (*least, *most) = (0, u64::MAX);
-    }
-    let open = op(1, 1, 2, Ask::Open { session, ttl }, until(11));
-    [open, acquisition]
+    taken.refuses([over(2, 11, 12, 5), keep_alive(13, 14, until(23))]);
 }
 
 /// I4: the call began in time, but its token shows that it was granted after the session's
 /// deadline.
 #[test]
 fn a_session_is_granted_nothing_after_its_deadline() {
-    let ops = |token| {
-        let other = [grant(2, 12, 13, 6, 22), release(2, 14, 15, 6)];
-        [in_session(grant(1, 10, 16, token, 0)), other].concat()
-    };
-    accepted(&FENCED, &ops(5));
-    refused(&FENCED, &ops(7));
+    let other = given(FENCED, [grant(2, 12, 13, 6, 22), release(2, 14, 15, 6)]);
+    other.accepts([open(), grant(1, 10, 16, 5, 0).in_session()]);
+    other.refuses([open(), grant(1, 10, 16, 7, 0).in_session()]);
 }
 
 /// I7: the lease of a session may be over before its waiter looks, however short the wait was.
 #[test]
 fn a_waiter_whose_session_ends_may_have_shared_the_key() {
-    let ops = |mode| {
-        let told = with_mode(mode, waited(6, refuse(1, 5, 12, Answer::SessionOver)));
-        let first = [grant(2, 3, 4, 5, 13), release(2, 7, 8, 5)];
-        [&in_session(told)[..], &first, &[share(3, 9, 10, 7, 19)]].concat()
-    };
-    accepted(&[Spec::Modes], &ops(Mode::Shared));
-    refused(&[Spec::Modes], &ops(Mode::Exclusive));
+    let freed = given(MODES, [open(), grant(2, 3, 4, 5, 13), release(2, 7, 8, 5)]);
+    let told = acquire(1, 5, 12, Answer::SessionOver).in_session();
+    freed.accepts([told.queued(6).mode(Mode::Shared), share(3, 9, 10, 7, 19)]);
+    freed.refuses([told.queued(6), share(3, 9, 10, 7, 19)]);
 }
 
 /// I7: a waiter leaves the queue with its session, even if it is dropped without hearing of that.
 #[test]
 fn a_waiter_that_gives_up_may_have_ended_with_its_session() {
-    let ops = |from| {
-        let mut gives_up = waited(6, refuse(1, 5, 14, Answer::GaveUp));
-        gives_up.dropped = Some((13, 13 * MS));
-        let first = [grant(2, 3, 4, 5, 13), release(2, 7, 8, 5)];
-        let next = grant(3, from, from + 1, 7, from + TTL);
-        [&in_session(gives_up)[..], &first, &[next]].concat()
-    };
-    accepted(&ALL, &ops(11));
-    refused(&ALL, &ops(9));
+    let freed = given(ALL, [open(), grant(2, 3, 4, 5, 13), release(2, 7, 8, 5)]);
+    let waited = freed.and([gives_up(1, 5, 6, 14).dropped(13).in_session()]);
+    waited.accepts([grant(3, 11, 12, 7, 21)]);
+    waited.refuses([grant(3, 9, 10, 7, 19)]);
 }
 
 /// As `LockManager::release` and `revoke` say of themselves.
 #[test]
 fn of_two_that_end_a_lease_at_the_same_time_both_may_say_so() {
-    let first = grant(1, 1, 2, 5, 11);
-    let revoked = revoke(2, 3, 6, 1, 5);
-    accepted(&ALL, &[first.clone(), revoked.clone(), release(1, 4, 7, 5)]);
-    refused(&ALL, &[first.clone(), revoked.clone(), release(1, 7, 8, 5)]);
+    let revoked = given(ALL, [first(), revoke(2, 3, 6, 1, 5)]);
+    revoked.accepts([release(1, 4, 7, 5)]);
+    revoked.refuses([release(1, 7, 8, 5)]);
     // One of two revocations only.
-    refused(&ALL, &[first, revoked, revoke(3, 4, 7, 1, 5)]);
+    revoked.refuses([revoke(3, 4, 7, 1, 5)]);
 }
 
 /// A long history in which all is well: leases, renewals, refusals and look-ups of four owners in
@@ -783,7 +688,7 @@ fn long() -> Vec<Op> {
         let (owner, other) = ((1 + turn % 4) as usize, (1 + (turn + 1) % 4) as usize);
         ops.push(grant(owner, at, at + 2, token, at + 10));
         let left = held(owner as u64, token, 7);
-        ops.push(refuse(other, at + 3, at + 5, left));
+        ops.push(acquire(other, at + 3, at + 5, left));
         ops.push(renew(owner, at + 6, at + 7, token, until(at + 16)));
         let now = (owner as u64, token, at + 16);
         ops.push(live(other, at + 8, at + 9, now));
@@ -798,32 +703,21 @@ fn long() -> Vec<Op> {
 
 #[test]
 fn a_long_bad_history_is_reduced_to_its_core() {
-    let ids = |ops: &[Op]| ops.iter().map(|op| op.id).collect::<Vec<_>>();
-    let spec = Spec::FencedMutex;
-    accepted(&[spec], &long());
+    let ids = |ops: Vec<Op>| ops.iter().map(|op| op.id).collect::<Vec<_>>();
+    let core = |ops: &[Op]| ids(FencedMutex.minimised(ops));
+    let with = |op| [long(), vec![op]].concat();
+    assert_eq!(FencedMutex.fault(&long()), None);
     // The second lease was renewed at 27, to 37.
-    let mut double = long();
-    double.push(grant(4, 30, 32, 500, 40));
-    assert_eq!(ids(&spec.minimised(&double)), [21, 27, 30]);
+    assert_eq!(core(&with(grant(4, 30, 32, 500, 40))), [21, 27, 30]);
+    assert_eq!(core(&with(over(4, 30, 32, 11))), [21, 27, 30]);
     // Within the first 10 ms of it, without the renewal.
-    let mut double = long();
-    double.push(grant(4, 25, 26, 500, 36));
-    assert_eq!(ids(&spec.minimised(&double)), [21, 25]);
+    assert_eq!(core(&with(grant(4, 25, 26, 500, 36))), [21, 25]);
     let mut falls = long();
-    for op in &mut falls {
-        if op.id == 221
-            && let Answer::Granted { token, .. } = &mut op.answer
-        {
-            *token = 2;
-        }
-    }
-    let core = spec.minimised(&falls);
-    assert_eq!(ids(&core), [201, 207, 211, 221]);
-    let fault = spec.fault(&falls).expect("it is bad");
+    let twelfth = falls.iter_mut().find(|op| op.id == 221);
+    twelfth.expect("it is a grant").answer = granted(2, 231);
+    assert_eq!(core(&falls), [201, 207, 211, 221]);
+    let fault = FencedMutex.fault(&falls).expect("it is bad");
     assert!(fault.contains("It is but for its tokens"), "{fault}");
-    let mut early = long();
-    early.push(over(4, 30, 32, 11));
-    assert_eq!(ids(&spec.minimised(&early)), [21, 27, 30]);
 }
 
 #[test]
@@ -854,22 +748,13 @@ fn nothing_that_may_be_left_out_makes_a_good_history_bad() {
     let (mut histories, mut reduced) = (0, 0);
     // Waiters are not covered: their leases that were never heard of tie other operations to each
     // other.
-    let waits = |workload: &Workload| {
-        workload
-            .menu
-            .choices
-            .iter()
-            .any(|(_, choice)| matches!(choice, Choice::Wait))
-    };
-    for workload in everything().into_iter().filter(|workload| !waits(workload)) {
-        for ops in workload
-            .histories(rng.u64(..))
-            .into_values()
-            .take(scale() as usize)
-        {
+    let is_wait = |&(_, choice): &(u32, Choice)| choice == Choice::Wait;
+    let waits = |workload: &Workload| workload.menu.choices.iter().any(is_wait);
+    for workload in everything().filter(|workload| !waits(workload)) {
+        let by_key = workload.histories(rng.u64(..));
+        for mut rest in by_key.into_values().take(scale() as usize) {
             histories += 1;
-            let mut rest = ops.clone();
-            loop {
+            while !rest.is_empty() {
                 if rng.u8(..) < 20 {
                     let end = rest[rng.usize(0..rest.len())].ret;
                     rest = prefix(&rest, end);
@@ -883,9 +768,6 @@ fn nothing_that_may_be_left_out_makes_a_good_history_bad() {
                 let fault = workload.spec.fault(&less);
                 assert!(fault.is_none(), "{}: {fault:?}", workload.name);
                 rest = less;
-                if rest.is_empty() {
-                    break;
-                }
             }
         }
     }
@@ -893,415 +775,231 @@ fn nothing_that_may_be_left_out_makes_a_good_history_bad() {
     assert!(reduced > 5 * histories, "{reduced} of {histories}");
 }
 
-fn with_options(delay: u64, hold: u64, mut op: Op) -> Op {
-    if let Ask::Acquire(request) = &mut op.ask {
-        (request.lock_delay, request.min_hold) = (delay * MS, hold * MS);
-    }
-    op
-}
-
-fn delayed(remaining: u64) -> Answer {
-    let remaining = remaining * MS;
-    Answer::Delayed { remaining }
-}
-
-/// What a checkpoint says, from one point to another: leases by owner, token and deadline.
-fn checkpoint(from: u64, to: u64, leases: &[(u64, u64, u64)], kept: u64, floor: u64) -> Op {
-    let seen = |&(owner, token, until): &(u64, u64, u64)| Seen {
-        token,
-        owner,
-        mode: Mode::Exclusive,
-        from: until * MS,
-        till: until * MS,
-    };
-    let all = Everyone {
-        holders: leases.iter().map(seen).collect(),
-        waiters: None,
-        kept: Some((kept * MS, kept * MS)),
-        floor: Some(floor),
-    };
-    let ask = Ask::Everyone(View::Checkpoint);
-    op(9, from, to, ask, Answer::Everyone(all))
-}
-
-fn snapshot(from: u64, to: u64, waiters: &[u64]) -> Op {
-    let mut op = checkpoint(from, to, &[(1, 5, 11)], 0, 0);
-    op.ask = Ask::Everyone(View::Snapshot);
-    if let Answer::Everyone(all) = &mut op.answer {
-        (all.waiters, all.floor) = (Some(waiters.to_vec()), None);
-    }
-    op
-}
-
 #[test]
 fn a_key_in_a_lock_delay_is_not_granted() {
     // Expired at 11, and delayed to 16.
-    let first = with_options(5, 0, grant(1, 1, 2, 5, 11));
-    refused(&ALL, &[first.clone(), grant(2, 14, 15, 6, 25)]);
-    accepted(&ALL, &[first.clone(), grant(2, 15, 16, 6, 25)]);
-    accepted(&ALL, &[first.clone(), refuse(2, 13, 14, delayed(3))]);
+    let taken = given(ALL, [first().lock_delay(5)]);
+    taken.refuses([grant(2, 14, 15, 6, 25)]);
+    taken.accepts([grant(2, 15, 16, 6, 25)]);
+    taken.accepts([acquire(2, 13, 14, delayed(3))]);
     // So much isn't left, nor so little, and not before the end of the lease.
-    refused(&ALL, &[first.clone(), refuse(2, 13, 14, delayed(6))]);
-    refused(&ALL, &[first.clone(), refuse(2, 13, 14, delayed(1))]);
-    refused(&ALL, &[first.clone(), refuse(2, 9, 10, delayed(6))]);
+    taken.refuses([acquire(2, 13, 14, delayed(6))]);
+    taken.refuses([acquire(2, 13, 14, delayed(1))]);
+    taken.refuses([acquire(2, 9, 10, delayed(6))]);
     // If one process is told that the key is delayed, that holds for all of them.
-    let told = refuse(2, 13, 14, delayed(4));
-    accepted(&ALL, &[first.clone(), told.clone()]);
-    refused(&ALL, &[first.clone(), told, grant(3, 15, 16, 6, 25)]);
+    taken.accepts([acquire(2, 13, 14, delayed(4))]);
+    taken.refuses([acquire(2, 13, 14, delayed(4)), grant(3, 15, 16, 6, 25)]);
     // A clean end has no such effect.
-    let released = [first.clone(), release(1, 3, 4, 5)];
-    let then = |op: Op| [released[0].clone(), released[1].clone(), op];
-    accepted(&ALL, &then(grant(2, 5, 6, 6, 15)));
-    refused(&ALL, &then(refuse(2, 5, 6, delayed(5))));
+    taken.accepts([release(1, 3, 4, 5), grant(2, 5, 6, 6, 15)]);
+    taken.refuses([release(1, 3, 4, 5), acquire(2, 5, 6, delayed(5))]);
     // A revocation does.
-    let revoked = [first, revoke(2, 3, 4, 1, 5)];
-    let then = |op: Op| [revoked[0].clone(), revoked[1].clone(), op];
-    refused(&ALL, &then(grant(2, 6, 7, 6, 16)));
-    accepted(&ALL, &then(grant(2, 7, 8, 6, 17)));
-    accepted(&ALL, &then(refuse(2, 6, 7, delayed(3))));
+    let revoked = taken.and([revoke(2, 3, 4, 1, 5)]);
+    revoked.refuses([grant(2, 6, 7, 6, 16)]);
+    revoked.accepts([grant(2, 7, 8, 6, 17)]);
+    revoked.accepts([acquire(2, 6, 7, delayed(3))]);
 }
 
 #[test]
 fn a_minimum_hold_outlasts_the_release() {
-    let ops = [
-        with_options(0, 6, grant(1, 1, 2, 5, 11)),
-        release(1, 3, 4, 5),
-    ];
-    let then = |op: Op| [ops[0].clone(), ops[1].clone(), op];
-    refused(&ALL, &then(grant(2, 5, 6, 6, 15)));
-    accepted(&ALL, &then(grant(2, 6, 7, 6, 17)));
-    accepted(&ALL, &then(refuse(2, 5, 6, delayed(3))));
-    refused(&ALL, &then(refuse(2, 5, 6, delayed(6))));
+    let taken = given(ALL, [first().min_hold(6)]);
+    let released = taken.and([release(1, 3, 4, 5)]);
+    released.refuses([grant(2, 5, 6, 6, 15)]);
+    released.accepts([grant(2, 6, 7, 6, 17)]);
+    released.accepts([acquire(2, 5, 6, delayed(3))]);
+    released.refuses([acquire(2, 5, 6, delayed(6))]);
     // It is no lock-delay: the grant's time counts.
-    let [first, _] = ops;
-    accepted(&ALL, &[first.clone(), grant(2, 11, 12, 6, 21)]);
-    refused(&ALL, &[first, refuse(2, 11, 12, delayed(1))]);
+    taken.accepts([grant(2, 11, 12, 6, 21)]);
+    taken.refuses([acquire(2, 11, 12, delayed(1))]);
 }
 
 #[test]
 fn the_sessions_end_tells_whether_its_keys_have_a_lock_delay() {
-    let session = 3;
-    let ttl = TTL * MS;
-    let open = op(1, 1, 2, Ask::Open { session, ttl }, until(11));
-    let mut first = with_options(5, 0, grant(1, 3, 4, 5, 0));
-    if let (Ask::Acquire(request), Answer::Granted { least, most, .. }) =
-        (&mut first.ask, &mut first.answer)
-    {
-        request.session = Some(session);
-        (*least, *most) = (0, u64::MAX);
-    }
-    let ops = |end: Op, then: Op| [open.clone(), first.clone(), end, then];
-    let closed = op(1, 5, 6, Ask::Close { session }, Answer::Done);
-    accepted(&ALL, &ops(closed.clone(), grant(2, 7, 8, 6, 17)));
-    refused(&ALL, &ops(closed, refuse(2, 7, 8, delayed(3))));
-    let over = op(1, 12, 13, Ask::KeepAlive { session, ttl }, Answer::Over);
-    refused(&ALL, &ops(over.clone(), grant(2, 14, 15, 6, 25)));
-    accepted(&ALL, &ops(over.clone(), grant(2, 15, 16, 6, 25)));
-    accepted(&ALL, &ops(over, refuse(2, 14, 15, delayed(2))));
+    let lease = grant(1, 3, 4, 5, 0).lock_delay(5).in_session();
+    let taken = given(ALL, [open(), lease]);
+    taken.accepts([close(5, 6, Answer::Done), grant(2, 7, 8, 6, 17)]);
+    taken.refuses([close(5, 6, Answer::Done), acquire(2, 7, 8, delayed(3))]);
+    let expired = taken.and([keep_alive(12, 13, Answer::Over)]);
+    expired.refuses([grant(2, 14, 15, 6, 25)]);
+    expired.accepts([grant(2, 15, 16, 6, 25)]);
+    expired.accepts([acquire(2, 14, 15, delayed(2))]);
 }
 
 #[test]
 fn a_checkpoint_has_all_that_there_is() {
-    let first = grant(1, 1, 2, 5, 11);
-    let then = |op: Op| [first.clone(), op];
-    accepted(&ALL, &then(checkpoint(3, 4, &[(1, 5, 11)], 0, 5)));
+    let taken = given(ALL, [first()]);
+    let lists = |leases, floor| checkpoint(3, 4, leases, 0, floor);
+    taken.accepts([lists(&[(1, 5, 11)], 5)]);
     // It lacks the lease, has another's, another deadline, or one too many; or a token is above its
     // floor.
-    refused(&ALL, &then(checkpoint(3, 4, &[], 0, 5)));
-    refused(&ALL, &then(checkpoint(3, 4, &[(2, 5, 11)], 0, 5)));
-    refused(&ALL, &then(checkpoint(3, 4, &[(1, 5, 12)], 0, 5)));
-    refused(
-        &ALL,
-        &then(checkpoint(3, 4, &[(1, 5, 11), (2, 6, 11)], 0, 6)),
-    );
-    refused(&FENCED, &then(checkpoint(3, 4, &[(1, 5, 11)], 0, 4)));
+    taken.refuses([lists(&[], 5)]);
+    taken.refuses([lists(&[(2, 5, 11)], 5)]);
+    taken.refuses([lists(&[(1, 5, 12)], 5)]);
+    taken.refuses([lists(&[(1, 5, 11), (2, 6, 11)], 6)]);
+    taken.under(FENCED).refuses([lists(&[(1, 5, 11)], 4)]);
     // It says that the key is delayed, and it is not; and the other way round.
-    refused(&ALL, &then(checkpoint(12, 13, &[], 15, 5)));
-    accepted(&ALL, &then(checkpoint(12, 13, &[], 0, 5)));
-    let kept = with_options(5, 0, first.clone());
-    let then = |op: Op| [kept.clone(), op];
-    accepted(&ALL, &then(checkpoint(12, 13, &[], 16, 5)));
-    refused(&ALL, &then(checkpoint(12, 13, &[], 0, 5)));
-    refused(&ALL, &then(checkpoint(12, 13, &[], 30, 5)));
+    taken.refuses([checkpoint(12, 13, &[], 15, 5)]);
+    taken.accepts([checkpoint(12, 13, &[], 0, 5)]);
+    let with_delay = given(ALL, [first().lock_delay(5)]);
+    with_delay.accepts([checkpoint(12, 13, &[], 16, 5)]);
+    with_delay.refuses([checkpoint(12, 13, &[], 0, 5)]);
+    with_delay.refuses([checkpoint(12, 13, &[], 30, 5)]);
     // Beside a release it may have come before or after.
-    let ops = |op: Op| [first.clone(), release(1, 3, 6, 5), op];
-    accepted(&ALL, &ops(checkpoint(4, 5, &[], 0, 5)));
-    accepted(&ALL, &ops(checkpoint(4, 5, &[(1, 5, 11)], 0, 5)));
+    taken.accepts([release(1, 3, 6, 5), checkpoint(4, 5, &[], 0, 5)]);
+    taken.accepts([release(1, 3, 6, 5), checkpoint(4, 5, &[(1, 5, 11)], 0, 5)]);
     // A part of many keys is not in it; the whole is, with its deadline.
-    let mut part = grant(1, 1, 5, 5, 12);
-    if let Ask::Acquire(request) = &mut part.ask {
-        request.one_of_many = true;
-    }
-    let held = refuse(2, 2, 3, held(1, 5, 99));
-    let ops = |op: Op| [part.clone(), held.clone(), op];
-    accepted(&ALL, &ops(checkpoint(4, 5, &[], 0, 5)));
-    accepted(&ALL, &ops(checkpoint(4, 5, &[(1, 5, 12)], 0, 5)));
-    refused(&ALL, &ops(checkpoint(4, 5, &[(1, 5, 99)], 0, 5)));
-    refused(&ALL, &ops(checkpoint(6, 7, &[], 0, 5)));
+    let part = grant(1, 1, 5, 5, 12).one_of_many();
+    let seen = given(ALL, [part, acquire(2, 2, 3, held(1, 5, 99))]);
+    seen.accepts([checkpoint(4, 5, &[], 0, 5)]);
+    seen.accepts([checkpoint(4, 5, &[(1, 5, 12)], 0, 5)]);
+    seen.refuses([checkpoint(4, 5, &[(1, 5, 99)], 0, 5)]);
+    seen.refuses([checkpoint(6, 7, &[], 0, 5)]);
 }
 
 #[test]
 fn a_snapshot_has_the_waiters_in_their_order() {
-    let gives_up = |owner: usize, from: u64, queued| {
-        let ask = Ask::Acquire(request(owner as u64));
-        let mut op = waited(queued, op(owner, from, 10, ask, Answer::GaveUp));
-        op.dropped = Some((9, 9 * MS));
-        op
-    };
-    let ops = |view: Op| {
-        let waiters = [gives_up(2, 3, 4), gives_up(3, 5, 6)];
-        let [two, three] = waiters;
-        [grant(1, 1, 2, 5, 11), two, three, view]
-    };
-    accepted(&ALL, &ops(snapshot(7, 8, &[2, 3])));
-    refused(&ALL, &ops(snapshot(7, 8, &[3, 2])));
-    refused(&ALL, &ops(snapshot(7, 8, &[2])));
-    refused(&ALL, &ops(snapshot(7, 8, &[2, 3, 4])));
+    let waits = |owner, from| gives_up(owner, from, from + 1, 10).dropped(9);
+    let queue = given(ALL, [first(), waits(2, 3), waits(3, 5)]);
+    let lists = |waiters| snapshot(7, 8, (1, 5, 11), waiters);
+    queue.accepts([lists(&[2, 3])]);
+    queue.refuses([lists(&[3, 2])]);
+    queue.refuses([lists(&[2])]);
+    queue.refuses([lists(&[2, 3, 4])]);
 }
 
 /// Its leases were over before it looked, once before and once after it was seen to wait.
 #[test]
 fn a_waiter_that_is_held_up_is_overtaken_twice() {
-    let waits = |owner: usize, from: u64, to: u64, token: u64, until: u64| {
-        waited(from + 1, grant(owner, from, to, token, until))
-    };
-    let ops = |ttl: u64| {
-        let mut late = waits(2, 3, 60, 10, 59 + ttl);
-        if let Ask::Acquire(request) = &mut late.ask {
-            request.ttl = ttl * MS;
-        }
-        let mut view = snapshot(27, 28, &[2]);
-        if let Answer::Everyone(all) = &mut view.answer {
-            let seen = &mut all.holders[0];
-            (seen.owner, seen.token) = (3, 7);
-            (seen.from, seen.till) = (35 * MS, 35 * MS);
-        }
-        let (third, fourth) = (waits(3, 5, 26, 7, 35), waits(4, 29, 50, 9, 59));
-        [grant(1, 1, 2, 5, 11), late, third, view, fourth]
-    };
-    accepted(&[Spec::FencedMutex, Spec::Modes], &ops(10));
-    refused(&[Spec::FencedMutex, Spec::Modes], &ops(29));
-}
-
-/// One that enters, or may be entered, with a TTL and a limit of its own. The lease lasts until
-/// then.
-fn entry(from: u64, (ttl, limit): (u64, u64), until: u64) -> Op {
-    let mut op = enter(1, from, from + 1, 5, until);
-    if let Ask::Acquire(request) = &mut op.ask {
-        (request.ttl, request.limit) = (ttl * MS, limit * MS);
-    }
-    op.answer = Answer::Granted {
-        token: 5,
-        least: from * MS,
-        most: until * MS,
-    };
-    op
-}
-
-fn by_guard(guard: u32, mut op: Op) -> Op {
-    if let Ask::Renew { by, .. } | Ask::Release { by, .. } = &mut op.ask {
-        *by = By::Guard(guard);
-    }
-    op
-}
-
-/// An outer entry, one from 3 to 6, and then that.
-fn left(outer: &Op, inner: &Op, then: Op) -> [Op; 4] {
-    let leave = by_guard(3, release(1, 5, 6, 5));
-    [outer.clone(), inner.clone(), leave, then]
+    let third = grant(3, 5, 26, 7, 35).queued(6);
+    let view = snapshot(27, 28, (3, 7, 35), &[2]);
+    let fourth = grant(4, 29, 50, 9, 59).queued(30);
+    let others = given(&[FencedMutex, Modes], [first(), third, view, fourth]);
+    let late = |ttl| grant(2, 3, 60, 10, 59 + ttl).queued(4).ttl(ttl);
+    others.accepts([late(10)]);
+    others.refuses([late(29)]);
 }
 
 #[test]
 fn an_entry_takes_its_limit_and_its_ttl_with_it() {
-    let outer = entry(1, (30, 0), 31);
-    let inner = entry(3, (10, 4), 31);
-    let all = |then| left(&outer, &inner, then);
+    let outer = given(REENTRANT, [entry(1, 30, 31)]);
+    let limited = entry(3, 10, 31).asking(|request| request.limit = 4 * MS);
+    let leave = release(1, 5, 6, 5).by_guard(3);
+    let left = outer.and([&limited, &leave]);
     // The lease would be over by the limit of the inner one.
-    refused(&REENTRANT, &all(over(2, 10, 11, 5)));
-    refused(&REENTRANT, &all(grant(2, 10, 11, 6, 20)));
-    accepted(&REENTRANT, &all(live(2, 10, 11, (1, 5, 31))));
-    let renewed = |until| by_guard(1, renew(1, 25, 26, 5, until));
-    refused(&REENTRANT, &all(renewed(until(31))));
-    accepted(&REENTRANT, &all(renewed(until(35))));
+    left.refuses([over(2, 10, 11, 5)]);
+    left.refuses([grant(2, 10, 11, 6, 20)]);
+    left.accepts([live(2, 10, 11, (1, 5, 31))]);
+    left.refuses([renew(1, 25, 26, 5, until(31)).by_guard(1)]);
+    left.accepts([renew(1, 25, 26, 5, until(35)).by_guard(1)]);
     // A renewal of the inner one is its own, and told so.
-    let renewed = |to| by_guard(3, renew(1, 5, 6, 5, until(to)));
-    let inner = entry(3, (10, 0), 31);
-    accepted(&REENTRANT, &[outer.clone(), inner.clone(), renewed(15)]);
-    refused(&REENTRANT, &[outer, inner, renewed(31)]);
+    outer.accepts([entry(3, 10, 31), renew(1, 5, 6, 5, until(15)).by_guard(3)]);
+    outer.refuses([entry(3, 10, 31), renew(1, 5, 6, 5, until(31)).by_guard(3)]);
     // And a longer one that has been left holds the key no longer.
-    let outer = entry(1, (10, 0), 11);
-    let inner = entry(3, (30, 0), 33);
-    let all = |then| left(&outer, &inner, then);
-    accepted(&REENTRANT, &all(grant(2, 13, 14, 6, 23)));
-    refused(&REENTRANT, &all(live(2, 14, 15, (1, 5, 33))));
-    refused(&REENTRANT, &all(refuse(2, 14, 15, held(1, 5, 18))));
+    let left = given(REENTRANT, [entry(1, 10, 11), entry(3, 30, 33), leave]);
+    left.accepts([grant(2, 13, 14, 6, 23)]);
+    left.refuses([live(2, 14, 15, (1, 5, 33))]);
+    left.refuses([acquire(2, 14, 15, held(1, 5, 18))]);
 }
 
 #[test]
 fn an_entry_that_is_lost_lapses_at_its_own_deadline() {
     // The outer one ends at 13 at the latest, and is never left.
-    let outer = entry(1, (10, 0), 11);
-    let inner = entry(9, (10, 0), 19);
-    let leave = by_guard(9, release(1, 14, 15, 5));
-    let all = |then| [outer.clone(), inner.clone(), leave.clone(), then];
-    accepted(&REENTRANT, &all(grant(2, 16, 17, 6, 26)));
-    refused(&REENTRANT, &all(refuse(2, 16, 17, held(1, 5, 2))));
+    let (outer, inner) = (entry(1, 10, 11), entry(9, 10, 19));
+    let leave = release(1, 14, 15, 5).by_guard(9);
+    let both = given(REENTRANT, [&outer, &inner]);
+    both.accepts([&leave, &grant(2, 16, 17, 6, 26)]);
+    both.refuses([&leave, &acquire(2, 16, 17, held(1, 5, 2))]);
     // Its guard is as good as the lease, and renews it.
-    let renewed = by_guard(1, renew(1, 14, 15, 5, until(24)));
-    let kept = [outer.clone(), inner.clone(), renewed, over(2, 20, 21, 5)];
-    refused(&REENTRANT, &kept);
+    let renewal = renew(1, 14, 15, 5, until(24)).by_guard(1);
+    both.refuses([renewal, over(2, 20, 21, 5)]);
     // Its lock-delay has begun at its deadline.
-    let outer = with_options(9, 0, outer);
-    let all = |then| [outer.clone(), inner.clone(), leave.clone(), then];
-    refused(&REENTRANT, &all(grant(2, 16, 17, 6, 26)));
-    accepted(&REENTRANT, &all(refuse(2, 16, 17, delayed(4))));
-    refused(&REENTRANT, &all(refuse(2, 16, 17, delayed(9))));
-    accepted(&REENTRANT, &all(grant(2, 21, 22, 6, 31)));
+    let left = given(REENTRANT, [outer.lock_delay(9), inner, leave]);
+    left.refuses([grant(2, 16, 17, 6, 26)]);
+    left.accepts([acquire(2, 16, 17, delayed(4))]);
+    left.refuses([acquire(2, 16, 17, delayed(9))]);
+    left.accepts([grant(2, 21, 22, 6, 31)]);
 }
 
 #[test]
 fn an_entry_takes_its_lock_delay_with_it_but_not_its_minimum_hold() {
-    let outer = entry(1, (10, 0), 11);
-    let inner = entry(3, (5, 0), 11);
-    let delay = with_options(9, 0, inner.clone());
-    accepted(&REENTRANT, &left(&outer, &delay, grant(2, 13, 14, 6, 23)));
-    refused(
-        &REENTRANT,
-        &left(&outer, &delay, refuse(2, 14, 15, delayed(4))),
-    );
-    let hold = with_options(0, 15, inner);
-    refused(&REENTRANT, &left(&outer, &hold, grant(2, 13, 14, 6, 23)));
-    accepted(
-        &REENTRANT,
-        &left(&outer, &hold, refuse(2, 14, 15, delayed(4))),
-    );
+    let (inner, leave) = (entry(3, 5, 11), release(1, 5, 6, 5).by_guard(3));
+    let left = given(REENTRANT, [entry(1, 10, 11), leave]);
+    left.accepts([inner.lock_delay(9), grant(2, 13, 14, 6, 23)]);
+    left.refuses([inner.lock_delay(9), acquire(2, 14, 15, delayed(4))]);
+    left.refuses([inner.min_hold(15), grant(2, 13, 14, 6, 23)]);
+    left.accepts([inner.min_hold(15), acquire(2, 14, 15, delayed(4))]);
 }
 
 #[test]
 fn the_strongest_mode_of_the_entries_holds() {
-    let modes = &[Spec::Modes];
-    let (outer, inner) = (entry(1, (10, 0), 11), entry(3, (10, 0), 13));
-    let (token, guard) = (5, 3);
-    let weaker = op(1, 5, 6, Ask::Downgrade { token, guard }, Answer::Done);
-    let both = [outer, inner, weaker];
-    let then = |ops: &[Op]| [&both[..], ops].concat();
-    let shares = |from| share(2, from, from + 1, 6, from + 10);
+    let weaker = op(1, 5, 6, Ask::Downgrade(guard(3)), Answer::Done);
+    let both = given(MODES, [entry(1, 10, 11), entry(3, 10, 13), weaker]);
+    let shares = |from| share(2, from, from + 1, 6, from + TTL);
     // The outer entry is exclusive still.
-    refused(modes, &then(&[shares(7)]));
-    let denied = with_mode(Mode::Shared, refuse(2, 7, 8, held(1, 5, 5)));
-    accepted(modes, &then(std::slice::from_ref(&denied)));
-    accepted(modes, &then(&[live(2, 7, 8, (1, 5, 13))]));
-    let leave = by_guard(1, release(1, 7, 8, 5));
-    accepted(modes, &then(&[leave.clone(), shares(9)]));
-    let late = Op {
-        id: 9,
-        call: 9,
-        ret: 10,
-        lo: 9 * MS,
-        hi: 10 * MS,
-        answer: held(1, 5, 3),
-        ..denied
-    };
-    refused(modes, &then(&[leave, late]));
+    both.refuses([shares(7)]);
+    both.accepts([shares(7).told(held(1, 5, 5))]);
+    both.accepts([live(2, 7, 8, (1, 5, 13))]);
+    let left = both.and([release(1, 7, 8, 5).by_guard(1)]);
+    left.accepts([shares(9)]);
+    left.refuses([shares(9).told(held(1, 5, 3))]);
     // Or has lapsed.
-    accepted(modes, &then(&[shares(11)]));
+    both.accepts([shares(11)]);
 }
 
 #[test]
 fn a_release_by_token_gives_back_the_entry_without_a_guard() {
-    let outer = entry(1, (10, 0), 11);
-    let inner = entry(3, (20, 0), 23);
-    let by_token = release(2, 5, 6, 5);
-    let all = |then| [outer.clone(), inner.clone(), by_token.clone(), then];
-    let told = |guard, answer| by_guard(guard, renew(1, 7, 8, 5, answer));
-    accepted(&REENTRANT, &all(told(1, Answer::Over)));
-    refused(&REENTRANT, &all(told(3, Answer::Over)));
-    accepted(&REENTRANT, &all(told(3, until(23))));
-    refused(&REENTRANT, &all(told(1, until(17))));
+    let inner = given(REENTRANT, [entry(3, 20, 23), release(2, 5, 6, 5)]);
+    let told = |guard, answer| renew(1, 7, 8, 5, answer).by_guard(guard);
+    let plain = inner.and([entry(1, 10, 11)]);
+    plain.accepts([told(1, Answer::Over)]);
+    plain.refuses([told(3, Answer::Over)]);
+    plain.accepts([told(3, until(23))]);
+    plain.refuses([told(1, until(17))]);
     // The outer one has a guard as far as the manager knows, and the inner one is the latest;
     // unless it is detached.
-    let outer = with_options(1, 0, outer);
-    let all = |then| [outer.clone(), inner.clone(), by_token.clone(), then];
-    accepted(&REENTRANT, &all(told(3, Answer::Over)));
-    refused(&REENTRANT, &all(told(1, Answer::Over)));
-    let (token, guard) = (5, 1);
-    let detached = op(1, 4, 4, Ask::Detach { token, guard }, Answer::Done);
-    let [a, b, c, d] = all(told(3, Answer::Over));
-    refused(&REENTRANT, &[a, b, detached, c, d]);
+    let guarded = inner.and([entry(1, 10, 11).lock_delay(1)]);
+    guarded.accepts([told(3, Answer::Over)]);
+    guarded.refuses([told(1, Answer::Over)]);
+    let detach = op(1, 4, 4, Ask::Detach(guard(1)), Answer::Done);
+    guarded.refuses([detach, told(3, Answer::Over)]);
 }
 
 #[test]
 fn a_cancelled_entry_leaves_no_trace() {
     // Both wait as one owner; the one that gives up may have entered the lease of the other.
-    let first = grant(2, 1, 2, 4, 11);
-    let heard = waited(4, enter(1, 3, 8, 5, 17));
-    let mut gives_up = with_options(0, 30, waited(6, enter(1, 5, 14, 0, 0)));
-    (gives_up.process, gives_up.answer) = (3, Answer::GaveUp);
-    gives_up.dropped = Some((13, 13 * MS));
-    let freed = release(2, 7, 7, 4);
-    let leave = by_guard(3, release(1, 9, 10, 5));
-    let all = |then| {
-        let (first, heard) = (first.clone(), heard.clone());
-        [
-            first,
-            heard,
-            gives_up.clone(),
-            freed.clone(),
-            leave.clone(),
-            then,
-        ]
-    };
+    let freed = given(REENTRANT, [grant(2, 1, 2, 4, 11), release(2, 7, 7, 4)]);
+    let heard = enter(1, 3, 8, 5, 17).queued(4);
+    let mut cancelled = enter(1, 5, 14, 0, 0).queued(6).min_hold(30).dropped(13);
+    (cancelled.process, cancelled.answer) = (3, Answer::GaveUp);
+    let left = freed.and([heard, cancelled, release(1, 9, 10, 5).by_guard(3)]);
     // It held the key when the other had left.
-    accepted(&REENTRANT, &all(refuse(4, 11, 12, held(1, 5, 5))));
-    accepted(&REENTRANT, &all(grant(4, 15, 16, 6, 25)));
-    refused(&REENTRANT, &all(refuse(4, 15, 16, held(1, 5, 1))));
-    refused(&REENTRANT, &all(refuse(4, 15, 16, delayed(19))));
+    left.accepts([acquire(4, 11, 12, held(1, 5, 5))]);
+    left.accepts([grant(4, 15, 16, 6, 25)]);
+    left.refuses([acquire(4, 15, 16, held(1, 5, 1))]);
+    left.refuses([acquire(4, 15, 16, delayed(19))]);
 }
 
 #[test]
 fn an_upgrade_keeps_other_entries_and_their_minimum_holds() {
-    let modes = &[Spec::Modes];
-    let outer = with_mode(Mode::Shared, entry(1, (10, 0), 11));
-    let inner = with_mode(Mode::Shared, entry(3, (10, 0), 13));
-    let (token, guard, ttl) = (5, 1, TTL * MS);
-    let upgraded = Ask::Upgrade {
-        token,
-        guard,
-        from: Mode::Shared,
-        to: Mode::Exclusive,
-        ttl,
-    };
-    let upgraded = op(1, 5, 6, upgraded, granted(6, 15));
-    let leave = by_guard(1, release(1, 7, 8, 6));
-    let before = |inner: Op| vec![outer.clone(), inner, upgraded.clone(), leave.clone()];
-    let early = vec![grant(2, 9, 10, 7, 19)];
-    refused(modes, &[before(inner.clone()), early].concat());
-    let all =
-        |inner: Op, then| [before(inner), vec![by_guard(3, release(1, 9, 10, 5)), then]].concat();
-    let (free, kept) = (grant(2, 11, 12, 7, 21), refuse(2, 11, 12, delayed(7)));
-    accepted(modes, &all(inner.clone(), free.clone()));
-    refused(modes, &all(inner.clone(), kept.clone()));
-    let inner = with_options(0, 15, inner);
-    refused(modes, &all(inner.clone(), free));
-    accepted(modes, &all(inner, kept));
+    let outer = entry(1, 10, 11).mode(Mode::Shared);
+    let inner = entry(3, 10, 13).mode(Mode::Shared);
+    let rises = upgrade(1, 5, guard(1), (Mode::Shared, Mode::Exclusive)).told(granted(6, 15));
+    let outer_left = given(MODES, [outer, rises, release(1, 7, 8, 6).by_guard(1)]);
+    outer_left.refuses([&inner, &grant(2, 9, 10, 7, 19)]);
+    let both_left = outer_left.and([release(1, 9, 10, 5).by_guard(3)]);
+    let (free, kept) = (grant(2, 11, 12, 7, 21), acquire(2, 11, 12, delayed(7)));
+    both_left.accepts([&inner, &free]);
+    both_left.refuses([&inner, &kept]);
+    both_left.refuses([inner.min_hold(15), free]);
+    both_left.accepts([inner.min_hold(15), kept]);
 }
 
 #[test]
 fn an_acquisition_of_many_keys_that_is_held_up_loses_its_place() {
-    let first = grant(1, 1, 2, 5, 11);
-    let mut held_up = waited(4, grant(2, 3, 30, 7, 40));
-    let next = waited(6, grant(3, 5, 14, 6, 24));
-    let all = |held_up: &Op| {
-        let view = snapshot(7, 8, &[2, 3]);
-        [first.clone(), held_up.clone(), next.clone(), view]
-    };
-    refused(&FENCED, &all(&held_up));
-    if let Ask::Acquire(request) = &mut held_up.ask {
-        request.one_of_many = true;
-    }
-    accepted(&FENCED, &all(&held_up));
+    let seen = given(FENCED, [first(), snapshot(7, 8, (1, 5, 11), &[2, 3])]);
+    let held_up = grant(2, 3, 30, 7, 40).queued(4);
+    let next = |to| grant(3, 5, to, 6, to + TTL).queued(6);
+    seen.refuses([&held_up, &next(14)]);
+    seen.accepts([held_up.one_of_many(), next(14)]);
     // Not within its first TTL.
-    let [first, held_up, mut next, view] = all(&held_up);
-    (next.ret, next.hi, next.answer) = (12, 12 * MS, granted(6, 22));
-    refused(&FENCED, &[first, held_up, next, view]);
+    seen.refuses([held_up.one_of_many(), next(12)]);
 }
