@@ -1,6 +1,7 @@
 //! Threads that meet: leases, waiters and all modes under fire, and races that were lost once.
 //! `.ci/long` has them optimised too. On manual clocks, unless said otherwise.
 
+mod occupancy;
 mod races;
 mod ranges;
 mod storm;
@@ -10,13 +11,13 @@ mod waiters;
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use tenure::{FencingToken, Lease, ReleaseError, RenewError};
+use tenure::{FencingToken, Lease, LockManager, ReleaseError, RenewError};
 use tenure_test_support::setup::{HOUR, manual};
-use tenure_test_support::threads::{on_threads, spin};
+use tenure_test_support::threads::{on_threads, spin, while_repeating};
 
 const THREADS: u64 = 4;
 
@@ -26,6 +27,13 @@ fn scaled(optimised: u64) -> u64 {
     } else {
         optimised
     }
+}
+
+/// Acquires a key that must be free, for an hour.
+#[track_caller]
+fn take(manager: &LockManager, key: u64, owner: u64) -> Lease<'_> {
+    let lease = manager.try_acquire(key, owner, HOUR);
+    lease.expect("the key is free")
 }
 
 /// I1, I2: a plain read and write under a lease loses no update, and tokens rise in the order of
@@ -83,41 +91,33 @@ fn growth_and_shrinking_under_fire_lose_nothing() {
     let block = scaled(200_000) / THREADS;
     let (manager, _clock) = manual();
     let kept: Vec<_> = (0..KEPT)
-        .map(|key| {
-            manager
-                .try_acquire(u64::MAX - key, key, HOUR)
-                .expect("the key is free")
-        })
+        .map(|key| take(&manager, u64::MAX - key, key))
         .collect();
     let last: Vec<Mutex<Vec<u64>>> = (0..THREADS)
         .map(|_| Mutex::new(vec![0; block as usize]))
         .collect();
-    let (running, peak) = (AtomicBool::new(true), AtomicU64::new(0));
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while running.load(Ordering::Acquire) {
-                for lease in &kept {
-                    assert!(lease.renew(HOUR).is_ok(), "I3: {lease:?}");
-                    let holder = manager.holder(lease.key());
-                    assert_eq!(holder.map(|h| h.token), Some(lease.token()), "I3");
-                    assert!(manager.validate(lease.key(), lease.token()).is_ok(), "I3");
-                    assert!(manager.try_acquire(lease.key(), 99, HOUR).is_err(), "I1");
-                }
-                let seen: Vec<_> = manager.iter().filter(|h| h.owner.0 < KEPT).collect();
-                let keys: HashSet<_> = seen.iter().map(|h| h.key).collect();
-                assert_eq!((seen.len(), keys.len()), (KEPT as usize, KEPT as usize));
-                manager.advance();
-            }
-        });
-        let done = scopeguard::guard((), |()| running.store(false, Ordering::Release));
+    let peak = AtomicU64::new(0);
+    let check_kept = || {
+        for lease in &kept {
+            assert!(lease.renew(HOUR).is_ok(), "I3: {lease:?}");
+            let holder = manager.holder(lease.key());
+            assert_eq!(holder.map(|h| h.token), Some(lease.token()), "I3");
+            assert!(manager.validate(lease.key(), lease.token()).is_ok(), "I3");
+            assert!(manager.try_acquire(lease.key(), 99, HOUR).is_err(), "I1");
+        }
+        let seen: Vec<_> = manager.iter().filter(|h| h.owner.0 < KEPT).collect();
+        let keys: HashSet<_> = seen.iter().map(|h| h.key).collect();
+        assert_eq!((seen.len(), keys.len()), (KEPT as usize, KEPT as usize));
+        manager.advance();
+    };
+    while_repeating(check_kept, || {
         on_threads(0..THREADS, |number| {
             for round in 0..ROUNDS {
                 let mine = (number + round) % THREADS;
                 let mut last = last[mine as usize].lock().unwrap();
                 let mut leases = Vec::new();
                 for (key, last) in (mine * block..).zip(last.iter_mut()) {
-                    let lease = manager.try_acquire(key, 100 + number, HOUR);
-                    let lease = lease.expect("the key is free");
+                    let lease = take(&manager, key, 100 + number);
                     let token = lease.token().get();
                     assert!(token > *last, "I2: {token} after {last}");
                     *last = token;
@@ -132,7 +132,6 @@ fn growth_and_shrinking_under_fire_lose_nothing() {
                 }
             }
         });
-        drop(done);
     });
     assert_eq!(manager.len(), KEPT as usize);
     assert_eq!(manager.stats().expired + manager.stats().revoked, 0, "I3");
@@ -164,18 +163,12 @@ fn panics_release_and_crashes_expire() {
         for key in (number..KEYS).step_by(THREADS as usize) {
             // Told apart by their payload from a failed assertion.
             let unwound = catch_unwind(AssertUnwindSafe(|| {
-                let _lease = manager
-                    .try_acquire(key, number, HOUR)
-                    .expect("the key is free");
+                let _lease = take(&manager, key, number);
                 std::panic::resume_unwind(Box::new(key));
             }));
             let payload = unwound.expect_err("it panics").downcast::<u64>();
             assert_eq!(payload.ok(), Some(Box::new(key)));
-            std::mem::forget(
-                manager
-                    .try_acquire(key, number, HOUR)
-                    .expect("it was given back"),
-            );
+            std::mem::forget(take(&manager, key, number));
         }
     });
     assert_eq!(manager.len(), KEYS as usize);
@@ -197,19 +190,9 @@ fn panics_release_and_crashes_expire() {
 #[test]
 fn an_owned_lease_travels_between_threads() {
     let (manager, clock) = manual();
-    let leases: Vec<Lease<'static>> = thread::scope(|scope| {
-        let made = scope.spawn(|| {
-            (0..2_000_u64)
-                .map(|key| {
-                    manager
-                        .try_acquire(key, 1, HOUR)
-                        .expect("the key is free")
-                        .into_owned()
-                })
-                .collect()
-        });
-        made.join().expect("all were free")
-    });
+    let owned = |key| take(&manager, key, 1).into_owned();
+    let make = || (0..2_000).map(owned).collect::<Vec<_>>();
+    let leases = thread::scope(|scope| scope.spawn(make).join().expect("all were free"));
     clock.advance(HOUR / 2);
     let renewed = thread::spawn(move || {
         assert!(leases.iter().all(|lease| lease.renew(HOUR).is_ok()));
@@ -232,28 +215,19 @@ fn a_renewal_by_token_may_meet_a_cell_that_has_gone_on_to_another_era() {
     let day = 24 * HOUR;
     clock.advance(300 * day);
     let token = AtomicU64::new(1);
-    let done = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let renewer = scope.spawn(|| {
-            while !done.load(Ordering::Relaxed) {
-                let token = FencingToken::new(token.load(Ordering::Relaxed)).expect("in range");
-                let renewed = manager.renew(1, token, HOUR);
-                assert!(!matches!(renewed, Err(RenewError::OutOfMemory)));
-            }
-        });
-        for _ in 0..if cfg!(debug_assertions) {
-            300_000
-        } else {
-            3_000_000
-        } {
+    let renew = || {
+        let token = FencingToken::new(token.load(Ordering::Relaxed)).expect("in range");
+        let renewed = manager.renew(1, token, HOUR);
+        assert!(!matches!(renewed, Err(RenewError::OutOfMemory)));
+    };
+    while_repeating(renew, || {
+        for _ in 0..scaled(3_000_000) {
             let near = manager.try_acquire(1, 1, HOUR).expect("it is free");
             token.store(near.token().get(), Ordering::Relaxed);
             near.release().expect("it is live");
             let far = manager.try_acquire(2, 1, 200 * day).expect("it is free");
             far.release().expect("it is live");
         }
-        done.store(true, Ordering::Relaxed);
-        renewer.join().expect("no renewal panics");
     });
 }
 
@@ -261,22 +235,12 @@ fn a_renewal_by_token_may_meet_a_cell_that_has_gone_on_to_another_era() {
 #[test]
 fn threads_that_end_give_their_cells_back() {
     let (manager, _clock) = manual();
-    let generation = |first: u64| {
-        thread::scope(|scope| {
-            for number in 0..THREADS {
-                let manager = &manager;
-                scope.spawn(move || {
-                    let keys = (first + number) * 1_000..(first + number) * 1_000 + 200;
-                    let leases: Vec<_> = keys
-                        .map(|key| manager.try_acquire(key, number, HOUR).expect("it is free"))
-                        .collect();
-                    assert!(leases.iter().all(Lease::is_live));
-                });
-            }
+    for round in 0..scaled(2_000) {
+        on_threads(0..THREADS, |number| {
+            let keys = ((round * THREADS + number) * 1_000..).take(200);
+            let leases: Vec<_> = keys.map(|key| take(&manager, key, number)).collect();
+            assert!(leases.iter().all(Lease::is_live));
         });
-    };
-    for round in 0..if cfg!(debug_assertions) { 200 } else { 2_000 } {
-        generation(round * THREADS);
     }
     // A generation may start before the last one has given everything back, whose threads are
     // joined before their thread-locals go. One cell that each thread kept would be several times
@@ -304,9 +268,7 @@ fn a_lease_may_end_while_its_thread_does() {
             }
             LAST.with(|last| {
                 for key in 0..20_u64 {
-                    let lease = theirs
-                        .try_acquire(key, 1, HOUR)
-                        .expect("the last thread is over");
+                    let lease = take(&theirs, key, 1);
                     last.lock().unwrap().push(lease.into_owned());
                 }
             });
@@ -322,35 +284,22 @@ fn a_lease_may_end_while_its_thread_does() {
 fn leases_in_use_are_told_when_their_manager_goes() {
     for round in 0..scaled(1_000) {
         let (manager, _clock) = manual();
-        let leases: Vec<Lease<'static>> = (0..THREADS)
-            .map(|key| {
-                manager
-                    .try_acquire(key, key, HOUR)
-                    .expect("the key is free")
-                    .into_owned()
-            })
-            .collect();
-        let threads: Vec<_> = leases
-            .into_iter()
-            .map(|lease| {
-                thread::spawn(move || {
-                    while lease.renew(HOUR).is_ok() {
-                        thread::yield_now();
-                    }
-                    assert_eq!(lease.renew(HOUR), Err(RenewError::Closed));
-                    assert!(!lease.is_live());
-                    assert_eq!(lease.release(), Err(ReleaseError::Closed));
-                })
-            })
-            .collect();
+        let renew_until_told = |lease: Lease<'static>| {
+            while lease.renew(HOUR).is_ok() {
+                thread::yield_now();
+            }
+            assert_eq!(lease.renew(HOUR), Err(RenewError::Closed));
+            assert!(!lease.is_live());
+            assert_eq!(lease.release(), Err(ReleaseError::Closed));
+        };
+        let leases = (0..THREADS).map(|key| take(&manager, key, key).into_owned());
+        let spawn = |lease| thread::spawn(move || renew_until_told(lease));
+        let threads: Vec<_> = leases.map(spawn).collect();
         spin(round % 100);
         drop(manager);
-        assert!(
-            threads
-                .into_iter()
-                .map(thread::JoinHandle::join)
-                .all(|ended| ended.is_ok())
-        );
+        for thread in threads {
+            thread.join().expect("it was told");
+        }
     }
 }
 
@@ -372,10 +321,6 @@ fn managers_side_by_side_do_not_mix() {
             assert_eq!((manager.advance(), manager.len()), (1, 0));
         }
     }
-    assert!(
-        tokens
-            .iter()
-            .all(|tokens| tokens.is_sorted_by(|a, b| a < b)),
-        "I2"
-    );
+    let rise = |tokens: &Vec<_>| tokens.is_sorted_by(|earlier, later| earlier < later);
+    assert!(tokens.iter().all(rise), "I2");
 }

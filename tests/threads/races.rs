@@ -1,17 +1,16 @@
 //! Races that were lost once.
 
-use std::future::Future;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier};
-use std::task::{Context, Wake, Waker};
+use std::task::{Wake, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::{AcquireError, FencingToken, LockManager, ManualClock, Mode};
+use tenure::{AcquireError, FencingToken, Lease, LockManager, Mode};
 use tenure_test_support::patience::{eventually, give_way};
-use tenure_test_support::setup::{hold, limited, manual, ms};
-use tenure_test_support::task::Task;
+use tenure_test_support::setup::{HOUR, hold, limited, manual, manual_with, ms};
+use tenure_test_support::task::{Task, waiting};
 use tenure_test_support::threads::{spin, while_repeating};
 
 use crate::scaled;
@@ -23,7 +22,6 @@ use crate::scaled;
 #[test]
 fn a_release_that_races_with_an_entry_frees_the_key() {
     let (manager, _clock) = manual();
-    let ttl = Duration::from_secs(3600);
     let start = Barrier::new(2);
     let end = Barrier::new(2);
     let over = AtomicBool::new(false);
@@ -38,7 +36,7 @@ fn a_release_that_races_with_an_entry_frees_the_key() {
                     return;
                 }
                 spin(random.u64(..60));
-                let entered = manager.acquire("k", 1, ttl).reentrant().try_now();
+                let entered = manager.acquire("k", 1, HOUR).reentrant().try_now();
                 drop(entered);
                 end.wait();
             }
@@ -46,9 +44,9 @@ fn a_release_that_races_with_an_entry_frees_the_key() {
         let mut random = fastrand::Rng::with_seed(2);
         let began = Instant::now();
         for _ in 0..rounds {
-            let held = manager.try_acquire("k", 9, ttl).expect("free");
-            let mut first = Task::pending(manager.acquire("k", 1, ttl));
-            let mut second = Task::pending(manager.acquire("k", 2, ttl));
+            let held = manager.try_acquire("k", 9, HOUR).expect("free");
+            let mut first = Task::pending(manager.acquire("k", 1, HOUR));
+            let mut second = Task::pending(manager.acquire("k", 2, HOUR));
             drop(held);
             let lease = first.granted();
             start.wait();
@@ -79,38 +77,19 @@ fn a_release_that_races_with_an_entry_frees_the_key() {
 #[test]
 fn a_waiter_of_a_full_manager_takes_over_its_keys_own_slot() {
     let (manager, _) = limited(1);
-    let ttl = Duration::from_secs(3600);
-    let refused = AtomicUsize::new(0);
-    let meddle = || {
-        // Finds the mark, and serves the queue.
-        if let Ok(lease) = manager.try_acquire("k", 7, ttl) {
-            drop(lease);
-        }
-    };
+    // Finds the mark, and serves the queue.
+    let meddle = || drop(manager.try_acquire("k", 7, HOUR));
     while_repeating(meddle, || {
         let began = Instant::now();
         while began.elapsed() < Duration::from_secs(2) {
-            let Ok(held) = manager.acquire("k", 1, ttl).wait_timeout(ms(100)) else {
+            let Ok(held) = manager.acquire("k", 1, HOUR).wait_timeout(ms(100)) else {
                 continue;
             };
-            let mut waiting = Task::pending(manager.acquire("k", 2, ttl));
+            let mut waiter = Task::pending(manager.acquire("k", 2, HOUR));
             drop(held);
-            match waiting.poll() {
-                Some(Ok(lease)) => drop(lease),
-                Some(Err(AcquireError::CapacityExceeded { .. })) => {
-                    refused.fetch_add(1, Ordering::Relaxed);
-                }
-                other => {
-                    panic!("{other:?}");
-                }
-            }
+            drop(waiter.granted());
         }
     });
-    assert_eq!(
-        refused.into_inner(),
-        0,
-        "waiters refused for want of a slot"
-    );
 }
 
 /// Uses the manager when it is dropped, as a waker may (I10).
@@ -122,10 +101,7 @@ impl Wake for Drops {
 
 impl Drop for Drops {
     fn drop(&mut self) {
-        let mut waits = std::pin::pin!(self.0.acquire("c", 4, ms(1000)));
-        let waker = Waker::noop();
-        let polled = waits.as_mut().poll(&mut Context::from_waker(waker));
-        assert!(polled.is_pending());
+        drop(Task::pending(self.0.acquire("c", 4, ms(1000))));
     }
 }
 
@@ -133,45 +109,31 @@ impl Drop for Drops {
 /// waker, go under the detector's lock.
 #[test]
 fn a_waker_is_not_dropped_under_the_detectors_lock() {
-    let manager = Arc::new(
-        LockManager::builder()
-            .clock(ManualClock::new())
-            .driver(false)
-            .deadlock_detection(10)
-            .build()
-            .expect("in order"),
-    );
+    let manager = Arc::new(manual_with(LockManager::builder().deadlock_detection(10)).0);
     let progress = Arc::new(AtomicUsize::new(0));
     let over = Arc::new(AtomicBool::new(false));
-    let ttl = Duration::from_secs(3600);
     for (key, owner) in [("a", 1), ("b", 2), ("c", 5)] {
-        hold(&manager, key, owner, ttl);
+        hold(&manager, key, owner, HOUR);
     }
-    {
-        let (manager, over) = (Arc::clone(&manager), Arc::clone(&over));
+    // Not scoped, so that a deadlock fails the test instead of blocking it.
+    let repeat = |step: fn(&Arc<LockManager>, &AtomicUsize)| {
+        let (manager, progress, over) = (manager.clone(), progress.clone(), over.clone());
         thread::spawn(move || {
             while !over.load(Ordering::Relaxed) {
-                let mut waits = Box::pin(manager.acquire("a", 2, ttl));
-                let waker = Waker::from(Arc::new(Drops(Arc::clone(&manager))));
-                let polled = waits.as_mut().poll(&mut Context::from_waker(&waker));
-                assert!(polled.is_pending());
-                drop(waker);
-                drop(waits);
+                step(&manager, &progress);
             }
         });
-    }
-    {
-        let (manager, over) = (Arc::clone(&manager), Arc::clone(&over));
-        let progress = Arc::clone(&progress);
-        thread::spawn(move || {
-            while !over.load(Ordering::Relaxed) {
-                let mut waits = std::pin::pin!(manager.acquire("b", 3, ttl));
-                let polled = waits.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-                assert!(polled.is_pending());
-                progress.fetch_add(1, Ordering::Relaxed);
-            }
-        });
-    }
+    };
+    repeat(|manager, _| {
+        let waker = Waker::from(Arc::new(Drops(Arc::clone(manager))));
+        let waits = waiting(manager.acquire("a", 2, HOUR), &waker);
+        drop(waker);
+        drop(waits);
+    });
+    repeat(|manager, progress| {
+        let _waits = waiting(manager.acquire("b", 3, HOUR), Waker::noop());
+        progress.fetch_add(1, Ordering::Relaxed);
+    });
     for _ in 0..3 {
         thread::sleep(Duration::from_secs(1));
         let before = progress.load(Ordering::Relaxed);
@@ -186,11 +148,10 @@ fn a_waker_is_not_dropped_under_the_detectors_lock() {
 #[test]
 fn a_snapshot_never_shows_a_shared_and_an_exclusive_holder() {
     let (manager, _clock) = manual();
-    let ttl = Duration::from_secs(3600);
     let mut mixed = 0;
     let meddle = || {
-        drop(manager.acquire("k", 1, ttl).shared().try_now());
-        drop(manager.try_acquire("k", 2, ttl));
+        drop(manager.acquire("k", 1, HOUR).shared().try_now());
+        drop(manager.try_acquire("k", 2, HOUR));
     };
     while_repeating(meddle, || {
         for _ in 0..3_000 {
@@ -208,29 +169,23 @@ fn a_snapshot_never_shows_a_shared_and_an_exclusive_holder() {
 #[test]
 fn closing_a_session_under_fire_leaves_no_lock_delay() {
     let (manager, _clock) = manual();
-    let ttl = Duration::from_secs(3600);
     let mut delayed = 0;
     let meddle = || {
         for key in 0..64_u64 {
-            if let Ok(lease) = manager.try_acquire(key, 7, ttl) {
-                drop(lease);
-            }
+            drop(manager.try_acquire(key, 7, HOUR));
         }
     };
     while_repeating(meddle, || {
         for round in 0..200_u64 {
-            let session = manager.session(1, ttl).expect("opens").lock_delay(ms(1000));
+            let session = manager.session(1, HOUR).expect("opens");
+            let session = session.lock_delay(ms(1000));
             for key in 0..64 {
-                if let Ok(lease) = session.try_acquire(key + 1000 * round) {
-                    lease.detach();
-                }
-                if let Ok(lease) = session.try_acquire(key) {
-                    lease.detach();
-                }
+                let _ = session.try_acquire(key + 1000 * round).map(Lease::detach);
+                let _ = session.try_acquire(key).map(Lease::detach);
             }
             session.close().expect("live");
             for key in 0..64_u64 {
-                let asked = manager.try_acquire(key, 8, ttl).map(drop);
+                let asked = manager.try_acquire(key, 8, HOUR).map(drop);
                 delayed += usize::from(matches!(asked, Err(AcquireError::Delayed { .. })));
             }
         }
@@ -261,8 +216,7 @@ fn a_release_that_meets_an_enqueueing_leaves_nobody_behind() {
 #[test]
 fn a_lease_that_was_released_by_token_is_not_upgraded() {
     let locks = LockManager::new();
-    let ttl = Duration::from_secs(600);
-    let other = locks.acquire("k", 2, ttl).mode(Mode::IntentionShared);
+    let other = locks.acquire("k", 2, HOUR).mode(Mode::IntentionShared);
     let _other = other.try_now().expect("free");
     // The token to release; and that token, doubled, with one added if it was in force.
     let (asked, answered) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -281,12 +235,12 @@ fn a_lease_that_was_released_by_token_is_not_upgraded() {
             }
         });
         for round in 0..scaled(20_000) {
-            let lease = locks.acquire("k", 1, ttl).mode(Mode::IntentionShared);
+            let lease = locks.acquire("k", 1, HOUR).mode(Mode::IntentionShared);
             let mut lease = lease.try_now().expect("shared");
             let token = lease.token().get();
             asked.store(token, SeqCst);
             spin(round % 40);
-            let upgraded = lease.upgrade_to(Mode::IntentionExclusive, ttl).wait();
+            let upgraded = lease.upgrade_to(Mode::IntentionExclusive, HOUR).wait();
             while answered.load(SeqCst) >> 1 != token {
                 give_way();
             }
@@ -303,16 +257,15 @@ fn a_lease_that_was_released_by_token_is_not_upgraded() {
 #[test]
 fn a_reentrant_acquisition_is_never_refused_by_a_passing_lease_of_its_owner() {
     let locks = LockManager::new();
-    let ttl = Duration::from_secs(3600);
     thread::scope(|scope| {
         let entering = scope.spawn(|| {
             for _ in 0..50_000 {
-                let entered = locks.acquire(1, 1, ttl).reentrant().try_now();
+                let entered = locks.acquire(1, 1, HOUR).reentrant().try_now();
                 assert_eq!(entered.err(), None);
             }
         });
         while !entering.is_finished() {
-            drop(locks.try_acquire(1, 1, ttl));
+            drop(locks.try_acquire(1, 1, HOUR));
         }
     });
 }

@@ -1,68 +1,36 @@
 //! Threads in all modes at once: exclusion, events, and what is left.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::{Event, EventKind, LockManager, Mode};
+use fastrand::Rng;
+use tenure::{Builder, Event, EventKind, LockManager, Mode};
 use tenure_test_support::patience::eventually;
 use tenure_test_support::setup::ms;
+use tenure_test_support::threads::{on_threads, while_repeating};
+
+use crate::occupancy::Occupancy;
 
 const KEYS: usize = 4;
 const WORKERS: u64 = 6;
 
-#[derive(Default)]
-struct Key {
-    readers: AtomicI64,
-    writers: AtomicI64,
-    highest: AtomicU64,
-}
-
-impl Key {
-    fn enter(&self, mode: Mode) {
-        if mode == Mode::Exclusive {
-            let others = self.writers.fetch_add(1, Ordering::SeqCst);
-            assert_eq!(others, 0, "I1: writers");
-            assert_eq!(self.readers.load(Ordering::SeqCst), 0, "I1: readers");
-        } else {
-            self.readers.fetch_add(1, Ordering::SeqCst);
-            assert_eq!(self.writers.load(Ordering::SeqCst), 0, "I1: a writer");
-        }
-    }
-
-    fn leave(&self, mode: Mode) {
-        match mode {
-            Mode::Exclusive => self.writers.fetch_sub(1, Ordering::SeqCst),
-            _ => self.readers.fetch_sub(1, Ordering::SeqCst),
-        };
-    }
-
-    fn token(&self, token: u64) {
-        let before = self.highest.swap(token, Ordering::SeqCst);
-        assert!(before < token, "I2: {token} after {before}");
-    }
-}
-
-fn worker(manager: &LockManager, keys: &[Key], owner: u64, over: &AtomicBool) {
+/// Holds leases that never expire, and checks that they exclude each other.
+fn worker(manager: &LockManager, keys: &[Occupancy], owner: u64, goes_on: &dyn Fn() -> bool) {
     let ttl = Duration::from_secs(1000);
-    let mut random = fastrand::Rng::with_seed(owner);
+    let mut random = Rng::with_seed(owner);
     let session = manager.session(owner, ttl).expect("opens");
-    while !over.load(Ordering::Relaxed) {
+    while goes_on() {
         let number = random.usize(..KEYS);
         let key = &keys[number];
         let patience = Duration::from_micros(random.u64(..300));
         let kind = random.u64(..10);
         if kind == 9 {
             let other = (number + 1) % KEYS;
-            if let Ok(all) = manager
-                .acquire_all([number, other], owner, ttl)
-                .wait_timeout(patience)
-            {
-                keys[number].enter(Mode::Exclusive);
-                keys[other].enter(Mode::Exclusive);
-                keys[number].leave(Mode::Exclusive);
-                keys[other].leave(Mode::Exclusive);
+            let all = manager.acquire_all([number, other], owner, ttl);
+            if let Ok(all) = all.wait_timeout(patience) {
+                let token = |key| all.token(manager.key(key)).expect("it has both");
+                key.write(token(number), || keys[other].write(token(other), || ()));
                 all.release().expect("live");
             }
             continue;
@@ -75,14 +43,12 @@ fn worker(manager: &LockManager, keys: &[Key], owner: u64, over: &AtomicBool) {
                 manager.acquire(number, owner, ttl)
             }
         };
-        let acquire = ask();
+        let (acquire, hold) = (ask(), Duration::from_micros(1));
         let lease = match kind {
             0 => manager.try_acquire(number, owner, ttl),
             1 => acquire.try_now(),
             2 => acquire.shared().try_now(),
-            3 => acquire
-                .min_hold(Duration::from_micros(1))
-                .wait_timeout(patience),
+            3 => acquire.min_hold(hold).wait_timeout(patience),
             4 | 5 => acquire.shared().wait_timeout(patience),
             6 => {
                 let lease = acquire.reentrant().wait_timeout(patience);
@@ -96,34 +62,25 @@ fn worker(manager: &LockManager, keys: &[Key], owner: u64, over: &AtomicBool) {
         };
         let Ok(mut lease) = lease else { continue };
         if lease.mode() == Mode::Exclusive {
-            key.enter(Mode::Exclusive);
-            key.token(lease.token().get());
-            if random.u64(..8) == 0 {
-                let _lost = lease.lost();
-            }
-            if random.u64(..4) == 0 {
-                lease.renew(ttl + ttl).ok();
-            }
+            key.write(lease.token(), || {
+                if random.u64(..8) == 0 {
+                    let _lost = lease.lost();
+                }
+                if random.u64(..4) == 0 {
+                    lease.renew(ttl + ttl).ok();
+                }
+            });
             if random.u64(..3) == 0 {
-                key.leave(Mode::Exclusive);
-                key.enter(Mode::Shared);
-                lease.downgrade().expect("live");
-                key.leave(Mode::Shared);
-            } else {
-                key.leave(Mode::Exclusive);
+                key.read(|| lease.downgrade().expect("live"));
             }
         } else {
-            key.enter(Mode::Shared);
-            key.leave(Mode::Shared);
+            key.read(|| ());
             if random.u64(..3) == 0 {
                 let before = lease.token();
-                if lease.upgrade(ttl).wait_timeout(patience).is_ok()
-                    || lease.mode() == Mode::Exclusive
-                {
+                let upgraded = lease.upgrade(ttl).wait_timeout(patience);
+                if upgraded.is_ok() || lease.mode() == Mode::Exclusive {
                     assert!(lease.token() > before);
-                    key.enter(Mode::Exclusive);
-                    key.token(lease.token().get());
-                    key.leave(Mode::Exclusive);
+                    key.write(lease.token(), || ());
                 }
             }
         }
@@ -132,159 +89,114 @@ fn worker(manager: &LockManager, keys: &[Key], owner: u64, over: &AtomicBool) {
     session.close().expect("live");
 }
 
-fn idle(manager: &LockManager) {
+/// Checks the events of one key, in their order.
+fn check(events: &[Event]) {
+    // The owner and the mode of each token.
+    let mut open = BTreeMap::new();
+    let (mut highest, mut idle) = (0, true);
+    for (at, event) in events.iter().enumerate() {
+        let around = &events[at.saturating_sub(6)..events.len().min(at + 2)];
+        let ensure = |holds: bool, rule| assert!(holds, "{rule}: {event:?} in {around:#?}");
+        let (token, lease) = (event.token.get(), (event.owner, event.mode));
+        match event.kind {
+            EventKind::Granted => {
+                ensure(token > highest, "I2");
+                if event.mode == Mode::Exclusive {
+                    // An upgrade takes the place of the shared lease.
+                    open.retain(|_, &mut (owner, mode)| {
+                        owner != event.owner || mode == Mode::Exclusive
+                    });
+                    ensure(open.is_empty(), "I1");
+                }
+                ensure(open.values().all(|held| held.1 != Mode::Exclusive), "I1");
+                open.insert(token, lease);
+                (highest, idle) = (token, false);
+            }
+            EventKind::Renewed => ensure(open.insert(token, lease).is_some(), "renewed"),
+            EventKind::Released | EventKind::Expired | EventKind::Revoked => {
+                ensure(open.remove(&token).is_some(), "ended twice");
+            }
+            EventKind::Reclaimed => {
+                ensure(open.is_empty() && !idle, "reclaimed");
+                idle = true;
+            }
+            _ => {}
+        }
+    }
+    assert!(open.is_empty() && idle, "at the end: {open:?}, {idle}");
+}
+
+/// Runs the workers for two seconds. Then nothing is left, and the events were in order.
+fn storm(
+    builder: Builder,
+    observed: bool,
+    work: impl Fn(&LockManager, u64, &dyn Fn() -> bool) + Sync,
+) {
+    let manager = builder.build().expect("in order");
+    let events = observed.then(|| manager.events(1 << 22));
+    let began = Instant::now();
+    let goes_on = || began.elapsed() < Duration::from_secs(2);
+    let come_and_go = || {
+        thread::sleep(ms(10));
+        if !observed {
+            drop(manager.events(4));
+            let _ = manager.snapshot();
+        }
+    };
+    while_repeating(come_and_go, || {
+        on_threads(0..WORKERS, |owner| work(&manager, owner, &goes_on));
+    });
     eventually("the end of all leases and delays", || {
         manager.is_empty() && manager.snapshot().is_empty()
     });
     assert_eq!((manager.len(), manager.waiting()), (0, 0), "left");
-}
-
-fn check(events: &[Event]) {
-    let mut keys: BTreeMap<tenure::Key, Vec<&Event>> = BTreeMap::new();
-    for event in events {
-        keys.entry(event.key).or_default().push(event);
-    }
-    for (key, events) in keys {
-        let mut open: BTreeMap<u64, (u64, Mode)> = BTreeMap::new();
-        let mut highest = 0;
-        let mut idle = true;
-        let mut seen: BTreeSet<u64> = BTreeSet::new();
-        for (at, event) in events.iter().enumerate() {
-            let token = event.token.get();
-            let around = || {
-                let from = at.saturating_sub(6);
-                events[from..(at + 2).min(events.len())]
-                    .iter()
-                    .map(|event| {
-                        format!(
-                            "{:?} {} {} {:?}",
-                            event.kind, event.token, event.owner, event.mode
-                        )
-                    })
-                    .collect::<Vec<_>>()
-                    .join("\n")
-            };
-            match event.kind {
-                EventKind::Granted => {
-                    assert!(token > highest, "{key}: I2\n{}", around());
-                    highest = token;
-                    seen.insert(token);
-                    if event.mode == Mode::Exclusive {
-                        // An upgrade takes the place of the shared lease.
-                        open.retain(|_, held| held.0 != event.owner.0 || held.1 == Mode::Exclusive);
-                        assert!(open.is_empty(), "{key}: I1\n{}", around());
-                    }
-                    assert!(
-                        open.values().all(|held| held.1 != Mode::Exclusive),
-                        "{key}: I1\n{}",
-                        around()
-                    );
-                    open.insert(token, (event.owner.0, event.mode));
-                    idle = false;
-                }
-                EventKind::Renewed => {
-                    assert!(open.contains_key(&token), "{key}: renewed\n{}", around());
-                    open.insert(token, (event.owner.0, event.mode));
-                }
-                EventKind::Released | EventKind::Expired | EventKind::Revoked => {
-                    assert!(
-                        open.remove(&token).is_some(),
-                        "{key}: ended twice\n{}",
-                        around()
-                    );
-                }
-                EventKind::Reclaimed => {
-                    assert!(open.is_empty() && !idle, "{key}: reclaimed\n{}", around());
-                    idle = true;
-                }
-                _ => {}
-            }
+    let Some(mut events) = events else { return };
+    let mut by_key: BTreeMap<_, Vec<Event>> = BTreeMap::new();
+    // The driver may not have told of the last ends yet.
+    eventually("the last event of each key", || {
+        while let Some(event) = events.try_next() {
+            let event = event.expect("within capacity");
+            by_key.entry(event.key).or_default().push(event);
         }
-        assert!(open.is_empty() && idle, "{key}: at the end {open:?} {idle}");
-    }
-}
-
-fn storm(
-    manager: &LockManager,
-    seconds: u64,
-    observed: bool,
-    work: impl Fn(u64, &AtomicBool) + Sync,
-) {
-    let over = AtomicBool::new(false);
-    let mut told = vec![];
-    thread::scope(|scope| {
-        let mut events = observed.then(|| manager.events(1 << 22));
-        let workers: Vec<_> = (0..WORKERS)
-            .map(|owner| {
-                let (work, over) = (&work, &over);
-                scope.spawn(move || work(owner, over))
-            })
-            .collect();
-        let began = Instant::now();
-        while began.elapsed() < Duration::from_secs(seconds) {
-            thread::sleep(ms(10));
-            if !observed {
-                // Comes and goes.
-                drop(manager.events(4));
-                let _ = manager.snapshot();
-            }
-        }
-        over.store(true, Ordering::Relaxed);
-        for worker in workers {
-            worker.join().expect("no panic");
-        }
-        idle(manager);
-        if let Some(events) = &mut events {
-            // The driver may not have told of the last ends yet.
-            eventually("the last event of each key", || {
-                let all = std::iter::from_fn(|| events.try_next());
-                told.extend(all.map(|event| event.expect("within capacity")));
-                let last: BTreeMap<_, _> =
-                    told.iter().map(|event| (event.key, event.kind)).collect();
-                last.values().all(|&kind| kind == EventKind::Reclaimed)
-            });
-        }
+        let mut last = by_key.values().filter_map(|events| events.last());
+        last.all(|event| event.kind == EventKind::Reclaimed)
     });
-    check(&told);
+    for events in by_key.values() {
+        check(events);
+    }
 }
 
 #[test]
 fn all_modes_exclude() {
-    for (observed, limited, detecting) in [
-        (false, false, false),
-        (true, false, true),
-        (false, true, false),
-        (true, true, false),
+    let detecting = |depth| LockManager::builder().deadlock_detection(depth);
+    for (builder, observed) in [
+        (detecting(0), false),
+        (detecting(8), true),
+        (detecting(0).max_keys(5), false),
+        (detecting(0).max_keys(5), true),
     ] {
-        eprintln!("{observed} {limited} {detecting}");
-        let mut builder = LockManager::builder().deadlock_detection(if detecting { 8 } else { 0 });
-        if limited {
-            builder = builder.max_keys(5);
-        }
-        let manager = builder.build().expect("in order");
-        let keys: Vec<Key> = (0..KEYS).map(|_| Key::default()).collect();
-        storm(&manager, 2, observed, |owner, over| {
-            worker(&manager, &keys, owner, over);
+        eprintln!("{builder:?}, observed: {observed}");
+        let keys: [Occupancy; KEYS] = Default::default();
+        storm(builder, observed, |manager, owner, goes_on| {
+            worker(manager, &keys, owner, goes_on);
         });
     }
 }
 
-fn chaos(manager: &LockManager, owner: u64, over: &AtomicBool) {
-    let mut random = fastrand::Rng::with_seed(owner);
-    while !over.load(Ordering::Relaxed) {
+/// Asks for short leases with all options, and ends them in every way.
+fn chaos(manager: &LockManager, owner: u64, goes_on: &dyn Fn() -> bool) {
+    let mut random = Rng::with_seed(owner);
+    while goes_on() {
         let number = random.usize(..KEYS);
         let ttl = Duration::from_micros(200 + random.u64(..6000));
         let patience = Duration::from_micros(random.u64(..3000));
-        let session = manager
-            .session(owner, ttl)
-            .expect("opens")
-            .lock_delay(ms(random.u64(..2)));
+        let session = manager.session(owner, ttl).expect("opens");
+        let session = session.lock_delay(ms(random.u64(..2)));
+        let plain = || manager.acquire(number, owner, ttl);
         let acquire = match random.u64(..3) {
             0 => session.acquire(number),
-            1 => manager
-                .acquire(number, owner, ttl)
-                .auto_renew(ms(random.u64(..9))),
-            _ => manager.acquire(number, owner, ttl),
+            1 => plain().auto_renew(ms(random.u64(..9))),
+            _ => plain(),
         };
         let acquire = match random.u64(..6) {
             0 => acquire.shared(),
@@ -299,11 +211,8 @@ fn chaos(manager: &LockManager, owner: u64, over: &AtomicBool) {
         }
         if random.u64(..16) == 0 {
             let others = [number, (number + 1) % KEYS, (number + 2) % KEYS];
-            drop(
-                manager
-                    .acquire_all(others, owner, ttl)
-                    .wait_timeout(patience),
-            );
+            let all = manager.acquire_all(others, owner, ttl);
+            drop(all.wait_timeout(patience));
         }
         let Ok(mut lease) = acquire.wait_timeout(patience) else {
             continue;
@@ -314,9 +223,7 @@ fn chaos(manager: &LockManager, owner: u64, over: &AtomicBool) {
             1 => drop(lease.downgrade()),
             2 => drop(lease.renew(ttl)),
             3 => thread::sleep(ttl),
-            4 => {
-                let _ = manager.release(number, lease.token());
-            }
+            4 => _ = manager.release(number, lease.token()),
             5 => drop(session.keep_alive()),
             6 => _ = lease.detach(),
             _ => drop(lease),
@@ -331,17 +238,8 @@ fn chaos(manager: &LockManager, owner: u64, over: &AtomicBool) {
 
 #[test]
 fn all_modes_leave_nothing() {
-    for (observed, limited) in [(false, false), (true, false), (true, true)] {
-        eprintln!("{observed} {limited}");
-        let mut builder = LockManager::builder()
-            .deadlock_detection(8)
-            .introspection(observed);
-        if limited {
-            builder = builder.max_keys(6);
-        }
-        let manager = builder.build().expect("in order");
-        storm(&manager, 2, observed, |owner, over| {
-            chaos(&manager, owner, over);
-        });
-    }
+    let detecting = || LockManager::builder().deadlock_detection(8);
+    storm(detecting().introspection(false), false, chaos);
+    storm(detecting().introspection(true), true, chaos);
+    storm(detecting().introspection(true).max_keys(6), true, chaos);
 }
