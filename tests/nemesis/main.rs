@@ -15,6 +15,8 @@ mod turning;
 use std::time::{Duration, Instant};
 
 const MS: Duration = Duration::from_millis(1);
+/// No wait takes that long, however busy the machine is, unless it would never end.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The minimum duration of a run.
 fn seconds() -> u64 {
@@ -35,14 +37,12 @@ fn clear_failpoints() {
     }
 }
 
-/// Waits until `done` holds. Returns false after the timeout.
-fn until(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
-    let end = Instant::now() + timeout;
+/// Waits until `done` holds, and fails if that takes [`TIMEOUT`].
+#[track_caller]
+fn until(what: &str, mut done: impl FnMut() -> bool) {
+    let end = Instant::now() + TIMEOUT;
     while !done() {
-        if Instant::now() > end {
-            return false;
-        }
+        assert!(Instant::now() <= end, "waited in vain for {what}");
         std::thread::sleep(MS / 2);
     }
-    true
 }

@@ -18,21 +18,20 @@ use std::fs;
 use std::num::NonZeroU64;
 use std::panic::resume_unwind;
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fail::FailScenario;
 use tenure::failpoints::POINTS;
 use tenure::reservation::{Block, Reservation, ReservationError};
-use tenure::{AcquireError, Lease, LockManager, ManualClock, SystemClock};
+use tenure::{AcquireError, Lease, LockManager, ManualClock, Mode, SystemClock};
 use tenure_test_support::setup::HOUR;
+use tenure_test_support::task::Task;
 
 use crate::checker::Checker;
-use crate::{MS, until};
+use crate::{MS, TIMEOUT, until};
 
 /// The TTL of the leases of threads that panic.
 const TTL: Duration = Duration::from_millis(25);
@@ -46,8 +45,6 @@ const PRIVATE_KEYS: usize = 1_000;
 const MANY: usize = 1_500;
 /// The most leases, in a manager with a limit.
 const LIMIT: usize = 3_000;
-/// No wait takes that long, however busy the machine is, unless it would never end.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The failpoints that the driver passes while other threads do all the rest.
 const DRIVER_POINTS: [&str; 17] = [
@@ -76,10 +73,11 @@ const DOOMED: &str = "doomed";
 /// The payload of an injected panic.
 struct Killed;
 
-/// Makes the thread named `doomed` panic at that point. Each of its passes lowers `countdown`, and
-/// the pass that reaches 0 panics.
-pub(crate) fn kill_at(point: &'static str, doomed: &'static str, countdown: &Arc<AtomicUsize>) {
-    let countdown = Arc::clone(countdown);
+/// Makes the thread named `doomed` panic at that point. Each of its passes lowers the countdown
+/// that is returned, and the pass that reaches 0 panics.
+fn kill_at(point: &'static str, doomed: &'static str) -> Arc<AtomicUsize> {
+    let shared = Arc::new(AtomicUsize::new(0));
+    let countdown = Arc::clone(&shared);
     let callback = move || {
         let is_doomed = thread::current().name() == Some(doomed);
         let shorter = |left: usize| left.checked_sub(1);
@@ -93,27 +91,28 @@ pub(crate) fn kill_at(point: &'static str, doomed: &'static str, countdown: &Arc
         }
     };
     fail::cfg_callback(point, callback).unwrap();
+    shared
+}
+
+/// Runs `body` on a thread that must panic at its first pass of that point.
+fn dies_at(point: &'static str, body: impl FnOnce() + Send) {
+    kill_at(point, DOOMED).store(1, Ordering::Release);
+    let died = thread::scope(|scope| spawn(scope, DOOMED, body).join());
+    assert!(died.is_err_and(|cause| cause.is::<Killed>()), "{point}");
+    fail::remove(point);
 }
 
 /// The pass at which a thread panics, with `to_come` more panics to follow. The last panic comes at
 /// the first pass, and so at the key that is waited for. An operation on many cells is interrupted
 /// in the middle.
 fn countdown_start(point: &str, to_come: usize) -> usize {
-    let per_bucket = [
-        "resize/copied",
-        "resize/done",
-        "resize/frozen",
-        "resize/published",
-    ];
-    if per_bucket.contains(&point) {
+    let step = point.strip_prefix("resize/");
+    // These are passed for each bucket.
+    if matches!(step, Some("copied" | "done" | "frozen" | "published")) {
         fastrand::usize(1..60)
     } else {
         1 + to_come % 4
     }
-}
-
-fn name(key: usize) -> u64 {
-    key as u64
 }
 
 /// The options of the manager.
@@ -169,14 +168,10 @@ impl Workload {
             let before = self.checker.before(key);
             let ttl = random.u32(1..6) * MS;
             let granted = if random.bool() {
-                self.locks.try_acquire(name(key), me, ttl)
+                self.locks.try_acquire(key, me, ttl)
             } else {
-                let granted = self.locks.acquire(name(key), me, ttl).wait_timeout(TIMEOUT);
-                assert_ne!(
-                    granted.as_ref().err(),
-                    Some(&AcquireError::TimedOut),
-                    "key {key}"
-                );
+                let granted = self.locks.acquire(key, me, ttl).wait_timeout(TIMEOUT);
+                assert!(!matches!(granted, Err(AcquireError::TimedOut)), "key {key}");
                 granted
             };
             let Ok(lease) = granted else {
@@ -203,11 +198,8 @@ impl Workload {
     /// Waits for the key that the panicking threads use, again and again.
     fn wait_for_doomed_key(&self) {
         while !self.is_over() {
-            let granted = self
-                .locks
-                .acquire(name(DOOMED_KEY), 7, TTL)
-                .wait_timeout(TIMEOUT);
-            drop(granted.expect("whoever waits is served"));
+            let granted = self.locks.acquire(DOOMED_KEY, 7, TTL).wait_timeout(TIMEOUT);
+            drop(granted.expect("each waiter is served"));
             thread::sleep(MS / 4);
         }
     }
@@ -230,41 +222,37 @@ impl Workload {
         self.expire();
     }
 
-    fn held(&self, key: usize, me: u64, ttl: Duration) -> Option<Lease<'_>> {
-        self.locks
-            .acquire(name(key), me, ttl)
-            .wait_timeout(10 * MS)
-            .ok()
+    fn held(&self, key: usize, ttl: Duration) -> Option<Lease<'_>> {
+        self.locks.acquire(key, 99, ttl).wait_timeout(10 * MS).ok()
     }
 
     /// Plain leases, renewed in each way.
     fn hold(&self) {
         for key in [DOOMED_KEY, PRIVATE_KEYS] {
-            let Some(lease) = self.held(key, 99, TTL) else {
+            let Some(lease) = self.held(key, TTL) else {
                 continue;
             };
             let _ = lease.renew(2 * TTL);
-            let _ = self.locks.renew(name(key), lease.token(), 3 * TTL);
+            let _ = self.locks.renew(key, lease.token(), 3 * TTL);
             // Time for other threads to queue.
             thread::sleep(MS);
-            let _ = self.locks.renew(name(key), lease.token(), 4 * TTL);
+            let _ = self.locks.renew(key, lease.token(), 4 * TTL);
             let _ = lease.renew(5 * TTL);
             let _ = lease.release();
         }
         for key in PRIVATE_KEYS..PRIVATE_KEYS + 4 {
-            let lease = self.locks.try_acquire(name(key), 99, TTL);
+            let lease = self.locks.try_acquire(key, 99, TTL);
             let _ = lease.map(|lease| lease.renew(2 * TTL));
         }
     }
 
     /// Waits behind its own lease. One wait times out, and one is dropped after the hand-over.
     fn wait(&self) {
-        let mut context = Context::from_waker(Waker::noop());
         for key in [DOOMED_KEY, PRIVATE_KEYS] {
-            let lease = self.held(key, 99, TTL);
-            let mut waiting = Box::pin(self.locks.acquire(name(key), 100, TTL));
-            let _ = waiting.as_mut().poll(&mut context);
-            let _ = self.locks.acquire(name(key), 101, TTL).wait_timeout(MS);
+            let lease = self.held(key, TTL);
+            let mut waiting = Task::new(self.locks.acquire(key, 100, TTL));
+            let _ = waiting.poll();
+            let _ = self.locks.acquire(key, 101, TTL).wait_timeout(MS);
             drop(lease);
             drop(waiting);
         }
@@ -273,11 +261,11 @@ impl Workload {
     /// Ends detached leases by key.
     fn revoke_and_expire(&self) {
         for key in [DOOMED_KEY, PRIVATE_KEYS + 1] {
-            let _ = self.held(key, 99, TTL).map(Lease::detach);
-            let _ = self.locks.revoke(name(key));
-            let _ = self.held(key, 99, MS).map(Lease::detach);
+            let _ = self.held(key, TTL).map(Lease::detach);
+            let _ = self.locks.revoke(key);
+            let _ = self.held(key, MS).map(Lease::detach);
             thread::sleep(2 * MS);
-            let _ = self.locks.holder(name(key));
+            let _ = self.locks.holder(key);
         }
     }
 
@@ -286,21 +274,21 @@ impl Workload {
     fn share(&self) {
         for key in [DOOMED_KEY, PRIVATE_KEYS + 2] {
             let again = |ttl| {
-                let acquire = self.locks.acquire(name(key), 99, ttl).reentrant();
+                let acquire = self.locks.acquire(key, 99, ttl).reentrant();
                 acquire.wait_timeout(10 * MS).ok()
             };
-            let outer = self.held(key, 99, TTL);
+            let outer = self.held(key, TTL);
             drop(again(TTL));
             drop(outer);
-            let _ = self.held(key, 99, 2 * MS).map(Lease::detach);
+            let _ = self.held(key, 2 * MS).map(Lease::detach);
             let _ = again(2 * MS).map(Lease::detach);
             thread::sleep(3 * MS);
             drop(again(TTL));
-            let shared = self.held(key, 99, TTL).map(|mut lease| {
+            let shared = self.held(key, TTL).map(|mut lease| {
                 let _ = lease.downgrade();
                 lease
             });
-            let other = self.locks.acquire(name(key), 98, TTL).shared().try_now();
+            let other = self.locks.acquire(key, 98, TTL).shared().try_now();
             drop(shared);
             let _ = other.map(|mut lease| lease.upgrade(TTL).wait_timeout(MS));
         }
@@ -312,10 +300,10 @@ impl Workload {
             let Ok(session) = self.locks.session(99, ttl) else {
                 continue;
             };
-            let of_session = session.acquire(name(DOOMED_KEY)).wait_timeout(10 * MS);
+            let of_session = session.acquire(DOOMED_KEY).wait_timeout(10 * MS);
             let _ = of_session.map(Lease::detach);
             for key in [PRIVATE_KEYS + 3, PRIVATE_KEYS + 4] {
-                let _ = session.try_acquire(name(key)).map(Lease::detach);
+                let _ = session.try_acquire(key).map(Lease::detach);
             }
             if ttl < TTL {
                 thread::sleep(2 * ttl);
@@ -326,7 +314,7 @@ impl Workload {
     /// Many leases in buckets that have others, so that dead cells pile up; then so many that the
     /// table grows, and none, so that it shrinks.
     fn grow_and_shrink(&self) {
-        let grant = |key| self.locks.try_acquire(name(key), 99, 20 * TTL).ok();
+        let grant = |key| self.locks.try_acquire(key, 99, 20 * TTL).ok();
         let mut leases: Vec<_> = (2_000..2_300).map(grant).collect();
         for _ in 0..5 {
             for (lease, key) in leases.iter_mut().zip(2_000..) {
@@ -340,7 +328,7 @@ impl Workload {
     /// Reclaims expired leases on this thread.
     fn expire(&self) {
         for key in PRIVATE_KEYS + 10..PRIVATE_KEYS + 30 {
-            let _ = self.locks.try_acquire(name(key), 99, MS).map(Lease::detach);
+            let _ = self.locks.try_acquire(key, 99, MS).map(Lease::detach);
         }
         let end = Instant::now() + 3 * MS;
         while Instant::now() < end {
@@ -348,79 +336,50 @@ impl Workload {
         }
     }
 
+    /// Turns the wheel until `done` holds.
+    #[track_caller]
+    fn turn_until(&self, what: &str, done: impl Fn() -> bool) {
+        until(what, || {
+            self.locks.advance();
+            done()
+        });
+    }
+
     /// The number of cells that were ever used, once no resize is running.
     fn cells_used(&self) -> usize {
-        assert!(until(TIMEOUT, || {
-            self.locks.advance();
-            !self.locks.stats().resizing
-        }));
-        let fresh = LockManager::builder()
-            .driver(false)
-            .build()
-            .unwrap()
-            .stats();
-        let words = |stats: &tenure::Stats| stats.memory_bytes - stats.buckets * size_of::<u64>();
-        (words(&self.locks.stats()) - words(&fresh)) / 64
+        self.turn_until("the end of a resize", || !self.locks.stats().resizing);
+        let fresh = LockManager::builder().driver(false).build().unwrap();
+        let words = |stats: tenure::Stats| stats.memory_bytes - stats.buckets * size_of::<u64>();
+        (words(self.locks.stats()) - words(fresh.stats())) / 64
     }
 
     /// Checks that the idle manager is as it was at the start.
-    fn check(&self, point: &str, driver: bool) {
+    fn check(&self, driver: bool) {
         let locks = &self.locks;
-        let turned = |done: &dyn Fn() -> bool| {
-            until(TIMEOUT, || {
-                locks.advance();
-                done()
-            })
-        };
-        assert!(
-            turned(&|| locks.is_empty()),
-            "{point}: {} leases out",
-            locks.len()
-        );
-        assert_eq!(locks.waiting(), 0, "{point}: waiting");
-        let keys = || {
-            (0..=DOOMED_KEY)
-                .chain(PRIVATE_KEYS..PRIVATE_KEYS + 30)
-                .chain(2_000..2_300)
-                .chain(3_000..3_000 + MANY)
-        };
-        for key in keys() {
-            let granted = locks.try_acquire(name(key), 1, TTL).map(drop);
-            assert_eq!(granted, Ok(()), "{point}: key {key}");
+        self.turn_until("the end of all leases", || locks.is_empty());
+        assert_eq!(locks.waiting(), 0);
+        let keys = |private| (0..=DOOMED_KEY).chain(PRIVATE_KEYS..PRIVATE_KEYS + private);
+        for key in keys(30).chain(2_000..2_300).chain(3_000..3_000 + MANY) {
+            let granted = locks.try_acquire(key, 1, TTL).map(drop);
+            assert_eq!(granted, Ok(()), "key {key}");
         }
-        let mut context = Context::from_waker(Waker::noop());
-        for key in (0..=DOOMED_KEY).chain(PRIVATE_KEYS..PRIVATE_KEYS + 5) {
-            let first = locks.try_acquire(name(key), 1, TIMEOUT).expect("free");
-            let mut waiting = pin!(locks.acquire(name(key), 2, TIMEOUT));
-            assert!(waiting.as_mut().poll(&mut context).is_pending());
-            assert!(
-                locks.try_acquire(name(key), 3, TIMEOUT).is_err(),
-                "{point}: key {key}"
-            );
+        for key in keys(5) {
+            let first = locks.try_acquire(key, 1, TIMEOUT).expect("free");
+            let mut waiting = Task::pending(locks.acquire(key, 2, TIMEOUT));
+            assert!(locks.try_acquire(key, 3, TIMEOUT).is_err(), "key {key}");
             drop(first);
-            assert!(
-                waiting.as_mut().poll(&mut context).is_ready(),
-                "{point}: key {key}"
-            );
+            assert!(waiting.poll().is_some(), "key {key}");
         }
-        let in_each_tick = || {
+        self.turn_until("an idle wheel", || {
             let next = locks.next_wakeup();
-            next.is_some_and(|next| next <= locks.now().saturating_add(2 * MS))
-        };
-        assert!(
-            turned(&|| !in_each_tick()),
-            "{point}: the wheel is never idle"
-        );
-        assert!(
-            locks.is_empty(),
-            "{point}: {} leases out at last",
-            locks.len()
-        );
+            next.is_none_or(|next| next > locks.now().saturating_add(2 * MS))
+        });
+        assert!(locks.is_empty(), "{} leases out at last", locks.len());
 
         let cells_used = self.cells_used();
         let mut leases = vec![];
         let capacity = loop {
-            match locks.try_acquire(name(100_000 + leases.len()), 1, 1_000 * TTL) {
+            match locks.try_acquire(100_000 + leases.len(), 1, 1_000 * TTL) {
                 Ok(_) if self.options == Options::Plain && self.cells_used() > cells_used => {
                     break cells_used;
                 }
@@ -431,31 +390,11 @@ impl Workload {
                 }
             }
         };
-        // A live thread caches up to 224 free cells.
-        assert!(
-            leases.len() <= capacity,
-            "{point}: more than there is room for"
-        );
+        assert!(leases.len() <= capacity, "more leases than the capacity");
         let lost = capacity - leases.len();
-        let cached = if driver && self.options == Options::Plain {
-            224
-        } else {
-            0
-        };
-        assert!(
-            lost <= cached,
-            "{point}: {lost} of {capacity} lost for ever"
-        );
-    }
-}
-
-/// Stops the other threads, also if the test fails.
-struct StopOnDrop<'f>(&'f Workload);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.over.store(true, Ordering::Release);
-        self.0.is_wheel_stopped.store(true, Ordering::Release);
+        // A live thread caches up to 224 free cells.
+        let is_cached = driver && self.options == Options::Plain && lost <= 224;
+        assert!(lost == 0 || is_cached, "{lost} of {capacity} lost for ever");
     }
 }
 
@@ -472,42 +411,39 @@ fn spawn<'s>(
 ///
 /// If the driver panics, it is the same thread each time, since the driver survives a panic.
 fn die_at(point: &'static str, deaths: usize, options: Options, driver: bool) -> usize {
+    scopeguard::defer_on_unwind! { eprintln!("after a panic at {point}"); }
     let workload = Workload::new(options, driver.then_some(DOOMED));
     let events = (options == Options::All).then(|| workload.locks.events(100));
-    let countdown = Arc::new(AtomicUsize::new(0));
-    kill_at(point, DOOMED, &countdown);
+    let countdown = kill_at(point, DOOMED);
     thread::scope(|scope| {
         let workload = &workload;
         let mut others = vec![spawn(scope, "mourner", || workload.wait_for_doomed_key())];
         others.extend((1..3).map(|me| spawn(scope, "survivor", move || workload.survive(me))));
         let turner = (!driver).then(|| spawn(scope, "turner", || workload.turn()));
-        let _stop = StopOnDrop(workload);
+        // Stops the other threads, also if the test fails.
+        scopeguard::defer! {
+            workload.over.store(true, Ordering::Release);
+            workload.is_wheel_stopped.store(true, Ordering::Release);
+        }
         for to_come in (0..deaths).rev() {
             countdown.store(countdown_start(point, to_come), Ordering::Release);
             let busy = if driver { "busy" } else { DOOMED };
-            let reached = until(TIMEOUT, || {
+            until("a pass of the point", || {
                 let died = spawn(scope, busy, || workload.do_everything()).join();
                 match died {
                     Err(cause) if !cause.is::<Killed>() => resume_unwind(cause),
                     _ => countdown.load(Ordering::Acquire) == 0,
                 }
             });
-            assert!(reached, "{point} was not reached");
             let seen = workload.grants.load(Ordering::Relaxed);
             let others_progress = || workload.grants.load(Ordering::Relaxed) > seen + 20;
-            assert!(
-                until(TIMEOUT, others_progress),
-                "{point}: the others are stuck"
-            );
+            until("grants to the other threads", others_progress);
         }
         // The leases of the dead expire.
         thread::sleep(2 * TTL);
         workload.over.store(true, Ordering::Release);
         for other in others {
-            if let Err(cause) = other.join() {
-                eprintln!("after a panic at {point}:");
-                resume_unwind(cause);
-            }
+            other.join().unwrap();
         }
         workload.is_wheel_stopped.store(true, Ordering::Release);
         // The scope would not wait until the thread has returned its cached cells.
@@ -517,7 +453,7 @@ fn die_at(point: &'static str, deaths: usize, options: Options, driver: bool) ->
     });
     fail::remove(point);
     drop(events);
-    workload.check(point, driver);
+    workload.check(driver);
     workload.grants.into_inner()
 }
 
@@ -538,13 +474,9 @@ fn die_at_each(points: &[&'static str], options: Options, driver: bool) {
 
 /// Points that the callers of a manager pass.
 fn caller_points() -> Vec<&'static str> {
-    let elsewhere =
-        |point: &&str| point.starts_with("driver/") || point.starts_with("reservation/");
-    POINTS
-        .iter()
-        .copied()
-        .filter(|point| !elsewhere(point))
-        .collect()
+    let mut points = POINTS.to_vec();
+    points.retain(|point| !point.starts_with("driver/") && !point.starts_with("reservation/"));
+    points
 }
 
 #[test]
@@ -570,21 +502,12 @@ fn the_waiter_of_a_thread_that_died_in_a_queue_is_skipped() {
     for point in ["wait/queued", "cancel/leaving"] {
         let builder = LockManager::builder().clock(ManualClock::new());
         let locks = builder.build().unwrap();
-        let countdown = Arc::new(AtomicUsize::new(1));
-        kill_at(point, DOOMED, &countdown);
         let held = locks.try_acquire(1, 1, HOUR).unwrap();
-        thread::scope(|scope| {
-            let waits = || drop(locks.acquire(1, 2, HOUR).wait_timeout(MS));
-            let died = spawn(scope, DOOMED, waits).join();
-            assert!(died.is_err_and(|cause| cause.is::<Killed>()), "{point}");
-        });
-        let mut context = Context::from_waker(Waker::noop());
-        let mut next = pin!(locks.acquire(1, 3, HOUR));
-        assert!(next.as_mut().poll(&mut context).is_pending());
+        dies_at(point, || drop(locks.acquire(1, 2, HOUR).wait_timeout(MS)));
+        let mut next = Task::pending(locks.acquire(1, 3, HOUR));
         drop(held);
-        assert!(next.as_mut().poll(&mut context).is_ready(), "{point}");
+        assert!(next.poll().is_some(), "{point}");
         assert_eq!(locks.waiting(), 0);
-        fail::remove(point);
     }
 }
 
@@ -595,30 +518,20 @@ fn a_key_is_handed_on_though_its_release_is_cut_off() {
     let _scenario = FailScenario::setup();
     // The table holds a permit that was handed over, and the queue any other lease.
     for (mode, point) in [
-        (tenure::Mode::Permit { of: 2 }, "release/unlinked"),
-        (tenure::Mode::Shared, "handover/waking"),
-        (tenure::Mode::Exclusive, "handover/waking"),
+        (Mode::Permit { of: 2 }, "release/unlinked"),
+        (Mode::Shared, "handover/waking"),
+        (Mode::Exclusive, "handover/waking"),
     ] {
         let builder = LockManager::builder().clock(ManualClock::new());
         let locks = builder.build().unwrap();
-        let mut context = Context::from_waker(Waker::noop());
         let held = locks.try_acquire(1, 1, HOUR).unwrap();
-        let mut doomed = pin!(locks.acquire(1, 2, HOUR).mode(mode));
-        let mut next = pin!(locks.acquire(1, 3, HOUR));
-        assert!(doomed.as_mut().poll(&mut context).is_pending());
-        assert!(next.as_mut().poll(&mut context).is_pending());
+        let mut doomed = Task::pending(locks.acquire(1, 2, HOUR).mode(mode));
+        let mut next = Task::pending(locks.acquire(1, 3, HOUR));
         drop(held);
-        let Poll::Ready(Ok(doomed)) = doomed.as_mut().poll(&mut context) else {
-            panic!("it is first in the queue");
-        };
-        kill_at(point, DOOMED, &Arc::new(AtomicUsize::new(1)));
-        thread::scope(|scope| {
-            let died = spawn(scope, DOOMED, move || drop(doomed)).join();
-            assert!(died.is_err_and(|cause| cause.is::<Killed>()));
-        });
-        assert!(next.as_mut().poll(&mut context).is_ready());
+        let doomed = doomed.granted();
+        dies_at(point, move || drop(doomed));
+        assert!(next.poll().is_some(), "{point}");
         assert_eq!(locks.waiting(), 0);
-        fail::remove(point);
     }
 }
 
@@ -651,12 +564,11 @@ fn a_keeper_of_a_reservation_that_panics_goes_on() {
         let builder = LockManager::builder().clock(SystemClock::new());
         let builder = builder.block_size(NonZeroU64::new(50).unwrap());
         let locks = builder.reservation(Backend::default()).build().unwrap();
-        let countdown = Arc::new(AtomicUsize::new(0));
-        kill_at(point, "tenure-reservation", &countdown);
+        let countdown = kill_at(point, "tenure-reservation");
         let mut last = 0;
         let mut grants = |times| {
             let mut granted = 0;
-            until(TIMEOUT, || {
+            until(&format!("{times} grants after {point}"), || {
                 // It may be without authority for a while, or without tokens.
                 if let Ok(lease) = locks.try_acquire(1, 1, MS) {
                     let token = lease.token().get();
@@ -664,56 +576,45 @@ fn a_keeper_of_a_reservation_that_panics_goes_on() {
                     (last, granted) = (token, granted + 1);
                 }
                 granted == times
-            })
+            });
         };
         for _ in 0..crate::times() {
             countdown.store(1, Ordering::Release);
-            let died = || grants(10) && countdown.load(Ordering::Acquire) == 0;
-            assert!(until(TIMEOUT, died), "{point} was not reached");
-            assert!(grants(100), "{point}: no grants any more");
+            until(point, || {
+                grants(10);
+                countdown.load(Ordering::Acquire) == 0
+            });
+            grants(100);
         }
         fail::remove(point);
     }
 }
 
-/// Collects the lines of all Rust files in a directory.
-fn sources(of: &Path, into: &mut Vec<String>) {
-    for entry in fs::read_dir(of).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            sources(&path, into);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            into.extend(fs::read_to_string(path).unwrap().lines().map(str::to_owned));
-        }
+/// The text of all Rust files in a directory.
+fn sources(path: &Path) -> String {
+    if path.is_dir() {
+        let entries = fs::read_dir(path).unwrap();
+        entries
+            .map(|entry| sources(&entry.unwrap().path()))
+            .collect()
+    } else if path.extension().is_some_and(|extension| extension == "rs") {
+        fs::read_to_string(path).unwrap()
+    } else {
+        String::new()
     }
 }
 
 #[test]
 fn the_list_of_points_is_what_the_sources_have_and_the_table_explains() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut lines = vec![];
-    sources(&src, &mut lines);
-    let named = |line: &String| {
-        Some(
-            line.split_once("failpoint!(\"")?
-                .1
-                .split_once('"')?
-                .0
-                .to_owned(),
-        )
-    };
-    let passed: BTreeSet<String> = lines.iter().filter_map(named).collect();
-    let listed: BTreeSet<String> = POINTS.iter().map(|&point| point.to_owned()).collect();
+    let text = sources(&src);
+    let calls = text.split("failpoint!(\"").skip(1);
+    let passed: BTreeSet<_> = calls.filter_map(|call| call.split('"').next()).collect();
+    let listed: BTreeSet<_> = POINTS.iter().copied().collect();
     assert_eq!(listed, passed);
     assert_eq!(listed.len(), POINTS.len(), "one twice");
     let table = fs::read_to_string(src.join("sync/failpoint.rs")).unwrap();
-    let rows = table
-        .lines()
-        .filter_map(|line| line.strip_prefix("//! | `"));
-    let points = rows.flat_map(|row| row.split(" |").next().unwrap().split('`'));
-    let explained: BTreeSet<String> = points
-        .filter(|name| name.contains('/'))
-        .map(str::to_owned)
-        .collect();
-    assert_eq!(listed, explained);
+    let rows = table.split("\n//! | `").skip(1);
+    let names = rows.flat_map(|row| row.split(" |").next().unwrap().split('`'));
+    assert_eq!(listed, names.filter(|name| name.contains('/')).collect());
 }

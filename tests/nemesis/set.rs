@@ -13,8 +13,8 @@
 //! nemesis has stopped, every key is granted again, and no lease and no waiter is left.
 
 use std::collections::BTreeSet;
-use std::future::Future;
-use std::pin::{Pin, pin};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -23,12 +23,13 @@ use std::time::{Duration, Instant};
 
 use fail::FailScenario;
 use fastrand::Rng;
-use tenure::{Clock, Fenced, FencingToken, Lease, LockManager, StaleToken, Timestamp};
+use scopeguard::ScopeGuard;
+use tenure::{Fenced, FencingToken, Lease, LockManager, StaleToken};
 use tenure_test_support::patience::PATIENCE;
 
 use crate::checker::Checker;
 use crate::clock::FaultyClock;
-use crate::{MS, clear_failpoints, until};
+use crate::{MS, TIMEOUT, clear_failpoints, until};
 
 const TTL: Duration = Duration::from_millis(8);
 const WORKERS: u64 = 4;
@@ -68,14 +69,9 @@ impl Nemesis {
             Self::Clock | Self::Cancel => &[],
         };
         let paused = points.iter().any(|start| point.starts_with(start));
-        let one_in = match point {
+        let one_in = match point.split('/').next() {
             // In each turn of the wheel and each move of a bucket.
-            _ if ["wheel/", "resize/", "rebuild/"]
-                .iter()
-                .any(|start| point.starts_with(start)) =>
-            {
-                200
-            }
+            Some("wheel" | "resize" | "rebuild") => 200,
             _ if self == Self::All => 60,
             _ => 12,
         };
@@ -108,17 +104,17 @@ impl Nemesis {
     }
 
     /// Sets the failpoints: counted pauses of up to two TTLs, or ten for the driver.
-    fn set_on(self, pauses: &Arc<AtomicUsize>) {
+    fn set_on(self, counts: &Arc<Counts>) {
         for &point in tenure::failpoints::POINTS {
             let Some(one_in) = self.pauses(point) else {
                 continue;
             };
             // A stalled driver frees no capacity, and hands no key over.
             let longest = if self == Self::Stall { 10 } else { 2 } * TTL;
-            let pauses = Arc::clone(pauses);
+            let counts = Arc::clone(counts);
             let pause = move || {
                 if !thread::panicking() && fastrand::u32(..one_in) == 0 {
-                    pauses.fetch_add(1, Ordering::Relaxed);
+                    count(&counts.pauses);
                     thread::sleep(longest.mul_f64(fastrand::f64()));
                 }
             };
@@ -139,9 +135,8 @@ impl Set {
     }
 
     fn has(&self, element: usize) -> bool {
-        self.0
-            .get(element / 64)
-            .is_some_and(|word| word >> (element % 64) & 1 == 1)
+        let word = self.0.get(element / 64);
+        word.is_some_and(|word| word >> (element % 64) & 1 == 1)
     }
 }
 
@@ -202,46 +197,45 @@ impl StoredSet {
         }
     }
 
-    /// The number of acknowledged elements, and of those that are lost.
-    fn count(self) -> (usize, usize) {
+    /// Counts the acknowledged elements, and those of them that are lost.
+    fn audit(self, counts: &Counts) {
         let set = self.resource.into_set();
-        let acknowledged = self.acknowledged.into_inner().unwrap();
-        let lost = acknowledged
-            .iter()
-            .filter(|element| !set.has(**element))
-            .count();
-        (acknowledged.len(), lost)
+        for element in self.acknowledged.into_inner().unwrap() {
+            count(&counts.acknowledged);
+            if !set.has(element) {
+                count(&counts.lost);
+            }
+        }
     }
 }
 
 /// Not ready the first time.
-struct Yield(bool);
-
-impl Future for Yield {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
-        if std::mem::replace(&mut self.0, true) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    }
+fn yield_once() -> impl Future<Output = ()> {
+    let mut polls = [Poll::Pending].into_iter();
+    poll_fn(move |_| polls.next().unwrap_or(Poll::Ready(())))
 }
 
-/// A lease that is released when the future that holds it is dropped.
-struct Held<'a> {
-    checker: &'a Checker,
-    key: usize,
-    lease: Option<Lease<'a>>,
+/// What has happened in a trial.
+#[derive(Debug, Default)]
+struct Counts {
+    grants: AtomicUsize,
+    /// Writes that the resource has acknowledged, those of them that are lost, and stale ones.
+    acknowledged: AtomicUsize,
+    lost: AtomicUsize,
+    refused: AtomicUsize,
+    /// The injected faults, and the bucket counts that the table had.
+    cancelled: AtomicUsize,
+    pauses: AtomicUsize,
+    clock_faults: AtomicUsize,
+    sizes: Mutex<BTreeSet<usize>>,
 }
 
-impl Drop for Held<'_> {
-    fn drop(&mut self) {
-        if let Some(lease) = self.lease.take() {
-            self.checker.release(self.key, lease);
-        }
-    }
+fn count(counter: &AtomicUsize) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
+fn happened(counter: &AtomicUsize) -> bool {
+    counter.load(Ordering::Relaxed) > 0
 }
 
 /// One run of one resource under one nemesis.
@@ -249,13 +243,7 @@ struct Trial {
     nemesis: Nemesis,
     locks: LockManager,
     checker: Checker,
-    grants: AtomicUsize,
-    refused: AtomicUsize,
-    cancelled: AtomicUsize,
-    /// The injected faults: pauses, clock faults, and the bucket counts that the table had.
-    pauses: Arc<AtomicUsize>,
-    clock_faults: AtomicUsize,
-    sizes: Mutex<BTreeSet<usize>>,
+    counts: Arc<Counts>,
     /// The latest reading of the manager's clock.
     latest: AtomicU64,
 }
@@ -267,35 +255,27 @@ impl Trial {
         let before = self.checker.before(key);
         let timeout = random.u32(..=2 * 8) * MS;
         let granted = match random.u8(..3) {
-            0 => self.locks.try_acquire(key as u64, me, TTL),
-            1 => self
-                .locks
-                .acquire(key as u64, me, TTL)
-                .wait_timeout(timeout),
-            _ => self.locks.acquire(key as u64, me, TTL).await,
+            0 => self.locks.try_acquire(key, me, TTL),
+            1 => self.locks.acquire(key, me, TTL).wait_timeout(timeout),
+            _ => self.locks.acquire(key, me, TTL).await,
         };
         let Ok(lease) = granted else {
             return;
         };
         self.checker.granted(&self.locks, key, before, &lease);
-        self.grants.fetch_add(1, Ordering::Relaxed);
-        let mut held = Held {
-            checker: &self.checker,
-            key,
-            lease: Some(lease),
-        };
-        if let Some(lease) = &held.lease {
-            self.write(&sets[key], key, lease, random).await;
-        }
+        count(&self.counts.grants);
+        // The checker also hears of the release if this future is dropped.
+        let lease = scopeguard::guard(lease, |lease| self.checker.release(key, lease));
+        self.write(&sets[key], key, &lease, random).await;
         if random.u8(..4) == 0 {
-            held.lease.take().map(Lease::detach);
+            ScopeGuard::into_inner(lease).detach();
         }
     }
 
     async fn write(&self, stored: &StoredSet, key: usize, lease: &Lease<'_>, random: &mut Rng) {
-        Yield(false).await;
+        yield_once().await;
         let Ok(mut set) = stored.resource.read(lease.token()) else {
-            self.refused.fetch_add(1, Ordering::Relaxed);
+            count(&self.counts.refused);
             return;
         };
         if random.bool()
@@ -303,7 +283,7 @@ impl Trial {
         {
             self.checker.renewed(key, lease, until);
         }
-        Yield(false).await;
+        yield_once().await;
         // As for a garbage collection, or a page fault on a slow disk.
         if !self.nemesis.pauses_before_writes() && random.u8(..4) == 0 {
             thread::sleep((2 * TTL).mul_f64(random.f64()));
@@ -312,9 +292,9 @@ impl Trial {
         set.add(element);
         match stored.resource.write(lease.token(), set) {
             Ok(()) => _ = stored.acknowledged.lock().unwrap().insert(element),
-            Err(_) => _ = self.refused.fetch_add(1, Ordering::Relaxed),
+            Err(_) => count(&self.counts.refused),
         }
-        Yield(false).await;
+        yield_once().await;
     }
 
     /// Adds elements until `end`, and cancels some futures if the nemesis does that.
@@ -331,7 +311,7 @@ impl Trial {
             while adding.as_mut().poll(&mut context).is_pending() {
                 polls -= 1;
                 if polls == 0 {
-                    self.cancelled.fetch_add(1, Ordering::Relaxed);
+                    count(&self.counts.cancelled);
                     break;
                 }
                 thread::sleep(MS / 8);
@@ -359,7 +339,7 @@ impl Trial {
                 1 => clock.strobe((3 * TTL).mul_f64(random.f64())),
                 _ => clock.stop(),
             }
-            self.clock_faults.fetch_add(1, Ordering::Relaxed);
+            count(&self.counts.clock_faults);
             thread::sleep((2 * TTL).mul_f64(random.f64()));
             clock.heal();
             thread::sleep(TTL.mul_f64(random.f64()));
@@ -370,7 +350,7 @@ impl Trial {
         while Instant::now() < end {
             let grant = |key: u64| self.locks.try_acquire(1_000 + key, 9, 20 * TTL);
             let grow_and_shrink: Vec<_> = (0..3_000).map(grant).collect();
-            let mut sizes = self.sizes.lock().unwrap();
+            let mut sizes = self.counts.sizes.lock().unwrap();
             sizes.insert(self.locks.stats().buckets);
             drop(grow_and_shrink);
             sizes.insert(self.locks.stats().buckets);
@@ -378,8 +358,8 @@ impl Trial {
         }
     }
 
-    /// A round with sets of its own: how many elements were acknowledged, and how many lost.
-    fn round(&self, clock: &FaultyClock, fenced: bool) -> (usize, usize) {
+    /// A round with sets of its own.
+    fn round(&self, clock: &FaultyClock, fenced: bool) {
         let sets: Vec<_> = (0..KEYS).map(|_| StoredSet::new(fenced)).collect();
         let end = Instant::now() + ROUND;
         thread::scope(|scope| {
@@ -394,157 +374,83 @@ impl Trial {
                 scope.spawn(|| self.grow_and_shrink(end));
             }
         });
-        let counts = sets.into_iter().map(StoredSet::count);
-        counts.fold((0, 0), |(all, lost), (more, more_lost)| {
-            (all + more, lost + more_lost)
-        })
+        for set in sets {
+            set.audit(&self.counts);
+        }
     }
 
     fn has_injected_all_faults(&self) -> bool {
-        let count = |of: &AtomicUsize| of.load(Ordering::Relaxed);
-        let nemesis = self.nemesis;
-        (!nemesis.pauses_at_all() || count(&self.pauses) > 0)
-            && (!nemesis.disturbs_clock() || count(&self.clock_faults) > 0)
-            && (!nemesis.cancels() || count(&self.cancelled) > 0)
-            && (!nemesis.resizes() || self.sizes.lock().unwrap().len() > 1)
+        let (nemesis, counts) = (self.nemesis, &self.counts);
+        (!nemesis.pauses_at_all() || happened(&counts.pauses))
+            && (!nemesis.disturbs_clock() || happened(&counts.clock_faults))
+            && (!nemesis.cancels() || happened(&counts.cancelled))
+            && (!nemesis.resizes() || counts.sizes.lock().unwrap().len() > 1)
     }
 
     /// Checks the manager after the nemesis has stopped.
     fn recover(&self) {
-        let timeout = Duration::from_secs(20);
         for key in 0..KEYS {
-            let granted = self.locks.acquire(key as u64, 9, TTL).wait_timeout(timeout);
+            let granted = self.locks.acquire(key, 9, TTL).wait_timeout(TIMEOUT);
             drop(granted.expect("there is nothing in its way"));
         }
-        assert!(until(timeout, || self.locks.is_empty()), "{:?}", self.locks);
+        until("the end of all leases", || self.locks.is_empty());
         assert_eq!(self.locks.waiting(), 0);
-    }
-}
-
-/// A clock that the manager and the test share.
-#[derive(Clone, Debug)]
-struct Shared(Arc<FaultyClock>);
-
-impl Clock for Shared {
-    fn now(&self) -> Timestamp {
-        self.0.now()
-    }
-
-    fn is_real_time(&self) -> bool {
-        true
     }
 }
 
 fn set_on(nemesis: Nemesis, fenced: bool) {
     let _scenario = FailScenario::setup();
-    let clock = Arc::new(FaultyClock::new());
-    let locks = LockManager::builder()
-        .clock(Shared(Arc::clone(&clock)))
-        .build();
+    let clock = FaultyClock::new();
+    let locks = LockManager::builder().clock(clock.clone()).build();
     let trial = Trial {
         nemesis,
         locks: locks.unwrap(),
         checker: Checker::new(KEYS),
-        grants: AtomicUsize::new(0),
-        refused: AtomicUsize::new(0),
-        cancelled: AtomicUsize::new(0),
-        pauses: Arc::default(),
-        clock_faults: AtomicUsize::new(0),
-        sizes: Mutex::default(),
+        counts: Arc::default(),
         latest: AtomicU64::new(0),
     };
-    nemesis.set_on(&trial.pauses);
-    let (began, mut acknowledged, mut lost) = (Instant::now(), 0, 0);
-    let enough = Duration::from_secs(crate::seconds());
-    loop {
-        let counts = trial.round(&clock, fenced);
-        acknowledged += counts.0;
-        lost += counts.1;
-        let refused = trial.refused.load(Ordering::Relaxed);
-        if fenced {
-            assert_eq!(lost, 0, "{nemesis:?}: a fenced resource has lost writes");
-        }
-        let shown = if fenced { refused > 0 } else { lost > 0 };
-        if shown && trial.has_injected_all_faults() && began.elapsed() >= enough {
-            break;
-        }
-        assert!(
-            began.elapsed() < enough + PATIENCE,
-            "{nemesis:?} does no harm, or nothing: fenced {fenced}, {} pauses, {} warps, {} sizes",
-            trial.pauses.load(Ordering::Relaxed),
-            trial.clock_faults.load(Ordering::Relaxed),
-            trial.sizes.lock().unwrap().len(),
-        );
+    let counts = &trial.counts;
+    nemesis.set_on(counts);
+    let (began, enough) = (Instant::now(), Duration::from_secs(crate::seconds()));
+    let report = || format!("{nemesis:?}, fenced: {fenced}, {counts:?}");
+    let harm = if fenced {
+        &counts.refused
+    } else {
+        &counts.lost
+    };
+    while !happened(harm) || !trial.has_injected_all_faults() || began.elapsed() < enough {
+        let is_in_time = began.elapsed() < enough + PATIENCE;
+        assert!(is_in_time, "no harm, or not each fault: {}", report());
+        trial.round(&clock, fenced);
+        let is_safe = !fenced || !happened(&counts.lost);
+        assert!(is_safe, "a fenced resource has lost writes: {}", report());
     }
     clear_failpoints();
     trial.recover();
-    let count = |of: &AtomicUsize| of.load(Ordering::Relaxed);
-    println!(
-        "{nemesis:?}, {}: {} grants, {} expiries, {acknowledged} writes acknowledged, {} stale ones refused, \
-         {lost} lost; {} pauses, {} clocks bent, {} sizes of the table, {} operations cancelled, in {:.1?}",
-        if fenced { "fenced" } else { "unfenced" },
-        count(&trial.grants),
-        trial.locks.stats().expired,
-        count(&trial.refused),
-        count(&trial.pauses),
-        count(&trial.clock_faults),
-        trial.sizes.lock().unwrap().len(),
-        count(&trial.cancelled),
-        began.elapsed(),
-    );
+    let (expired, took) = (trial.locks.stats().expired, began.elapsed());
+    println!("{}, {expired} expiries, in {took:.1?}", report());
 }
 
-fn on_both(nemesis: Nemesis) {
-    set_on(nemesis, false);
-    set_on(nemesis, true);
+/// Declares a test for each nemesis: against the unfenced resource, and then the fenced one.
+macro_rules! tests {
+    ($($name:ident: $nemesis:expr,)*) => {
+        $(#[test]
+        fn $name() {
+            set_on($nemesis, false);
+            set_on($nemesis, true);
+        })*
+    };
 }
 
-#[test]
-fn paused_as_a_lease_is_granted() {
-    on_both(Nemesis::Pauses(GRANT));
-}
-
-#[test]
-fn paused_inside_of_a_renewal() {
-    on_both(Nemesis::Pauses(RENEW));
-}
-
-#[test]
-fn paused_as_a_lease_ends() {
-    on_both(Nemesis::Pauses(RELEASE));
-}
-
-#[test]
-fn paused_inside_of_the_sweep() {
-    on_both(Nemesis::Pauses(SWEEP));
-}
-
-#[test]
-fn paused_as_the_table_grows_and_shrinks() {
-    on_both(Nemesis::Pauses(GROWTH));
-}
-
-#[test]
-fn paused_as_a_lease_is_handed_over() {
-    on_both(Nemesis::Pauses(QUEUE));
-}
-
-#[test]
-fn a_driver_that_stalls() {
-    on_both(Nemesis::Stall);
-}
-
-#[test]
-fn a_clock_that_jumps_strobes_and_stops() {
-    on_both(Nemesis::Clock);
-}
-
-#[test]
-fn futures_dropped_at_any_await_and_threads_that_give_up() {
-    on_both(Nemesis::Cancel);
-}
-
-#[test]
-fn all_of_them_together() {
-    on_both(Nemesis::All);
+tests! {
+    paused_as_a_lease_is_granted: Nemesis::Pauses(GRANT),
+    paused_inside_of_a_renewal: Nemesis::Pauses(RENEW),
+    paused_as_a_lease_ends: Nemesis::Pauses(RELEASE),
+    paused_inside_of_the_sweep: Nemesis::Pauses(SWEEP),
+    paused_as_the_table_grows_and_shrinks: Nemesis::Pauses(GROWTH),
+    paused_as_a_lease_is_handed_over: Nemesis::Pauses(QUEUE),
+    a_driver_that_stalls: Nemesis::Stall,
+    a_clock_that_jumps_strobes_and_stops: Nemesis::Clock,
+    futures_dropped_at_any_await_and_threads_that_give_up: Nemesis::Cancel,
+    all_of_them_together: Nemesis::All,
 }
