@@ -379,7 +379,7 @@ impl Workload {
         let cells_used = self.cells_used();
         let mut leases = vec![];
         let capacity = loop {
-            match locks.try_acquire(100_000 + leases.len(), 1, 1_000 * TTL) {
+            match locks.try_acquire(100_000 + leases.len(), 1, HOUR) {
                 Ok(_) if self.options == Options::Plain && self.cells_used() > cells_used => {
                     break cells_used;
                 }
@@ -390,8 +390,9 @@ impl Workload {
                 }
             }
         };
-        assert!(leases.len() <= capacity, "more leases than the capacity");
-        let lost = capacity - leases.len();
+        let out = leases.len();
+        assert!(out <= capacity, "{out} leases in a capacity of {capacity}");
+        let lost = capacity - out;
         // A live thread caches up to 224 free cells.
         let is_cached = driver && self.options == Options::Plain && lost <= 224;
         assert!(lost == 0 || is_cached, "{lost} of {capacity} lost for ever");
@@ -614,7 +615,11 @@ fn the_list_of_points_is_what_the_sources_have_and_the_table_explains() {
     assert_eq!(listed, passed);
     assert_eq!(listed.len(), POINTS.len(), "one twice");
     let table = fs::read_to_string(src.join("sync/failpoint.rs")).unwrap();
+    // A name in the first cell of a row, or before a colon in the list, is explained there.
     let rows = table.split("\n//! | `").skip(1);
-    let names = rows.flat_map(|row| row.split(" |").next().unwrap().split('`'));
+    let in_rows = rows.flat_map(|row| row.split(" |").next().unwrap().split('`'));
+    let list = &table[table.find("The other points cost").expect("the list")..];
+    let items = list.match_indices("`:");
+    let names = in_rows.chain(items.filter_map(|(end, _)| list[..end].rsplit('`').next()));
     assert_eq!(listed, names.filter(|name| name.contains('/')).collect());
 }
