@@ -84,8 +84,7 @@
 //!
 //! Two kinds of code have no points. A panic during the unwinding of another one ends the process.
 //! And a panic between an atomic operation and the plain stores that belong to it (the top of a
-//! free list, the
-//! counts) would break the table; but nothing there can panic.
+//! free list, the counts) would break the table; but nothing there can panic.
 
 /// All points.
 #[cfg(all(feature = "failpoints", not(any(tenure_loom, tenure_shuttle))))]

@@ -19,8 +19,7 @@ facade::thread_local! {
     static WAKING: RefCell<Option<ManuallyDrop<Vec<Waker>>>> = const { RefCell::new(None) };
 
     /// The work that this thread has postponed; `None` if it does not postpone anything. Without a
-    /// destructor, too: a
-    /// [`Postponed`] empties it.
+    /// destructor, too: a [`Postponed`] empties it.
     static POSTPONED: RefCell<Option<ManuallyDrop<Later>>> = const { RefCell::new(None) };
 }
 

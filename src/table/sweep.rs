@@ -15,8 +15,7 @@
 //!    is refused.
 //!
 //! The third case pairs the sweep's CAS with the acquire in the grant's load. Each later word of
-//! that bucket, or of its
-//! copies, is published by a thread that has read one of them.
+//! that bucket, or of its copies, is published by a thread that has read one of them.
 //!
 //! An open gate may be replaced by one of a higher epoch without a sweep. A grant that has read the
 //! old one succeeds only if no other grant has come to its bucket since. So the tokens of a key

@@ -4,10 +4,10 @@ use std::fmt;
 
 /// The owner of a lease: a number that the caller chooses (a session, a connection, a node).
 ///
-/// The manager gives it back in [`AcquireError::Held`](crate::AcquireError),
-/// so that a request that is retried after a lost answer can be recognised. Any value is allowed.
-/// Reentrant leases and deadlock detection, also that of `acquire_all`, take all leases of an owner
-/// for those of one holder.
+/// The manager gives it back in [`AcquireError::Held`](crate::AcquireError), so that a request that
+/// is retried after a lost answer can be recognised. Any value is allowed. Reentrant leases and
+/// deadlock detection, also that of `acquire_all`, take all leases of an owner for those of one
+/// holder.
 ///
 /// ```
 /// use tenure::OwnerId;
