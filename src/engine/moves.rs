@@ -83,7 +83,11 @@ impl<L: Layout> NodeHandler<'_, L> {
     fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
         let _postponed = postpone();
         let mut frozen = self.engine.moves.0.lock();
-        change(&mut frozen)
+        let result = change(&mut frozen);
+        // Partner: `Table::may_refuse`.
+        let has_frozen = &self.engine.table.has_frozen;
+        has_frozen.store(!frozen.is_empty(), Ordering::Release);
+        result
     }
 
     /// The spans in their order, each once, if all are shards in one of these states.
@@ -102,6 +106,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     /// Closes the gate of a shard, and returns the refusal that its callers get from now on.
     fn shut(self, span: &Span, state: ShardState) -> NotServed {
         let mut shut = None;
+        self.engine.table.has_frozen.store(true, Ordering::SeqCst);
         self.routes.change(span, |map| {
             map.update(span, |record| {
                 record.gate = record.gate.with_state(state);

@@ -13,6 +13,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{Cell, Given, Table};
 use crate::routing::{Gate, Router, Routes, SlotGate};
+use crate::sync::Ordering;
 use crate::sync::hint::unlikely;
 use crate::types::Key;
 
@@ -22,6 +23,13 @@ impl<L: Layout> Table<L> {
     pub(crate) fn with_capacity_limit(mut self, needs_slots: bool) -> Self {
         self.needs_slots = needs_slots;
         self
+    }
+
+    /// Whether a live lease may refuse a grant without a check of its gate. The caller asks this
+    /// *before* it reads the lease, which then was served at some moment of the call.
+    #[inline(always)]
+    pub(crate) fn may_refuse(&self) -> bool {
+        !self.has_frozen.load(Ordering::Acquire)
     }
 
     /// The token for a grant that raises its bucket to that version and counter, if it may be

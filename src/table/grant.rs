@@ -177,6 +177,7 @@ impl<L: Layout> Table<L> {
                 // misprediction.
                 if ask.mode == Mode::Exclusive
                     && word.head().suggests(ask.hash)
+                    && (matches!(checks, Checks::Ungated) || self.may_refuse())
                     && let Some(candidate) = self.find_fast_in(bucket, word, ask.key, 1)
                     && let Some(held) = candidate.only_lease(ask.key)
                     && is_live(local, held.deadline)
@@ -277,6 +278,8 @@ impl<L: Layout> Table<L> {
         stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(u64) -> bool,
     ) -> ChainGrant<'_> {
+        let may_refuse = self.may_refuse();
+        let is_live = |deadline| may_refuse && is_live(deadline);
         self.grant_with(
             local,
             ask,

@@ -52,6 +52,62 @@ fn a_frozen_shard_refuses_grants_and_calls_by_token_and_thaws_as_it_was() {
     reader.upgrade(TTL).wait().unwrap();
 }
 
+/// After its export, a lease may be released on the next node. So its copy must refuse no caller.
+#[test]
+fn a_frozen_shard_names_no_holder_and_other_shards_still_do() {
+    let locks = LockManager::builder;
+    let by_hash = (Routing::Hashed { slots: 4 }, Span::from(0..4));
+    for (routing, span) in [by_hash, (Routing::Ranges, Span::keys("", ""))] {
+        for locks in [
+            locks(),
+            locks().introspection(true),
+            locks().max_keys(1_000),
+        ] {
+            let node = Node::builder("test", routing).locks(locks).build().unwrap();
+            node.open(span.clone(), 1).unwrap();
+            // So many that some share a bucket; short names, and long ones.
+            let keys: Vec<_> = (0..200)
+                .map(|n| format!("{n:0>0$}", 3 + n % 2 * 30))
+                .collect();
+            for (number, key) in keys.iter().enumerate() {
+                let acquire = node.acquire(key, 1, TTL);
+                match number % 5 {
+                    0 => _ = acquire.shared().try_now().unwrap().detach(),
+                    1 => _ = acquire.reentrant().try_now().unwrap().detach(),
+                    2 => drop(acquire.min_hold(TTL).try_now().unwrap()),
+                    _ => _ = acquire.try_now().unwrap().detach(),
+                }
+            }
+            node.freeze(span.clone()).unwrap();
+            let refused = Err(not_served(ShardState::Frozen, 1));
+            for key in &keys {
+                let ask = || node.acquire(key, 2, TTL);
+                assert_eq!(node.try_acquire(key, 2, TTL).map(drop), refused, "{key}");
+                assert_eq!(ask().try_now().map(drop), refused, "{key}");
+                assert_eq!(ask().shared().try_now().map(drop), refused, "{key}");
+                assert_eq!(ask().lock_delay(TTL).try_now().map(drop), refused, "{key}");
+                assert_eq!(ask().wait().map(drop), refused, "{key}");
+                assert_eq!(
+                    node.acquire_all([key], 2, TTL).wait().map(drop),
+                    refused,
+                    "{key}"
+                );
+                let mut transaction = node.transaction(2, TTL);
+                assert_eq!(
+                    transaction.try_lock(key, Mode::Exclusive).map(drop),
+                    refused,
+                    "{key}"
+                );
+            }
+        }
+    }
+    let (node, _) = two_shards();
+    let _lease = node.shard(1).try_acquire("a", 1, TTL).unwrap();
+    node.freeze(0).unwrap();
+    let refusal = node.shard(1).try_acquire("a", 2, TTL).unwrap_err();
+    assert!(matches!(refusal, AcquireError::Held { .. }), "{refusal}");
+}
+
 #[test]
 fn an_entry_is_not_upgraded_by_another_one_and_batches_report_the_export() {
     let (node, _) = two_shards();

@@ -56,6 +56,13 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 return Err(Denied::Other(error));
             }
         };
+        // The table finds a lease before it reads the gate, and a frozen shard has only copies.
+        if !self.engine.table.may_refuse()
+            && let Err(error) = self.engine.shards().check_grant(plain.key)
+        {
+            thread_state::put(state);
+            return Err(Denied::Other(error));
+        }
         if self.engine.observers.is_on() {
             let mut state = state;
             let granted = self.engine.queues().grant_observed(

@@ -84,8 +84,8 @@ impl Entry {
                 };
                 return true;
             }
-            Err(AcquireError::Held { .. }) => match (self.promise, node.holder(key)) {
-                (Promise::Free, _) => panic!("key {key} was revived"),
+            Err(held @ AcquireError::Held { .. }) => match (self.promise, node.holder(key)) {
+                (Promise::Free, now) => panic!("key {key} was revived: {held:?}, now {now:?}"),
                 (Promise::Held(token), _) => token,
                 (Promise::None, Ok(Some(holder))) => holder.token,
                 (Promise::None, _) => return false,
