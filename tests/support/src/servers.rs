@@ -180,7 +180,11 @@ impl Postgres {
     }
 
     pub fn port(&self) -> u16 {
-        self.0.own().ports[0]
+        let config = self.config();
+        let port = config
+            .split(' ')
+            .find_map(|word| word.strip_prefix("port="));
+        port.map_or(5432, |port| port.parse().expect("a port"))
     }
 
     /// Runs each statement in turn on one connection, and returns the rows as lines.
