@@ -78,8 +78,8 @@ impl std::error::Error for StaleToken {}
 /// - The check is an early refusal, in front of a resource that checks the token again as it
 ///   writes.
 ///
-/// In every other case use [`Fenced`], or make the write itself conditional, as in `UPDATE … SET
-/// value = $1, token = $2 WHERE id = $3 AND token <= $2`.
+/// In every other case use [`Fenced`], or make the write itself conditional, as in
+/// `UPDATE … SET value = $1, token = $2 WHERE id = $3 AND token <= $2`.
 ///
 /// The fence is in memory. If the resource is persistent, store its highest token with the
 /// data, and pass it to [`with_highest`](Self::with_highest) at the start. Otherwise a holder from

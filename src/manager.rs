@@ -101,17 +101,14 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 /// - [`len`](Self::len) and [`stats`](Self::stats), which read those counters under the same mutex.
 /// - [`advance`](Self::advance), which only one thread runs at a time. The others do not wait for
 ///   it.
-/// - Every operation on a key that has a queue. A key has one while acquisitions wait for it, or
-///   while it is held by a lease that is not plain. Such an operation takes one of 64 locks, and
-///   so do [`transfer`](Self::transfer) and [`replace`](Self::replace).
+/// - Every operation on a key that has a queue, such as one with waiters. It takes one of 64 locks,
+///   and so do [`transfer`](Self::transfer) and [`replace`](Self::replace).
 ///
 /// A lease is *plain* if it was entered once, belongs to no session, and has no lock-delay, minimum
-/// hold or automatic renewal. It may be shared, but only 16 plain leases of a key need no queue. A
-/// permit is one of 63 at most.
+/// hold or automatic renewal.
 ///
-/// Memory follows the number of leases that are held at once. Each takes a cell of 64 bytes and 12
-/// to 48 bytes of buckets; a queue with a lease in it takes some 900 bytes. A free key takes no
-/// memory. Cells are reused, and not given back to the operating system.
+/// [Memory](crate::manual::guarantees#memory) follows the number of leases that are held at once. A
+/// free key takes no memory. Cells are reused, and not given back to the operating system.
 ///
 /// # After a `fork`
 ///

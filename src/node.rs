@@ -52,7 +52,8 @@ use crate::types::{Key, OwnerId, ToKey};
 ///
 /// All shards share one table, one timing wheel and one driver thread. A grant reads one more word
 /// than on a plain manager. An idle shard takes a few hundred bytes. To [freeze](Self::freeze) or
-/// [close](Self::close) a shard reads the whole table, without blocking other shards.
+/// [close](Self::close) a shard reads the whole table, without blocking other shards, unless the
+/// node has [an index](NodeBuilder::index_shards).
 ///
 /// # Differences from a plain manager
 ///
@@ -155,8 +156,8 @@ impl Node {
         self.routing
     }
 
-    /// Returns a hash of the cluster's name, the routing, the epoch bits and the hash seed. Nodes
-    /// can share shards only if it is equal.
+    /// Returns a hash of the cluster's name, the routing, the epoch bits, the key hash and its
+    /// seed. Nodes can share shards only if it is equal.
     #[must_use]
     pub fn fingerprint(&self) -> u128 {
         self.fingerprint

@@ -3,8 +3,8 @@
 //! A key's *queue* holds the state of the key that the table cannot hold:
 //!
 //! - the acquisitions that wait for the key ([`Waiter`]);
-//! - the leases that the table can't hold: those in a session, with options, or with several
-//!   entries, and those beyond the table's limit for one key ([`Holder`]);
+//! - leases in a session or with options, once the queue has taken them over from the table; those
+//!   with several entries; and those beyond the table's limit for one key ([`Holder`]);
 //! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them
 //!   in [`Lanes`];
 //! - the signals of guards that watch for the end of a lease ([`Signal`]);
@@ -153,7 +153,7 @@ impl Request {
         self.work.as_ref().is_some_and(|work| work.is_in_space)
     }
 
-    /// Whether the table can hold such a lease. All others are held by the key's queue.
+    /// Whether the table can hold such a lease as a plain one.
     #[inline]
     pub(crate) fn fits_table(&self) -> bool {
         table_can_hold(self.mode)

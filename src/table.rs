@@ -186,8 +186,9 @@ const WALK_CHECK: usize = 32;
 /// | held by the key's queue | seat if any, code of mode | 0 | `u64::MAX` - entry number |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
-    /// `[low bits of the key's hash, or code : 32 | head, or 0 :
-    /// 32]`. The [`Head`] names the cell, and has the hint that a release expects in the bucket
+    /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`.
+    ///
+    /// The [`Head`] names the cell, and has the hint that a release expects in the bucket
     /// (rule G). Whole words keep results that carry a handle in registers.
     pub(crate) location: u64,
     /// See the table above.

@@ -27,7 +27,7 @@
 //! cache miss after the other; the misses of eight overlap.
 //!
 //! A cell beyond the horizon, at least 2,080,768 ticks away (35 minutes at 1 ms a tick), is linked
-//! before it and visited on the way: every 1,032,193 ticks at least, and at most every 2,097,151.
+//! before it and visited on the way: at intervals of 1,032,193 to 2,097,151 ticks.
 //!
 //! A cell stays in its slot until that tick, even if its lease ends before or is renewed. So a
 //! lease costs the wheel one visit for each TTL, not one for each operation. If a cell is wanted

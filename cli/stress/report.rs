@@ -35,7 +35,7 @@ pub(super) const OF_TRANSACTIONS: &[Count] = &[
     Count::Restarts,
 ];
 
-/// The figures of a run, in both forms. docs/command-line.md explains each column.
+/// The figures of a run, in both forms. docs/stress.md explains each column.
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) tally: Tally,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | this file | changes that touch leases: freeze, thaw, export, import, close |
 //! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
-//! | `journals.rs` | the same for shards with a journal: take over, hand over, depose |
+//! | `journals.rs` | changes of shards with a journal: take over, hand over, depose |
 //! | `scan.rs` | finds the keys of some shards in the table |
 //!
 //! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the

@@ -37,7 +37,8 @@ use super::LockManager;
 pub struct Stats {
     /// Leases that are held, including expired ones that have not been reclaimed yet.
     pub leases: usize,
-    /// Leases that were granted since the start.
+    /// Leases that were granted since the start, with those that an `acquire_all` took back because
+    /// another key was in use.
     pub granted: u64,
     /// Leases that expired since the start.
     ///

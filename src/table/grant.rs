@@ -138,10 +138,10 @@ pub(super) enum Walk<L: Layout> {
 impl<L: Layout> Table<L> {
     /// Grants a lease in a bucket whose word rules out the key, if the thread has a free cell and
     /// no other thread interferes. Refuses an exclusive one, if the first cell is the only lease of
-    /// the key and its deadline `is_live`.
+    /// the key and its deadline `is_live`, and no shard is frozen (rule N).
     ///
-    /// Both functions get the `Local`, so that the values that they read there take no register
-    /// before it is needed.
+    /// `stamp` and `is_live` get the `Local`, so that the values that they read there take no
+    /// register before it is needed.
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
@@ -268,8 +268,8 @@ impl<L: Layout> Table<L> {
     }
 
     /// Grants an exclusive lease, where the bucket holds a few leases and no mark of the key.
-    /// Refuses if one of them is the key's and its deadline `is_live`; grants in front of them if
-    /// none is the key's.
+    /// Refuses if one of them is the key's and its deadline `is_live`, unless a shard is frozen;
+    /// grants in front of them if none is the key's.
     #[inline(always)]
     pub(crate) fn grant_chain(
         &self,

@@ -4,7 +4,7 @@
 #   bash tests/cluster/run.sh                     every fault in every mode
 #   bash tests/cluster/run.sh NAME...             some of them: a mode, a fault, or MODE/FAULT
 #   bash tests/cluster/run.sh list                the faults and their modes
-#   bash tests/cluster/run.sh quick               the part that CI runs
+#   bash tests/cluster/run.sh quick               a short selection
 #   bash tests/cluster/run.sh kills [MODE...]     many kills under load, of one server and of a group
 #   bash tests/cluster/run.sh early               a build that replies before its commit, which the checks must catch
 #   bash tests/cluster/run.sh bench [PART...]     speed beside Redis and etcd: server, scripts, group, failover, million;

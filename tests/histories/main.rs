@@ -13,9 +13,9 @@
 //! on that key too. Transactions over positions and ranges have a specification of their own
 //! (`ranges.rs`).
 //!
-//! `TENURE_HISTORIES=50 cargo test --release --test histories --
-//! --nocapture` checks fifty times as many. A workload goes on until enough of what it is about has
-//! happened, however long that takes, and prints what there was of it.
+//! `TENURE_HISTORIES=50 cargo test --release --test histories -- --nocapture` checks fifty times as
+//! many. A workload goes on until enough of what it is about has happened, however long that takes,
+//! and prints what there was of it.
 //!
 //! # The checker
 //!

@@ -98,8 +98,8 @@ impl Postgres {
 
     /// Named values in the same servers, over a connection of their own.
     ///
-    /// They are the rows of `tenure_cluster (name text PRIMARY KEY, value bytea NOT
-    /// NULL)`, which it creates if it is missing.
+    /// They are the rows of `tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)`, which
+    /// it creates if it is missing.
     #[must_use]
     pub fn registry(&self) -> Registry {
         Registry::new(self.timeout, |timeout| {

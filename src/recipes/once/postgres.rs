@@ -12,8 +12,8 @@
 //! So an outcome is read with `FOR KEY SHARE`, which makes the reader's commit wait for the standby
 //! too. Only a primary can do that.
 //!
-//! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < now() - interval '30
-//! days'`.
+//! To forget outcomes, delete rows:
+//! `DELETE FROM once_outcomes WHERE at < now() - interval '30 days'`.
 
 #[cfg(feature = "postgres")]
 use tokio_postgres::types::{FromSqlOwned, ToSql};

@@ -7,8 +7,8 @@
 //! Only calls with a [fingerprint](super::Once::with_fingerprint) use the column `fingerprint`. The
 //! function `add_fingerprint` adds it to a table that lacks it.
 //!
-//! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < unixepoch() - 30 *
-//! 86400`.
+//! To forget outcomes, delete rows:
+//! `DELETE FROM once_outcomes WHERE at < unixepoch() - 30 * 86400`.
 
 #[cfg(feature = "sqlite")]
 use std::sync::Arc;

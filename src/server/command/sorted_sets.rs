@@ -336,9 +336,8 @@ pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `ZINTERSTORE destination count name… [WEIGHTS weight…]
-/// [AGGREGATE how]`. Fair semaphores drop expired holders with it, so the members that stay in the
-/// destination keep their tokens.
+/// `ZINTERSTORE destination count name… [WEIGHTS weight…] [AGGREGATE how]`. Fair semaphores drop
+/// expired holders with it, so the members that stay in the destination keep their tokens.
 pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
     let (mut view, destination) = (call.view(), call.args[0]);
     let count = usize::try_from(integer(call.args[1])?)

@@ -75,7 +75,7 @@ var faults = []fault{
 // beforeStart are the faults that have steps before the nodes start. They call Launch and begin themselves.
 var beforeStart = []string{"dns-down", "round-trips-120ms", "round-trips-300ms", "syncs-350ms", "syncs-1s"}
 
-// quick is the part that CI runs, with the longest first.
+// quick is a short selection, with the longest first.
 var quick = []string{
 	"group/at-most-once", "cluster/partition-kill", "cluster/pause", "cluster/store-restart", "group/membership",
 	"group/power-loss", "group/unreachable-leader", "group/round-trips-300ms", "group/partition", "group/kill",
