@@ -289,7 +289,7 @@ impl<L: Layout> Table<L> {
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {
                     if !state.is_exclusive() {
-                        return Err(self.refuse_by_sharers((bucket, word), at, ask.key, &is_live));
+                        return Err(self.refuse_by_sharers((bucket, word), at, ask.key, is_live));
                     }
                     let held = cell.contents_of(ask.key, state);
                     // Rule 7: the cell may have been recycled while it was read.
