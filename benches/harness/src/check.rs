@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::contender::Contender;
-use crate::nodes::TTL;
+use crate::nodes::{SHARDS, TTL};
 
 /// A call that takes longer is taken to wait forever.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -32,8 +32,20 @@ pub fn check<K: ?Sized, B: Borrow<K> + Send + Sync + 'static>(
     table: impl Contender<K>,
     key: fn(u64) -> B,
 ) -> Checked<Abilities> {
+    in_time(move || all(&table, &[1, 2, 3].map(key)))
+}
+
+/// The slower checks, of a table that [`check`] has passed. Returns whether its leases expire.
+pub(crate) fn check_leases(table: impl Contender) -> Checked<bool> {
+    in_time(move || {
+        tells_keys_apart(&table)?;
+        expires(&table)
+    })
+}
+
+fn in_time<T: Send + 'static>(check: impl FnOnce() -> Checked<T> + Send + 'static) -> Checked<T> {
     let (sender, receiver) = mpsc::channel();
-    thread::spawn(move || sender.send(all(&table, &[1, 2, 3].map(key))));
+    thread::spawn(move || sender.send(check()));
     match receiver.recv_timeout(PATIENCE) {
         Ok(checked) => checked,
         Err(RecvTimeoutError::Disconnected) => Err("one of its methods has panicked"),
@@ -61,6 +73,7 @@ fn all<K: ?Sized, B: Borrow<K> + Sync>(
 }
 
 const REFUSES_FREE: &str = "`acquire` refuses a key that nobody holds";
+const TOKENS_FALL: &str = "its tokens do not rise: a later lease of a key needs a greater `token`";
 
 fn ensure(holds: bool, fault: &'static str) -> Checked {
     holds.then_some(()).ok_or(fault)
@@ -75,7 +88,7 @@ fn grant<'t, K: ?Sized, C: Contender<K>>(
 }
 
 fn release<K: ?Sized, C: Contender<K>>(table: &C, lease: C::Lease<'_>) -> Checked {
-    let fault = "`release` returns false for a lease that holds its key";
+    let fault = "`release` returns false for a live lease, or another call has taken its key";
     ensure(table.release(lease), fault)
 }
 
@@ -100,10 +113,79 @@ fn excludes<K: ?Sized, C: Contender<K>>(table: &C, key: &K, other: &K) -> Checke
     ensure(is_held(table, other), "`release` frees another key too")?;
     let second = grant(table, key, "a key is still refused after its `release`")?;
     let next = C::token(&second);
-    let fault = "its tokens do not rise: a later lease of a key needs a greater `token`";
-    ensure(next > token || (token, next) == (0, 0), fault)?;
+    ensure(next > token || (token, next) == (0, 0), TOKENS_FALL)?;
     release(table, second)?;
     release(table, beside)
+}
+
+/// Holds more keys than there are shards. They differ only at their end, and each call has its own
+/// copy of a key.
+fn tells_keys_apart<C: Contender>(table: &C) -> Checked {
+    let key = |number: u32| format!("{number:040}").into_bytes();
+    let hold = |number| {
+        grant(
+            table,
+            &key(number)[..],
+            "`acquire` refuses a key that differs from a held one only at its end",
+        )
+    };
+    let leases = (1..=4 * SHARDS).map(hold).collect::<Checked<Vec<_>>>()?;
+    let mut last = 0;
+    for _ in 0..300 {
+        let lease = hold(0)?;
+        let token = C::token(&lease);
+        ensure(token > last || (last, token) == (0, 0), TOKENS_FALL)?;
+        last = token;
+        release(table, lease)?;
+    }
+    let are_held = (1..=4 * SHARDS).all(|number| is_held(table, &key(number)[..]));
+    ensure(
+        are_held,
+        "one of many held keys is granted again: it was freed with another, or its shard has changed",
+    )?;
+    let is_refused = table.acquire(0, &key(1), 1, TTL).is_err();
+    ensure(
+        is_refused,
+        "`acquire` grants a held key to its own owner, which it has to refuse too",
+    )?;
+    leases
+        .into_iter()
+        .try_for_each(|lease| release(table, lease))
+}
+
+/// Lets two short leases reach their deadline, of which one is renewed.
+fn expires<C: Contender>(table: &C) -> Checked<bool> {
+    const SHORT: Duration = Duration::from_millis(200);
+    let (key, renewed): (&[u8], &[u8]) = (b"expires", b"is renewed");
+    let start = Instant::now();
+    let short = |key| table.acquire(0, key, 1, SHORT).map_err(|_| REFUSES_FREE);
+    let (stale, other) = (short(key)?, short(renewed)?);
+    let renew = |key, lease, ttl| table.renew(0, key, C::token(lease), ttl);
+    let is_renewed = renew(renewed, &other, TTL) == Some(true);
+    renew(renewed, &other, SHORT);
+    thread::sleep(SHORT / 10);
+    // This thread may have been descheduled.
+    ensure(
+        is_held(table, key) || start.elapsed() > SHORT / 2,
+        "a lease ends before its `ttl`",
+    )?;
+    thread::sleep(2 * SHORT);
+    let fault = "a renewed lease ends early: `renew` has to move the deadline, and only forwards";
+    ensure(!is_renewed || is_held(table, renewed), fault)?;
+    let is_revived = renew(key, &stale, SHORT) == Some(true);
+    if is_revived {
+        thread::sleep(2 * SHORT);
+    }
+    let Ok(next) = table.acquire(0, key, 3, TTL) else {
+        return Ok(false);
+    };
+    ensure(!is_revived, "`renew` accepts a lease that has expired")?;
+    let is_safe = !table.release(stale) && is_held(table, key);
+    ensure(
+        is_safe,
+        "`release` of an expired lease succeeds, or frees the key of the next holder",
+    )?;
+    release(table, next).map(|()| true)
 }
 
 /// Two threads compete for a key. That finds a race only by chance.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::attempt::Attempt;
 
-/// A table of exclusive locks, which several threads call at once.
+/// A table of locks, which several threads call at once. Only transactions need other modes than
+/// exclusive.
 ///
 /// Only [`acquire`](Self::acquire) and [`release`](Self::release) are required. A method whose
 /// default returns `None` stands for rows that are skipped without it. Calls are dispatched
@@ -26,8 +27,8 @@ pub trait Contender<K: ?Sized = [u8]>: Send + Sync + 'static {
     /// terminal of TPC-C is then a thread instead of a Tokio task.
     const BLOCKS: bool = false;
 
-    /// Locks a key for `owner`, or refuses at once if it is held. No lease of a node's workloads
-    /// lives to see the end of its `ttl`.
+    /// Locks a key for `owner`, or refuses at once if it is held, also by that owner. The lease
+    /// ends after `ttl`, if the table has expiry.
     fn acquire(
         &self,
         shard: u32,
@@ -58,7 +59,8 @@ pub trait Contender<K: ?Sized = [u8]>: Send + Sync + 'static {
     }
 
     /// A whole transaction: takes an intention lock on `table`, locks each of the `rows`
-    /// exclusively, and releases all. Says whether it got all its locks. It may wait for a row.
+    /// exclusively, and releases all. Says whether it got all its locks. It may wait for a row. Two
+    /// threads hold the intention lock at once, and any long TTL will do.
     fn transaction(
         &self,
         _shard: u32,

@@ -32,6 +32,8 @@ pub mod table;
 pub mod tpcc;
 pub mod turns;
 
+use std::panic;
+
 use clap::Parser;
 pub use tenure::node::Routing;
 pub use tenure::{Clock, CoarseClock, Mode};
@@ -51,12 +53,19 @@ pub use nodes::{SHARDS, range_starts};
 /// | `Caller` | the argument `shard` |
 /// | `Ranges` | by a search among [`range_starts`] |
 ///
-/// The process exits with status 1 if the table is not correct, and with 2 after a bad argument.
+/// The process exits with status 1 if the table is not correct or panics, and with 2 after a bad
+/// argument.
 pub fn run<C: Contender>(name: &'static str, new: impl Fn(Routing) -> C) {
     let plan = plan::Plan::parse();
     if cfg!(debug_assertions) && !plan.test && !plan.list {
         eprintln!("warning: this is a debug build, so the figures mean nothing: add `--release`");
     }
+    // A task that panics may keep its locks, which would look like a deadlock.
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        print(info);
+        plan::fail(format!("the run of {name} has ended in that panic"));
+    }));
     real::run(&plan, name, &new);
     let entrant = || vec![tpcc::Entrant::new(name, new(tpcc::ROUTING))];
     tpcc::run(&plan, entrant);

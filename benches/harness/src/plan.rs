@@ -107,7 +107,8 @@ impl Plan {
                 .any(|percent| *percent < 100.0)
             {
                 fail(format!(
-                    "a call of {} has failed in the row \"{name}\"",
+                    "a call of {} has failed in the row \"{name}\": a held key has to be refused, and all other \
+                     calls have to succeed, also the intention locks of two threads on one table",
                     track.name
                 ));
             }

@@ -2,10 +2,13 @@
 
 pub mod rows;
 
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread;
+
 use tenure::node::Routing;
 use tenure::{KeyHash, LockManager};
 
-use crate::check::{Abilities, check};
+use crate::check::{Abilities, PATIENCE, check, check_leases};
 use crate::contender::Contender;
 use crate::measure::{Lane, Sample, Seat};
 use crate::nodes::{Long, Name};
@@ -51,6 +54,11 @@ pub(crate) fn run<C: Contender>(plan: &Plan, name: &'static str, new: impl Fn(Ro
     // Also if the command line picks none of these rows.
     if !plan.list {
         drop(enter::<_, false>(name, || new(ROUTINGS[0].1), 0));
+        match check_leases(new(ROUTINGS[0].1)) {
+            Ok(true) => {}
+            Ok(false) => eprintln!("note: the leases of {name} do not expire, which saves it work"),
+            Err(fault) => fail(format!("{name} is not a correct lock table: {fault}")),
+        }
     }
     tables(plan, name, &|routing, out| match routing {
         Routing::Caller { .. } => enter::<_, true>(name, || new(routing), out),
@@ -117,7 +125,11 @@ fn tables(plan: &Plan, name: &'static str, enter: Enter<'_>) -> Vec<Ratios> {
                     Lane::tenure(|seat| tenure(row, seat)),
                     Lane::new(name, Kind::Product, |seat| other(row, seat)),
                 ];
+                let watchdog = watch(format!(
+                    "a call of {name} does not return in the row \"{label}\""
+                ));
                 let figures = plan.compare(&label, &lanes, threads, Pace::BRIEF);
+                drop(watchdog);
                 table.print(&label, &figures, target);
                 ratios.push((label, figures[2]));
             }
@@ -136,6 +148,17 @@ fn tables(plan: &Plan, name: &'static str, enter: Enter<'_>) -> Vec<Ratios> {
         }
     }
     complete
+}
+
+/// Ends the process with that fault, unless the result is dropped in time.
+fn watch(fault: String) -> Sender<()> {
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || {
+        if receiver.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+            fail(fault);
+        }
+    });
+    sender
 }
 
 fn missing_method(row: Row, abilities: Abilities) -> Option<&'static str> {

@@ -90,7 +90,13 @@ fn print(plan: &Plan, name: &str, tracks: &[Track]) {
     }
     let (tenure, peers) = measured.split_at(2);
     let by_throughput = |a: &&&Track, b: &&&Track| a.median(COMMITS).total_cmp(&b.median(COMMITS));
-    let best = peers
+    // A user's table comes last, and the user wants its ratio.
+    let rivals = if plan.has_targets {
+        peers
+    } else {
+        &peers[peers.len() - 1..]
+    };
+    let best = rivals
         .iter()
         .max_by(by_throughput)
         .expect("the striped mutexes");

@@ -1,11 +1,11 @@
 use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::convert::identity;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{Abilities, check};
+use super::{Abilities, check, check_leases};
 use crate::contender::Contender;
 
 /// A table with the fault that the check describes in these words.
@@ -78,6 +78,74 @@ fn each_fault_is_named_and_a_table_without_one_passes() {
         "returns false",
         "accepts a wrong token",
         "locks a row that is held",
+    ] {
+        let found = checked(fault).expect_err(fault);
+        assert!(found.contains(fault), "{fault}: {found}");
+    }
+}
+
+/// The owner, the token and the deadline of each key, and the last token.
+type Leases = (HashMap<Vec<u8>, (u64, u64, Instant)>, u64);
+
+/// The same for a table with deadlines.
+struct Timed(&'static str, Mutex<Leases>);
+
+impl Contender for Timed {
+    type Lease<'table> = (Vec<u8>, u64);
+    type Refusal = ();
+
+    fn acquire(&self, _: u32, key: &[u8], owner: u64, ttl: Duration) -> Result<(Vec<u8>, u64), ()> {
+        let ((leases, count), now) = (&mut *self.1.lock(), Instant::now());
+        if let Some(&(holder, _, deadline)) = leases.get(key)
+            && (deadline > now || self.0 == "no expiry")
+            && (holder != owner || self.0 != "its own owner")
+        {
+            return Err(());
+        }
+        *count = (*count + 1)
+            % if self.0 == "tokens do not rise" {
+                256
+            } else {
+                u64::MAX
+            };
+        leases.insert(key.to_vec(), (owner, *count, now + ttl));
+        Ok((key.to_vec(), *count))
+    }
+
+    fn release(&self, (key, token): (Vec<u8>, u64)) -> bool {
+        let leases = &mut self.1.lock().0;
+        let is_own = leases.get(&key).is_some_and(|lease| lease.1 == token);
+        (is_own || self.0 == "the next holder") && leases.remove(&key).is_some()
+    }
+
+    fn token(lease: &(Vec<u8>, u64)) -> u64 {
+        lease.1
+    }
+
+    fn renew(&self, _: u32, key: &[u8], _: u64, ttl: Duration) -> Option<bool> {
+        let (leases, now) = (&mut self.1.lock().0, Instant::now());
+        let deadline = &mut leases.get_mut(key)?.2;
+        let is_live = *deadline > now || self.0 == "has expired";
+        if is_live && self.0 != "ends early" {
+            *deadline = (now + ttl).max(*deadline);
+        }
+        Some(is_live)
+    }
+}
+
+#[test]
+fn faults_of_deadlines_and_stale_leases_are_named() {
+    let checked = |fault| check_leases(Timed(fault, Mutex::default()));
+    assert_eq!(
+        (checked("none"), checked("no expiry")),
+        (Ok(true), Ok(false))
+    );
+    for fault in [
+        "its own owner",
+        "tokens do not rise",
+        "the next holder",
+        "has expired",
+        "ends early",
     ] {
         let found = checked(fault).expect_err(fault);
         assert!(found.contains(fault), "{fault}: {found}");

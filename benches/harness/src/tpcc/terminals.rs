@@ -140,7 +140,8 @@ fn run<K: ?Sized + 'static, C: Contender<K>>(
         Ok(tally) => tally,
         Err(RecvTimeoutError::Disconnected) => Err("`attempt` has panicked"),
         Err(RecvTimeoutError::Timeout) => Err(
-            "no transaction ends: `attempt` has to abort in a deadlock, and may block only with `BLOCKS`",
+            "a terminal has committed nothing for 30 s: `attempt` stays in a deadlock, always aborts, keeps \
+             a lock, is not woken, or blocks its thread without `BLOCKS`",
         ),
     };
     let tallies: Vec<Tally> = (0..TERMINALS).map(receive).collect::<Checked<_>>()?;
