@@ -56,7 +56,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 return Err(Denied::Other(error));
             }
         };
-        // The table finds a lease before it reads the gate, and a frozen shard has only copies.
+        // The table finds a lease before it reads the gate, and that lease may have moved.
         if !self.engine.table.may_refuse()
             && let Err(error) = self.engine.shards().check_grant(plain.key)
         {
