@@ -154,6 +154,25 @@ fn shuttle_a_close_leaves_no_waiter_behind() {
     });
 }
 
+/// The next node may have released the lease, so its copy must refuse no caller.
+///
+/// Has found: `Table::may_refuse` is asked after the lease was read.
+#[test]
+fn shuttle_an_exported_lease_is_never_named_while_its_shard_closes() {
+    check(|| {
+        let world = World::node();
+        let (_lease, _above) = world.hold(LONG);
+        assert!(world.export().is_some());
+        let closer = world.spawn(|world| world.shards().close(&[Span::from(0)]));
+        // With short calls in a row, one is likely to straddle the end of the close.
+        for _ in 0..8 {
+            let answer = world.locks.try_acquire(KEY, 2, LONG).map(drop);
+            assert_matches!(answer, Err(AcquireError::NotServed { .. }));
+        }
+        assert_eq!(join(closer), Ok(()));
+    });
+}
+
 #[test]
 fn shuttle_a_thaw_leaves_no_waiter_behind() {
     check(|| {
