@@ -41,10 +41,11 @@ const KEYS: usize = 6;
 const DOOMED_KEY: usize = KEYS;
 /// The first of their other keys.
 const PRIVATE_KEYS: usize = 1_000;
-/// So many leases that the table grows.
-const MANY: usize = 1_500;
+/// So many leases that the table grows, and that their release makes it shrink however many free
+/// cells the threads have cached. With fewer, only the thread that turns the wheel may shrink it.
+const MANY: usize = 6_000;
 /// The most leases, in a manager with a limit.
-const LIMIT: usize = 3_000;
+const LIMIT: usize = 8_000;
 
 /// The failpoints that the driver passes while other threads do all the rest.
 const DRIVER_POINTS: [&str; 17] = [
