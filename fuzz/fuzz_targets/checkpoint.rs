@@ -415,7 +415,7 @@ fn use_leases(locks: &LockManager, checkpoint: &Checkpoint) {
             }
             3 => {
                 let enters = locks.acquire(key, saved.owner, saved.remaining).reentrant();
-                let _ = enters.try_now().map(|lease| drop(lease));
+                let _ = enters.try_now().map(drop);
             }
             _ => assert!(locks.holder(key).is_some()),
         }

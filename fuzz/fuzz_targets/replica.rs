@@ -257,7 +257,7 @@ fuzz_target!(|input: Input| match input {
             let (command, after) = entry;
             pair.time = pair.time.saturating_add(u64::from(after));
             pair.apply(&command);
-            if pair.index % 8 == 0 {
+            if pair.index.is_multiple_of(8) {
                 pair.step(Step::Restore);
             }
             rest = more;

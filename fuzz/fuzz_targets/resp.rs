@@ -2,8 +2,12 @@
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run resp -- -max_total_time=60 -dict=fuzz/dictionaries/resp`
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+#[cfg(fuzzing)]
+libfuzzer_sys::fuzz_target!(|data: &[u8]| tenure::server::fuzzing::requests(data));
 
-fuzz_target!(|data: &[u8]| tenure::server::fuzzing::requests(data));
+#[cfg(not(fuzzing))]
+fn main() {
+    panic!("this target calls internals that only `cargo fuzz` builds");
+}

@@ -3,8 +3,12 @@
 //!
 //! `bash .ci/fuzz 60 scripts`
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+#[cfg(fuzzing)]
+libfuzzer_sys::fuzz_target!(|data: &[u8]| tenure::server::fuzzing::scripts(data));
 
-fuzz_target!(|data: &[u8]| tenure::server::fuzzing::scripts(data));
+#[cfg(not(fuzzing))]
+fn main() {
+    panic!("this target calls internals that only `cargo fuzz` builds");
+}

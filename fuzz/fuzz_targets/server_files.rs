@@ -3,8 +3,12 @@
 //!
 //! `bash .ci/fuzz 60 server_files`
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+#[cfg(fuzzing)]
+libfuzzer_sys::fuzz_target!(|input: (u8, &[u8])| tenure::server::fuzzing::files(input.0, input.1));
 
-fuzz_target!(|input: (u8, &[u8])| tenure::server::fuzzing::files(input.0, input.1));
+#[cfg(not(fuzzing))]
+fn main() {
+    panic!("this target calls internals that only `cargo fuzz` builds");
+}
