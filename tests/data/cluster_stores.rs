@@ -1,14 +1,13 @@
 //! The records that two members of a `node::cluster` of 475c954 left in each store when they
 //! crashed. Real time.
 
-use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use tenure::node::cluster::{Cluster, File, Store};
 use tenure::node::{Node, Routing, Span};
 
-use crate::{json, path, token};
+use crate::{copy_directory, json, path, token};
 
 /// A new member finds the shards as the old ones had split and merged them, and serves them with
 /// higher tokens.
@@ -48,19 +47,6 @@ fn takes_over<S: Store>(name: &str, store: impl Fn(&str) -> S) {
         }
         let served: Vec<_> = member.routes().shards().map(|route| route.span).collect();
         assert_eq!(served, spans);
-    }
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let copy = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy_directory(&entry.path(), &copy);
-        } else {
-            fs::write(copy, fs::read(entry.path()).unwrap()).unwrap();
-        }
     }
 }
 

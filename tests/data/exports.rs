@@ -1,8 +1,8 @@
 //! Exports of formats 1 and 2 under each routing, and a checkpoint of format 4, as 475c954 wrote
-//! them.
+//! them. And a checkpoint of format 5, as 8bd0bbba wrote it.
 //!
-//! All have the same leases, granted for 60 s and stored 10 s later. Formats 2 and 4 also have the
-//! locks of a space.
+//! All have the same leases, granted for 60 s and stored 10 s later. All but format 1 also have
+//! the locks of a space.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ struct Listed {
 
 impl Listed {
     fn read(name: &str) -> Self {
-        let file = json(&format!("475c954/{name}.leases.json"));
+        let file = json(&format!("{name}.leases.json"));
         let (released, leases) = file.as_array().unwrap().split_first().unwrap();
         Self {
             released: token(released.as_u64().unwrap()),
@@ -139,8 +139,8 @@ fn node(routing: Routing, clock: &ManualClock) -> Node {
 
 fn imports(name: &str, routing: Routing, span: &Span) {
     for format in [1, 2] {
-        let name = format!("{name}-{format}");
-        let export = Export::from_bytes(&bytes(&format!("475c954/{name}.export"))).unwrap();
+        let name = format!("475c954/{name}-{format}");
+        let export = Export::from_bytes(&bytes(&format!("{name}.export"))).unwrap();
         let listed = Listed::read(&name);
         assert_eq!((export.span(), export.source_epoch()), (span, 2));
         // The shard moves on, in the bytes of this version.
@@ -211,10 +211,20 @@ fn a_name_hashes_to_the_same_slot() {
 
 #[test]
 fn both_forms_of_a_checkpoint_of_format_4_are_restored_with_all_locks() {
-    let binary = Checkpoint::from_bytes(&bytes("475c954/manager-4.checkpoint")).unwrap();
-    let text = serde_json::from_value(json("475c954/manager-4.json")).unwrap();
+    restores("475c954/manager-4");
+}
+
+/// Its names have the keys of `KeyHash::Xxh3`.
+#[test]
+fn both_forms_of_a_checkpoint_of_format_5_are_restored_with_all_locks() {
+    restores("8bd0bbba/manager-5");
+}
+
+fn restores(name: &str) {
+    let binary = Checkpoint::from_bytes(&bytes(&format!("{name}.checkpoint"))).unwrap();
+    let text = serde_json::from_value(json(&format!("{name}.json"))).unwrap();
     let again = Checkpoint::from_bytes(&binary.to_bytes()).unwrap();
-    let listed = Listed::read("manager-4");
+    let listed = Listed::read(name);
     for checkpoint in [binary, text, again] {
         let clock = ManualClock::new();
         let builder = LockManager::builder().clock(clock.clone()).driver(false);

@@ -1,16 +1,21 @@
 //! This version opens the stored data of each release, and continues from there.
 //!
-//! The files are in `format-1` (commit 80aec5f), `e1a60a7` and `475c954`, each beside the program
-//! that wrote them with that release. They are never rewritten: the files of users don't change
-//! either. A later version may write other bytes, so no test compares them. `tests/serve` opens the
-//! files of the lock server.
+//! The files are in `format-1` (commit 80aec5f), `e1a60a7`, `475c954` and `8bd0bbba`, each beside
+//! the program that wrote them with that release. They are never rewritten: the files of users
+//! don't change either. A later version may store other bytes, so no test compares them.
+//! `tests/serve` opens the files of the lock server.
 
 mod checkpoint;
 mod checkpoint_formats;
 mod cluster_stores;
+mod cluster_streams;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod exports;
+mod forwarded;
+mod holder_exports;
+mod holders;
+mod journals;
 #[cfg(feature = "object-store")]
 mod object;
 mod once;
@@ -22,7 +27,7 @@ mod replica;
 mod resources;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -50,6 +55,19 @@ fn copies(names: &[&str]) -> TempDir {
         fs::write(copy, bytes(name)).unwrap();
     }
     directory
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let copy = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy_directory(&entry.path(), &copy);
+        } else {
+            fs::write(copy, fs::read(entry.path()).unwrap()).unwrap();
+        }
+    }
 }
 
 fn token(value: u64) -> FencingToken {

@@ -1,0 +1,128 @@
+//! The entries of format 2 and the streams that members of a `node::cluster` of 8bd0bbba left in
+//! each store when they crashed. Real time.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tenure::LockManager;
+use tenure::node::cluster::{Cluster, File, Route, Store};
+use tenure::node::{Node, Routing};
+
+use crate::holders::{Holders, SECOND, Setup, Told, setups};
+use crate::{copy_directory, json, path, token};
+
+/// That of the old members.
+const TERM: Duration = Duration::from_secs(4);
+/// For a whole takeover. The locks last for an hour.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Each of the two shards is pinned, and is in the stream of another member.
+fn takes_over_the_locks(file: &str, setup: &Setup, store: impl Store) {
+    let told = Told::read(&format!("{file}-{}", setup.name));
+    let builder = Cluster::builder(setup.builder(LockManager::builder()), store, "new");
+    let member = builder.with_journal().term(TERM).join().wait().unwrap();
+    wait_for_all_shards(&member);
+
+    let pins = match setup.routing {
+        Routing::Caller { .. } => ["b", "a"],
+        _ => ["a", "b"],
+    };
+    let routes = member.routes();
+    let routes = routes.shards().map(|it| (it.span, it.pinned_to.unwrap()));
+    let expected = setup
+        .halves
+        .clone()
+        .into_iter()
+        .zip(pins.map(str::to_owned));
+    assert_eq!(routes.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+
+    told.assert_listed_by(member.node(), PATIENCE);
+    let holders = Holders {
+        told: &told,
+        node: member.node(),
+        shard: member.node().shard(&setup.span),
+        ttl: 3_600 * SECOND,
+        commit_deltas: &|| (),
+    };
+    holders.assert_all_go_on();
+}
+
+/// This cluster has no journal. Its last member with shards has left, and one that only routes has
+/// crashed.
+fn takes_over_the_vacant_shards(file: &str, store: impl Store) {
+    let node = Node::builder("bank", Routing::Hashed { slots: 1024 });
+    let member = Cluster::builder(node, store, "new").term(TERM).join();
+    let member = member.wait().unwrap();
+    wait_for_all_shards(&member);
+    let pins: Vec<_> = member.routes().shards().map(|it| it.pinned_to).collect();
+    assert_eq!(pins, [None, Some("a".to_owned())]);
+    let old = json(&format!("8bd0bbba/{file}-pinned.token.json"));
+    let next = member.node().try_acquire("alice", 2, SECOND).unwrap();
+    assert!(next.token() > token(old.as_u64().unwrap()), "I2");
+}
+
+fn wait_for_all_shards(member: &Cluster) {
+    let began = Instant::now();
+    let is_served =
+        |route: Route| route.is_settled && route.address.as_deref() == Some(member.address());
+    while !member.routes().shards().all(is_served) {
+        assert!(began.elapsed() < PATIENCE, "{:?}", member.last_error());
+        thread::sleep(SECOND / 50);
+    }
+}
+
+/// All at once, since each waits for the term of the old members.
+fn takes_over<S: Store>(file: &str, store: impl Fn(&str) -> S) {
+    thread::scope(|scope| {
+        for setup in setups().into_iter().filter(|setup| setup.name != "hashed") {
+            let store = store(setup.name);
+            scope.spawn(move || takes_over_the_locks(file, &setup, store));
+        }
+        takes_over_the_vacant_shards(file, store("pinned"));
+    });
+}
+
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+fn assert_value_is_kept(registry: tenure::node::cluster::Registry) {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let value = runtime.block_on(async move { registry.get("bank/schema").await });
+    assert_eq!(value.unwrap().unwrap(), b"\x00\xffseven");
+}
+
+#[test]
+fn a_member_takes_over_the_locks_in_a_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    copy_directory(&path("8bd0bbba/store-file"), directory.path());
+    takes_over("store-file", |cluster| {
+        File::new(directory.path().join(cluster))
+    });
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn a_member_takes_over_the_locks_in_etcd() {
+    // A separate server: the keys have to keep their names.
+    let server = tenure_test_support::servers::Etcd::start();
+    server.load(include_str!("8bd0bbba/store-etcd.json"));
+    let store = |name: &str| tenure::node::cluster::Etcd::new([server.endpoint()], name).unwrap();
+    takes_over("store-etcd", store);
+    assert_value_is_kept(store("pinned").registry());
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn a_member_takes_over_the_locks_in_postgresql() {
+    use crate::postgres::{connect, with_the_dump};
+
+    with_the_dump("8bd0bbba/store-postgres.sql", |runtime, config| {
+        // As if the old members had died just now, whatever the date is.
+        runtime.block_on(async {
+            let died = "UPDATE tenure_cluster_sessions SET renewed = clock_timestamp()";
+            assert!(connect(config).await.execute(died, &[]).await.unwrap() > 0);
+        });
+        let store =
+            |name: &str| tenure::node::cluster::Postgres::new(config.clone(), name).unwrap();
+        takes_over("store-postgres", store);
+        assert_value_is_kept(store("pinned").registry());
+    });
+}

@@ -1,0 +1,138 @@
+//! Deltas and snapshots of format 1 under each routing, as 8bd0bbba wrote them.
+//!
+//! Each log has a split, a change of the leader to a node with another clock, and a merge at the
+//! epoch 4.
+
+use tenure::node::{Journal, Node, ShardError};
+use tenure::{Key, ManualClock};
+
+use crate::bytes;
+use crate::holders::{Setup, Told, assert_opened_whole, setups};
+
+fn file(setup: &Setup, kind: &str) -> Vec<u8> {
+    bytes(&format!("8bd0bbba/{}.{kind}", setup.name))
+}
+
+fn told(setup: &Setup) -> Told {
+    Told::read(&format!("{}-journal", setup.name))
+}
+
+fn deltas(setup: &Setup) -> Vec<Vec<u8>> {
+    let file = file(setup, "deltas");
+    let (mut rest, mut deltas) = (&file[..], Vec::new());
+    while let Some((length, after)) = rest.split_first_chunk() {
+        let delta;
+        (delta, rest) = after.split_at(u32::from_le_bytes(*length) as usize);
+        deltas.push(delta.to_vec());
+    }
+    deltas
+}
+
+fn apply_all(journal: &Journal, entries: &[Vec<u8>]) {
+    for entry in entries {
+        journal.apply(entry).unwrap();
+    }
+}
+
+fn commit_deltas(leader: &Journal, followers: &[&Journal]) {
+    while let Some(delta) = leader.cut() {
+        for journal in followers.iter().chain([&leader]) {
+            journal.apply(&delta).unwrap();
+        }
+    }
+}
+
+/// A replica gets the old entries by `fill`, and leads.
+fn assert_taken_over(fill: impl Fn(&Setup, &Journal)) {
+    for setup in setups() {
+        assert_opened_whole(&setup, &told(&setup), |node| {
+            let journal = Journal::new(node);
+            fill(&setup, &journal);
+            journal.lead(&setup.all, 9).unwrap();
+            move || commit_deltas(&journal, &[])
+        });
+    }
+}
+
+#[test]
+fn a_replica_leads_with_all_holders_of_the_deltas() {
+    assert_taken_over(|setup, journal| apply_all(journal, &deltas(setup)));
+}
+
+#[test]
+fn a_replica_leads_with_all_holders_of_a_snapshot() {
+    assert_taken_over(|setup, journal| journal.install(&file(setup, "snapshot")).unwrap());
+}
+
+#[test]
+fn a_replica_leads_with_all_holders_of_a_snapshot_and_the_later_deltas() {
+    assert_taken_over(|setup, journal| {
+        journal.install(&file(setup, "early.snapshot")).unwrap();
+        let compacted = told(setup).numbers["deltas in the early snapshot"];
+        apply_all(journal, &deltas(setup)[compacted as usize..]);
+    });
+}
+
+#[test]
+fn the_snapshots_of_two_spans_bring_all_holders_into_another_log() {
+    assert_taken_over(|setup, journal| {
+        let entries = ["left.snapshot", "right.snapshot"].map(|kind| file(setup, kind));
+        apply_all(journal, &entries);
+    });
+}
+
+#[test]
+fn a_log_goes_on_with_the_deltas_and_snapshots_of_this_version() {
+    let continued = |setup: &Setup, follower: &Journal| {
+        let leader = Journal::new(&setup.node(&ManualClock::new()));
+        for journal in [&leader, follower] {
+            apply_all(journal, &deltas(setup));
+        }
+        leader.lead(&setup.all, 5).unwrap();
+        commit_deltas(&leader, &[follower]);
+    };
+    assert_taken_over(continued);
+    assert_taken_over(|setup, journal| {
+        let follower = Journal::new(&setup.node(&ManualClock::new()));
+        continued(setup, &follower);
+        journal.install(&follower.snapshot().unwrap()).unwrap();
+    });
+}
+
+/// Otherwise tokens would fall. (I2)
+#[test]
+fn a_leader_needs_a_higher_epoch_than_the_log_has() {
+    for setup in setups() {
+        let journal = Journal::new(&setup.node(&ManualClock::new()));
+        journal.install(&file(&setup, "snapshot")).unwrap();
+        let stale = journal.lead(&setup.all, 4);
+        assert!(matches!(stale, Err(ShardError::StaleEpoch { .. })));
+    }
+}
+
+#[test]
+fn a_span_that_has_left_the_log_stays_away() {
+    let keys = |node: &Node| {
+        let mut keys: Vec<Key> = node.iter().map(|lock| lock.key).collect();
+        keys.sort_unstable();
+        keys
+    };
+    for setup in setups() {
+        let [left, right] = &setup.halves;
+        let [node, whole] = [(); 2].map(|()| setup.node(&ManualClock::new()));
+        let journal = Journal::new(&node);
+        journal
+            .install(&file(&setup, "forgotten.snapshot"))
+            .unwrap();
+        let spans: Vec<_> = journal.shards().into_iter().map(|it| it.span).collect();
+        assert_eq!(spans, std::slice::from_ref(left));
+        assert!(journal.lead(right, 4).is_err(), "I2");
+        journal.lead(left, 5).unwrap();
+
+        let other = Journal::new(&whole);
+        other.install(&file(&setup, "snapshot")).unwrap();
+        other.lead(left, 5).unwrap();
+        assert!(!whole.is_empty());
+        assert_eq!(keys(&node), keys(&whole));
+    }
+}
