@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::group::Group;
-use super::upgrade::released;
+use super::upgrade::{V0_1, released};
 use super::{
     Client, Nil, Number, PROGRAM, Reply, Server, is_error, metric, own_address, text, wait_until,
 };
@@ -247,10 +247,10 @@ fn the_space_of_expired_locks_is_reclaimed_without_any_command() {
 }
 
 #[test]
-fn the_space_of_a_volume_that_the_last_release_has_filled_is_reclaimed() {
+fn the_space_of_a_volume_that_0_1_has_filled_is_reclaimed() {
     for is_flushed in [true, false] {
         let volume = Volume::new(48);
-        let old = volume.start(&released());
+        let old = volume.start(&released(V0_1));
         let count = lock_until_full(&mut old.client(), 10);
         if is_flushed {
             old.client().assert_ok("FLUSHALL");

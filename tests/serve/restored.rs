@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use super::group::Group;
 use super::options::flags;
-use super::upgrade::released;
+use super::upgrade::{V0_1, released};
 use super::{Nil, Number, PROGRAM, Server, assert_error_has, http_get, wait_until};
 
 const RESTORES: &str = "tenure_failures_total{task=\"restore\"}";
@@ -265,7 +265,7 @@ fn a_follower_that_is_found_behind_is_logged_counted_and_refilled() {
         let [_, restored, _] = group.roles();
         if is_released {
             group.take(restored).end();
-            group.programs[restored] = vec![released()];
+            group.programs[restored] = vec![released(V0_1)];
             group.start(restored, &[]);
         }
         group.wait_until_ready(restored);

@@ -1,21 +1,28 @@
-//! Nodes and directories of the last release beside those of this version, with that release's own
+//! Nodes and directories of the releases beside those of this version, with each release's own
 //! program. Real time.
 
 use std::env;
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::Mutex;
 
 use super::group::Group;
 use super::options::flags;
 use super::{Nil, Number, PROGRAM, metric, text};
 
-/// The path of its `tenure`: `TENURE_TEST_RELEASED`, or else a build from the history.
-pub(super) fn released() -> String {
-    static PATH: OnceLock<String> = OnceLock::new();
-    let build = |_| {
+/// The first release with groups.
+pub(super) const V0_1: &str = "475c954";
+const V0_2: &str = "8bd0bbba";
+
+/// The path of `tenure` of a release. It is in the directory `TENURE_TEST_RELEASED`, or else is
+/// built from the history.
+pub(super) fn released(commit: &str) -> String {
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let directory = env::var("TENURE_TEST_RELEASED").unwrap_or_else(|_| {
+        let _alone = BUILDING.lock();
+        let directory = concat!(env!("CARGO_TARGET_TMPDIR"), "/released");
         let built = Command::new("bash")
             .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/released-server"))
-            .arg(concat!(env!("CARGO_TARGET_TMPDIR"), "/released"))
+            .args([directory, commit])
             .output()
             .expect("bash is there");
         assert!(
@@ -23,23 +30,31 @@ pub(super) fn released() -> String {
             "{}",
             String::from_utf8_lossy(&built.stderr)
         );
-        String::from_utf8_lossy(&built.stdout).trim().to_owned()
-    };
-    PATH.get_or_init(|| env::var("TENURE_TEST_RELEASED").unwrap_or_else(build))
-        .clone()
+        directory.to_owned()
+    });
+    format!("{directory}/tenure-{commit}")
 }
 
-pub(super) fn released_group() -> Group {
+fn released_group(commit: &str) -> Group {
     let mut group = Group::new();
-    group.programs.fill(vec![released()]);
+    group.programs.fill(vec![released(commit)]);
     group
 }
 
 #[test]
-fn a_released_group_upgrades_one_node_at_a_time_and_back_with_leaders_of_both_versions() {
-    let mut group = released_group().found();
+fn a_group_of_0_1_upgrades_one_node_at_a_time_and_back_with_leaders_of_both_versions() {
+    upgrade_and_go_back(V0_1);
+}
+
+#[test]
+fn a_group_of_0_2_upgrades_one_node_at_a_time_and_back_with_leaders_of_both_versions() {
+    upgrade_and_go_back(V0_2);
+}
+
+fn upgrade_and_go_back(commit: &str) {
+    let mut group = released_group(commit).found();
     let mut held = vec![];
-    let steps = [PROGRAM.to_owned(), released()]
+    let steps = [PROGRAM.to_owned(), released(commit)]
         .into_iter()
         .flat_map(|program| (0..3).map(move |node| (node, program.clone())));
     for (step, (node, program)) in steps.enumerate() {
@@ -90,9 +105,18 @@ fn lock_at_each_node(group: &Group, held: &mut Vec<i64>) {
 }
 
 #[test]
-fn a_released_follower_takes_the_compacted_log_of_a_new_leader_and_then_leads() {
+fn a_follower_of_0_1_takes_the_compacted_log_of_a_new_leader_and_then_leads() {
+    follow_and_lead(V0_1);
+}
+
+#[test]
+fn a_follower_of_0_2_takes_the_compacted_log_of_a_new_leader_and_then_leads() {
+    follow_and_lead(V0_2);
+}
+
+fn follow_and_lead(commit: &str) {
     let mut group = Group::new();
-    group.programs[2] = vec![released()];
+    group.programs[2] = vec![released(commit)];
     let mut group = group.found();
     group.elect(0);
     assert_eq!(group.ask(2, "SET kept a"), text("OK"));
@@ -110,7 +134,7 @@ fn a_released_follower_takes_the_compacted_log_of_a_new_leader_and_then_leads() 
 #[test]
 fn the_sample_secret_founds_no_group_but_one_that_has_it_starts_and_is_warned() {
     let sample = ["--group-secret", "16 or more random characters"];
-    let mut group = released_group();
+    let mut group = released_group(V0_1);
     (0..3).for_each(|node| group.start(node, &sample));
     assert_eq!(group.ask(0, "SET job a NX"), text("OK"));
     group.take(0).end();
