@@ -12,15 +12,34 @@ permissions:
   contents: read
 
 jobs:
+  # Each change runs `.ci/run`. Once a week and on request, each step of `.ci/long` runs too, as a job of its own.
+  commands:
+    runs-on: ubuntu-latest
+    outputs:
+      list: ${{ steps.list.outputs.list }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        shell: bash
+        run: |
+          {
+            echo .ci/run
+            if [[ $GITHUB_EVENT_NAME == schedule || $GITHUB_EVENT_NAME == workflow_dispatch ]]; then
+              # `mutants` has no bound on its time, and a hosted job has six hours.
+              bash .ci/long --list | sed '/^mutants$/d; s|^|.ci/long |'
+            fi
+          } | jq --raw-input --slurp --raw-output '"list=" + (split("\n")[:-1] | tojson)' >>"$GITHUB_OUTPUT"
+
   check:
-    name: .ci/${{ matrix.script }}
+    name: ${{ matrix.command }}
+    needs: commands
     strategy:
       fail-fast: false
       matrix:
-        # Each change runs `.ci/run`. `.ci/long` runs once a week, and on request.
-        script: ${{ fromJSON(contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name) && '["run", "long"]' || '["run"]') }}
+        command: ${{ fromJSON(needs.commands.outputs.list) }}
     runs-on: ubuntu-latest
-    timeout-minutes: 240
+    # `.ci/run` takes under 40 minutes.
+    timeout-minutes: ${{ matrix.command == '.ci/run' && 60 || 360 }}
     container:
       # The compiler of the budgets in benches/instructions.txt, on Debian, as root.
       image: rust:1.95.0-bookworm
@@ -36,4 +55,4 @@ jobs:
           go-version: stable
           cache: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: bash .ci/${{ matrix.script }}
+      - run: bash ${{ matrix.command }}
