@@ -3,7 +3,7 @@
 //! leases, can move again, and leaves other shards alone.
 //!
 //! The first byte of an input chooses the node. The rest is an export, which gets that node's
-//! fingerprint and a checksum.
+//! fingerprint and a checksum. An export of a release keeps its own kind of node.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run export -- -max_total_time=60`
 
@@ -14,12 +14,13 @@ use std::time::Duration;
 use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
 use tenure::node::{Export, Routing, ShardError, Span};
-use tenure::{AcquireError, Holder, Key, LockManager, ManualClock, Mode, Node, Timestamp};
+use tenure::{AcquireError, Holder, Key, KeyHash, ManualClock, Mode, Node, Timestamp};
 
+use self::released::{FINGERPRINT, Setup};
+
+mod released;
 mod spaces;
 
-/// Where an export has these fields.
-const FINGERPRINT: std::ops::Range<usize> = 12..28;
 const CHECKSUM_BYTES: usize = 8;
 
 const TTL: Duration = Duration::from_secs(1);
@@ -41,10 +42,11 @@ fuzz_target!(|input: &[u8]| {
         Err(error) => return assert!(unrepaired.is_err() && !error.to_string().is_empty()),
     }
     let clock = ManualClock::new();
-    let node = build(options, &clock);
+    let setup = Setup::released(&bytes).unwrap_or_else(|| chosen_by(options));
+    let node = build(setup, options, &clock);
     bytes[FINGERPRINT].copy_from_slice(&node.fingerprint().to_le_bytes());
     let export = Export::from_bytes(seal(&mut bytes)).expect("any fingerprint can be read");
-    import(&node, &clock, &export, options);
+    import(&node, &clock, &export, setup, options);
 });
 
 fn seal(bytes: &mut [u8]) -> &[u8] {
@@ -53,14 +55,21 @@ fn seal(bytes: &mut [u8]) -> &[u8] {
     bytes
 }
 
-fn build(options: u8, clock: &ManualClock) -> Node {
+fn chosen_by(options: u8) -> Setup {
     let routing = match options & 3 {
         0 => Routing::Hashed { slots: SLOTS },
         1 => Routing::Caller { slots: SLOTS },
         _ => Routing::Ranges,
     };
-    let locks = LockManager::builder().clock(clock.clone()).driver(false);
-    let mut builder = Node::builder("fuzz", routing).locks(locks);
+    Setup {
+        name: "fuzz",
+        routing,
+        hash: KeyHash::default(),
+    }
+}
+
+fn build(setup: Setup, options: u8, clock: &ManualClock) -> Node {
+    let mut builder = setup.builder(clock);
     if options & 4 != 0 {
         builder = builder.max_leases_per_shard(3);
     }
@@ -75,8 +84,8 @@ fn build(options: u8, clock: &ManualClock) -> Node {
 /// Opens a shard at the end of the key space, and returns a lease in it.
 fn bystander(node: &Node) -> Holder {
     let span = match node.routing() {
-        Routing::Ranges => Span::keys("~", ""),
-        _ => Span::from(SLOTS - 1),
+        Routing::Hashed { slots } | Routing::Caller { slots } => Span::from(slots - 1),
+        _ => Span::keys("~", ""),
     };
     node.open(&span, 1).expect("the node is new");
     let shard = node.shard(span);
@@ -86,7 +95,7 @@ fn bystander(node: &Node) -> Holder {
     holder.expect("it is live")
 }
 
-fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
+fn import(node: &Node, clock: &ManualClock, export: &Export, setup: Setup, options: u8) {
     let other = bystander(node);
     let shards = node.shards();
     if let Err(error) = node.import(export, export.epoch()) {
@@ -144,17 +153,17 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
         clock.set(next.max(node.now()));
         node.advance();
     }
-    move_on(node, export, options);
+    move_on(node, export, setup, options);
 }
 
 /// The next node imports the node's export. Nothing is left behind.
-fn move_on(node: &Node, first: &Export, options: u8) {
+fn move_on(node: &Node, first: &Export, setup: Setup, options: u8) {
     let (span, epoch) = (first.span(), first.epoch() + 1);
     node.freeze(span).expect("it is open");
     if epoch <= node.max_epoch() {
         let export = node.export(span, epoch).expect("it is frozen");
         assert_eq!(Export::from_bytes(&export.to_bytes()).as_ref(), Ok(&export));
-        let next = build(options, &ManualClock::new());
+        let next = build(setup, options, &ManualClock::new());
         assert_eq!(next.import(&export, epoch), Ok(()));
         assert_eq!(next.len(), export.len());
     }

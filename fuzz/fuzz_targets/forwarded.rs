@@ -2,6 +2,9 @@
 //! and sessions, the calls that their guards forward, and the answers. Each is taken or refused
 //! with a reason, and a close leaves nothing behind.
 //!
+//! Most inputs are changes of the messages of this version. An input that begins with an export of
+//! a release is that export and further messages, each behind its length as a `u32`.
+//!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run forwarded -- -max_total_time=60`
 
 #![no_main]
@@ -9,12 +12,17 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use arbitrary::Arbitrary;
+use arbitrary::{Arbitrary, Unstructured};
 use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
 use tenure::node::{Export, Routing, Span};
 use tenure::{HolderId, LockManager, ManualClock, Mode, Node};
 
+use self::released::Setup;
+
+mod released;
+
+const CHECKSUM_BYTES: usize = 8;
 const TTL: Duration = Duration::from_secs(1);
 const LONG_NAME: &str = "a name of forty bytes, which has a hash.";
 
@@ -26,7 +34,7 @@ struct Input {
 }
 
 fn change(mut bytes: Vec<u8>, changes: Option<Vec<(u16, Vec<u8>)>>) -> Vec<u8> {
-    bytes.truncate(bytes.len() - 8);
+    bytes.truncate(bytes.len().saturating_sub(CHECKSUM_BYTES));
     for (at, new) in changes.into_iter().flatten() {
         let at = usize::from(at) % bytes.len();
         bytes.splice(at..bytes.len().min(at + new.len()), new);
@@ -35,7 +43,35 @@ fn change(mut bytes: Vec<u8>, changes: Option<Vec<(u16, Vec<u8>)>>) -> Vec<u8> {
     bytes
 }
 
-fuzz_target!(|input: Input| {
+fuzz_target!(|bytes: &[u8]| {
+    if let Some(setup) = bytes.get(size_of::<u32>()..).and_then(Setup::released) {
+        receive(setup, bytes);
+    } else if let Ok(input) = Input::arbitrary_take_rest(Unstructured::new(bytes)) {
+        exchange(input);
+    }
+});
+
+fn receive(setup: Setup, mut rest: &[u8]) {
+    let node = setup.builder(&ManualClock::new()).build().unwrap();
+    while let Some((length, after)) = rest.split_first_chunk() {
+        let message;
+        (message, rest) = after.split_at(after.len().min(u32::from_le_bytes(*length) as usize));
+        let message = change(message.to_vec(), None);
+        let taken = match Export::from_bytes(&message) {
+            Ok(export) => node.import(&export, export.epoch()),
+            Err(_) => node.receive(&message).map(drop),
+        };
+        if let Err(error) = taken {
+            assert!(!error.to_string().is_empty());
+        }
+    }
+    for shard in node.shards() {
+        node.close(shard.span).unwrap();
+    }
+    assert!(node.is_empty());
+}
+
+fn exchange(input: Input) {
     let (routing, span) = if input.has_ranges {
         (Routing::Ranges, Span::keys("", ""))
     } else {
@@ -99,4 +135,4 @@ fuzz_target!(|input: Input| {
         new.close(shard.span).unwrap();
     }
     assert!(old.is_empty() && new.is_empty());
-});
+}

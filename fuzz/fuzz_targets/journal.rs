@@ -3,7 +3,8 @@
 //! own deltas bring a follower to the same locks.
 //!
 //! The first byte of an input chooses the node. Then come entries, each behind its length as a
-//! `u32`. They get that node's fingerprint and a checksum.
+//! `u32`. They get that node's fingerprint and a checksum. A log of a release keeps its own kind of
+//! node.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run journal -- -max_total_time=60`
 
@@ -14,25 +15,36 @@ use std::time::Duration;
 use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
 use tenure::node::{Journal, Routing, Span};
-use tenure::{LockManager, ManualClock, Node};
+use tenure::{KeyHash, ManualClock, Node};
 
-/// Where a delta has these fields.
-const FINGERPRINT: std::ops::Range<usize> = 12..28;
+use self::released::{FINGERPRINT, Setup};
+
+mod released;
+
 const CHECKSUM_BYTES: usize = 8;
 
 fuzz_target!(|input: &[u8]| {
     let Some((&options, mut rest)) = input.split_first() else {
         return;
     };
-    let (routing, all) = match options & 3 {
-        0 => (Routing::Hashed { slots: 4 }, Span::from(0..4)),
-        1 => (Routing::Caller { slots: 4 }, Span::from(0..4)),
-        _ => (Routing::Ranges, Span::keys("", "")),
+    let routing = match options & 3 {
+        0 => Routing::Hashed { slots: 4 },
+        1 => Routing::Caller { slots: 4 },
+        _ => Routing::Ranges,
+    };
+    let first_entry = rest.get(size_of::<u32>()..).unwrap_or_default();
+    let setup = Setup::released(first_entry).unwrap_or(Setup {
+        name: "test",
+        routing,
+        hash: KeyHash::default(),
+    });
+    let all = match setup.routing {
+        Routing::Hashed { slots } | Routing::Caller { slots } => Span::from(0..slots),
+        _ => Span::keys("", ""),
     };
     let clock = ManualClock::new();
     let nodes = [(); 2].map(|()| {
-        let locks = LockManager::builder().clock(clock.clone()).driver(false);
-        let node = Node::builder("test", routing).locks(locks).build();
+        let node = setup.builder(&clock).build();
         node.expect("these options are in order")
     });
     let [leader, follower] = nodes.each_ref().map(Journal::new);
