@@ -1,5 +1,5 @@
-//! The nodes that have written `tests/data/8bd0bbba`, whose files are seeds of the targets `export`,
-//! `forwarded` and `journal`. Only such a node gives the names in them the same keys and slots.
+//! The nodes that have written `tests/data/8bd0bbba`. Those files are seeds of the targets
+//! `export`, `forwarded` and `journal`. Only such a node gives their names the same keys and slots.
 
 use std::ops::Range;
 use std::sync::LazyLock;

@@ -116,7 +116,7 @@ fn the_answers_of_an_old_node_reach_the_holders() {
         let (node, exchanges) = (setup.node(&ManualClock::new()), exchanges(&setup));
         let (network, calls) = mpsc::channel();
         node.forward_with(TTL, move |call| {
-            network.send(call.into_bytes()).unwrap_or(())
+            _ = network.send(call.into_bytes());
         });
         node.open(&setup.span, 1).unwrap();
         let shard = node.shard(&setup.span);

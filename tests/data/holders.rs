@@ -182,9 +182,13 @@ impl Holders<'_> {
         let prepared = part.prepare(locks());
         (self.commit_deltas)();
         assert_eq!(prepared.wait(), Ok(()), "{names:?}");
-        names.iter().for_each(|name| self.assert_held(name));
+        for name in names {
+            self.assert_held(name);
+        }
         assert_eq!(part.commit(locks()).wait(), Ok(()), "{names:?}");
-        names.iter().for_each(|name| self.assert_free(name));
+        for name in names {
+            self.assert_free(name);
+        }
     }
 
     fn assert_names_are_shown(&self) {
@@ -339,9 +343,13 @@ impl Holders<'_> {
         let again = session.acquire("session/entries").reentrant().try_now();
         assert_eq!(again.unwrap().detach(), token);
         let names = ["session/a", "session/b", "session/entries"];
-        names.iter().for_each(|name| self.assert_held(name));
+        for name in names {
+            self.assert_held(name);
+        }
         session.close().unwrap();
-        names.iter().for_each(|name| self.assert_free(name));
+        for name in names {
+            self.assert_free(name);
+        }
 
         self.assert_held("session/guarded");
         let id = HolderId::new(43, self.told.numbers["session 43"]);
