@@ -89,6 +89,8 @@ pub struct Node {
     routing: Routing,
     name: Arc<str>,
     fingerprint: u128,
+    /// Whether this handle came from a cluster, which keeps the only one that changes shards.
+    is_managed: bool,
 }
 
 /// A shard as one node knows it.
@@ -142,6 +144,22 @@ impl Node {
     fn handler(&self) -> NodeHandler<'_, Wide> {
         let node = self.locks.engine().node();
         node.expect("the builder gives the engine its routes")
+    }
+
+    /// The handler for a call that changes shards.
+    fn changer(&self) -> Result<NodeHandler<'_, Wide>, ShardError> {
+        if self.is_managed {
+            return Err(ShardError::Managed);
+        }
+        Ok(self.handler())
+    }
+
+    /// The same node for the user of a cluster. This handle and its clones change no shard.
+    fn managed(&self) -> Self {
+        Self {
+            is_managed: true,
+            ..self.clone()
+        }
     }
 
     /// Returns the name of the cluster.

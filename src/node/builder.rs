@@ -178,6 +178,7 @@ impl NodeBuilder {
             )?,
             routing: self.routing,
             name: self.cluster.into(),
+            is_managed: false,
         })
     }
 }

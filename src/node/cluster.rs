@@ -130,11 +130,15 @@ use crate::node::{Node, NodeBuilder, Span};
 pub struct Cluster(Arc<Handle>);
 
 /// Stops the member when it is dropped.
-struct Handle(Arc<Shared>);
+struct Handle {
+    shared: Arc<Shared>,
+    /// The member's node, as its user gets it.
+    node: Node,
+}
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.stop(ClusterError::Stopped);
+        self.shared.stop(ClusterError::Stopped);
     }
 }
 
@@ -164,14 +168,17 @@ impl Cluster {
     }
 
     fn shared(&self) -> &Shared {
-        &self.0.0
+        &self.0.shared
     }
 
-    /// The node, for all calls about locks. Leave its shards, its term and its forwarding to the
-    /// cluster.
+    /// The node, for all calls about locks.
+    ///
+    /// The cluster alone changes its shards: such calls of the node fail with
+    /// [`Managed`](crate::node::ShardError::Managed), and `extend_term` does nothing. Leave its
+    /// forwarding to the cluster too.
     #[must_use]
     pub fn node(&self) -> &Node {
-        &self.shared().node
+        &self.0.node
     }
 
     /// The address that this member has announced.

@@ -16,6 +16,9 @@ use super::{Export, Node, ShardError, Span};
 /// routing, and with [`BadEpoch`](ShardError::BadEpoch) if the epoch is out of range. Those that
 /// name a shard need its exact span, and fail with [`Overlaps`](ShardError::Overlaps) or
 /// [`NotInState`](ShardError::NotInState) otherwise.
+///
+/// On [the node of a cluster](super::cluster::Cluster::node) they all fail with
+/// [`Managed`](ShardError::Managed): ask the cluster for the change.
 impl Node {
     /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of
     /// the shards.
@@ -29,7 +32,7 @@ impl Node {
     /// [`StaleEpoch`](ShardError::StaleEpoch) if a part of the span has had that epoch here, or a
     /// higher one. [`Overlaps`](ShardError::Overlaps) if a part of it is open or frozen.
     pub fn open(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        self.handler().open(&span.into(), epoch)
+        self.changer()?.open(&span.into(), epoch)
     }
 
     /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end,
@@ -51,7 +54,7 @@ impl Node {
     ///
     /// Those of [`close`](Self::close) for any of them. Then none is closed.
     pub fn close_all(&self, spans: &[Span]) -> Result<(), ShardError> {
-        self.handler().close(spans)
+        self.changer()?.close(spans)
     }
 
     /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters
@@ -69,7 +72,7 @@ impl Node {
     /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above the shard's.
     pub fn raise_epoch(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         let span = &span.into();
-        self.handler().reshape([span], [span], span, epoch)
+        self.changer()?.reshape([span], [span], span, epoch)
     }
 
     /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters
@@ -102,7 +105,7 @@ impl Node {
     ) -> Result<(), ShardError> {
         let (left, right) = (&left.into(), &right.into());
         let whole = &join(left, right)?;
-        self.handler().reshape([whole], [left, right], whole, epoch)
+        self.changer()?.reshape([whole], [left, right], whole, epoch)
     }
 
     /// Merges two adjacent open shards, at a higher epoch. Otherwise like [`split`](Self::split).
@@ -121,7 +124,7 @@ impl Node {
     ) -> Result<(), ShardError> {
         let (left, right) = (&left.into(), &right.into());
         let whole = &join(left, right)?;
-        self.handler().reshape([left, right], [whole], whole, epoch)
+        self.changer()?.reshape([left, right], [whole], whole, epoch)
     }
 
     /// Freezes an open shard: the first step of a move.
@@ -148,7 +151,7 @@ impl Node {
     ///
     /// Those of [`freeze`](Self::freeze) for any of them.
     pub fn freeze_all(&self, spans: &[Span]) -> Result<(), ShardError> {
-        self.handler().freeze(spans)
+        self.changer()?.freeze(spans)
     }
 
     /// Returns the leases of a frozen shard, for an [import](Self::import) at `next_epoch`. It may
@@ -166,7 +169,7 @@ impl Node {
     /// [`NotInState`](ShardError::NotInState) if it is not frozen.
     /// [`StaleEpoch`](ShardError::StaleEpoch) if `next_epoch` is not above the shard's.
     pub fn export(&self, span: impl Into<Span>, next_epoch: u64) -> Result<Export, ShardError> {
-        let shard = self.handler().export(&span.into(), next_epoch)?;
+        let shard = self.changer()?.export(&span.into(), next_epoch)?;
         Ok(Export::new(self.fingerprint, shard))
     }
 
@@ -182,7 +185,7 @@ impl Node {
     /// [`NotInState`](ShardError::NotInState) if it is not frozen, and
     /// [`StaleEpoch`](ShardError::StaleEpoch).
     pub fn thaw(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        self.handler().thaw(&span.into(), epoch)
+        self.changer()?.thaw(&span.into(), epoch)
     }
 
     /// Opens the shard of an export at `epoch`, with its leases. Takes time in their number.
@@ -206,6 +209,7 @@ impl Node {
     /// - [`Malformed`](ShardError::Malformed), [`NoAuthority`](ShardError::NoAuthority) and
     ///   [`OutOfMemory`](ShardError::OutOfMemory).
     pub fn import(&self, export: &Export, epoch: u64) -> Result<(), ShardError> {
+        let changer = self.changer()?;
         if export.fingerprint != self.fingerprint {
             return Err(ShardError::ForeignExport);
         }
@@ -216,7 +220,7 @@ impl Node {
                 exported_for,
             });
         }
-        self.handler().import(&export.shard)
+        changer.import(&export.shard)
     }
 }
 

@@ -31,9 +31,9 @@ impl Node {
     /// another node may have had meanwhile.
     ///
     /// An earlier time than the present one changes nothing, and neither does any call on a node
-    /// without a term.
+    /// without a term, or on [the node of a cluster](super::cluster::Cluster::node).
     pub fn extend_term(&self, until: Timestamp) {
-        if self.has_term() {
+        if self.has_term() && !self.is_managed {
             self.locks
                 .engine()
                 .authority()

@@ -142,6 +142,9 @@ pub enum ShardError {
         /// Its span.
         span: Span,
     },
+    /// The node belongs to a [`Cluster`](crate::node::cluster::Cluster), which alone changes its
+    /// shards.
+    Managed,
 }
 
 impl ShardError {
@@ -260,6 +263,10 @@ impl fmt::Display for ShardError {
             Self::OtherJournal { span } => write!(
                 f,
                 "the shard of {span} is not led by this journal: move it into this log first, with `snapshot_of`"
+            ),
+            Self::Managed => f.write_str(
+                "a cluster manages the shards of this node: call `split`, `merge`, `move_shard` or `leave` of the \
+                 `Cluster`, and join `with_journal` for durable locks",
             ),
             Self::NoAuthority => f.write_str("the node's term is over: call `extend_term` first"),
             Self::NoShardTerms => f.write_str("the shards of this node have no terms: build it `with_shard_terms`"),

@@ -239,7 +239,10 @@ impl ClusterBuilder {
         shared.start_forwarding();
         let (reply, pending) = channel();
         let joining = Joining {
-            cluster: Cluster(Arc::new(Handle(Arc::clone(&shared)))),
+            cluster: Cluster(Arc::new(Handle {
+                shared: Arc::clone(&shared),
+                node: shared.node.managed(),
+            })),
             reply,
             deadline: Instant::now().checked_add(self.join_timeout),
             spans,

@@ -136,10 +136,7 @@ impl fmt::Display for ClusterError {
                 f,
                 "the store has entries of format {found}: update this program"
             ),
-            Self::Node(error) => write!(
-                f,
-                "the node refused a change of the cluster; only the cluster may change its shards: {error}"
-            ),
+            Self::Node(error) => write!(f, "the node refused a change of the cluster: {error}"),
             Self::NoSuchShard { span } => {
                 write!(f, "no shard has the span {span}: take one from `routes`")
             }

@@ -618,7 +618,6 @@ fn reclaimed(record: &Record, session: SessionId) -> Record {
     record.advanced(session, 1 + u64::from(is_departing), Phase::Changing)
 }
 
-/// Closes all shards of the node, also those that the node's user has opened against the rules.
 pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
     let spans: Vec<_> = node.shards().into_iter().map(|shard| shard.span).collect();
     node.close_all(&spans)
@@ -626,8 +625,7 @@ pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
 
 impl Drop for LocalShards {
     fn drop(&mut self) {
-        // It fails if the user changes shards at this moment, or without memory. It is repeated
-        // before the next term.
+        // It fails only without memory. It is repeated before the next term.
         let _ = close_all(&self.shared.node);
     }
 }
