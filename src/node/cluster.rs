@@ -11,6 +11,7 @@
 //! | your own data to move with its shard | [`Hooks`] |
 //! | a shard that stays on one member | [`Cluster::pin`] |
 //! | a member that takes no shard | [`ClusterBuilder::routes_only`] |
+//! | to continue from a backup of the store | [`ClusterBuilder::recover`] |
 //!
 //! ```
 //! use std::time::Duration;
@@ -41,7 +42,7 @@
 //!
 //! Without a journal the store has no copy of the leases: when a member dies, they are lost. With
 //! one, a member has a third thread, and one append at a time for the changes of all its shards. It
-//! appends nothing at rest.
+//! appends nothing at rest, and asks four times a term how far the journals of all members are.
 //!
 //! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at
 //! the same time share them.
@@ -70,6 +71,7 @@ mod pool;
 mod postgres;
 mod record;
 mod records;
+mod recovery;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 mod registry;
 mod relay;
@@ -81,6 +83,7 @@ mod shared;
 mod spread;
 mod store;
 mod stream;
+mod stream_ends;
 mod sweeper;
 mod term;
 mod tokens;

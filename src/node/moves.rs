@@ -105,7 +105,8 @@ impl Node {
     ) -> Result<(), ShardError> {
         let (left, right) = (&left.into(), &right.into());
         let whole = &join(left, right)?;
-        self.changer()?.reshape([whole], [left, right], whole, epoch)
+        self.changer()?
+            .reshape([whole], [left, right], whole, epoch)
     }
 
     /// Merges two adjacent open shards, at a higher epoch. Otherwise like [`split`](Self::split).
@@ -124,7 +125,8 @@ impl Node {
     ) -> Result<(), ShardError> {
         let (left, right) = (&left.into(), &right.into());
         let whole = &join(left, right)?;
-        self.changer()?.reshape([left, right], [whole], whole, epoch)
+        self.changer()?
+            .reshape([left, right], [whole], whole, epoch)
     }
 
     /// Freezes an open shard: the first step of a move.

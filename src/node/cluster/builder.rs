@@ -5,13 +5,16 @@ use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use super::commands::Writer;
+use super::map::Settings;
 use super::pending::channel;
 use super::record::{are_in_order, bounds};
+use super::recovery::Recovery;
 use super::shared::Shared;
+use super::stream_ends::StreamEnds;
 use super::worker::{Joining, Worker};
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store, term};
 use crate::manager::remote::never_wait_on_this_thread;
-use crate::node::{Journal, NodeBuilder, Routing, Span};
+use crate::node::{Journal, Node, NodeBuilder, Routing, Span};
 
 const DEFAULT_SHARDS: u32 = 64;
 const SHORTEST_TERM: Duration = Duration::from_millis(10);
@@ -98,7 +101,8 @@ impl ClusterBuilder {
 
     /// Sets the epoch at which the shards of a new cluster begin. Default: 1.
     ///
-    /// After the loss of a store, an epoch above all earlier ones keeps the tokens rising.
+    /// Tokens are then above those of all lower epochs. After the loss of a store, call
+    /// [`recover`](Self::recover), which also waits for the locks that are still held.
     pub fn first_epoch(mut self, epoch: u64) -> Self {
         self.first_epoch = epoch;
         self
@@ -180,6 +184,8 @@ impl ClusterBuilder {
     ///   [`ClusterError::OtherJournal`] if the member does not fit the cluster.
     /// - [`ClusterError::Damaged`] or [`ClusterError::Format`] if it can't read the store's
     ///   entries.
+    /// - [`ClusterError::RolledBack`] if the store has lost data, and is yet to be
+    ///   [recovered](Self::recover).
     pub fn join(self) -> Pending<Cluster> {
         let hooks = self.hooks.clone();
         if hooks.as_ref().is_some_and(|hooks| !hooks.claim()) {
@@ -194,7 +200,74 @@ impl ClusterBuilder {
         })
     }
 
-    fn start(self) -> Result<Pending<Cluster>, ClusterError> {
+    /// Makes a store usable again that has lost data: it was restored from a backup, or is empty.
+    /// **It stops all members, and ends all locks.** Call it once, with the options of a member.
+    ///
+    /// It waits until no member has a session, and then for a term and `longest_ttl`. Until the
+    /// answer, members fail to join with [`ClusterError::RolledBack`]. After it they find the shards
+    /// and pins of the backup, without locks. An empty store gets the shards of this builder.
+    ///
+    /// - `longest_ttl` is the longest TTL that any holder may have asked for, plus its lock-delay.
+    ///   So no lock that the backup lacks gets a second holder.
+    /// - `skipped_epochs` is at least the number of epochs that one shard can have used since the
+    ///   backup, or on an empty store since [`first_epoch`](Self::first_epoch). A move, split, merge
+    ///   or takeover uses two at most, and an earlier recovery what it has skipped and two more. So
+    ///   tokens are above all earlier ones. They count from the highest epoch in the backup, or from
+    ///   that which members have left in the store when they stopped.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`join`](Self::join), but for `RolledBack`. [`ClusterError::BadOption`] also if no
+    /// epoch would be left. A wrong option changes nothing.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the answer gives the recovery up. Members may then be unable to join until another
+    /// one has ended.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::cluster::{Cluster, Memory};
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let (store, ttl) = (Memory::new(), Duration::from_millis(100));
+    /// let builder = || {
+    ///     let node = Node::builder("bank", Routing::Ranges);
+    ///     Cluster::builder(node, store.connect(), "a").term(Duration::from_secs(1))
+    /// };
+    /// builder().recover(ttl, 1_000).wait()?;
+    /// let member = builder().join().wait()?;
+    /// assert!(member.serving("alice").wait()?.epoch > 1_000);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn recover(self, longest_ttl: Duration, skipped_epochs: u64) -> Pending<()> {
+        let start = || {
+            let margin = self.check()?;
+            let (node, spans) = build(self.node, self.shards, self.first_epoch)?;
+            let recovery = Recovery {
+                store: self.store,
+                settings: Settings {
+                    founder: term::draw_session().get(),
+                    fingerprint: node.fingerprint(),
+                    term: self.term,
+                    has_journal: self.has_journal,
+                },
+                spans,
+                first_epoch: self.first_epoch,
+                skipped_epochs,
+                max_epoch: node.max_epoch(),
+                wait: longest_ttl.saturating_add(self.term + margin),
+                timeout: self.join_timeout,
+            };
+            let (reply, pending) = channel();
+            spawn("tenure-recovery", move || recovery.run(&reply))?;
+            Ok(pending)
+        };
+        start().unwrap_or_else(|error| Pending::ready(Err(error)))
+    }
+
+    /// Checks the options that need no node. Returns the margin.
+    fn check(&self) -> Result<Duration, ClusterError> {
         let margin = self.margin.unwrap_or(self.term / 10);
         require(
             (SHORTEST_TERM..=LONGEST_TERM).contains(&self.term),
@@ -208,17 +281,16 @@ impl ClusterBuilder {
             (1..=LONGEST_ADDRESS).contains(&self.address.len()),
             "the address must have 1 to 1,024 bytes",
         )?;
+        Ok(margin)
+    }
+
+    fn start(self) -> Result<Pending<Cluster>, ClusterError> {
+        let margin = self.check()?;
         let has_writer = self.has_journal && !self.only_routes;
         if has_writer && !self.store.keeps_journals() {
             return Err(ClusterError::NoJournals);
         }
-        let node = self.node.with_term().build();
-        let node = node.map_err(|error| ClusterError::Build(Arc::new(error)))?;
-        require(
-            (1..=node.max_epoch()).contains(&self.first_epoch),
-            "the first epoch must be at least 1, and fit the node's `epoch_bits`",
-        )?;
-        let spans = self.shards.into_spans(node.routing())?;
+        let (node, spans) = build(self.node, self.shards, self.first_epoch)?;
         // A new epoch has about half of its range left, or more.
         let quarter_of_an_epoch = (1 << 63) / (node.max_epoch() + 1) / 4;
         let shared = Arc::new(Shared {
@@ -228,6 +300,7 @@ impl ClusterBuilder {
             address: self.address.into(),
             only_routes: self.only_routes,
             has_journal: self.has_journal,
+            stream_ends: StreamEnds::default(),
             hooks: self.hooks,
             term: self.term,
             margin,
@@ -258,6 +331,22 @@ impl ClusterBuilder {
         spawn("tenure-cluster", move || worker.run())?;
         Ok(pending)
     }
+}
+
+/// The node, and the shards of a new cluster.
+fn build(
+    node: NodeBuilder,
+    shards: Shards,
+    first_epoch: u64,
+) -> Result<(Node, Vec<Span>), ClusterError> {
+    let node = node.with_term().build();
+    let node = node.map_err(|error| ClusterError::Build(Arc::new(error)))?;
+    require(
+        (1..=node.max_epoch()).contains(&first_epoch),
+        "the first epoch must be at least 1, and fit the node's `epoch_bits`",
+    )?;
+    let spans = shards.into_spans(node.routing())?;
+    Ok((node, spans))
 }
 
 impl Shards {

@@ -40,14 +40,13 @@ pub enum ClusterError {
     /// The member is to have a journal, but its store does not
     /// [keep journals](super::Store::keeps_journals).
     NoJournals,
-    /// The store has lost entries that this member has read: it was emptied, or restored from a
-    /// backup.
+    /// The store has lost data that it had confirmed: it was emptied, or restored from a backup.
+    /// This member has noticed it, or another one has, or a recovery is under way.
     ///
-    /// The member has stopped, since epochs and tokens would fall. Stop all members. Then start
-    /// them on an empty store, with a [`first_epoch`](super::ClusterBuilder::first_epoch) above the
-    /// highest epoch that any of them reports.
+    /// The member has stopped, since locks could get a second holder and tokens could fall. Call
+    /// [`recover`](super::ClusterBuilder::recover), and then join again.
     RolledBack {
-        /// The highest epoch that this member has seen.
+        /// The highest epoch that this member has seen, or that another one has left in the store.
         highest_epoch: u64,
     },
     /// An entry in the store is damaged, or was written by another program.
@@ -125,8 +124,8 @@ impl fmt::Display for ClusterError {
             Self::Pinned { span } => write!(f, "the shard {span} is pinned: `unpin` it first"),
             Self::RolledBack { highest_epoch } => write!(
                 f,
-                "the store was emptied or rolled back, so tokens would fall: stop all members, and start them on an \
-                 empty store with a `first_epoch` above {highest_epoch} and above what the others report"
+                "the store was emptied or rolled back, so locks and tokens could be granted twice: call \
+                 `ClusterBuilder::recover`, and join again; epochs had reached {highest_epoch} at least"
             ),
             Self::Damaged { index } => write!(
                 f,

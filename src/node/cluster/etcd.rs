@@ -171,6 +171,10 @@ impl Store for Etcd {
         true
     }
 
+    fn checks_records(&self) -> bool {
+        true
+    }
+
     fn append_record(
         &self,
         session: SessionId,
@@ -178,17 +182,21 @@ impl Store for Etcd {
         record: &[u8],
         keep_from: u64,
     ) -> Result<(), StoreError> {
-        let lives = self.pool.call_for_journal(async |connection| {
+        self.pool.call_for_journal(async |connection| {
             connection
                 .append_record(session, number, record, keep_from)
                 .await
-        })?;
-        lives.then_some(()).ok_or(StoreError::SessionEnded)
+        })?
     }
 
     fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         self.pool
             .call(async |connection| connection.records(session, after).await)
+    }
+
+    fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
+        self.pool
+            .call(async |connection| connection.stream_ends(streams).await)
     }
 
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use self::sessions::Sessions;
 use self::streams::Streams;
+use super::store::read_stream_ends;
 use super::{Changes, SessionId, Store, StoreError};
 use crate::reservation::file::disk::{Disk, System, about, beside};
 
@@ -155,6 +156,10 @@ impl Store for File {
         true
     }
 
+    fn checks_records(&self) -> bool {
+        true
+    }
+
     fn append_record(
         &self,
         session: SessionId,
@@ -168,6 +173,13 @@ impl Store for File {
 
     fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         self.streams.records(&self.sessions, session, after)
+    }
+
+    fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
+        for (session, _) in streams {
+            self.streams.check_own(&self.sessions, *session)?;
+        }
+        read_stream_ends(self, streams)
     }
 
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {

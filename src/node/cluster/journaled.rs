@@ -41,6 +41,9 @@
 //!    only when the map can never name it again (`sweeper.rs`).
 //! 6. A member enters the map only when its stream has a base. So a stream without one is damaged,
 //!    and the member reports that. It does not open such a shard empty.
+//! 7. A store that has lost records breaks the invariant. No record is acknowledged on top of a
+//!    hole (`stream.rs`), and a member that notices the loss (`stream_ends.rs`) stops all others
+//!    with a mark in the log (`log.rs`).
 //!
 //! A change that was not acknowledged may be lost. No holder was given a deadline beyond the
 //! owner's term for it, and that term is over before a takeover. A move loses no change. So a
@@ -56,7 +59,7 @@ use super::map::Map;
 use super::record::{BlobRange, Phase, Record};
 use super::shared::Shared;
 use super::{SessionId, Store, StoreError, stream};
-use crate::node::{Journal, Node, ShardError, Span};
+use crate::node::{Journal, ShardError, Span};
 use crate::{DurableError, Flush};
 
 pub(super) struct Journaled {
@@ -139,7 +142,13 @@ impl Journaled {
     }
 
     /// Reads the locks of these arriving or recovering shards, and has the writer store them.
-    pub(super) fn adopt(&mut self, shared: &Shared, store: &dyn Store, records: &[&Record]) {
+    pub(super) fn adopt(
+        &mut self,
+        shared: &Shared,
+        store: &dyn Store,
+        map: &Map,
+        records: &[&Record],
+    ) {
         let mut sources = BTreeMap::<_, Vec<_>>::new();
         for record in records
             .iter()
@@ -151,7 +160,7 @@ impl Journaled {
                 .push(record);
         }
         for ((stream, blob_range), records) in sources {
-            let source = match read(store, &shared.node, stream, blob_range) {
+            let source = match read(shared, store, map, stream, blob_range) {
                 Ok(source) => source,
                 Err(error) => {
                     shared.report(error);
@@ -239,11 +248,13 @@ impl Journaled {
 /// A journal with the shards of the blob range if that is complete, or else with those of the
 /// stream.
 fn read(
+    shared: &Shared,
     store: &dyn Store,
-    node: &Node,
+    map: &Map,
     stream: SessionId,
     blob_range: Option<BlobRange>,
 ) -> Result<Journal, StoreError> {
+    let node = &shared.node;
     if let Some(blob_range) = blob_range {
         let (bytes, journal) = (blobs::fetch(store, blob_range)?, Journal::new(node));
         let stop =
@@ -252,5 +263,8 @@ fn read(
             return Ok(journal);
         }
     }
-    stream::replay(store, node, stream)
+    let journal = stream::replay(store, node, stream)?;
+    // A stream that has lost its end looks whole. A loss in any other stream casts doubt on it too.
+    shared.stream_ends.check(store, map)?;
+    Ok(journal)
 }

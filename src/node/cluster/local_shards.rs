@@ -231,7 +231,8 @@ impl LocalShards {
         self.frozen.remove(span);
     }
 
-    fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
+    /// Closes the shards that another session has now.
+    pub(super) fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
         let max_epoch = self.shared.node.max_epoch();
         let is_own = |record: &Record| {
             record.owner == self.session
@@ -368,7 +369,7 @@ impl LocalShards {
             return;
         };
         let incoming: Vec<_> = incoming.collect();
-        journaled.adopt(&self.shared, store, &incoming);
+        journaled.adopt(&self.shared, store, map, &incoming);
         let is_ready = |record: &&Record| {
             self.pending_hooks.may_serve(&self.shared, map, record) && journaled.has_stored(record)
         };

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | 8 | `tenureCL` |
 //! | 1 | the format: 1 or 2 |
-//! | 1 | flags: 1 the change begins here, 2 it ends here, 4 it is a snapshot |
+//! | 1 | flags: 1 the change begins here, 2 it ends here, 4 it is a snapshot; or 8 alone: a mark |
 //! | 8 | the checksum of the entry before, or 0 |
-//! | any | a change (`format.rs`), or a piece of it |
+//! | any | a change (`format.rs`), or a piece of it; in a mark, an epoch and its author's number |
 //! | 8 | SipHash-2-4 of the index and of all before, under the key 0 |
 //!
 //! Numbers are little-endian. A change that is too long for one entry takes several in a row. It
@@ -15,6 +15,13 @@
 //!
 //! The checksums form a chain, so a member notices a log that was rolled back and has grown again.
 //! Where a snapshot has removed the link, the member compares the epochs.
+//!
+//! # Marks
+//!
+//! A member that notices lost data appends a *mark* with the highest epoch that it knows. It needs
+//! no link. Each member stops at it, also one of an earlier version, to which it is damage. The
+//! snapshot of a recovery removes it (`recovery.rs`). If the log has nothing but marks, so does the
+//! snapshot of a founder whose first epoch is higher.
 
 use std::hash::Hasher;
 use std::ops::RangeInclusive;
@@ -31,6 +38,7 @@ const FORMATS: RangeInclusive<u8> = 1..=2;
 const BEGINS: u8 = 1;
 const ENDS: u8 = 2;
 const SNAPSHOT: u8 = 4;
+const MARK: u8 = 8;
 const PIECE: usize = MAX_VALUE - 26;
 
 /// A snapshot is due after so many entries, or after more bytes than `MIN_TAIL` and than the last
@@ -50,6 +58,8 @@ pub(super) struct Log {
     /// The index of the last entry that was read, and its checksum.
     pub(super) last: u64,
     checksum: u64,
+    /// The highest epoch in the marks that were read before the cluster was created, or 0.
+    marked_epoch: u64,
     /// The pieces of a change that has not ended yet.
     unfinished: Option<Vec<u8>>,
     snapshot_bytes: usize,
@@ -64,7 +74,83 @@ struct Entry<'a> {
     checksum: u64,
 }
 
+/// An entry that says that the store has lost data.
+#[derive(Clone, Copy)]
+pub(super) struct Mark {
+    pub(super) highest_epoch: u64,
+    /// Lets a recovery find its own mark. It is 0 in that of a member.
+    pub(super) author: u64,
+}
+
+impl Mark {
+    pub(super) fn all_in(changes: &Changes) -> impl Iterator<Item = Self> {
+        let entries = changes.entries.iter();
+        entries.filter_map(|(index, bytes)| Self::of(&parse(*index, bytes).ok()?))
+    }
+
+    fn of(entry: &Entry<'_>) -> Option<Self> {
+        let (MARK, (&[epoch, author], [])) = (entry.flags, entry.piece.as_chunks()) else {
+            return None;
+        };
+        Some(Self {
+            highest_epoch: u64::from_le_bytes(epoch),
+            author: u64::from_le_bytes(author),
+        })
+    }
+
+    pub(super) fn append(self, store: &dyn Store, last: u64) -> Result<(), StoreError> {
+        let (index, piece) = (last.saturating_add(1), [self.highest_epoch, self.author]);
+        let piece = piece.map(u64::to_le_bytes);
+        let (entry, _) = write_entry(index, [1, MARK], 0, piece.as_flattened());
+        store.append(index, &entry, 0)
+    }
+}
+
 impl Log {
+    /// As much of a whole log as was written before its first mark or broken link.
+    pub(super) fn of_lost(changes: &Changes) -> Result<Self, ClusterError> {
+        let mut log = Self::default();
+        match log.follow(changes) {
+            Ok(()) | Err(ClusterError::RolledBack { .. }) => Ok(log),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces a log whose last index is `last` by a new cluster.
+    pub(super) fn found(store: &dyn Store, last: u64, first: &Map) -> Result<(), StoreError> {
+        let log = Self {
+            last,
+            ..Self::default()
+        };
+        log.propose(store, first)
+    }
+
+    /// Leaves a mark in a store that has lost a part of this log, or of its cluster's streams.
+    pub(super) fn mark(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let (changes, highest_epoch) = (store.read(0)?, self.map.highest_epoch());
+        // A cluster that was recovered or created anew is not this member's to stop.
+        let is_own = Self::of_lost(&changes).is_ok_and(|found| {
+            !found.is_created() || self.map.settings.descends_from(&found.map.settings)
+        });
+        if !is_own || Mark::all_in(&changes).any(|mark| mark.highest_epoch >= highest_epoch) {
+            return Ok(());
+        }
+        let mark = Mark {
+            highest_epoch,
+            author: 0,
+        };
+        mark.append(store, changes.last)
+    }
+
+    /// Fails if the cluster has yet to be created, and a mark shows that it has had that epoch.
+    pub(super) fn check_first_epoch(&self, epoch: u64) -> Result<(), ClusterError> {
+        if self.is_created() || epoch > self.marked_epoch {
+            Ok(())
+        } else {
+            Err(self.rolled_back())
+        }
+    }
+
     pub(super) fn is_created(&self) -> bool {
         !self.map.shards.is_empty()
     }
@@ -81,7 +167,17 @@ impl Log {
             return Err(self.rolled_back());
         }
         for (index, bytes) in &changes.entries {
-            self.apply(*index, &parse(*index, bytes)?)?;
+            let entry = parse(*index, bytes)?;
+            if Mark::of(&entry).is_none() {
+                self.apply(*index, &entry)?;
+                continue;
+            }
+            let epochs = Mark::all_in(changes).map(|mark| mark.highest_epoch);
+            self.marked_epoch = epochs.fold(self.marked_epoch, u64::max);
+            if self.is_created() {
+                return Err(self.rolled_back());
+            }
+            (self.last, self.checksum) = (*index, entry.checksum);
         }
         if changes.last == self.last {
             Ok(())
@@ -131,9 +227,9 @@ impl Log {
         Ok(())
     }
 
-    fn rolled_back(&self) -> ClusterError {
+    pub(super) fn rolled_back(&self) -> ClusterError {
         ClusterError::RolledBack {
-            highest_epoch: self.map.highest_epoch(),
+            highest_epoch: self.map.highest_epoch().max(self.marked_epoch),
         }
     }
 
@@ -143,6 +239,9 @@ impl Log {
         let is_snapshot = !self.is_created()
             || self.tail_entries >= MAX_ENTRIES.max(self.map.shards.len() / SHARDS_PER_ENTRY)
             || self.tail_bytes > self.snapshot_bytes.max(MIN_TAIL);
+        if is_snapshot && self.is_created() {
+            self.compare_last(store)?;
+        }
         let empty = Map::default();
         let kept = next.has_routes_of(&self.map).then_some(self.version);
         let change = encode(if is_snapshot { &empty } else { &self.map }, next, kept);
@@ -154,14 +253,33 @@ impl Log {
             let ends = pieces.peek().is_none();
             let flags =
                 flag(BEGINS, index == first) | flag(ENDS, ends) | flag(SNAPSHOT, is_snapshot);
-            let mut entry = [MAGIC, &[format, flags][..], &previous.to_le_bytes(), piece].concat();
-            previous = checksum(index, &entry);
-            entry.extend(previous.to_le_bytes());
+            let entry;
+            (entry, previous) = write_entry(index, [format, flags], previous, piece);
             store.append(index, &entry, if is_snapshot && ends { first } else { 0 })?;
             index = index.saturating_add(1);
         }
         Ok(())
     }
+
+    /// Fails if the store has another entry at the last index. A snapshot would remove that sign.
+    fn compare_last(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let entries = store.read(self.last.saturating_sub(1))?.entries;
+        let is_other = |(index, bytes): &(u64, Vec<u8>)| {
+            *index == self.last && !bytes.ends_with(&self.checksum.to_le_bytes())
+        };
+        if entries.iter().any(is_other) {
+            return Err(StoreError::RolledBack);
+        }
+        Ok(())
+    }
+}
+
+/// An entry with that format and those flags, and its checksum.
+fn write_entry(index: u64, head: [u8; 2], previous: u64, piece: &[u8]) -> (Vec<u8>, u64) {
+    let mut entry = [MAGIC, &head[..], &previous.to_le_bytes(), piece].concat();
+    let sum = checksum(index, &entry);
+    entry.extend(sum.to_le_bytes());
+    (entry, sum)
 }
 
 pub(super) fn checksum(index: u64, bytes: &[u8]) -> u64 {
@@ -183,7 +301,7 @@ fn parse(index: u64, bytes: &[u8]) -> Result<Entry<'_>, ClusterError> {
         let (&[_, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
         let (previous, piece) = rest.split_first_chunk()?;
         let sum = u64::from_le_bytes(*sum);
-        (sum == checksum(index, summed) && flags <= BEGINS | ENDS | SNAPSHOT).then_some(Entry {
+        (sum == checksum(index, summed) && flags <= MARK).then_some(Entry {
             flags,
             previous: u64::from_le_bytes(*previous),
             piece,

@@ -31,9 +31,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::SessionId;
 use super::record::{BlobRange, Phase, Record, bounds};
 use super::records::Records;
+use super::{ClusterError, SessionId};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Map {
@@ -56,7 +56,7 @@ pub(super) struct Link {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
     /// The first member's session. It distinguishes this cluster from one that was created anew
-    /// under the same name.
+    /// under the same name. Each recovery adds 1.
     pub(super) founder: u64,
     pub(super) fingerprint: u128,
     pub(super) term: Duration,
@@ -70,6 +70,37 @@ pub(super) struct Membership {
     pub(super) joined: u64,
     pub(super) is_leaving: bool,
     pub(super) only_routes: bool,
+}
+
+impl Settings {
+    /// Fails unless a member with those settings fits this cluster.
+    pub(super) fn admits(&self, member: &Self) -> Result<(), ClusterError> {
+        let Self {
+            term, has_journal, ..
+        } = *self;
+        if self.fingerprint != member.fingerprint {
+            Err(ClusterError::OtherFingerprint)
+        } else if term != member.term {
+            Err(ClusterError::OtherTerm { term })
+        } else if has_journal != member.has_journal {
+            Err(ClusterError::OtherJournal { has_journal })
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn recovered(self) -> Self {
+        Self {
+            founder: self.founder.wrapping_add(1),
+            ..self
+        }
+    }
+
+    /// Whether this is that cluster, or was recovered from it. Each recovery takes an epoch, and no
+    /// node has 2^24 of them.
+    pub(super) fn descends_from(&self, earlier: &Self) -> bool {
+        self.founder.wrapping_sub(earlier.founder) < 1 << 24
+    }
 }
 
 impl Membership {
@@ -112,6 +143,13 @@ impl Map {
     /// The active member to which the shard is pinned.
     pub(super) fn home(&self, record: &Record) -> Option<SessionId> {
         self.member_at(record.pin.as_deref()?)
+    }
+
+    /// Whether this map names that stream, or a later one may (`sweeper.rs`).
+    pub(super) fn needs_stream(&self, stream: SessionId) -> bool {
+        self.members.contains_key(&stream)
+            || self.shards.owners().any(|(owner, _)| owner == stream)
+            || (self.shards.unsettled()).any(|record| record.stream() == stream)
     }
 
     pub(super) fn is_orphan(&self, record: &Record) -> bool {

@@ -190,6 +190,10 @@ impl Store for Memory {
         true
     }
 
+    fn checks_records(&self) -> bool {
+        true
+    }
+
     fn append_record(
         &self,
         session: SessionId,
@@ -200,7 +204,11 @@ impl Store for Memory {
         let mut data = self.data()?;
         data.session(session)?;
         let stream = data.streams.entry(session).or_default();
-        if stream.range(number..).next().is_none() {
+        let last = stream.last_key_value().map_or(0, |(last, _)| *last);
+        if last < number.saturating_sub(1) || stream.get(&number).is_some_and(|old| old != record) {
+            return Err(StoreError::RolledBack);
+        }
+        if last < number {
             *stream = stream.split_off(&keep_from);
             stream.insert(number, record.to_vec());
         }
@@ -214,6 +222,15 @@ impl Store for Memory {
             .flat_map(|stream| stream.range((Excluded(after), Unbounded)))
             .map(|(number, record)| (*number, record.clone()))
             .collect())
+    }
+
+    fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
+        let data = self.data()?;
+        let end_of = |stream| Some(*data.streams.get(stream)?.last_key_value()?.0);
+        let ends = streams
+            .iter()
+            .map(|(stream, _)| end_of(stream).unwrap_or(0));
+        Ok(ends.collect())
     }
 
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {

@@ -19,7 +19,8 @@ use crate::sync::wake::wake_all;
 /// # Cancel safety
 ///
 /// The member's own thread does the work, and begins at the call. A change continues when this is
-/// dropped. Only a [`join`](super::ClusterBuilder::join) is given up.
+/// dropped. Only a [`join`](super::ClusterBuilder::join) or a
+/// [recovery](super::ClusterBuilder::recover) is given up.
 #[must_use = "the call has not finished: await this, or call `wait`"]
 pub struct Pending<T>(Arc<Mutex<Slot<T>>>);
 

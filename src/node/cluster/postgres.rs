@@ -174,6 +174,10 @@ impl Store for Postgres {
         true
     }
 
+    fn checks_records(&self) -> bool {
+        true
+    }
+
     fn append_record(
         &self,
         session: SessionId,
@@ -191,6 +195,11 @@ impl Store for Postgres {
     fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         self.pool
             .call(async |connection| connection.records(session, after).await)
+    }
+
+    fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
+        self.pool
+            .call(async |connection| connection.stream_ends(streams).await)
     }
 
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {

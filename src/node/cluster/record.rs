@@ -5,6 +5,10 @@ use std::sync::Arc;
 use super::SessionId;
 use crate::node::Span;
 
+/// The owner of vacant shards. A member draws this number no more often than that of another
+/// member.
+pub(super) const NO_OWNER: SessionId = SessionId::new(u64::MAX >> 1).expect("it is in range");
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) span: Span,
@@ -19,7 +23,8 @@ pub(super) struct Record {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Served,
-    /// No member has had it yet: the founder only routes. The owner is no member.
+    /// No member has had it yet: the founder only routes, or the cluster was recovered. The owner
+    /// is no member.
     Vacant,
     /// The owner has to open it: empty, or with the locks in its own stream.
     Opening,

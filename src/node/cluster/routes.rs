@@ -66,6 +66,12 @@ impl Routes {
         }
     }
 
+    /// Whether a member besides that one takes shards.
+    pub(super) fn has_successor_of(&self, session: SessionId) -> bool {
+        let mut others = self.map.members.keys().filter(|other| **other != session);
+        others.any(|other| self.map.is_active(*other))
+    }
+
     pub(super) fn seen_by(&self, viewer: Viewer) -> Self {
         Self {
             viewer: Some(viewer),

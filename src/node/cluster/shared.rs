@@ -12,10 +12,12 @@ use parking_lot::{Condvar, Mutex};
 use super::commands::Writer;
 use super::hooks::{Hooks, WakeMember};
 use super::lookup::Lookup;
+use super::map::Settings;
 use super::outbox::Outbox;
 use super::pending::Reply;
 use super::request::Request;
 use super::routes::Viewer;
+use super::stream_ends::StreamEnds;
 use super::{ClusterError, Routes, SessionId, StoreError};
 use crate::Timestamp;
 use crate::node::Node;
@@ -38,6 +40,7 @@ pub(super) struct Shared {
     pub(super) has_journal: bool,
     /// `None` without a journal, and on a member that only routes.
     pub(super) writer: Option<Arc<Writer>>,
+    pub(super) stream_ends: StreamEnds,
     pub(super) hooks: Option<Hooks>,
     pub(super) term: Duration,
     pub(super) margin: Duration,
@@ -62,6 +65,11 @@ pub(super) struct State {
     /// When this member's term last continued after an outage of the store, or what looked like
     /// one.
     pub(super) outage_ended: Option<Timestamp>,
+    /// How many keep-alives have succeeded since the writer began its append. `None` between
+    /// appends.
+    pub(super) renewals_in_append: Option<u32>,
+    /// A call has shown that the store has lost data. It is never reset.
+    pub(super) is_rolled_back: bool,
     /// The worker has a reason to begin a round now.
     pub(super) is_woken: bool,
     /// The index of the last entry that the worker has read.
@@ -85,6 +93,16 @@ impl Shared {
     /// The pause between rounds at rest.
     pub(super) fn idle_poll(&self) -> Duration {
         IDLE_POLL.min(self.term / 8)
+    }
+
+    /// The settings of a cluster that this member would found with that session.
+    pub(super) fn settings(&self, founder: u64) -> Settings {
+        Settings {
+            founder,
+            fingerprint: self.node.fingerprint(),
+            term: self.term,
+            has_journal: self.has_journal,
+        }
     }
 
     /// The routes as this member gives them out.
@@ -142,6 +160,10 @@ impl Shared {
         #[cfg(feature = "tracing")]
         tracing::warn!(target: "tenure", %error, "cluster");
         let mut state = self.state.lock();
+        if matches!(error, StoreError::RolledBack) {
+            (state.is_rolled_back, state.is_woken) = (true, true);
+            self.changed.notify_all();
+        }
         state.failures += 1;
         state.last_error = Some(Arc::new(error));
     }

@@ -34,8 +34,9 @@ pub const MAX_VALUE: usize = 1 << 20;
 ///    its constructor does not block. A member with a journal has a third thread for
 ///    [`append_record`](Self::append_record). That call and the others must not wait behind each
 ///    other.
-/// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), and [`read`](Self::read)
-///    beyond the last entry. These calls must not make the store grow.
+/// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), [`read`](Self::read) from the
+///    last entry on, and [`stream_ends`](Self::stream_ends). These calls must not make the store
+///    grow.
 /// 5. Members act on each entry that [`read`](Self::read) returns, also if its append has failed.
 ///    So `read` returns only entries that a crash or a failover can't undo. If the store shows a
 ///    write before it is durable, `read` has to sync it, or wait for its replication.
@@ -133,11 +134,22 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// Whether the store has streams, and so implements the four methods below. The default is
-    /// `false`.
+    /// Whether the store has streams, and so implements [`append_record`](Self::append_record),
+    /// [`records`](Self::records), [`streams`](Self::streams) and
+    /// [`remove_stream`](Self::remove_stream). The default is `false`.
     ///
-    /// It must not block. A store that wraps another one has to pass on all five methods.
+    /// It must not block. A store that wraps another one has to pass on these five methods, and
+    /// should pass on `checks_records` and `stream_ends`.
     fn keeps_journals(&self) -> bool {
+        false
+    }
+
+    /// Whether [`append_record`](Self::append_record) refuses a record that does not fit the
+    /// stream. The default is `false`.
+    ///
+    /// Without that, a member reads each record back with the one before it, on the thread that has
+    /// appended it. So a durable lock takes another round trip. This call must not block.
+    fn checks_records(&self) -> bool {
         false
     }
 
@@ -160,9 +172,12 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`StoreError::SessionEnded`] if the session has ended. The record may have been stored just
-    /// before that, as after [`StoreError::Unavailable`]. The default returns
-    /// [`StoreError::Refused`].
+    /// - [`StoreError::SessionEnded`] if the session has ended. The record may have been stored
+    ///   just before that, as after [`StoreError::Unavailable`].
+    /// - [`StoreError::RolledBack`], from a store that [checks records](Self::checks_records), if
+    ///   the stream ends below `number - 1`, or has other content at `number`. The check is part of
+    ///   the atomic step.
+    /// - The default returns [`StoreError::Refused`].
     fn append_record(
         &self,
         session: SessionId,
@@ -190,6 +205,23 @@ pub trait Store: Send + Sync + 'static {
         Err(no_streams())
     }
 
+    /// Returns the number of the last record of each of these streams, or 0 if it has none. Each
+    /// comes with a number that the caller has seen there, or 0.
+    ///
+    /// Members ask four times a term, to notice lost records. Like [`records`](Self::records), it
+    /// counts only records that a crash or a failover can't undo. Of a stream that has the given
+    /// number or a later one, any number from there to the last will do.
+    ///
+    /// The default reads the records from the given number on. Replace it to save that traffic.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
+    /// [`StoreError::RolledBack`] if the store itself can tell that it has lost records.
+    fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
+        read_stream_ends(self, streams)
+    }
+
     /// Lists the sessions that have a stream, in any order, whether they have ended or not.
     ///
     /// A stream whose first append has failed may be listed, and have no records.
@@ -213,6 +245,34 @@ pub trait Store: Send + Sync + 'static {
         let _ = session;
         Err(no_streams())
     }
+}
+
+/// Finds the ends of streams by their records.
+pub(super) fn read_stream_ends(
+    store: &(impl Store + ?Sized),
+    streams: &[(SessionId, u64)],
+) -> Result<Vec<u64>, StoreError> {
+    /// A busy stream may never give an empty page.
+    const PAGES: u32 = 16;
+    let end_of = |&(stream, known): &(SessionId, u64)| {
+        let end_of_page = |after| -> Result<_, StoreError> {
+            Ok(store
+                .records(stream, after)?
+                .pop()
+                .map(|(number, _)| number))
+        };
+        let Some(mut end) = end_of_page(known.saturating_sub(1))? else {
+            return Ok(end_of_page(0)?.unwrap_or(0));
+        };
+        for _ in 1..PAGES {
+            match end_of_page(end)? {
+                Some(later) => end = later,
+                None => break,
+            }
+        }
+        Ok(end)
+    };
+    streams.iter().map(end_of).collect()
 }
 
 fn no_streams() -> StoreError {
@@ -278,6 +338,9 @@ pub enum StoreError {
     /// A member that is joining gives up at once. A member that has joined treats it like
     /// `Unavailable`.
     Refused(Box<dyn Error + Send + Sync>),
+    /// The store has lost data that it had confirmed. The member stops with
+    /// [`ClusterError::RolledBack`](super::ClusterError::RolledBack).
+    RolledBack,
 }
 
 impl StoreError {
@@ -299,6 +362,9 @@ impl fmt::Display for StoreError {
             Self::SessionEnded => f.write_str("the session has ended; open another one"),
             Self::Unavailable(cause) => write!(f, "the store is unavailable: {cause}"),
             Self::Refused(cause) => write!(f, "the store refuses this member: {cause}"),
+            Self::RolledBack => f.write_str(
+                "the store has lost data that it had confirmed: call `ClusterBuilder::recover`",
+            ),
         }
     }
 }

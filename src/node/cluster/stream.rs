@@ -131,6 +131,45 @@ impl Stream {
     }
 }
 
+/// One try to append a record. It succeeds only if the stream has the record before it too.
+pub(super) fn append(
+    store: &dyn Store,
+    session: SessionId,
+    (number, record): (u64, &[u8]),
+    keep_from: u64,
+) -> Result<(), StoreError> {
+    if store.checks_records() {
+        return store.append_record(session, number, record, keep_from);
+    }
+    // A base of one record removes the one before it. So that is looked for first.
+    let replaces_all = keep_from >= number;
+    if replaces_all && number > 1 && store.records(session, number - 2)?.is_empty() {
+        return Err(lost(store, session));
+    }
+    store.append_record(session, number, record, keep_from)?;
+    let first = if replaces_all { number } else { number - 1 };
+    let mut stored = Vec::new();
+    for expected in first.max(1)..=number {
+        if stored.iter().all(|(found, _)| *found < expected) {
+            stored = store.records(session, expected - 1)?;
+        }
+        let found = stored.iter().find(|(found, _)| *found == expected);
+        if found.is_none_or(|(_, bytes)| expected == number && bytes != record) {
+            return Err(lost(store, session));
+        }
+    }
+    Ok(())
+}
+
+/// Why records of the own stream are missing. Another member may remove it after its session.
+fn lost(store: &dyn Store, session: SessionId) -> StoreError {
+    match store.read(u64::MAX >> 1) {
+        Ok(changes) if changes.sessions.contains(&session) => StoreError::RolledBack,
+        Ok(_) => StoreError::SessionEnded,
+        Err(error) => error,
+    }
+}
+
 /// Reads a stream into a new journal. The stream may grow meanwhile, and lose the records before a
 /// new base.
 pub(super) fn replay(
@@ -140,7 +179,7 @@ pub(super) fn replay(
 ) -> Result<Journal, StoreError> {
     let damaged = |cause: &dyn std::fmt::Display| {
         StoreError::refused(format!(
-            "the journal of session {session} can't be read, so its shards are not served: {cause}"
+            "the journal of session {session} can't be read, so its shards are not served: {cause}; to continue without its locks, call `ClusterBuilder::recover`"
         ))
     };
     // All changes from the last base on, with their times, and the pieces of one that has not
@@ -172,6 +211,10 @@ pub(super) fn replay(
                 _ => {}
             }
         }
+    }
+    // A stream that is still there was not removed during the replay. So it has a hole.
+    if changes.is_empty() && last > 0 && !store.records(session, last - 1)?.is_empty() {
+        return Err(StoreError::RolledBack);
     }
     let &(end, _) = changes
         .last()

@@ -33,15 +33,7 @@ impl Sweeper {
         map: &Map,
         sessions: &[SessionId],
     ) -> Result<(), StoreError> {
-        let is_needed = |stream: SessionId| {
-            map.members.contains_key(&stream)
-                || map.shards.owners().any(|(owner, _)| owner == stream)
-                || map
-                    .shards
-                    .unsettled()
-                    .any(|record| record.stream() == stream)
-        };
-        while let Some(&stream) = self.ended.iter().find(|stream| !is_needed(**stream)) {
+        while let Some(&stream) = self.ended.iter().find(|stream| !map.needs_stream(**stream)) {
             store.remove_stream(stream)?;
             self.ended.remove(&stream);
         }

@@ -23,11 +23,16 @@
 //!    session is right, by rule 2. It can't extend the node's term beyond the new one, since its
 //!    clock reading is older.
 //! 4. The thread does no work on shards, so a long export can't starve the keep-alive.
+//!
+//! A member whose journal is *stalled* sends no keep-alives, so that its shards go to a member that
+//! can make locks durable. That is a crash to the others, and a lapse to the node. A journal counts
+//! as stalled by the keep-alives that have overtaken its append, so an outage of the whole store
+//! does not make it so. The next session enters the map only once its stream has a record.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use super::shared::{Shared, Term};
+use super::shared::{Shared, State, Term};
 use super::{ClusterError, SessionId, Store, StoreError};
 use crate::Timestamp;
 
@@ -37,6 +42,23 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// A store that restarts may keep a session for longer than its term. But a member that is cut off
 /// must send its waiters elsewhere in the end. So it gives up so many terms after its last renewal.
 pub(super) const TERMS_TO_TRY: u32 = 3;
+
+/// A journal is stalled when its append has outlasted the keep-alives of a term.
+const RENEWALS_PER_TERM: u32 = 4;
+
+impl State {
+    pub(super) fn is_stalled(&self) -> bool {
+        (self.renewals_in_append).is_some_and(|renewals| renewals >= RENEWALS_PER_TERM)
+    }
+}
+
+pub(super) fn draw_session() -> SessionId {
+    loop {
+        if let Some(session) = SessionId::new(RandomState::new().hash_one(0_u8) >> 1) {
+            return session;
+        }
+    }
+}
 
 impl Shared {
     fn end_of_term(&self, renewed: Timestamp) -> Timestamp {
@@ -63,11 +85,7 @@ impl Shared {
 
     /// Opens a session. Its term is withheld.
     pub(super) fn begin_term(&self, store: &dyn Store) -> Result<SessionId, StoreError> {
-        let session = loop {
-            if let Some(session) = SessionId::new(RandomState::new().hash_one(0_u8) >> 1) {
-                break session;
-            }
-        };
+        let session = draw_session();
         let renewed = self.node.precise_now();
         store.open_session(session, self.term)?;
         let term = Term {
@@ -126,6 +144,9 @@ impl Shared {
             if now >= before.saturating_add(self.term / 4 * 3) {
                 state.outage_ended = Some(now);
             }
+            if let Some(renewals) = &mut state.renewals_in_append {
+                *renewals = renewals.saturating_add(1);
+            }
         } else if term.is_lost {
             state.is_woken = true;
             self.changed.notify_all();
@@ -150,6 +171,7 @@ pub(super) fn keep(shared: &Shared, store: &dyn Store) {
     // The worker was woken for the entries after this one. The store would report the same entries
     // until the worker has read them.
     let mut announced = None;
+    let mut was_giving_up = false;
     loop {
         let mut state = shared.state.lock();
         if state.is_ended {
@@ -159,7 +181,7 @@ pub(super) fn keep(shared: &Shared, store: &dyn Store) {
             shared.changed.wait(&mut state);
             continue;
         };
-        let due = term.renewed.saturating_add(shared.term / 4).max(next_try);
+        let due = (term.renewed.saturating_add(shared.term / RENEWALS_PER_TERM)).max(next_try);
         let idle = due
             .saturating_duration_since(shared.node.precise_now())
             .min(LONGEST_WAIT);
@@ -168,9 +190,21 @@ pub(super) fn keep(shared: &Shared, store: &dyn Store) {
             shared.changed.wait_until(&mut state, Instant::now() + idle);
             continue;
         }
+        // A withheld term has no shards to give up.
+        let gives_up = state.is_stalled()
+            && !term.is_withheld
+            && shared.routes.load().has_successor_of(term.session);
         drop(state);
+        if gives_up && !was_giving_up {
+            shared.report(StoreError::unavailable(
+                "it has taken no record of the journal for a term, so this member gives up its shards",
+            ));
+        }
+        was_giving_up = gives_up;
         if idle.is_zero() {
-            shared.renew(store, term.session);
+            if !gives_up {
+                shared.renew(store, term.session);
+            }
             next_try = shared.node.precise_now().saturating_add(shared.term / 32);
             announced = None;
         } else if store.wait(last_read, idle) {

@@ -35,6 +35,16 @@
 //! back must not take the shards that the others are about to reclaim. So a member whose own term
 //! was lost or nearly over takes nothing over for a term. That only delays a takeover, so safety
 //! does not depend on it.
+//!
+//! # A store that has lost data
+//!
+//! A store may come back from a backup without a failed call, and its log may have grown again. So
+//! a member reads its last entry again and compares it: four times a term, after a failure, and
+//! after its own append. Four times a term it also checks the streams (`stream_ends.rs`).
+//!
+//! A loss in one stream means that the others may have lost records too, and their members may be
+//! dead. So a member does not just store its own locks again. It closes its shards, marks the log
+//! (`log.rs`), and stops. It keeps its session and tries again until the mark is stored.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -44,14 +54,15 @@ use std::time::{Duration, Instant};
 use super::local_shards::{self, LocalShards};
 use super::log::Log;
 use super::lookup::Lookup;
-use super::map::{Map, Membership, Settings};
+use super::map::{Map, Membership};
 use super::pending::Reply;
-use super::record::{BlobRange, Phase, Record};
+use super::record::{BlobRange, NO_OWNER, Phase, Record};
 use super::relay::View;
 use super::request::{self, Request};
 use super::restarts::{Restarts, Suspects};
 use super::session::Session;
 use super::shared::{Shared, Term};
+use super::stream_ends::Gone;
 use super::sweeper::Sweeper;
 use super::tokens::{self, TokenWatch};
 use super::{Cluster, ClusterError, Routes, SessionId, Store, StoreError, spread};
@@ -64,9 +75,8 @@ const BUSY_POLL: Duration = Duration::from_millis(20);
 /// How long a member holds back its change for the next piece of another member's long change.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The owner of vacant shards. A member draws this number no more often than that of another
-/// member.
-const NO_OWNER: SessionId = SessionId::new(u64::MAX >> 1).expect("it is in range");
+/// How often in a term a member looks for lost data.
+const CHECKS_PER_TERM: u32 = 4;
 
 /// The call of `join`, until it is answered.
 pub(super) struct Joining {
@@ -100,6 +110,12 @@ pub(super) struct Worker {
     /// The count of failures at the last read.
     failures: u64,
     last_entry_seen: Instant,
+    /// When to look for lost data next.
+    next_check: Instant,
+    /// Whether the last read has failed.
+    is_cut_off: bool,
+    /// Whether an append was tried since the last read.
+    has_proposed: bool,
     tokens: TokenWatch,
     sweeper: Sweeper,
 }
@@ -145,6 +161,9 @@ impl Worker {
             blob_ranges: BTreeMap::new(),
             failures: 0,
             last_entry_seen: Instant::now(),
+            next_check: Instant::now(),
+            is_cut_off: false,
+            has_proposed: false,
             tokens: TokenWatch::default(),
             sweeper: Sweeper::default(),
         }
@@ -168,6 +187,9 @@ impl Worker {
                 Ok(Next::Later) => idle,
                 Ok(Next::Never) => Duration::MAX,
                 Err(error) => {
+                    if matches!(error, ClusterError::RolledBack { .. }) && self.log.is_created() {
+                        self.mark_log(&error);
+                    }
                     self.shared.stop(error);
                     return;
                 }
@@ -176,6 +198,34 @@ impl Worker {
             self.shared
                 .changed
                 .wait_while_for(&mut state, |state| !state.is_woken, pause);
+        }
+    }
+
+    /// Closes the shards, and tells all other members of the loss. Returns when that is done, or
+    /// the member is dropped.
+    fn mark_log(&mut self, reason: &ClusterError) {
+        (self.session, self.retained) = (None, None);
+        loop {
+            match self.log.mark(&*self.store) {
+                Ok(()) => return,
+                Err(StoreError::Conflict) if !self.shared.state.lock().is_ended => continue,
+                Err(error) => self.shared.report(error),
+            }
+            // The first try comes before this, since the user may end the process on seeing it.
+            self.shared.update(|state| {
+                state.stopped.get_or_insert_with(|| reason.clone());
+            });
+            self.shared.end_hooks(reason);
+            self.refuse_calls(reason);
+            // The call of `join` holds a handle.
+            if let Some(joining) = self.joining.take() {
+                joining.reply.send(Err(reason.clone()));
+            }
+            let (mut state, pause) = (self.shared.state.lock(), self.shared.idle_poll());
+            (self.shared.changed).wait_while_for(&mut state, |state| !state.is_ended, pause);
+            if state.is_ended {
+                return;
+            }
         }
     }
 
@@ -188,15 +238,30 @@ impl Worker {
         {
             return Ok(Next::Never);
         }
-        // A store that has failed may come back with another log, so the last entry is read again
-        // and compared.
-        let after = self.log.last.saturating_sub(store_has_failed.into());
-        let changes = match self.store.read(after) {
+        let is_due = !self.is_cut_off && self.log.is_created() && Instant::now() >= self.next_check;
+        let gone = if is_due { self.check_streams()? } else { None };
+        let compares = mem::take(&mut self.has_proposed) || store_has_failed || is_due;
+        let read = self
+            .store
+            .read(self.log.last.saturating_sub(compares.into()));
+        self.is_cut_off = read.is_err();
+        let changes = match read {
             Ok(changes) => changes,
-            Err(error) => return self.failed(error),
+            Err(error) => {
+                self.next_check = Instant::now();
+                return self.failed(error);
+            }
         };
         let before = self.log.last;
         self.log.follow(&changes)?;
+        if let Some(joining) = &self.joining {
+            self.log.check_first_epoch(joining.first_epoch)?;
+        }
+        if let Some(gone) = gone {
+            let ends = &self.shared.stream_ends;
+            let concluded = ends.conclude(gone, &self.log.map, &changes.sessions);
+            concluded.map_err(|_| self.log.rolled_back())?;
+        }
         if self.log.last != before {
             self.publish_routes()?;
         }
@@ -209,6 +274,24 @@ impl Worker {
         }
         self.close_former_sessions();
         self.work(&changes.sessions)
+    }
+
+    /// Begins the check for lost data. `None` without a journal, and if the store has failed.
+    fn check_streams(&mut self) -> Result<Option<Gone>, ClusterError> {
+        let shared = &self.shared;
+        self.next_check = Instant::now() + shared.term / CHECKS_PER_TERM;
+        if shared.writer.is_none() {
+            return Ok(None);
+        }
+        match shared.stream_ends.check(&*self.store, &self.log.map) {
+            Ok(gone) => Ok(Some(gone)),
+            Err(StoreError::RolledBack) => Err(self.log.rolled_back()),
+            Err(error) => {
+                self.next_check = Instant::now() + shared.idle_poll();
+                shared.report(error);
+                Ok(None)
+            }
+        }
     }
 
     fn begin_session(&mut self) -> Result<Next, ClusterError> {
@@ -243,6 +326,9 @@ impl Worker {
     fn take_calls(&mut self) -> Result<bool, ClusterError> {
         let mut state = self.shared.state.lock();
         state.is_woken = false;
+        if state.is_rolled_back {
+            return Err(self.log.rolled_back());
+        }
         if let Some(reason) = state.stopped.as_ref().filter(|_| state.is_ended) {
             return Err(reason.clone());
         }
@@ -301,6 +387,9 @@ impl Worker {
             if self.shared.node.term_left() != Some(Duration::ZERO) {
                 local_shards.release()?;
             }
+            // The store may have lost the session with other data. Its stream shows that only until
+            // the shards are reclaimed.
+            self.next_check = Instant::now();
             local_shards.record_loss(term);
             self.retained = Some(local_shards);
         }
@@ -329,18 +418,7 @@ impl Worker {
     fn publish_routes(&mut self) -> Result<(), ClusterError> {
         let (map, shared) = (&self.log.map, &self.shared);
         if self.log.is_created() {
-            if map.settings.fingerprint != shared.node.fingerprint() {
-                return Err(ClusterError::OtherFingerprint);
-            }
-            if map.settings.term != shared.term {
-                return Err(ClusterError::OtherTerm {
-                    term: map.settings.term,
-                });
-            }
-            let has_journal = map.settings.has_journal;
-            if has_journal != shared.has_journal {
-                return Err(ClusterError::OtherJournal { has_journal });
-            }
+            map.settings.admits(&shared.settings(0))?;
         }
         let now = shared.node.precise_now();
         let blob_ranges = map.shards.unsettled().filter_map(Record::blob_range);
@@ -371,11 +449,17 @@ impl Worker {
             return Ok(Next::Now);
         };
         let (map, store) = (Arc::clone(&self.log.map), Arc::clone(&self.store));
+        let has_stream = session.local_shards.has_stream();
         let mut draft = if matches!(self.role, Role::Left { .. }) {
             Map::clone(&map)
-        } else if !session.local_shards.has_stream() {
-            self.session = Some(session);
-            return Ok(Next::Later);
+        } else if !has_stream {
+            if !self.leave_replies.is_empty() && self.shared.state.lock().is_stalled() {
+                return Err(ClusterError::TermLost);
+            }
+            // This may last. Meanwhile waiters and guards have to find the next owners.
+            session.local_shards.close_departed(&map)?;
+            self.answer_calls(session.id, sessions);
+            Map::clone(&map)
         } else {
             let is_over = |blob_range| self.is_over(blob_range);
             session
@@ -404,7 +488,9 @@ impl Worker {
 
         let has_change = !is_settled || draft.batches != map.batches;
         let is_quiet = || {
-            !map.has_active_member() || !map.is_uneven && map.is_quiet(self.shared.node.max_epoch())
+            !has_stream
+                || !map.has_active_member()
+                || !map.is_uneven && map.is_quiet(self.shared.node.max_epoch())
         };
         let next = if has_change {
             self.propose(&mut session, &draft)?
@@ -421,7 +507,7 @@ impl Worker {
         {
             self.shared.report(error);
         }
-        if is_settled {
+        if is_settled && has_stream {
             self.advance_role()?;
         }
         Ok(next)
@@ -522,6 +608,7 @@ impl Worker {
     fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {
         let yields = self.log.is_unfinished() && self.last_entry_seen.elapsed() < PIECE_TIMEOUT;
         let outcome = (!yields).then(|| self.log.propose(&*self.store, draft));
+        self.has_proposed = !yields;
         let is_appended = matches!(outcome, Some(Ok(())));
         self.requests
             .iter_mut()
@@ -657,12 +744,7 @@ impl Joining {
             pin: None,
         };
         Map {
-            settings: Settings {
-                founder: session.get(),
-                fingerprint: shared.node.fingerprint(),
-                term: shared.term,
-                has_journal: shared.has_journal,
-            },
+            settings: shared.settings(session.get()),
             shards: self.spans.iter().map(record).collect(),
             ..Map::default()
         }

@@ -14,7 +14,8 @@
 //!    ends or the worker names another.
 //!
 //! It repeats an append until the store confirms it, or the stream is given up. So a number never
-//! has two contents.
+//! has two contents. An append that takes a term costs the member its session (`term.rs`), and one
+//! that finds records missing stops the member.
 
 use std::future::{Future, poll_fn};
 use std::mem;
@@ -26,7 +27,7 @@ use std::time::{Duration, Instant};
 
 use super::commands::{Command, Writer};
 use super::shared::Shared;
-use super::stream::{Change, Stream};
+use super::stream::{self, Change, Stream};
 use super::{ClusterError, SessionId, Store, StoreError};
 use crate::engine::block_on::block_on;
 use crate::node::ShardError;
@@ -186,9 +187,12 @@ impl Writer {
         let is_stored = stream.as_mut().is_some_and(|stream| {
             let session = stream.session;
             let append = |number, record: &[u8], keep_from| {
-                self.repeat(shared, session, || {
-                    store.append_record(session, number, record, keep_from)
-                })
+                shared.state.lock().renewals_in_append = Some(0);
+                let appended = self.repeat(shared, session, || {
+                    stream::append(store, session, (number, record), keep_from)
+                });
+                shared.state.lock().renewals_in_append = None;
+                appended.inspect(|()| shared.stream_ends.note(session, number))
             };
             stream.write(change, &shared.node, append).is_ok()
         });
@@ -208,6 +212,10 @@ impl Writer {
                 Ok(()) => return Ok(()),
                 Err(StoreError::SessionEnded) => {
                     shared.lose_term(session);
+                    return Err(GivenUp);
+                }
+                Err(error @ StoreError::RolledBack) => {
+                    shared.report(error);
                     return Err(GivenUp);
                 }
                 Err(error) => shared.report(error),

@@ -126,9 +126,7 @@ impl Requests {
             TxnOpResponse::Get(live),
         ] = &answers[..]
         else {
-            return Err(Fault::Transient(
-                "etcd did not answer all requests of a transaction".to_owned(),
-            ));
+            return Err(incomplete());
         };
         let entry = |stored: &KeyValue| Ok((number_after(&log, stored)?, stored.value().to_vec()));
         let session = |stored| {
@@ -289,6 +287,10 @@ fn index_in(last: &KeyValue) -> Result<u64, Fault> {
 fn number_after(prefix: &str, stored: &KeyValue) -> Result<u64, Fault> {
     let end = stored.key().strip_prefix(prefix.as_bytes());
     end.and_then(parse).ok_or_else(|| foreign_key(stored))
+}
+
+fn incomplete() -> Fault {
+    Fault::Transient("etcd did not answer all requests of a transaction".to_owned())
 }
 
 fn foreign_key(stored: &KeyValue) -> Fault {

@@ -85,7 +85,7 @@ pub(super) fn append(
     }
     if kept.last == 0 && lock.is_used() {
         return Err(StoreError::refused(format!(
-            "{} was removed, so tokens would fall: use an empty directory, and a `first_epoch` above all earlier epochs",
+            "{} was removed, so tokens would fall: call `ClusterBuilder::recover` on a backup, or on an empty directory",
             path.display()
         )));
     }

@@ -22,6 +22,9 @@
 //!    any later seal.
 //!
 //! A stream that is created after the end of its session stays empty, since the first check fails.
+//!
+//! Only the writer changes a segment. So it compares their sizes with each append: if one differs,
+//! an older copy has replaced it.
 
 mod segment;
 
@@ -66,10 +69,10 @@ impl std::panic::UnwindSafe for Streams {}
 /// The state of a writer, so that an append reads nothing.
 #[derive(Debug)]
 struct Writer {
-    /// The oldest first.
-    segments: Vec<Segment>,
-    /// The size of the last segment. `None` until this writer has begun one.
-    size: Option<u64>,
+    /// With their sizes, the oldest first.
+    segments: Vec<(Segment, u64)>,
+    /// Whether this writer has begun the last segment.
+    has_begun: bool,
     last: u64,
 }
 
@@ -136,6 +139,25 @@ impl Streams {
                 // Another member may have removed the stream under the writer.
                 sessions.check(session).and(Err(error))
             }
+        }
+    }
+
+    /// Fails if this store writes that stream, and its files are not as it has left them.
+    pub(super) fn check_own(
+        &self,
+        sessions: &Sessions,
+        session: SessionId,
+    ) -> Result<(), StoreError> {
+        let slot = self.writers.lock().get(&session).cloned();
+        // An append that is under way makes the same check.
+        let writer = slot.as_ref().and_then(|slot| slot.try_lock());
+        let Some(Some(writer)) = writer.as_deref() else {
+            return Ok(());
+        };
+        match self.stream(session).check_sizes(&writer.segments) {
+            // Another member may have removed it.
+            Err(StoreError::RolledBack) if !sessions.exists(session)? => Ok(()),
+            checked => checked,
         }
     }
 
@@ -208,18 +230,51 @@ impl Stream {
     ) -> Result<Writer, StoreError> {
         let mut writer = writer.map_or_else(|| self.resume(sessions), Ok)?;
         sessions.check(self.session)?;
+        self.check_fit(&writer, frame)?;
         // After an error the last frame may not be durable, and a second sync would not say so. A
         // repeat writes it again.
-        if frame.number < writer.last || (frame.number == writer.last && writer.size.is_some()) {
+        if frame.number < writer.last || (frame.number == writer.last && writer.has_begun) {
             return Ok(writer);
         }
         self.write(&mut writer, frame)?;
+        // The directory may have been replaced since the first look.
+        self.check_sizes(&writer.segments[writer.segments.len().saturating_sub(2)..])?;
         sessions.check(self.session)?;
-        while matches!(writer.segments[..], [_, next, ..] if next.after < frame.keep_from) {
-            let old = self.segment_path(writer.segments.remove(0));
+        while matches!(writer.segments[..], [_, (next, _), ..] if next.after < frame.keep_from) {
+            let old = self.segment_path(writer.segments.remove(0).0);
             if_found("remove", &old, fs::remove_file(&old))?;
         }
         Ok(writer)
+    }
+
+    /// Fails unless the frame follows the stream's end, or repeats what the stream has.
+    fn check_fit(&self, writer: &Writer, frame: &Frame<'_>) -> Result<(), StoreError> {
+        self.check_sizes(&writer.segments)?;
+        let before = frame.number.saturating_sub(1);
+        let fits = if before < writer.last {
+            let differs =
+                |(number, old): &(u64, Vec<u8>)| *number == frame.number && old != frame.record;
+            let content = self.read(&self.list()?, before)?;
+            content.is_some_and(|content| !content.records.iter().any(differs))
+        } else {
+            before == writer.last
+        };
+        fits.then_some(()).ok_or(StoreError::RolledBack)
+    }
+
+    fn check_sizes(&self, segments: &[(Segment, u64)]) -> Result<(), StoreError> {
+        for &(segment, size) in segments {
+            if self.size_of(segment)? != Some(size) {
+                return Err(StoreError::RolledBack);
+            }
+        }
+        Ok(())
+    }
+
+    fn size_of(&self, segment: Segment) -> Result<Option<u64>, StoreError> {
+        let path = self.segment_path(segment);
+        let metadata = if_found("look at", &path, fs::metadata(&path))?;
+        Ok(metadata.map(|metadata| metadata.len()))
     }
 
     /// Creates the stream, or finds its end after an error.
@@ -235,27 +290,28 @@ impl Stream {
             sync_ancestors(&self.path)?;
         }
         let content = self.read(&listing, u64::MAX)?;
+        let with_size = |segment| Ok((segment, self.size_of(segment)?.unwrap_or(0)));
+        let segments = listing.segments.into_iter().map(with_size);
         Ok(Writer {
-            last: content.ok_or_else(|| self.damaged())?.last,
-            segments: listing.segments,
-            size: None,
+            last: content.ok_or(StoreError::RolledBack)?.last,
+            segments: segments.collect::<Result<_, StoreError>>()?,
+            has_begun: false,
         })
     }
 
     fn write(&self, writer: &mut Writer, frame: &Frame<'_>) -> Result<(), StoreError> {
-        let size = writer.size.filter(|size| *size < SEGMENT_BYTES);
+        let has_room = |(_, size): &mut (Segment, u64)| writer.has_begun && *size < SEGMENT_BYTES;
         let mut bytes = Vec::new();
-        let segment = match (writer.segments.last().copied(), size) {
-            (Some(last), Some(_)) => last,
-            (last, _) => {
-                let segment = Segment {
-                    serial: last.map_or(1, |last| last.serial.saturating_add(1)),
-                    after: writer.last.min(frame.number.saturating_sub(1)),
-                };
-                writer.segments.push(segment);
-                bytes.extend(MAGIC);
-                segment
-            }
+        let (segment, size) = if let Some((last, size)) = writer.segments.pop_if(has_room) {
+            (last, Some(size))
+        } else {
+            let last = writer.segments.last();
+            let segment = Segment {
+                serial: last.map_or(1, |(last, _)| last.serial.saturating_add(1)),
+                after: writer.last.min(frame.number.saturating_sub(1)),
+            };
+            bytes.extend(MAGIC);
+            (segment, None)
         };
         frame.write(self.session, &mut bytes);
         let path = self.segment_path(segment);
@@ -275,8 +331,9 @@ impl Stream {
         if size.is_none() {
             sync_directory(&self.path)?;
         }
-        writer.size = Some(size.unwrap_or(0) + bytes.len() as u64);
-        writer.last = frame.number;
+        let size = size.unwrap_or(0) + bytes.len() as u64;
+        writer.segments.push((segment, size));
+        (writer.has_begun, writer.last) = (true, frame.number);
         Ok(())
     }
 
@@ -370,7 +427,7 @@ impl Stream {
 
     fn damaged(&self) -> StoreError {
         StoreError::refused(format!(
-            "{} is damaged, or is no stream of format 1: restore it from a copy that has all its records, or start a new cluster with a higher `first_epoch`",
+            "{} is damaged, or is no stream of format 1: restore it from a copy that has all its records, or call `ClusterBuilder::recover`",
             self.path.display()
         ))
     }

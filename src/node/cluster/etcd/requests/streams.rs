@@ -1,25 +1,29 @@
 //! The requests for streams.
 //!
 //! An append is one transaction that compares the session's key. The end of a lease deletes that
-//! key through the same log, so the two have an order. It also demands that the stream has no
-//! record from its number on, so a repeat changes nothing.
+//! key through the same log, so the two have an order. It also demands that the stream has the
+//! record before its number, and none from there on. So it leaves no hole, and a repeat changes
+//! nothing.
 //!
 //! etcd keeps deleted keys in its index until a compaction, and a request for a range walks over
-//! them. So no request here covers the records that were removed: the key `streams/<session>` says
-//! where the others begin.
+//! them. So a request that is repeated often covers few of the records that were removed: the key
+//! `streams/<session>` says where the others begin.
 
 use etcd_client::{
     Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse,
 };
 
-use super::{Requests, digits, foreign_key, index_in, number_after};
-use crate::node::cluster::store::SessionId;
+use super::{Requests, digits, foreign_key, incomplete, index_in, number_after};
+use crate::node::cluster::store::{SessionId, StoreError};
 use crate::reservation::remote::retry::Fault;
 
 /// The size that an answer with records should have. etcd can only limit their count.
 const PAGE_BYTES: usize = 4 << 20;
 const FEWEST_RECORDS: usize = 4;
 const MOST_RECORDS: usize = 128;
+
+/// A transaction has 128 requests at most by default, and each stream takes two.
+const STREAMS_PER_TRANSACTION: usize = 64;
 
 /// Results of a connection's earlier requests. They only save work.
 #[derive(Default)]
@@ -32,14 +36,14 @@ pub(super) struct Cache {
 }
 
 impl Requests {
-    /// Whether the session lives.
+    /// The inner error is an answer, which needs no other attempt.
     pub(in super::super) async fn append_record(
         &mut self,
         session: SessionId,
         number: u64,
         record: &[u8],
         keep_from: u64,
-    ) -> Result<bool, Fault> {
+    ) -> Result<Result<(), StoreError>, Fault> {
         let removed = self.streams.removed.filter(|(known, _)| *known == session);
         let old = removed.map_or(0, |(_, below)| below);
         let first = old.max(keep_from.min(number));
@@ -53,20 +57,85 @@ impl Requests {
             writes.push(TxnOp::delete(self.record_key(session, old), Some(below)));
         }
         let lives = Compare::create_revision(self.session_key(session), CompareOp::Greater, 0);
-        let is_new = Compare::create_revision(key, CompareOp::Equal, 0)
+        let is_new = Compare::create_revision(key.as_str(), CompareOp::Equal, 0)
             .with_range(self.records_end(session));
-        let append = Txn::new()
-            .when([lives, is_new])
-            .and_then(writes)
-            .or_else([TxnOp::get(self.session_key(session), None)]);
+        let mut conditions = vec![lives, is_new];
+        if number > 1 {
+            let previous = self.record_key(session, number - 1);
+            conditions.push(Compare::create_revision(previous, CompareOp::Greater, 0));
+        }
+        let append = Txn::new().when(conditions).and_then(writes).or_else([
+            TxnOp::get(self.session_key(session), None),
+            TxnOp::get(key, None),
+            self.count_records(session, number),
+        ]);
         let answer = self.connection.kv().await?.txn(append).await?;
         if answer.succeeded() {
             self.streams.removed = Some((session, first));
-            return Ok(true);
+            return Ok(Ok(()));
         }
-        Ok(
-            matches!(&answer.op_responses()[..], [TxnOpResponse::Get(session)] if session.count() > 0),
-        )
+        let [
+            TxnOpResponse::Get(live),
+            TxnOpResponse::Get(same),
+            TxnOpResponse::Get(from_here),
+        ] = &answer.op_responses()[..]
+        else {
+            return Err(incomplete());
+        };
+        let differs = same.kvs().iter().any(|stored| stored.value() != record);
+        Ok(if live.count() == 0 {
+            Err(StoreError::SessionEnded)
+        } else if differs || from_here.count() == 0 {
+            Err(StoreError::RolledBack)
+        } else {
+            Ok(())
+        })
+    }
+
+    pub(in super::super) async fn stream_ends(
+        &mut self,
+        streams: &[(SessionId, u64)],
+    ) -> Result<Vec<u64>, Fault> {
+        let mut ends = Vec::new();
+        for streams in streams.chunks(STREAMS_PER_TRANSACTION) {
+            ends.extend(self.ends_from(streams).await?);
+        }
+        for (end, &(stream, known)) in ends.iter_mut().zip(streams) {
+            if *end == 0 && known > 1 {
+                *end = self.ends_from(&[(stream, 1)]).await?.pop().unwrap_or(0);
+            }
+        }
+        Ok(ends)
+    }
+
+    /// The end of each stream, or 0 if that is below the given number. A stream's numbers have no
+    /// gaps, so a count gives it, and no record is read.
+    async fn ends_from(&mut self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, Fault> {
+        let requests = streams.iter().flat_map(|&(stream, from)| {
+            let first = TxnOp::get(self.stream_key(stream), None);
+            [first, self.count_records(stream, from)]
+        });
+        let all = Txn::new().and_then(requests.collect::<Vec<_>>());
+        let answers = self.connection.kv().await?.txn(all).await?.op_responses();
+        let end_of = |(position, &(_, from)): (usize, &(SessionId, u64))| {
+            let Some([TxnOpResponse::Get(first), TxnOpResponse::Get(counted), ..]) =
+                answers.get(2 * position..)
+            else {
+                return Err(incomplete());
+            };
+            let first = first.kvs().first().map_or(Ok(0), index_in)?;
+            Ok(match counted.count().cast_unsigned() {
+                0 => 0,
+                count => first.max(from).max(1).saturating_add(count - 1),
+            })
+        };
+        streams.iter().enumerate().map(end_of).collect()
+    }
+
+    /// Counts the records from that number on.
+    fn count_records(&self, session: SessionId, from: u64) -> TxnOp {
+        let rest = GetOptions::new().with_range(self.records_end(session));
+        TxnOp::get(self.record_key(session, from), Some(rest.with_count_only()))
     }
 
     pub(in super::super) async fn records(

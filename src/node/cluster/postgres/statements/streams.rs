@@ -9,6 +9,8 @@
 //! from ending the session. A keep-alive may still renew that session, so the answer is not that it
 //! has ended.
 //!
+//! A record is added only if the stream has the one before it, so an append leaves no hole.
+//!
 //! A repeat and a read lock a row too, so their commits wait until the standby has the records.
 
 use tokio_postgres::Row;
@@ -24,24 +26,29 @@ const TABLE: &str = "tenure_cluster_records";
 
 // In each statement, `$1` is the cluster and `$2` the session.
 
-/// `$3` the number, `$4` the record, `$5` the first number to keep. Says whether it is stored, and
-/// whether the term has passed.
+/// `$3` the number, `$4` the record, `$5` the first number to keep. Says whether the session lives,
+/// whether its term has passed, and whether the record is stored.
 const APPEND: &str = "
     WITH live AS (
         SELECT FROM tenure_cluster_sessions
         WHERE cluster = $1 AND session = $2 AND greatest(renewed, pg_postmaster_start_time()) + term >= statement_timestamp()
         FOR KEY SHARE),
+    fits AS (
+        SELECT FROM live WHERE coalesce(
+            (SELECT record = $4 FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number = $3),
+            $3 <= 1 OR EXISTS (SELECT FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number >= $3 - 1))),
     added AS (
-        INSERT INTO tenure_cluster_records (cluster, session, number, record) SELECT $1, $2, $3, $4 FROM live
+        INSERT INTO tenure_cluster_records (cluster, session, number, record) SELECT $1, $2, $3, $4 FROM fits
         WHERE NOT EXISTS (SELECT FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number > $3)
         ON CONFLICT DO NOTHING),
     removed AS (
-        DELETE FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number < $5 AND EXISTS (TABLE live))
+        DELETE FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number < $5 AND EXISTS (TABLE fits))
     SELECT
         EXISTS (TABLE live),
         EXISTS (
             SELECT FROM tenure_cluster_sessions
             WHERE cluster = $1 AND session = $2 AND greatest(renewed, pg_postmaster_start_time()) + term < statement_timestamp()),
+        EXISTS (TABLE fits),
         DURABLE";
 
 /// The records above `$3`, until they have 4 MiB.
@@ -53,6 +60,17 @@ const RECORDS: &str = "
         SELECT number, record, sum(length(record)) OVER (ORDER BY number) - length(record) AS earlier
         FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number > $3 ORDER BY number LIMIT 4096) AS page
     WHERE earlier < 4194304 ORDER BY number";
+
+/// Here `$2` has the sessions, and `$3` a known number for each. Only a later record is locked, so
+/// nothing is written at rest.
+const ENDS: &str = "
+    SELECT coalesce(last.number, 0), (
+        SELECT DURABLE FROM tenure_cluster_records
+        WHERE cluster = $1 AND session = known.session AND number = last.number AND last.number > known.number
+        FOR KEY SHARE)
+    FROM unnest($2, $3) WITH ORDINALITY AS known (session, number, place), LATERAL (
+        SELECT max(number) AS number FROM tenure_cluster_records WHERE cluster = $1 AND session = known.session) AS last
+    ORDER BY place";
 
 const STREAMS: &str = "SELECT DISTINCT session FROM tenure_cluster_records WHERE cluster = $1";
 
@@ -83,7 +101,8 @@ impl Statements {
         let rows = self.query(APPEND, &parameters).await?;
         let row = rows.first().ok_or_else(foreign_row)?;
         Ok(match (column(row, 0)?, column(row, 1)?) {
-            (true, _) => Ok(()),
+            (true, _) if column(row, 2)? => Ok(()),
+            (true, _) => Err(StoreError::RolledBack),
             (false, true) => Err(StoreError::unavailable(
                 "the session's term has passed: keep it alive first",
             )),
@@ -102,6 +121,24 @@ impl Statements {
             .await?;
         let record = |row| Ok((unsigned(column(row, 0)?)?, column(row, 1)?));
         rows.iter().map(record).collect()
+    }
+
+    pub(in super::super) async fn stream_ends(
+        &mut self,
+        streams: &[(SessionId, u64)],
+    ) -> Result<Vec<u64>, Fault> {
+        let (sessions, known): (Vec<_>, Vec<_>) = (streams.iter())
+            .map(|(session, known)| (signed(session.get()), signed(*known)))
+            .unzip();
+        let parameters: [Parameter<'_>; 2] =
+            [(&sessions, Type::INT8_ARRAY), (&known, Type::INT8_ARRAY)];
+        let rows = self.query_records(ENDS, &parameters).await?;
+        // There are no rows if there is no table.
+        let end_of = |place| {
+            rows.get(place)
+                .map_or(Ok(0), |row| unsigned(column(row, 0)?))
+        };
+        (0..streams.len()).map(end_of).collect()
     }
 
     pub(in super::super) async fn streams(&mut self) -> Result<Vec<SessionId>, Fault> {

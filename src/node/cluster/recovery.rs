@@ -1,0 +1,130 @@
+//! The steps from a store that has lost data to a cluster that serves again.
+//!
+//! 1. *Marking*: append a mark (`log.rs`). Running members stop at it, and others can't join.
+//! 2. *Draining*: read until the store lists no session. A member whose session the store has lost
+//!    has had no keep-alive since that loss, so every term is over a term after this read.
+//! 3. *Waiting*, for that term and the longest TTL. No holder relies on a lock after that.
+//! 4. *Founding*: append a snapshot without members, in which each shard is vacant at the new epoch.
+//!    It removes the marks. No stream is named, so the members remove them all.
+//!
+//! The locks in the backup are dropped: any of them may have been released and granted again since.
+//!
+//! Each step begins with a read. If the own mark is missing then, members may have served meanwhile.
+//! So the steps begin again, unless the log already has the new cluster.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::log::{Log, Mark};
+use super::map::{Map, Settings};
+use super::pending::Reply;
+use super::record::{NO_OWNER, Phase, Record};
+use super::{ClusterError, Store, StoreError};
+use crate::node::Span;
+
+const POLL: Duration = Duration::from_millis(50);
+
+pub(super) struct Recovery {
+    pub(super) store: Arc<dyn Store>,
+    /// The founder is this call's own number. The cluster gets it if the store is empty.
+    pub(super) settings: Settings,
+    /// For a store that is empty.
+    pub(super) spans: Vec<Span>,
+    pub(super) first_epoch: u64,
+    pub(super) skipped_epochs: u64,
+    pub(super) max_epoch: u64,
+    /// The length of step 3.
+    pub(super) wait: Duration,
+    /// How long the store may be unavailable.
+    pub(super) timeout: Duration,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The founder of the new cluster, once the store was read.
+    founder: Option<u64>,
+    /// When step 2 ended.
+    drained: Option<Instant>,
+}
+
+impl Recovery {
+    /// The body of the thread.
+    pub(super) fn run(&self, reply: &Reply<()>) {
+        let (mut progress, mut failing_since) = (Progress::default(), None);
+        while !reply.is_abandoned() {
+            match self.step(&mut progress) {
+                Ok(true) => return reply.send(Ok(())),
+                Ok(false) => failing_since = None,
+                Err(ClusterError::Store(error))
+                    if !matches!(*error, StoreError::Refused(_))
+                        && failing_since.get_or_insert_with(Instant::now).elapsed()
+                            < self.timeout => {}
+                Err(error) => return reply.send(Err(error)),
+            }
+            thread::sleep(POLL);
+        }
+    }
+
+    /// Returns whether the log has the new cluster.
+    fn step(&self, progress: &mut Progress) -> Result<bool, ClusterError> {
+        if (progress.drained).is_some_and(|drained| drained.elapsed() < self.wait) {
+            return Ok(false);
+        }
+        let changes = self.store.read(0)?;
+        let found = Log::of_lost(&changes)?;
+        let marks: Vec<_> = Mark::all_in(&changes).collect();
+        if marks.is_empty() && progress.founder == Some(found.map.settings.founder) {
+            return Ok(true);
+        }
+        let marked = marks.iter().map(|mark| mark.highest_epoch);
+        let highest_epoch = marked.fold(found.map.highest_epoch().max(self.first_epoch), u64::max);
+        // Before the mark, so that a wrong option stops no member.
+        let next = self.next_map(&found, highest_epoch)?;
+        progress.founder = Some(next.settings.founder);
+        let author = self.settings.founder;
+        if marks.iter().all(|mark| mark.author != author) {
+            progress.drained = None;
+            let mark = Mark {
+                highest_epoch,
+                author,
+            };
+            mark.append(&*self.store, changes.last)?;
+        } else if progress.drained.is_none() {
+            progress.drained = changes.sessions.is_empty().then(Instant::now);
+        } else {
+            Log::found(&*self.store, changes.last, &next)?;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// The cluster of step 4, with the shards and pins that the store has.
+    fn next_map(&self, found: &Log, highest_epoch: u64) -> Result<Map, ClusterError> {
+        let epoch = (highest_epoch.saturating_add(self.skipped_epochs)).saturating_add(1);
+        let vacant = |span: &Span, pin| Record {
+            span: span.clone(),
+            owner: NO_OWNER,
+            epoch,
+            phase: Phase::Vacant,
+            pin,
+        };
+        let mut next = Map::default();
+        if found.is_created() {
+            found.map.settings.admits(&self.settings)?;
+            let records = found.map.shards.iter();
+            next.settings = found.map.settings.recovered();
+            next.shards = (records.map(|old| vacant(&old.span, old.pin.clone()))).collect();
+        } else {
+            next.settings = self.settings;
+            next.shards = self.spans.iter().map(|span| vacant(span, None)).collect();
+        }
+        // The first owner needs one more.
+        if epoch >= self.max_epoch {
+            let reason =
+                "no epoch is left above those that are skipped: skip fewer, if that is safe";
+            return Err(ClusterError::BadOption { reason });
+        }
+        Ok(next)
+    }
+}
