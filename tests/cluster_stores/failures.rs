@@ -254,7 +254,6 @@ fn a_member_stops_when_the_store_comes_back_empty_or_rolled_back() {
                 restored.append(*index, entry, 0).unwrap();
             }
         }
-        let before = restored.read(0).unwrap();
         relay.redirect(&restored);
         assert_refused!(a.served(), RolledBack { highest_epoch: 2 });
         assert!(matches!(
@@ -262,9 +261,11 @@ fn a_member_stops_when_the_store_comes_back_empty_or_rolled_back() {
             Status::Stopped(ClusterError::RolledBack { .. })
         ));
         assert_eq!(a.node().shards(), []);
-        assert_eq!(restored.read(0).unwrap(), before);
+        let again = member(restored.connect(), "a").first_epoch(2);
+        assert_refused!(again.join(), RolledBack { highest_epoch: 2 });
 
-        let anew = done(member(Memory::new(), "a").first_epoch(3).join());
+        let empty = if is_empty { restored } else { Memory::new() };
+        let anew = done(member(empty, "a").first_epoch(3).join());
         assert!(take(&[&anew], 1)[0] > token, "I2");
     }
 }

@@ -124,6 +124,29 @@ fn a_damaged_stream_is_refused() {
     }
 }
 
+/// A copy over the directory leaves the later segments in place.
+#[test]
+fn a_writer_notices_that_an_older_copy_has_replaced_any_of_its_segments() {
+    for name in ["1.0", "2.3", "3.6"] {
+        for appends in [true, false] {
+            let (directory, store) = with_records(0);
+            let append = |number| store.append_record(SESSION, number, &vec![1; 100_000], 0);
+            (1..=8).for_each(|number| append(number).unwrap());
+            let segment = fs::File::options()
+                .write(true)
+                .open(stream(&directory).join(name));
+            segment.unwrap().set_len(100_049).unwrap();
+            let answer = if appends {
+                append(9)
+            } else {
+                store.stream_ends(&[(SESSION, 8)]).map(drop)
+            };
+            let is_noticed = matches!(answer, Err(StoreError::RolledBack));
+            assert!(is_noticed, "{name}: {answer:?}");
+        }
+    }
+}
+
 #[test]
 fn old_records_free_their_space_and_a_removed_stream_leaves_no_file() {
     let (directory, store) = with_records(0);

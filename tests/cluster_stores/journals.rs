@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tenure::FencingToken;
 use tenure::node::cluster::{
-    Cluster, ClusterError, MAX_VALUE, Memory, SessionId, Store, StoreError,
+    Cluster, ClusterError, MAX_VALUE, Memory, SessionId, Status, Store, StoreError,
 };
 use tenure::node::{Node, Routing, Span};
 use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably};
@@ -252,7 +252,7 @@ fn a_snapshot_of_several_records_is_taken_over_twice() {
 }
 
 #[test]
-fn members_at_rest_call_nothing_for_their_streams() {
+fn members_at_rest_read_and_write_no_record() {
     let store = Memory::new();
     let [(a, relay), (b, _)] = ["a", "b"].map(|address| join(&store, address, 4 * TERM));
     take_durably(&[&a, &b], 10);
@@ -268,6 +268,46 @@ fn members_at_rest_call_nothing_for_their_streams() {
         .map(|call| relay.count(call))
     };
     assert_eq!(after_reads(3), after_reads(5));
+}
+
+#[test]
+fn a_member_whose_journal_cannot_write_gives_up_its_shards_until_it_can() {
+    for hangs in [false, true] {
+        let store = Memory::new();
+        let (a, relay) = join(&store, "a", TERM);
+        let tokens = take_durably(&[&a], 10);
+        let guard = eventually(|| a.node().try_acquire("guard", 1, LONG).ok());
+        eventually(|| guard.durable().wait().ok());
+        let (b, _) = join(&store, "b", TERM);
+        eventually(|| a.pin(0..SLOTS, "a").wait().ok());
+        let resume = relay.block(|call| call == Call::AppendRecord);
+        if !hangs {
+            relay.only(Call::AppendRecord, Outcome::Fails);
+        }
+        let _ = eventually(|| a.node().try_acquire("volatile", 1, LONG).ok()).detach();
+
+        assert_kept(&[&b], &tokens);
+        wait_until(|| a.node().shards().is_empty());
+        assert!(matches!(a.status(), Status::Rejoining) && a.last_error().is_some());
+        assert_eq!(done(a.serving("guard")).address.as_deref(), Some("b"));
+        drop(guard);
+        wait_until(|| b.node().holder("guard") == Ok(None));
+
+        relay.heal();
+        drop(resume);
+        assert_kept(&[&a], &tokens);
+    }
+}
+
+#[test]
+fn the_only_member_keeps_its_term_while_its_journal_cannot_write() {
+    let (a, relay) = join(&Memory::new(), "a", 2 * TERM);
+    done(a.served());
+    relay.only(Call::AppendRecord, Outcome::Fails);
+    let _lease = eventually(|| a.node().try_acquire("key", 1, LONG).ok());
+    let before = relay.count(Call::KeepAlive);
+    wait_until(|| relay.count(Call::KeepAlive) > before + 6);
+    assert!(matches!(a.status(), Status::Joined));
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Members that share shards through a store, in real time. `store_tests!` runs on every store.
-//! `file`, `file_streams` and `kills` use `File`, and the other files `Memory`.
+//! `file`, `file_streams`, `kills` and a part of `restores` use `File`, and the others `Memory`.
 
 /// Asserts that a pending call fails with that variant of `ClusterError`.
 macro_rules! assert_refused {
@@ -20,6 +20,8 @@ mod kills;
 mod members;
 mod placement;
 mod relay;
+#[cfg(unix)]
+mod restores;
 
 mod memory {
     tenure_test_support::store_tests!(tenure::node::cluster::Memory);

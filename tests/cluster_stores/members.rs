@@ -183,6 +183,43 @@ fn bad_options_are_refused_before_the_store_is_asked() {
 }
 
 #[test]
+fn the_node_of_a_member_refuses_each_change_of_its_shards() {
+    let store = Memory::new();
+    let a = done(member(store.connect(), "a").spans([0..2, 2..4]).join());
+    done(a.served());
+    let (node, before) = (a.node().clone(), a.node().shards());
+    let other = Node::new(node.name(), node.routing()).unwrap();
+    other
+        .open(4..6, 1)
+        .and_then(|()| other.freeze(4..6))
+        .unwrap();
+    let answers = [
+        node.open(4..6, 9),
+        node.import(&other.export(4..6, 2).unwrap(), 2),
+        node.split(0..1, 1..2, 9),
+        node.merge(0..2, 2..4, 9),
+        node.raise_epoch(0..2, 9),
+        node.freeze(0..2),
+        node.export(0..2, 9).map(drop),
+        node.thaw(0..2, 9),
+        node.close(0..2),
+    ];
+    for (call, answer) in answers.into_iter().enumerate() {
+        assert_eq!(
+            answer,
+            Err(tenure::node::ShardError::Managed),
+            "call {call}"
+        );
+    }
+    node.extend_term(node.precise_now().saturating_add(10 * LONG));
+    assert!(node.term_left().unwrap() <= LONG);
+    assert_eq!(node.shards(), before);
+
+    let b = done(member(store.connect(), "b").join());
+    assert_eq!(loads(&b), [1, 1]);
+}
+
+#[test]
 fn a_shard_without_epochs_stays_where_it_is() {
     let store = Memory::new();
     let last = Node::new("test", Routing::Ranges).unwrap().max_epoch();

@@ -18,6 +18,7 @@ pub(crate) enum Call {
     RemoveBlobs,
     AppendRecord,
     Records,
+    StreamEnds,
     Streams,
     RemoveStream,
 }
@@ -43,6 +44,8 @@ struct State {
     rule: Rule,
     counts: BTreeMap<Call, usize>,
     late: Vec<Box<dyn FnOnce() + Send>>,
+    /// The records that the `Memory` has refused, if the relay takes any.
+    misfits: Option<BTreeMap<(SessionId, u64), Vec<u8>>>,
 }
 
 impl Relay {
@@ -52,6 +55,7 @@ impl Relay {
             rule: Arc::new(|_| Outcome::Works),
             counts: BTreeMap::new(),
             late: Vec::new(),
+            misfits: None,
         })))
     }
 
@@ -90,6 +94,11 @@ impl Relay {
 
     pub(crate) fn redirect(&self, store: &Memory) {
         self.0.lock().unwrap().store = store.connect();
+    }
+
+    /// Behaves like a store that does not check records.
+    pub(crate) fn take_any_record(&self) {
+        self.0.lock().unwrap().misfits = Some(BTreeMap::new());
     }
 
     pub(crate) fn deliver(&self) {
@@ -184,6 +193,10 @@ impl Store for Relay {
         true
     }
 
+    fn checks_records(&self) -> bool {
+        self.0.lock().unwrap().misfits.is_none()
+    }
+
     fn append_record(
         &self,
         session: SessionId,
@@ -191,14 +204,32 @@ impl Store for Relay {
         record: &[u8],
         keep_from: u64,
     ) -> Result<(), StoreError> {
-        let record = record.to_vec();
-        self.pass(Call::AppendRecord, move |store| {
-            store.append_record(session, number, &record, keep_from)
-        })
+        let copy = record.to_vec();
+        let answer = self.pass(Call::AppendRecord, move |store| {
+            store.append_record(session, number, &copy, keep_from)
+        });
+        if let Err(StoreError::RolledBack) = answer
+            && let Some(misfits) = &mut self.0.lock().unwrap().misfits
+        {
+            misfits.insert((session, number), record.to_vec());
+            return Ok(());
+        }
+        answer
     }
 
     fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
-        self.pass(Call::Records, move |store| store.records(session, after))
+        let mut records = self.pass(Call::Records, move |store| store.records(session, after))?;
+        for (&(stream, number), record) in self.0.lock().unwrap().misfits.iter().flatten() {
+            if stream == session && number > after {
+                records.push((number, record.clone()));
+            }
+        }
+        Ok(records)
+    }
+
+    fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
+        let streams = streams.to_vec();
+        self.pass(Call::StreamEnds, move |store| store.stream_ends(&streams))
     }
 
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {

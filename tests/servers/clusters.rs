@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tenure::node::cluster::{Cluster, ClusterError, Etcd, Postgres, Status, Store};
+use tenure::node::cluster::{Cluster, Etcd, Postgres, Store};
 use tenure_test_support::servers::{self, Control, unique};
 use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably};
-use tenure_test_support::stores::{
-    Fixture, LONG, assert_held, done, eventually, loads, member, take,
+use tenure_test_support::stores::restores::{
+    Backups, assert_cannot_join, assert_stops_rolled_back,
 };
+use tenure_test_support::stores::{Fixture, LONG, assert_held, done, loads, member, take};
 
 /// A cluster's name on a server.
 struct On<S> {
@@ -49,12 +50,45 @@ impl Fixture for On<servers::Postgres> {
     }
 }
 
+/// The same on a server that no other test uses.
+struct Alone<S>(On<S>);
+
+macro_rules! backups {
+    ($($server:ty),*) => {$(
+        impl Fixture for Alone<$server> {
+            const SHORT_TERM: Duration = On::<$server>::SHORT_TERM;
+
+            fn new() -> Option<Self> {
+                Some(Self(On::server(<$server>::start())))
+            }
+
+            fn store(&self) -> impl Store {
+                self.0.store()
+            }
+        }
+
+        impl Backups for Alone<$server> {
+            fn back_up(&self) {
+                self.0.server.back_up();
+            }
+
+            fn restore(&self) {
+                self.0.server.restore();
+            }
+        }
+    )*};
+}
+
+backups!(servers::Etcd, servers::Postgres);
+
 mod etcd {
     tenure_test_support::store_tests!(super::On<tenure_test_support::servers::Etcd>);
+    tenure_test_support::restore_tests!(super::Alone<tenure_test_support::servers::Etcd>);
 }
 
 mod postgres {
     tenure_test_support::store_tests!(super::On<tenure_test_support::servers::Postgres>);
+    tenure_test_support::restore_tests!(super::Alone<tenure_test_support::servers::Postgres>);
 }
 
 /// Returns the member that is left.
@@ -80,19 +114,11 @@ fn leases_outlast_a_restart_of_postgres() {
 #[test]
 fn leases_outlast_a_restart_of_etcd_and_a_member_stops_if_it_comes_back_empty() {
     let fixture = On::<servers::Etcd>::server(servers::Etcd::start());
-    let member = leases_outlast_a_restart(&fixture, &*fixture.server);
+    let left = leases_outlast_a_restart(&fixture, &*fixture.server);
     fixture.server.restart_empty();
-    let reason = eventually(|| match member.status() {
-        Status::Stopped(reason) => Some(reason),
-        _ => None,
-    });
-    assert!(
-        matches!(reason, ClusterError::RolledBack { .. }),
-        "{reason}"
-    );
-    eventually(|| member.node().shards().is_empty().then_some(()));
-    assert!(member.node().try_acquire("new", 1, LONG).is_err());
-    assert_eq!(fixture.store().read(0).unwrap().last, 0);
+    assert_stops_rolled_back(&left);
+    assert!(left.node().try_acquire("new", 1, LONG).is_err());
+    assert_cannot_join(member(fixture.store(), "c"));
 }
 
 /// The server is killed, and the member dies before it is back.

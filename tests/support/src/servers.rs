@@ -95,6 +95,36 @@ impl Etcd {
         self.0.restart();
     }
 
+    /// Saves a snapshot with `etcdctl`.
+    pub fn back_up(&self) {
+        let mut save = Kind::Etcd.command("etcdctl", self.0.own().directory.path());
+        save.args(["--command-timeout=60s", "--dial-timeout=60s"]);
+        save.args(["--endpoints", &self.endpoint()]);
+        run_to_its_end(save.args(["snapshot", "save", "backup"]));
+    }
+
+    /// Kills it, and starts it on the same port from that snapshot.
+    pub fn restore(&self) {
+        let own = self.0.own();
+        let (directory, peer) = (own.directory.path(), own.ports[1]);
+        // From 3.6 on, `etcdctl` can't do it. Before 3.5 there is no `etcdutl`.
+        let has_etcdutl = Command::new("etcdutl").arg("version").output().is_ok();
+        let tool = if has_etcdutl { "etcdutl" } else { "etcdctl" };
+        let mut restore = Kind::Etcd.command(tool, directory);
+        restore
+            .args(["snapshot", "restore", "backup"])
+            .args(["--name=test", "--data-dir=restored"])
+            .arg(format!("--initial-cluster=test=http://127.0.0.1:{peer}"))
+            .arg(format!(
+                "--initial-advertise-peer-urls=http://127.0.0.1:{peer}"
+            ));
+        run_to_its_end(&mut restore);
+        self.0.kill();
+        fs::remove_dir_all(directory.join("data")).expect("its data");
+        fs::rename(directory.join("restored"), directory.join("data")).expect("the restored data");
+        self.0.restart();
+    }
+
     /// The server that all tests share. It is never killed.
     pub fn shared() -> Arc<Self> {
         static SHARED: Mutex<Weak<Etcd>> = Mutex::new(Weak::new());
@@ -156,6 +186,21 @@ impl Postgres {
             ..Setup::default()
         };
         Self(Server::Own(Own::start(Kind::Postgres, setup)))
+    }
+
+    /// Saves its database with `pg_dump`.
+    pub fn back_up(&self) {
+        let mut dump = Kind::Postgres.command("pg_dump", self.0.own().directory.path());
+        run_to_its_end(dump.args(["--format=custom", "--file=backup", &self.config()]));
+    }
+
+    /// Puts that dump in place of its tables, while it runs.
+    pub fn restore(&self) {
+        let mut restore = Kind::Postgres.command("pg_restore", self.0.own().directory.path());
+        restore.args(["--clean", "--single-transaction", "--dbname"]);
+        restore.args([&self.config(), "backup"]);
+        // It may lose a deadlock with a statement of a client.
+        until(|| restore.output().expect("pg_restore").status.success());
     }
 
     /// Makes a standby a primary; returns when it can be written to.
@@ -434,7 +479,7 @@ impl Kind {
 
     fn package(self) -> &'static str {
         match self {
-            Self::Etcd => "etcd-server",
+            Self::Etcd => "etcd-server etcd-client",
             Self::Postgres => "postgresql",
             Self::Redis => "redis-server",
         }

@@ -6,6 +6,8 @@ pub mod guards;
 pub mod journals;
 pub mod ledger;
 pub mod lenient;
+#[cfg(unix)]
+pub mod restores;
 pub mod scenarios;
 pub mod streams;
 pub mod switch;
@@ -79,6 +81,8 @@ macro_rules! store_tests {
         $crate::store_tests!($fixture, streams:
             a_stream_outlives_its_session_until_it_is_removed
             a_repeated_record_changes_nothing
+            a_record_that_does_not_fit_its_stream_is_refused
+            the_ends_of_streams_are_found_from_any_known_number
             old_records_are_removed_with_an_append
             the_longest_records_and_many_short_ones_are_read_in_order
             a_stream_gains_no_record_once_its_session_was_closed
@@ -123,6 +127,17 @@ macro_rules! store_tests {
             }
         }
     )*};
+}
+
+/// The tests for a fixture that has [`Backups`](restores::Backups).
+#[macro_export]
+macro_rules! restore_tests {
+    ($fixture:ty) => {
+        $crate::store_tests!($fixture, restores:
+            members_at_rest_notice_lost_records_and_serve_again_after_a_recovery
+            a_recovery_outlasts_the_locks_and_epochs_that_the_backup_lacks
+        );
+    };
 }
 
 pub fn member(store: impl Store, address: &str) -> ClusterBuilder {

@@ -106,6 +106,49 @@ pub fn a_repeated_record_changes_nothing(fixture: &impl Fixture) {
     assert_eq!(numbers(&store, session, 0), [3, 4, 5]);
 }
 
+pub fn a_record_that_does_not_fit_its_stream_is_refused(fixture: &impl Fixture) {
+    let store = fixture.store();
+    assert!(store.checks_records());
+    let (session, empty) = (open(&store), open(&store));
+    for number in 1..=3 {
+        store
+            .append_record(session, number, &record(number), 0)
+            .unwrap();
+    }
+    // The second store remembers nothing of the stream.
+    for store in [store, fixture.store()] {
+        for (session, number) in [(session, 5), (session, 3), (session, 2), (empty, 2)] {
+            let answer = store.append_record(session, number, b"other", number);
+            let is_refused = matches!(answer, Err(StoreError::RolledBack));
+            assert!(is_refused, "{number}: {answer:?}");
+        }
+        assert_eq!(numbers(&store, session, 0), [1, 2, 3]);
+        assert_eq!(numbers(&store, empty, 0), [0; 0]);
+    }
+}
+
+pub fn the_ends_of_streams_are_found_from_any_known_number(fixture: &impl Fixture) {
+    let (store, reader) = (fixture.store(), fixture.store());
+    let (whole, compacted, missing) = (open(&store), open(&store), new_session());
+    assert_eq!(
+        reader.stream_ends(&[(whole, 0), (whole, 2)]).unwrap(),
+        [0, 0]
+    );
+    for number in 1..=6 {
+        for (session, keep_from) in [(whole, 0), (compacted, number.min(4))] {
+            store
+                .append_record(session, number, &record(number), keep_from)
+                .unwrap();
+        }
+    }
+    store.close_session(compacted).unwrap();
+    // More than etcd takes in one transaction.
+    let asked = (0..23).flat_map(|known| [whole, missing, compacted].map(|stream| (stream, known)));
+    let ends = reader.stream_ends(&asked.collect::<Vec<_>>()).unwrap();
+    assert_eq!(ends, [6, 0, 6].repeat(23));
+    assert_eq!(reader.stream_ends(&[]).unwrap(), [0; 0]);
+}
+
 pub fn old_records_are_removed_with_an_append(fixture: &impl Fixture) {
     let store = fixture.store();
     let (session, other) = (open(&store), open(&store));

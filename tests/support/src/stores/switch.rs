@@ -81,6 +81,10 @@ impl<S: Store> Store for Switched<S> {
         self.0.keeps_journals()
     }
 
+    fn checks_records(&self) -> bool {
+        self.0.checks_records()
+    }
+
     fn append_record(
         &self,
         session: SessionId,
@@ -94,6 +98,10 @@ impl<S: Store> Store for Switched<S> {
 
     fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         self.store()?.records(session, after)
+    }
+
+    fn stream_ends(&self, streams: &[(SessionId, u64)]) -> Result<Vec<u64>, StoreError> {
+        self.store()?.stream_ends(streams)
     }
 
     fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
