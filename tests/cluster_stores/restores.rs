@@ -1,6 +1,5 @@
 //! Members whose store comes back from a backup, in one chosen way. In real time.
 
-use std::thread;
 use std::time::Duration;
 
 use tenure::node::cluster::{
@@ -257,13 +256,19 @@ fn a_recovery_stops_running_members_and_one_that_was_away_does_not_stop_the_new_
 #[test]
 fn a_recovery_begins_again_if_the_store_is_restored_under_it() {
     let (store, second) = (Memory::new(), Memory::new());
-    let relay = Relay::new(&store);
-    let recovery = member(relay.clone(), "a").term(SHORT).recover(SHORT, 10);
-    wait_until(|| relay.count(Call::Read) >= 2);
     let a = done(short(&second, "a").first_epoch(500).join());
     let token = take(&[&a], 1)[0];
-    thread::sleep(SHORT / 8);
-    relay.redirect(&second);
+    let relay = Relay::new(&store);
+    // The first read comes before the mark, and the second before the wait.
+    let (inner, restored) = (relay.clone(), second.clone());
+    relay.rule(move |_| {
+        if inner.count(Call::Read) == 2 {
+            inner.redirect(&restored);
+            inner.heal();
+        }
+        Outcome::Works
+    });
+    let recovery = member(relay, "a").term(SHORT).recover(SHORT, 10);
     done(recovery);
     assert_stops_rolled_back(&a);
     assert!(take(&[&done(short(&second, "b").join())], 1)[0] > token);
