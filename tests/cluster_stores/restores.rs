@@ -270,6 +270,7 @@ fn a_recovery_begins_again_if_the_store_is_restored_under_it() {
     });
     let recovery = member(relay, "a").term(SHORT).recover(SHORT, 10);
     done(recovery);
+    assert_eq!(second.read(0).unwrap().sessions, [], "I1");
     assert_stops_rolled_back(&a);
     assert!(take(&[&done(short(&second, "b").join())], 1)[0] > token);
 }

@@ -7,10 +7,11 @@ use std::{fs, io};
 
 use tempfile::TempDir;
 use tenure::FencingToken;
+use tenure::node::Node;
 use tenure::node::cluster::{Cluster, ClusterBuilder, ClusterError, File, Status, Store};
 
 use super::journals::{assert_kept, journaled, take_durably};
-use super::{Fixture, PATIENCE, SLOTS, done, eventually, loads};
+use super::{Fixture, LONG, PATIENCE, SLOTS, done, eventually, loads};
 
 /// A store that no other test uses, and its backup tool.
 pub trait Backups: Fixture {
@@ -127,13 +128,18 @@ pub fn members_at_rest_notice_lost_records_and_serve_again_after_a_recovery<F: B
     assert_eq!(loads(&b), [2, 2]);
     take_durably(&[&a, &b], 10);
     fixture.back_up();
-    let late = take_late(&[&a, &b], F::SHORT_TERM);
+    let (token, _) = take_late(&[&a, &b], LONG);
+    // Its expiry would be a record, and the members are to write none after the restore.
+    let nodes = [a.node(), b.node()];
+    let release = |node: &&Node| node.release("late", token).is_ok();
+    let node = eventually(|| nodes.into_iter().find(release));
+    eventually(|| node.flush(node.span_of("late")?).wait().ok());
     fixture.restore();
 
     assert_stops_rolled_back(&a);
     assert_stops_rolled_back(&b);
     assert_cannot_join(builder("c"));
-    recover(|| builder("c"), F::SHORT_TERM, late);
+    recover(|| builder("c"), F::SHORT_TERM, (token, Instant::now()));
 }
 
 /// No member is left to tell what the backup lacks.
