@@ -204,16 +204,16 @@ impl ClusterBuilder {
     /// **It stops all members, and ends all locks.** Call it once, with the options of a member.
     ///
     /// It waits until no member has a session, and then for a term and `longest_ttl`. Until the
-    /// answer, members fail to join with [`ClusterError::RolledBack`]. After it they find the shards
-    /// and pins of the backup, without locks. An empty store gets the shards of this builder.
+    /// answer, members fail to join with [`ClusterError::RolledBack`]. After it they find the
+    /// shards and pins of the backup, without locks. An empty store gets this builder's shards.
     ///
     /// - `longest_ttl` is the longest TTL that any holder may have asked for, plus its lock-delay.
     ///   So no lock that the backup lacks gets a second holder.
     /// - `skipped_epochs` is at least the number of epochs that one shard can have used since the
-    ///   backup, or on an empty store since [`first_epoch`](Self::first_epoch). A move, split, merge
-    ///   or takeover uses two at most, and an earlier recovery what it has skipped and two more. So
-    ///   tokens are above all earlier ones. They count from the highest epoch in the backup, or from
-    ///   that which members have left in the store when they stopped.
+    ///   backup, or on an empty store since [`first_epoch`](Self::first_epoch). A move, split,
+    ///   merge or takeover uses two at most, and an earlier recovery what it has skipped and two
+    ///   more. So tokens are above all earlier ones. The skip counts from the highest epoch in the
+    ///   backup, or from a higher one that members have left in the store when they stopped.
     ///
     /// # Errors
     ///

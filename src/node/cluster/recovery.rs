@@ -4,13 +4,13 @@
 //! 2. *Draining*: read until the store lists no session. A member whose session the store has lost
 //!    has had no keep-alive since that loss, so every term is over a term after this read.
 //! 3. *Waiting*, for that term and the longest TTL. No holder relies on a lock after that.
-//! 4. *Founding*: append a snapshot without members, in which each shard is vacant at the new epoch.
-//!    It removes the marks. No stream is named, so the members remove them all.
+//! 4. *Founding*: append a snapshot without members, in which each shard is vacant at the new
+//!    epoch. It removes the marks. No stream is named, so the members remove them all.
 //!
 //! The locks in the backup are dropped: any of them may have been released and granted again since.
 //!
-//! Each step begins with a read. If the own mark is missing then, members may have served meanwhile.
-//! So the steps begin again, unless the log already has the new cluster.
+//! Each step begins with a read. If the own mark is missing then, members may have served
+//! meanwhile. So the steps begin again, unless the log already has the new cluster.
 
 use std::sync::Arc;
 use std::thread;
