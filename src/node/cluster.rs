@@ -11,6 +11,7 @@
 //! | your own data to move with its shard | [`Hooks`] |
 //! | a shard that stays on one member | [`Cluster::pin`] |
 //! | a member that takes no shard | [`ClusterBuilder::routes_only`] |
+//! | to continue from a backup of the store | [`ClusterBuilder::recover`] |
 //!
 //! ```
 //! use std::time::Duration;
@@ -41,7 +42,7 @@
 //!
 //! Without a journal the store has no copy of the leases: when a member dies, they are lost. With
 //! one, a member has a third thread, and one append at a time for the changes of all its shards. It
-//! appends nothing at rest.
+//! appends nothing at rest, and asks four times a term how far the journals of all members are.
 //!
 //! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at
 //! the same time share them.
@@ -70,6 +71,7 @@ mod pool;
 mod postgres;
 mod record;
 mod records;
+mod recovery;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 mod registry;
 mod relay;
@@ -81,6 +83,7 @@ mod shared;
 mod spread;
 mod store;
 mod stream;
+mod stream_ends;
 mod sweeper;
 mod term;
 mod tokens;
@@ -130,11 +133,15 @@ use crate::node::{Node, NodeBuilder, Span};
 pub struct Cluster(Arc<Handle>);
 
 /// Stops the member when it is dropped.
-struct Handle(Arc<Shared>);
+struct Handle {
+    shared: Arc<Shared>,
+    /// The member's node, as its user gets it.
+    node: Node,
+}
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.stop(ClusterError::Stopped);
+        self.shared.stop(ClusterError::Stopped);
     }
 }
 
@@ -164,14 +171,17 @@ impl Cluster {
     }
 
     fn shared(&self) -> &Shared {
-        &self.0.0
+        &self.0.shared
     }
 
-    /// The node, for all calls about locks. Leave its shards, its term and its forwarding to the
-    /// cluster.
+    /// The node, for all calls about locks.
+    ///
+    /// The cluster alone changes its shards: such calls of the node fail with
+    /// [`Managed`](crate::node::ShardError::Managed), and `extend_term` does nothing. Leave its
+    /// forwarding to the cluster too.
     #[must_use]
     pub fn node(&self) -> &Node {
-        &self.shared().node
+        &self.0.node
     }
 
     /// The address that this member has announced.

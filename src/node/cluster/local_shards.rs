@@ -231,7 +231,8 @@ impl LocalShards {
         self.frozen.remove(span);
     }
 
-    fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
+    /// Closes the shards that another session has now.
+    pub(super) fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
         let max_epoch = self.shared.node.max_epoch();
         let is_own = |record: &Record| {
             record.owner == self.session
@@ -368,7 +369,7 @@ impl LocalShards {
             return;
         };
         let incoming: Vec<_> = incoming.collect();
-        journaled.adopt(&self.shared, store, &incoming);
+        journaled.adopt(&self.shared, store, map, &incoming);
         let is_ready = |record: &&Record| {
             self.pending_hooks.may_serve(&self.shared, map, record) && journaled.has_stored(record)
         };
@@ -618,7 +619,6 @@ fn reclaimed(record: &Record, session: SessionId) -> Record {
     record.advanced(session, 1 + u64::from(is_departing), Phase::Changing)
 }
 
-/// Closes all shards of the node, also those that the node's user has opened against the rules.
 pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
     let spans: Vec<_> = node.shards().into_iter().map(|shard| shard.span).collect();
     node.close_all(&spans)
@@ -626,8 +626,7 @@ pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
 
 impl Drop for LocalShards {
     fn drop(&mut self) {
-        // It fails if the user changes shards at this moment, or without memory. It is repeated
-        // before the next term.
+        // It fails only without memory. It is repeated before the next term.
         let _ = close_all(&self.shared.node);
     }
 }
