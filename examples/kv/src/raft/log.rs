@@ -1,12 +1,17 @@
 //! A group's log: a file of checksummed records, and a copy in memory for reading.
 //!
 //! One thread writes all records that have come in, syncs once, and then reports them as durable. A
-//! purge replaces the file. A restart reads it up to the first record that a crash has torn.
+//! purge replaces the file.
+//!
+//! A crash can tear the records after the last sync, and a restart drops them. A bad record before
+//! that is damage: the node has promised that vote or entry to others, so it must not start without
+//! it. To tell the two apart, the thread writes the synced length over the file's first record
+//! after each sync. The next sync takes it to the disk, so it may be too low, and never too high.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -36,11 +41,13 @@ struct Content {
 
 #[derive(Serialize, Deserialize)]
 enum Record {
-    /// The first record of a file.
+    /// The second record of a file.
     All(Content),
     Vote(VoteOf<Types>),
     Append(Vec<EntryOf<Types>>),
     TruncateFrom(u64),
+    /// The first record of a file: so many of its bytes are synced. An array has a fixed length.
+    Synced([u8; 8]),
 }
 
 struct Job {
@@ -58,6 +65,7 @@ impl Content {
                 .entries
                 .extend(entries.into_iter().map(|entry| (entry.log_id.index, entry))),
             Record::TruncateFrom(index) => drop(self.entries.split_off(&index)),
+            Record::Synced(_) => {}
         }
     }
 }
@@ -94,6 +102,43 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
+fn synced_length(length: u64) -> io::Result<Vec<u8>> {
+    seal(&Record::Synced(length.to_le_bytes()))
+}
+
+/// Replaces the log's file with one that has this record.
+fn begin_file(path: &Path, record: &[u8]) -> io::Result<File> {
+    let length = synced_length(0)?.len() + record.len();
+    replace(path, &[&synced_length(length as u64)?, record].concat())
+}
+
+fn read(path: &Path) -> io::Result<Content> {
+    let mut content = Content::default();
+    if !path.try_exists()? {
+        return Ok(content);
+    }
+    let bytes = fs::read(path)?;
+    // A file gets its name after its first sync, so its first record is never torn.
+    let (mut rest, mut synced) = (&bytes[..], 1);
+    while let Some((record, after)) = unseal(rest) {
+        if let Record::Synced(length) = record {
+            synced = u64::from_le_bytes(length);
+        }
+        content.apply(record);
+        rest = after;
+    }
+    let whole = (bytes.len() - rest.len()) as u64;
+    if whole < synced {
+        let reason = format!(
+            "{} is damaged at byte {whole}, and this node may have lost a vote or a committed \
+             entry: keep it out of its group",
+            path.display()
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Ok(content)
+}
+
 fn write(
     path: &Path,
     mut file: File,
@@ -105,13 +150,17 @@ fn write(
         let mut bytes = Vec::new();
         for job in &batch {
             if job.replaces_file {
-                (file, bytes) = (replace(path, &job.bytes)?, Vec::new());
+                (file, bytes) = (begin_file(path, &job.bytes)?, Vec::new());
             } else {
                 bytes.extend_from_slice(&job.bytes);
             }
         }
         file.write_all(&bytes)?;
         file.sync_data()?;
+        let length = file.stream_position()?;
+        file.rewind()?;
+        file.write_all(&synced_length(length)?)?;
+        file.seek(SeekFrom::Start(length))?;
         std::thread::sleep(delay);
         for job in batch {
             (job.synced)();
@@ -122,17 +171,8 @@ fn write(
 
 impl Log {
     pub(super) fn open(path: PathBuf, sync_delay: Duration) -> io::Result<Self> {
-        let bytes = if path.try_exists()? {
-            fs::read(&path)?
-        } else {
-            Vec::new()
-        };
-        let (mut content, mut bytes) = (Content::default(), &bytes[..]);
-        while let Some((record, rest)) = unseal(bytes) {
-            content.apply(record);
-            bytes = rest;
-        }
-        let file = replace(&path, &seal(&Record::All(content.clone()))?)?;
+        let content = read(&path)?;
+        let file = begin_file(&path, &seal(&Record::All(content.clone()))?)?;
         let (writer, jobs) = mpsc::channel();
         std::thread::spawn(move || {
             // After a failed sync, nothing is known about the file.
@@ -232,3 +272,6 @@ impl RaftLogStorage<Types> for Log {
         self.submit(Record::All(rest), || ())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -17,11 +18,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::Raft;
 use super::machine::Saved;
 use super::types::Types;
 use crate::protocol::{Request, Round};
+
+/// `openraft` suggests a part of the heartbeat interval for an append. But its answer waits for a
+/// sync, which may take longer.
+const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
+const MOST_DOUBLINGS: u32 = 5;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -148,6 +155,7 @@ impl RaftNetworkFactory<Types> for Peers {
         Peer {
             link: Link::new(self.addresses[node as usize]),
             group: self.group,
+            doublings: 0,
         }
     }
 }
@@ -155,17 +163,26 @@ impl RaftNetworkFactory<Types> for Peers {
 pub(super) struct Peer {
     link: Link,
     group: usize,
+    /// Each timeout in a row doubles the next one, so that a large snapshot gets through at last.
+    doublings: u32,
 }
 
 impl Peer {
-    async fn call<T: DeserializeOwned>(&mut self, call: RaftCall) -> Result<T, Unreachable<Types>> {
-        let answer = self
-            .link
-            .call(&Call::Raft {
-                group: self.group,
-                call,
-            })
-            .await;
+    /// `openraft` leaves timeouts to the network, and sends a node no heartbeat while the last one
+    /// is unanswered. Without a timeout, a connection that goes silent would cut that node off.
+    async fn call<T: DeserializeOwned>(
+        &mut self,
+        call: RaftCall,
+        option: &RPCOption,
+    ) -> Result<T, Unreachable<Types>> {
+        let limit = option.soft_ttl().max(SHORTEST_TIMEOUT) * (1 << self.doublings);
+        let group = self.group;
+        let answer = timeout(limit, self.link.call(&Call::Raft { group, call })).await;
+        self.doublings = match answer {
+            Ok(_) => 0,
+            Err(_) => MOST_DOUBLINGS.min(self.doublings + 1),
+        };
+        let answer = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         answer.map_err(|error| Unreachable::new(&io::Error::other(error)))
     }
 }
@@ -176,9 +193,9 @@ impl RaftNetworkV2<Types> for Peer {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
-        let answer: Result<_, Rejection> = self.call(RaftCall::Append(request)).await?;
+        let answer: Result<_, Rejection> = self.call(RaftCall::Append(request), &option).await?;
         Ok(answer.map_err(|rejection| match rejection {
             Rejection::Conflict(log_id) => AppendError::Conflict { log_id, hint: None },
             Rejection::HigherVote(vote) => AppendError::HigherVote(vote),
@@ -188,17 +205,17 @@ impl RaftNetworkV2<Types> for Peer {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::Vote(request)).await?)
+        Ok(self.call(RaftCall::Vote(request), &option).await?)
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::PreVote(request)).await?)
+        Ok(self.call(RaftCall::PreVote(request), &option).await?)
     }
 
     async fn full_snapshot(
@@ -206,10 +223,13 @@ impl RaftNetworkV2<Types> for Peer {
         vote: VoteOf<Types>,
         Snapshot { meta, snapshot }: SnapshotOf<Types, Bytes>,
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         Ok(self
-            .call(RaftCall::Snapshot(vote, (meta, snapshot)))
+            .call(RaftCall::Snapshot(vote, (meta, snapshot)), &option)
             .await?)
     }
 }
+
+#[cfg(test)]
+mod tests;
