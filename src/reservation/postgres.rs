@@ -35,9 +35,10 @@ const TABLE: &str = "tenure_reservations";
 ///
 /// # Costs
 ///
-/// One round trip and one commit for each call, one connection for each shard, and one thread for
-/// all connections of the process. While a candidate waits for another holder, it listens on the
-/// channel `tenure`, and also reads the row every second.
+/// One round trip and one commit for each call, and a round trip more after a second without one.
+/// One connection for each shard, and one thread for all connections of the process. While a
+/// candidate waits for another holder, it listens on the channel `tenure`, and also reads the row
+/// every second. Behind a pooler it only reads.
 ///
 /// # Requirements
 ///
@@ -53,8 +54,6 @@ const TABLE: &str = "tenure_reservations";
 ///   higher, so resources that check reject the earlier one. If it is set back, a dead holder keeps
 ///   its shard for that much longer; one that is alive corrects it with its next keep-alive. Marks
 ///   only rise, even if the clock jumps.
-/// - **One session stays one session.** Proxies that pool by transaction lose the settings and the
-///   notifications: connect past them, or let them pool by session.
 ///
 /// When several candidates wait, any of them may be next.
 ///

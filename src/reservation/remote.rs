@@ -2,7 +2,8 @@
 //! of a cluster use too.
 //!
 //! [`etcd`] and [`postgres`] connect, log in, choose among servers, and classify errors. [`retry`]
-//! has the timeouts and retries, and [`runtime`] lets a thread wait for them.
+//! has the timeouts and retries, and [`runtime`] lets a thread wait for them. [`rest`] checks a
+//! connection that has been idle.
 //!
 //! # How to write another backend
 //!
@@ -25,6 +26,7 @@
 pub(crate) mod etcd;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+mod rest;
 pub(crate) mod retry;
 pub(crate) mod runtime;
 #[cfg(any(feature = "etcd-tls", feature = "postgres-tls"))]

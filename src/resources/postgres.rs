@@ -41,6 +41,15 @@
 //! connection with `drive`, and the call fails instead. Otherwise a failover can undo a write that
 //! was `Ok`, with its fence.
 //!
+//! # Poolers and lost clients
+//!
+//! The functions here leave nothing in the session, so they work behind a pooler. A column whose
+//! type is not built in is the exception: `tokio-postgres` prepares a statement to look it up.
+//!
+//! A row stays locked until the client's next message has arrived. So these functions have the
+//! server probe the connection with TCP until their transaction ends, and give it up after 10 s
+//! without an answer.
+//!
 //! # Partitioned tables
 //!
 //! The statements need a unique index on `key` alone, so partition the table by `key`. The trigger
@@ -58,12 +67,14 @@
 //! ```
 
 #[cfg(feature = "postgres")]
-use tokio_postgres::types::{FromSqlOwned, ToSql};
+use tokio_postgres::types::{FromSqlOwned, ToSql, Type};
 #[cfg(feature = "postgres")]
 use tokio_postgres::{Error, GenericClient, Row};
 
 #[cfg(feature = "postgres")]
 use super::{ATTEMPTS, ResourceError, Unchanged, judge};
+#[cfg(feature = "postgres")]
+use crate::reservation::remote::postgres::borrowed::{column_types, probed};
 #[cfg(feature = "postgres")]
 use crate::reservation::remote::postgres::commit::confirmed;
 #[cfg(feature = "postgres")]
@@ -119,12 +130,11 @@ const READ_SAME: &str = "SELECT value FROM fenced_values WHERE key = $1 AND fenc
 /// Finds a value that is stored under the token already: `$1` the key, `$2` the token, `$3` the
 /// value.
 ///
-/// The `CASE` gives `$3` the type of the column. The texts are compared, since not every type has
-/// an `=`.
+/// The texts are compared, since not every type has an `=`.
 #[cfg(feature = "postgres")]
 const FIND_SAME: &str = "\
 SELECT 1 FROM fenced_values WHERE key = $1 AND fence = $2
-    AND value::text IS NOT DISTINCT FROM (CASE WHEN true THEN $3 ELSE value END)::text";
+    AND value::text IS NOT DISTINCT FROM $3::text";
 
 /// The trigger's function, for all tables with a column `fence`; needs PostgreSQL 11.
 ///
@@ -203,8 +213,8 @@ pub const FENCE_FORGOTTEN: &str = "TN003";
 /// Reads a value under a token, with [`READ`]: `None` if it was never written.
 ///
 /// From then on lower tokens are refused. Costs a write of the row, and two round trips of which
-/// one prepares the statement. Cancelled, it may or may not have raised the fence, which does not
-/// harm the holder of a live lease.
+/// one asks for the types of the columns. Cancelled, it may or may not have raised the fence, which
+/// does not harm the holder of a live lease.
 ///
 /// # Errors
 ///
@@ -230,17 +240,20 @@ pub async fn read<V: FromSqlOwned>(
     key: &str,
     token: FencingToken,
 ) -> Result<Option<V>, ResourceError<Error>> {
-    let (statement, same) = (format!("{READ}, {DURABLE}"), confirmed(READ_SAME));
+    let statement = format!("{}, {DURABLE}", probed(READ, "$2"));
+    let same = confirmed(&probed(READ_SAME, "$2"));
+    let (key_type, _) = types(client).await?;
+    let parameters: [Parameter<'_>; 2] = [(&key, key_type), (&token.as_i64(), Type::INT8)];
     // Again, here and below, because of a row that is deleted between the two statements.
     for attempt in 0..ATTEMPTS {
         back_off(client, attempt).await?;
-        let row = client.query_opt(&statement, &[&key, &token.as_i64()]).await;
+        let row = client.query_typed_opt(&statement, &parameters).await;
         if let Some(row) = row.map_err(refused)? {
             return row.try_get(0).map_err(ResourceError::Failed);
         }
         // The fence need not be raised, and some triggers drop updates that change nothing.
-        if check_fence(client, key, token).await? == Unchanged::Same {
-            let row = client.query_opt(&same, &[&key, &token.as_i64()]).await;
+        if check_fence(client, &parameters, token).await? == Unchanged::Same {
+            let row = client.query_typed_opt(&same, &parameters).await;
             if let Some(row) = row.map_err(ResourceError::Failed)? {
                 return row.try_get(0).map_err(ResourceError::Failed);
             }
@@ -251,8 +264,8 @@ pub async fn read<V: FromSqlOwned>(
 
 /// Writes a value under a token, with [`WRITE`].
 ///
-/// Costs two round trips, of which one prepares the statement. Cancelled, it may or may not have
-/// written.
+/// Costs two round trips, of which one asks for the types of the columns. Cancelled, it may or may
+/// not have written.
 ///
 /// # Errors
 ///
@@ -268,19 +281,24 @@ pub async fn write<V: ToSql + Sync>(
     token: FencingToken,
     value: &V,
 ) -> Result<(), ResourceError<Error>> {
-    let statement = format!("{WRITE} RETURNING {DURABLE}");
+    let statement = format!("{} RETURNING {DURABLE}", probed(WRITE, "$2"));
+    let (key_type, value_type) = types(client).await?;
+    let parameters: [Parameter<'_>; 3] = [
+        (&key, key_type),
+        (&token.as_i64(), Type::INT8),
+        (value, value_type),
+    ];
     for attempt in 0..ATTEMPTS {
         back_off(client, attempt).await?;
-        let parameters: [&(dyn ToSql + Sync); 3] = [&key, &token.as_i64(), value];
         if client
-            .execute(&statement, &parameters)
+            .execute_typed(&statement, &parameters)
             .await
             .map_err(refused)?
             > 0
         {
             return Ok(());
         }
-        if check_fence(client, key, token).await? == Unchanged::Same {
+        if check_fence(client, &parameters, token).await? == Unchanged::Same {
             // Not a second time: a trigger may have written the row in its own way, and would do so
             // again.
             return if is_stored(client, &parameters).await? {
@@ -320,19 +338,24 @@ pub async fn update<V: ToSql + Sync>(
     token: FencingToken,
     value: &V,
 ) -> Result<bool, ResourceError<Error>> {
-    let statement = format!("{UPDATE} AND {DURABLE}");
+    let statement = format!("{} AND {DURABLE}", probed(UPDATE, "$2"));
+    let (key_type, value_type) = types(client).await?;
+    let parameters: [Parameter<'_>; 3] = [
+        (&key, key_type),
+        (&token.as_i64(), Type::INT8),
+        (value, value_type),
+    ];
     for attempt in 0..ATTEMPTS {
         back_off(client, attempt).await?;
-        let parameters: [&(dyn ToSql + Sync); 3] = [&key, &token.as_i64(), value];
         if client
-            .execute(&statement, &parameters)
+            .execute_typed(&statement, &parameters)
             .await
             .map_err(refused)?
             > 0
         {
             return Ok(true);
         }
-        match check_fence(client, key, token).await? {
+        match check_fence(client, &parameters, token).await? {
             Unchanged::Missing => return Ok(false),
             Unchanged::Same if is_stored(client, &parameters).await? => return Ok(true),
             Unchanged::Same | Unchanged::Lower => {}
@@ -372,6 +395,17 @@ pub fn stale(error: &Error) -> Option<StaleToken> {
 }
 
 #[cfg(feature = "postgres")]
+type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+
+/// The types of the key and the value.
+#[cfg(feature = "postgres")]
+async fn types(client: &impl GenericClient) -> Result<(Type, Type), ResourceError<Error>> {
+    let types = column_types(client, "fenced_values", ["key"], "value").await;
+    let ([key], value) = types.map_err(ResourceError::Failed)?;
+    Ok((key, value))
+}
+
+#[cfg(feature = "postgres")]
 fn refused(error: Error) -> ResourceError<Error> {
     stale(&error).map_or(ResourceError::Failed(error), ResourceError::Stale)
 }
@@ -392,9 +426,11 @@ async fn back_off(client: &impl GenericClient, attempt: u32) -> Result<(), Resou
 #[cfg(feature = "postgres")]
 async fn is_stored(
     client: &impl GenericClient,
-    parameters: &[&(dyn ToSql + Sync); 3],
+    parameters: &[Parameter<'_>; 3],
 ) -> Result<bool, ResourceError<Error>> {
-    let row = client.query_opt(&confirmed(FIND_SAME), parameters).await;
+    let row = client
+        .query_typed_opt(&confirmed(&probed(FIND_SAME, "$2")), parameters)
+        .await;
     row.map(|row| row.is_some()).map_err(ResourceError::Failed)
 }
 
@@ -402,10 +438,10 @@ async fn is_stored(
 #[cfg(feature = "postgres")]
 async fn check_fence(
     client: &impl GenericClient,
-    key: &str,
+    parameters: &[Parameter<'_>],
     token: FencingToken,
 ) -> Result<Unchanged, ResourceError<Error>> {
-    let row = client.query_opt(HIGHEST, &[&key]).await;
+    let row = client.query_typed_opt(HIGHEST, &parameters[..1]).await;
     let fence = row
         .and_then(|row| row.as_ref().map(|row: &Row| row.try_get(0)).transpose())
         .map_err(ResourceError::Failed)?;

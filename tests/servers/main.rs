@@ -5,12 +5,15 @@ mod clusters;
 mod control;
 mod etcd;
 mod failover;
+mod network;
 mod once;
+mod pooler;
 mod postgres;
 mod registry;
 mod rivals;
 #[cfg(all(feature = "etcd-tls", feature = "postgres-tls"))]
 mod secured;
+mod silence;
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();

@@ -28,6 +28,8 @@ use crate::reservation::remote::postgres::Servers;
 ///
 /// A journal takes a third connection. Each record is a row, so autovacuum has to run.
 ///
+/// Behind a pooler there are no notifications, and a member looks for new entries every 50 ms.
+///
 /// # Requirements
 ///
 /// - **An answered commit is kept.** Each write sets `synchronous_commit` to `on`, unless it is
@@ -35,7 +37,6 @@ use crate::reservation::remote::postgres::Servers;
 ///   Fail over only to those: another standby may have forgotten the last epochs.
 /// - **The server's clock doesn't jump forward.** That ends sessions early. Then two members may
 ///   grant for the rest of a term, and only the tokens protect a resource.
-/// - **One session stays one session.** Connect past proxies that pool by transaction.
 ///
 /// A restart of the server gives all sessions a full term again.
 ///

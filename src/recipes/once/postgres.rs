@@ -16,7 +16,7 @@
 //! `DELETE FROM once_outcomes WHERE at < now() - interval '30 days'`.
 
 #[cfg(feature = "postgres")]
-use tokio_postgres::types::{FromSqlOwned, ToSql};
+use tokio_postgres::types::{FromSqlOwned, ToSql, Type};
 #[cfg(feature = "postgres")]
 use tokio_postgres::{Client, Error, IsolationLevel, Row, Transaction};
 
@@ -24,6 +24,8 @@ use tokio_postgres::{Client, Error, IsolationLevel, Row, Transaction};
 use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "postgres")]
 use crate::Lease;
+#[cfg(feature = "postgres")]
+use crate::reservation::remote::postgres::borrowed::{PROBED, column_types, probed};
 #[cfg(feature = "postgres")]
 use crate::reservation::remote::postgres::commit::{DURABLE, confirmed};
 
@@ -81,8 +83,11 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
     /// send `COMMIT` or `ROLLBACK`.
     ///
     /// Callers of this manager wait without a transaction. The transaction is at the level
-    /// `READ COMMITTED`. Costs two round trips and a commit if the operation is done, and nine more
-    /// than the operation if not; about half of them prepare the statements.
+    /// `READ COMMITTED`. Costs two round trips and a commit if the operation is done, and six more
+    /// than the operation if not. It leaves nothing in the session, so it works behind a pooler.
+    ///
+    /// Other processes wait for the transaction. So the server probes the connection with TCP, and
+    /// rolls the transaction back after 10 s without an answer from this machine.
     ///
     /// An outcome is returned when it is on the disk and on the synchronous standbys, whatever
     /// `synchronous_commit` is. Run the client's connection with
@@ -123,8 +128,12 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         operation: impl AsyncFnOnce(&Transaction<'_>, &Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
         let failed = |error: Error| OnceError::Failed(E::from(error));
-        let (name, find) = (&*self.name, confirmed(self.find_statement()));
-        let found = client.query_opt(&find, &[&name, &key]).await;
+        let types = column_types(client, "once_outcomes", ["name", "key"], "outcome").await;
+        let ([name_type, key_type], outcome_type) = types.map_err(failed)?;
+        let name = &*self.name;
+        let id: [(&(dyn ToSql + Sync), _); 2] = [(&name, name_type), (&key, key_type)];
+        let find = confirmed(&format!("{} AND {PROBED}", self.find_statement()));
+        let found = client.query_typed_opt(&find, &id).await;
         if let Some(row) = found.map_err(failed)? {
             return self.outcome_of(&row);
         }
@@ -138,18 +147,20 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
                 .isolation_level(IsolationLevel::ReadCommitted);
             let transaction = transaction.start().await.map_err(failed)?;
             let token = lease.token().as_i64();
-            let begun = match self.fingerprint.as_deref() {
-                Some(own) => {
-                    transaction
-                        .execute(BEGIN_WITH_FINGERPRINT, &[&name, &key, &token, &own])
-                        .await
-                }
-                None => transaction.execute(BEGIN, &[&name, &key, &token]).await,
-            };
+            let (mut begin, mut parameters) = (BEGIN, id.to_vec());
+            parameters.push((&token, Type::INT8));
+            let fingerprint = self.fingerprint.as_deref();
+            if let Some(own) = &fingerprint {
+                begin = BEGIN_WITH_FINGERPRINT;
+                parameters.push((own, Type::BYTEA));
+            }
+            let begun = transaction
+                .execute_typed(&probed(begin, "$3"), &parameters)
+                .await;
             if begun.map_err(failed)? == 0 {
                 // If the row was deleted just now, this fails: the operation must not run without a
                 // row of its own.
-                let row = transaction.query_one(&find, &[&name, &key]).await;
+                let row = transaction.query_typed_one(&find, &id).await;
                 let row = row.map_err(failed)?;
                 // A rollback would not wait for the standby.
                 transaction.commit().await.map_err(failed)?;
@@ -162,9 +173,8 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
             let outcome = operation(&transaction, &lease).await;
             let outcome = outcome.map_err(OnceError::Failed)?;
             let finish = format!("{FINISH_IF_BEGUN} AND {DURABLE}");
-            let kept = transaction
-                .execute(&finish, &[&name, &key, &token, &outcome])
-                .await;
+            let parameters = [&parameters[..3], &[(&outcome, outcome_type)]].concat();
+            let kept = transaction.execute_typed(&finish, &parameters).await;
             if kept.map_err(failed)? == 0 {
                 return Err(OnceError::RolledBack);
             }

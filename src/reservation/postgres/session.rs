@@ -13,18 +13,17 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::statements::Statements;
+use crate::reservation::remote::postgres::request::{Column, Row};
 use crate::reservation::remote::postgres::{CHANNEL, Connection, text};
 use crate::reservation::remote::retry::{Fault, Reconnect, Retry, unavailable};
 use crate::reservation::remote::{Candidate, Remote, deadline_after};
 use crate::reservation::{Block, ReservationError};
 use crate::types::HashSeed;
 
-/// Notifications may not come through (some proxies drop them), so the row is polled at this
-/// interval.
+/// No notifications come through a pooler, so the row is polled at this interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The authority in the row ends at a moment of the server's clock. The row is asked for again that
@@ -134,20 +133,18 @@ impl Remote for Session {
         if !self.state.leads {
             return Err(Fault::Final(ReservationError::Lost));
         }
-        let client = self.connection.client().await?;
-        let extended = client
-            .execute_typed(
-                &self.statements.keep_alive,
-                &[
-                    text(&self.candidate.shard),
-                    text(&self.state.incarnation),
-                    (&self.candidate.term.as_secs_f64(), Type::FLOAT8),
-                ],
-            )
-            .await;
-        match extended.map_err(|error| self.connection.fault(&error))? {
-            1 => Ok(self.candidate.term),
-            _ => Err(self.lost()),
+        let parameters = [
+            text(&self.candidate.shard),
+            text(&self.state.incarnation),
+            (&self.candidate.term.as_secs_f64(), Type::FLOAT8),
+        ];
+        let extended = self
+            .connection
+            .query(&self.statements.keep_alive, &parameters);
+        if extended.await?.len() == 1 {
+            Ok(self.candidate.term)
+        } else {
+            Err(self.lost())
         }
     }
 
@@ -157,19 +154,17 @@ impl Remote for Session {
         }
         // More than the column holds is never sent: the row is only read for the mark.
         if let Ok(wanted) = i64::try_from(tokens.get()) {
-            let client = self.connection.client().await?;
-            let raised = client
-                .query_typed_opt(
-                    &self.statements.reserve,
-                    &[
-                        text(&self.candidate.shard),
-                        text(&self.state.incarnation),
-                        (&wanted, Type::INT8),
-                        (&self.state.highest, Type::INT8),
-                    ],
-                )
-                .await;
-            if let Some(row) = raised.map_err(|error| self.connection.fault(&error))? {
+            let parameters = [
+                text(&self.candidate.shard),
+                text(&self.state.incarnation),
+                (&wanted, Type::INT8),
+                (&self.state.highest, Type::INT8),
+            ];
+            let raised = self
+                .connection
+                .query(&self.statements.reserve, &parameters)
+                .await?;
+            if let Some(row) = self.only(raised)? {
                 let mark = self.keep_mark(&row)?;
                 let before = u64::try_from(mark.saturating_sub(wanted)).map_err(|_| {
                     self.corrupt(&format!("has the mark {mark}, after {wanted} tokens"))
@@ -196,15 +191,15 @@ impl Remote for Session {
         if self.state.incarnation.is_empty() {
             return Ok(());
         }
-        let client = self.connection.client().await?;
         let ours = [
             text(&self.candidate.shard),
             text(&self.state.incarnation),
             text(&CHANNEL),
         ];
-        let sent = client.query_typed(&self.statements.resign, &ours).await;
-        sent.map(drop)
-            .map_err(|error| self.connection.fault(&error))
+        self.connection
+            .query(&self.statements.resign, &ours)
+            .await?;
+        Ok(())
     }
 }
 
@@ -216,11 +211,10 @@ impl Session {
                 self.state.highest
             )));
         }
-        let client = self.connection.client().await?;
-        let created = client
-            .execute_typed(&self.statements.create_row, &[text(&self.candidate.shard)])
-            .await;
-        created.map_err(|error| self.connection.fault(&error))?;
+        let shard = [text(&self.candidate.shard)];
+        self.connection
+            .query(&self.statements.create_row, &shard)
+            .await?;
         Ok(())
     }
 
@@ -229,41 +223,41 @@ impl Session {
     }
 
     async fn take(&mut self) -> Result<bool, Fault> {
-        let client = self.connection.client().await?;
-        let taken = client
-            .query_typed_opt(
-                &self.statements.campaign,
-                &[
-                    text(&self.candidate.shard),
-                    text(&self.state.incarnation),
-                    text(&self.state.before),
-                    text(&self.candidate.name),
-                    (&self.candidate.term.as_secs_f64(), Type::FLOAT8),
-                    (&self.state.highest, Type::INT8),
-                ],
-            )
-            .await;
-        let row = taken.map_err(|error| self.connection.fault(&error))?;
+        let parameters = [
+            text(&self.candidate.shard),
+            text(&self.state.incarnation),
+            text(&self.state.before),
+            text(&self.candidate.name),
+            (&self.candidate.term.as_secs_f64(), Type::FLOAT8),
+            (&self.state.highest, Type::INT8),
+        ];
+        let taken = self
+            .connection
+            .query(&self.statements.campaign, &parameters)
+            .await?;
+        let row = self.only(taken)?;
         row.map_or(Ok(false), |row| self.keep_mark(&row).map(|_| true))
     }
 
     /// Lets a candidate that waits notice later if the server has lost the holder's blocks.
     async fn confirm(&mut self) -> Result<(), Fault> {
-        let client = self.connection.client().await?;
-        let found = client
-            .query_typed_opt(&self.statements.confirm, &[text(&self.candidate.shard)])
-            .await;
-        let row = found.map_err(|error| self.connection.fault(&error))?;
+        let shard = [text(&self.candidate.shard)];
+        let found = self
+            .connection
+            .query(&self.statements.confirm, &shard)
+            .await?;
+        let row = self.only(found)?;
         row.map_or(Ok(()), |row| self.keep_mark(&row).map(drop))
     }
 
     /// Reads the row, and checks its mark.
     async fn read_row(&mut self) -> Result<Option<Seen>, Fault> {
-        let client = self.connection.client().await?;
-        let found = client
-            .query_typed_opt(&self.statements.read_row, &[text(&self.candidate.shard)])
-            .await;
-        let Some(row) = found.map_err(|error| self.connection.fault(&error))? else {
+        let shard = [text(&self.candidate.shard)];
+        let found = self
+            .connection
+            .query(&self.statements.read_row, &shard)
+            .await?;
+        let Some(row) = self.only(found)? else {
             return Ok(None);
         };
         let mark = self.checked_mark(&row)?;
@@ -276,12 +270,16 @@ impl Session {
         }))
     }
 
-    fn column<'a, T>(&self, row: &'a Row, index: usize) -> Result<T, Fault>
-    where
-        T: tokio_postgres::types::FromSql<'a>,
-    {
-        row.try_get(index)
-            .map_err(|error| self.corrupt(&format!("can't be read: {error}")))
+    fn only(&self, mut rows: Vec<Row>) -> Result<Option<Row>, Fault> {
+        if rows.len() > 1 {
+            return Err(self.corrupt("is there more than once"));
+        }
+        Ok(rows.pop())
+    }
+
+    fn column<T: Column>(&self, row: &Row, index: usize) -> Result<T, Fault> {
+        row.get(index)
+            .ok_or_else(|| self.corrupt("has a value of another type"))
     }
 
     fn checked_mark(&self, row: &Row) -> Result<i64, Fault> {

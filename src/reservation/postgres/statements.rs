@@ -1,5 +1,5 @@
-//! Every statement that is sent to `PostgreSQL`. Each changes one row, by itself: no lock is held
-//! while a client is waited for.
+//! Every statement that is sent to `PostgreSQL`. Each changes one row, and is a request of its
+//! own: no lock is held while a client is waited for.
 //!
 //! All times are the server's, and read by `clock_timestamp()`: `now()` is constant in a
 //! transaction, and a statement that waited for the row's lock checks its conditions again when it
@@ -20,7 +20,7 @@ pub(super) struct Statements {
     /// `$1` shard, `$2` our incarnation, `$3` the one before, `$4` name, `$5` seconds, `$6` least
     /// mark. Returns the mark.
     pub(super) campaign: String,
-    /// `$1` shard, `$2` our incarnation, `$3` seconds.
+    /// `$1` shard, `$2` our incarnation, `$3` seconds. Returns a row if it has extended.
     pub(super) keep_alive: String,
     /// `$1` shard, `$2` our incarnation, `$3` tokens, `$4` least mark. Returns the new mark.
     pub(super) reserve: String,
@@ -56,7 +56,8 @@ impl Statements {
             ),
             keep_alive: format!(
                 "UPDATE {table} SET expires = clock_timestamp() + make_interval(secs => $3) \
-                 WHERE shard = $1 AND incarnation = $2 AND expires > clock_timestamp() AND {DURABLE}"
+                 WHERE shard = $1 AND incarnation = $2 AND expires > clock_timestamp() AND {DURABLE} \
+                 RETURNING true"
             ),
             reserve: format!(
                 "UPDATE {table} SET mark = mark + $3 \

@@ -10,7 +10,9 @@ use std::time::Duration;
 use etcd_client::{
     Client, ConnectOptions, Error, KvClient, LeaseKeepAliveStream, LeaseKeeper, WatchStream,
 };
+use tokio::time::Instant;
 
+use super::rest::{TCP_KEEPALIVE, has_rested, replacement};
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
 use crate::redact::redact;
 use crate::reservation::{ConnectError, ReservationError};
@@ -59,7 +61,9 @@ impl Servers {
     pub(crate) async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
         let mut options = self.options.clone().unwrap_or_else(|| {
             // A server that is cut off from its cluster then says so at once, and ends its watches.
-            ConnectOptions::new().with_require_leader(true)
+            let options = ConnectOptions::new().with_require_leader(true);
+            // etcd closes an idle connection that sends the pings of HTTP/2.
+            options.with_tcp_keepalive(TCP_KEEPALIVE)
         });
         if let Some((name, password)) = &self.user {
             options = options
@@ -90,6 +94,7 @@ pub(crate) struct Connection {
     /// The index of the server that is asked.
     server: usize,
     client: Option<Client>,
+    last_used: Instant,
     /// The open stream of keep-alives: every answer that was asked for has been read from it.
     stream: Option<(LeaseKeeper, LeaseKeepAliveStream)>,
 }
@@ -103,16 +108,33 @@ impl Connection {
             watch: None,
             server: 0,
             client: None,
+            last_used: Instant::now(),
             stream: None,
         }
     }
 
+    /// Connects unless there is a connection that works.
     pub(crate) async fn client(&mut self) -> Result<Client, Fault> {
-        if let Some(client) = &self.client {
-            return Ok(client.clone());
-        }
-        let endpoint = &self.servers.endpoints[self.server];
-        let client = self.servers.connect(endpoint).await?;
+        let (servers, endpoint) = (&self.servers, &self.servers.endpoints[self.server]);
+        let client = match self.client.clone() {
+            None => servers.connect(endpoint).await?,
+            Some(client) if !has_rested(self.last_used) => client,
+            Some(client) => {
+                let connect = async {
+                    // A client connects at its first request. After a failure, the caller's own
+                    // request gets the error.
+                    let new = servers.connect(endpoint).await?;
+                    ping(new.clone()).await;
+                    Ok(new)
+                };
+                let new = replacement(ping(client.clone()), connect).await?;
+                if new.is_some() {
+                    (self.watch, self.stream) = (None, None);
+                }
+                new.unwrap_or(client)
+            }
+        };
+        self.last_used = Instant::now();
         Ok(self.client.insert(client).clone())
     }
 
@@ -140,6 +162,7 @@ impl Connection {
         keeper.keep_alive().await?;
         let answer = stream.message().await?;
         let answer = answer.ok_or_else(|| Fault::Transient("etcd ended the keep-alives".into()))?;
+        self.last_used = Instant::now();
         if answer.ttl() <= 0 {
             return Ok(None);
         }
@@ -181,6 +204,11 @@ impl Reconnect for Connection {
         self.stream = None;
         self.server = (self.server + 1) % self.servers.endpoints.len();
     }
+}
+
+/// Any user may ask for the members, and a server answers from its memory.
+async fn ping(mut client: Client) -> bool {
+    client.member_list().await.is_ok()
 }
 
 pub(crate) fn missing_header() -> Fault {

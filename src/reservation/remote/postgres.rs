@@ -1,23 +1,36 @@
 //! A connection to the primary among several `PostgreSQL` servers.
 
+pub(crate) mod borrowed;
 pub(crate) mod commit;
 mod dial;
+pub(crate) mod literal;
+pub(crate) mod request;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use self::dial::Link;
 pub(crate) use self::dial::Servers;
+use self::literal::{Literal, Parameter};
+use self::request::{Row, Sender};
+use super::rest::{has_rested, replacement};
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
 use super::{ConnectError, check_name};
 use crate::reservation::ReservationError;
 
 /// The channel of all notifications. Their payload is a topic.
 pub(crate) const CHANNEL: &str = "tenure";
+
+/// Returns a row if the session began with this connection, whose `application_name` is `$1`. A
+/// pooler logs in by itself, and then changes the name for each client, or ignores it.
+const IS_OWN_SESSION: &str = "
+    SELECT true FROM pg_settings
+    WHERE name = 'application_name' AND source = 'client' AND setting = left($1, 63)";
 
 /// `PostgreSQL` cuts longer names off, so that two of them could be one.
 const LONGEST_IDENTIFIER: usize = 63;
@@ -52,8 +65,16 @@ pub(crate) struct Connection {
     /// The first timeout: the connection outlives the call that has made it.
     statement_timeout: Duration,
     link: Option<Link>,
-    /// Whether the server notifies this connection.
-    listens: bool,
+    last_used: Instant,
+    /// `None` until [`listen`](Self::listen) is called on this link.
+    notifications: Option<Notifications>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Notifications {
+    Sent,
+    /// Behind a pooler, `LISTEN` would stay in a session that other clients get.
+    Unavailable,
 }
 
 impl Reconnect for Connection {
@@ -63,7 +84,7 @@ impl Reconnect for Connection {
 
     fn disconnect(&mut self) {
         self.link = None;
-        self.listens = false;
+        self.notifications = None;
     }
 }
 
@@ -76,33 +97,59 @@ impl Connection {
             timeout,
             statement_timeout: timeout,
             link: None,
-            listens: false,
+            last_used: Instant::now(),
+            notifications: None,
         }
     }
 
-    pub(crate) async fn client(&mut self) -> Result<Arc<Client>, Fault> {
-        if let Some(link) = &self.link
-            && !link.client.is_closed()
-        {
-            return Ok(Arc::clone(&link.client));
-        }
+    /// Connects unless there is a connection that works.
+    pub(crate) async fn sender(&mut self) -> Result<Sender, Fault> {
+        let new = match &self.link {
+            Some(link) if !link.client.is_closed() => {
+                // A ping would wait behind a request that is under way, which a new link would end.
+                let is_in_use = Arc::strong_count(&link.client) > 1;
+                if is_in_use || !has_rested(self.last_used) {
+                    return Ok(self.use_link(Arc::clone(&link.client)));
+                }
+                let ping = async { link.client.batch_execute("").await.is_ok() };
+                match replacement(ping, self.dial()).await? {
+                    Some(new) => new,
+                    None => return Ok(self.use_link(Arc::clone(&link.client))),
+                }
+            }
+            _ => self.dial().await?,
+        };
         self.disconnect();
+        let client = Arc::clone(&self.link.insert(new).client);
+        Ok(self.use_link(client))
+    }
+
+    fn use_link(&mut self, client: Arc<Client>) -> Sender {
+        self.last_used = Instant::now();
+        Sender {
+            client,
+            statement_timeout: self.statement_timeout,
+        }
+    }
+
+    async fn dial(&self) -> Result<Link, Fault> {
         let Purpose {
             topic,
             allows_standby,
             ..
         } = &self.purpose;
-        let dialed = self
-            .servers
-            .dial(topic, *allows_standby, self.timeout)
-            .await;
-        let link = dialed.map_err(|failures| self.no_server(failures))?;
-        let set = link
-            .client
-            .batch_execute(&settings(self.statement_timeout.as_millis()))
-            .await;
-        set.map_err(|error| self.fault(&error))?;
-        Ok(Arc::clone(&self.link.insert(link).client))
+        let dialed = self.servers.dial(topic, *allows_standby, self.timeout);
+        dialed.await.map_err(|failures| self.no_server(failures))
+    }
+
+    /// As [`Sender::query`].
+    pub(crate) async fn query(
+        &mut self,
+        statements: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Fault> {
+        let rows = self.sender().await?.query(statements, parameters).await;
+        rows.map_err(|error| self.fault(&error))
     }
 
     /// If no server has accepted the login and one has refused it, another attempt fails as well.
@@ -119,12 +166,8 @@ impl Connection {
     }
 
     pub(crate) async fn has_table(&mut self, table: &str) -> Result<bool, Fault> {
-        let client = self.client().await?;
-        let there = client
-            .query_typed_one("SELECT to_regclass($1) IS NOT NULL", &[text(&table)])
-            .await
-            .and_then(|row| row.try_get(0));
-        there.map_err(|error| self.fault(&error))
+        let exists = "SELECT true WHERE to_regclass($1) IS NOT NULL";
+        Ok(!self.query(exists, &[text(&table)]).await?.is_empty())
     }
 
     /// Runs the statement unless the table is there.
@@ -134,9 +177,8 @@ impl Connection {
         if self.has_table(table).await? {
             return Ok(());
         }
-        let client = self.client().await?;
-        let created = client.batch_execute(statement).await;
-        created.map_err(|error| match error.code() {
+        let created = self.sender().await?.query(statement, &[]).await;
+        created.map(drop).map_err(|error| match error.code() {
             // Another client creates it at this moment, which `IF NOT EXISTS` doesn't cover: its
             // row type, or a line in the catalog, is there already.
             Some(
@@ -148,15 +190,28 @@ impl Connection {
         })
     }
 
+    /// Whether [`listen`](Self::listen) was called on this connection.
     pub(crate) fn listens(&self) -> bool {
-        self.listens
+        self.notifications.is_some()
     }
 
+    /// Whether the caller has to poll, since no notification will come.
+    pub(crate) fn is_behind_pooler(&self) -> bool {
+        self.notifications == Some(Notifications::Unavailable)
+    }
+
+    /// Asks for notifications, unless there is a pooler.
     pub(crate) async fn listen(&mut self) -> Result<(), Fault> {
-        let client = self.client().await?;
-        let listening = client.batch_execute(&format!("LISTEN {CHANNEL}")).await;
-        listening.map_err(|error| self.fault(&error))?;
-        self.listens = true;
+        let sender = self.sender().await?;
+        let name = self.servers.application_name();
+        let own = sender.query(IS_OWN_SESSION, &[text(&name)]).await;
+        self.notifications = Some(if own.map_err(|error| self.fault(&error))?.is_empty() {
+            Notifications::Unavailable
+        } else {
+            let listening = sender.query(&format!("LISTEN {CHANNEL}"), &[]).await;
+            listening.map_err(|error| self.fault(&error))?;
+            Notifications::Sent
+        });
         Ok(())
     }
 
@@ -170,14 +225,6 @@ impl Connection {
     pub(crate) fn fault(&self, error: &Error) -> Fault {
         self.purpose.fault(error)
     }
-}
-
-/// Sent on every new connection. No commit depends on them for its durability: see [`commit`].
-fn settings(milliseconds: u128) -> String {
-    format!(
-        "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COMMITTED; \
-         SET statement_timeout = {milliseconds}"
-    )
 }
 
 /// Classifies an error of the server as transient or final.
@@ -234,7 +281,7 @@ pub(crate) fn quoted(table: &str) -> Result<String, ConnectError> {
     Ok(parts.join("."))
 }
 
-pub(crate) fn text<T: ToSql + Sync>(value: &T) -> (&(dyn ToSql + Sync), Type) {
+pub(crate) fn text(value: &impl Literal) -> Parameter<'_> {
     (value, Type::TEXT)
 }
 

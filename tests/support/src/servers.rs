@@ -1,5 +1,5 @@
-//! Real servers for tests: etcd, PostgreSQL and Redis, each on free loopback ports, with its data
-//! in a temporary directory of its own.
+//! Real servers for tests: etcd, PostgreSQL, `PgBouncer` and Redis, each on free loopback ports,
+//! with its data in a temporary directory of its own.
 //!
 //! ```text
 //! let server = Postgres::start();      // answers when this returns; gone when it is dropped
@@ -197,6 +197,26 @@ impl Postgres {
                 .flat_map(|statement| ["--command", statement]),
         );
         run_to_its_end(&mut psql).trim().to_owned()
+    }
+}
+
+/// A `PgBouncer` that pools by transaction, and uses its connections to the server in turn.
+#[derive(Debug)]
+pub struct PgBouncer(Server);
+
+impl PgBouncer {
+    /// Its clients share up to `connections` sessions of the server.
+    pub fn start(server: &Postgres, connections: usize) -> Self {
+        let setup = Setup {
+            pool: Some((server.port(), connections)),
+            ..Setup::default()
+        };
+        Self(Server::Own(Own::start(Kind::PgBouncer, setup)))
+    }
+
+    /// As [`Postgres::config`].
+    pub fn config(&self) -> String {
+        self.0.address()
     }
 }
 
@@ -398,6 +418,8 @@ struct Setup {
     arguments: Vec<String>,
     /// The port of the server that it is a standby of.
     primary: Option<u16>,
+    /// The port of the server behind a pooler, and the size of the pool.
+    pool: Option<(u16, usize)>,
     /// A directory with `ca.pem`, `server.pem` and `server.key`.
     certificates: Option<PathBuf>,
 }
@@ -420,6 +442,7 @@ fn run_to_its_end(command: &mut Command) -> String {
 enum Kind {
     Etcd,
     Postgres,
+    PgBouncer,
     Redis,
 }
 
@@ -428,6 +451,7 @@ impl Kind {
         match self {
             Self::Etcd => "TENURE_TEST_ETCD",
             Self::Postgres => "TENURE_TEST_POSTGRES",
+            Self::PgBouncer => unreachable!("no pooler is shared"),
             Self::Redis => "TENURE_TEST_REDIS",
         }
     }
@@ -436,6 +460,7 @@ impl Kind {
         match self {
             Self::Etcd => "etcd-server",
             Self::Postgres => "postgresql",
+            Self::PgBouncer => "pgbouncer",
             Self::Redis => "redis-server",
         }
     }
@@ -443,7 +468,7 @@ impl Kind {
     fn address(self, port: u16) -> String {
         match self {
             Self::Etcd => format!("http://127.0.0.1:{port}"),
-            Self::Postgres => {
+            Self::Postgres | Self::PgBouncer => {
                 format!("host=127.0.0.1 port={port} user=postgres dbname=postgres")
             }
             Self::Redis => format!("redis://127.0.0.1:{port}/"),
@@ -454,6 +479,8 @@ impl Kind {
     fn program(self, name: &str) -> PathBuf {
         let path = env::var_os("PATH").unwrap_or_default();
         let mut directories: Vec<PathBuf> = env::split_paths(&path).collect();
+        // Debian has `pgbouncer` there, and only root's PATH has that directory.
+        directories.push("/usr/sbin".into());
         if self == Self::Postgres {
             // Debian keeps its programs out of PATH, by version. initdb and postgres must be of the
             // same.
@@ -476,15 +503,22 @@ impl Kind {
             })
     }
 
+    fn refuses_root(self) -> bool {
+        matches!(self, Self::Postgres | Self::PgBouncer)
+    }
+
     /// Makes what a server needs to be there before its first start.
     fn prepare(self, directory: &Path, setup: &Setup) {
-        if self != Self::Postgres {
+        if !self.refuses_root() {
             return;
         }
         if let Some((user, group)) = user_of_postgres() {
             std::os::unix::fs::chown(directory, Some(user), Some(group)).unwrap_or_else(|error| {
                 panic!("giving {} to postgres: {error}", directory.display())
             });
+        }
+        if self == Self::PgBouncer {
+            return;
         }
         if let Some(port) = setup.primary {
             let mut backup = self.command("pg_basebackup", directory);
@@ -516,14 +550,14 @@ impl Kind {
 
     /// The server itself, in the foreground. `ports` are one that clients use, and etcd's for peers
     /// and for TLS.
-    fn server(self, directory: &Path, ports: [u16; 3], certificates: Option<&Path>) -> Command {
+    fn server(self, directory: &Path, ports: [u16; 3], setup: &Setup) -> Command {
         let data = directory.join("data");
         match self {
             Self::Etcd => {
                 let [client, peer, _] = ports.map(|port| format!("http://127.0.0.1:{port}"));
                 let mut command = self.command("etcd", directory);
                 let mut listeners = client.clone();
-                if let Some(certificates) = certificates {
+                if let Some(certificates) = &setup.certificates {
                     listeners = format!("{client},https://127.0.0.1:{}", ports[2]);
                     command.arg("--client-cert-auth");
                     for (option, name) in [
@@ -566,6 +600,20 @@ impl Kind {
                 }
                 command
             }
+            Self::PgBouncer => {
+                let (server, size) = setup.pool.expect("a server behind the pooler");
+                let settings = format!(
+                    "[databases]\npostgres = host=127.0.0.1 port={server} user=postgres\n\
+                     [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\n\
+                     auth_type = any\npool_mode = transaction\nserver_round_robin = 1\n\
+                     default_pool_size = {size}\n",
+                    ports[0]
+                );
+                fs::write(directory.join("pgbouncer.ini"), settings).expect("its settings");
+                let mut command = self.command("pgbouncer", directory);
+                command.arg("pgbouncer.ini");
+                command
+            }
             Self::Redis => {
                 let mut command = self.command("redis-server", directory);
                 command
@@ -596,7 +644,7 @@ impl Kind {
                 command.env_remove(variable);
             }
         }
-        if self == Self::Postgres
+        if self.refuses_root()
             && let Some((user, group)) = user_of_postgres()
         {
             command.uid(user).gid(group);
@@ -609,7 +657,7 @@ impl Kind {
         let question: Vec<u8> = match self {
             Self::Etcd => b"GET /health HTTP/1.0\r\n\r\n".to_vec(),
             Self::Redis => b"PING\r\n".to_vec(),
-            Self::Postgres => {
+            Self::Postgres | Self::PgBouncer => {
                 // A startup message: its length, the protocol's version 3.0, the user and the
                 // database.
                 let body = b"user\0postgres\0database\0postgres\0\0";
@@ -634,7 +682,7 @@ impl Kind {
             Self::Etcd => String::from_utf8_lossy(&answer).contains(r#""health":"true""#),
             Self::Redis => answer.starts_with(b"+PONG"),
             // That the authentication was in order; an error while it still recovers.
-            Self::Postgres => answer.starts_with(b"R"),
+            Self::Postgres | Self::PgBouncer => answer.starts_with(b"R"),
         })
     }
 }
@@ -792,10 +840,9 @@ impl Own {
             .append(true)
             .open(self.directory.path().join("log"))
             .expect("a log file");
-        let certificates = self.setup.certificates.as_deref();
         let mut command = self
             .kind
-            .server(self.directory.path(), self.ports, certificates);
+            .server(self.directory.path(), self.ports, &self.setup);
         command
             .args(&self.setup.arguments)
             .stdout(log.try_clone().expect("a second handle of the log"))

@@ -5,10 +5,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio_postgres::Client;
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::Type;
 
+use crate::node::cluster::pool::foreign;
 use crate::node::cluster::registry::{self, Attempt, Handle, MOST_TIMEOUTS, Request, Values};
 use crate::reservation::remote::postgres::commit::DURABLE;
+use crate::reservation::remote::postgres::literal::Parameter;
+use crate::reservation::remote::postgres::request::{Row, Sender};
 use crate::reservation::remote::postgres::{Connection, Purpose, Servers, text};
 use crate::reservation::remote::retry::Reconnect;
 
@@ -73,48 +76,49 @@ impl registry::Connection for Table {
 
     fn handle(&mut self) -> Attempt<'_, Box<dyn Handle>> {
         Box::pin(async {
-            let client = self.connection.client().await?;
-            if !self.prepared.ptr_eq(&Arc::downgrade(&client)) {
+            let sender = self.connection.sender().await?;
+            if !self.prepared.ptr_eq(&Arc::downgrade(&sender.client)) {
                 self.connection.create_table(TABLE, CREATE_TABLE).await?;
-                self.prepared = Arc::downgrade(&client);
+                self.prepared = Arc::downgrade(&sender.client);
             }
-            Ok(Box::new(client) as Box<dyn Handle>)
+            Ok(Box::new(sender) as Box<dyn Handle>)
         })
     }
 }
 
-impl Handle for Arc<Client> {
+impl Handle for Sender {
     fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values> {
         Box::pin(async move {
             let rows = match request {
-                Request::Get(names) => self.query_typed(GET, &[(&names, Type::TEXT_ARRAY)]).await,
-                Request::List(prefix) => self.query_typed(LIST, &[text(&prefix)]).await,
+                Request::Get(names) => {
+                    let names: Vec<_> = names.iter().collect();
+                    self.query(GET, &[(&names, Type::TEXT_ARRAY)]).await
+                }
+                Request::List(prefix) => self.query(LIST, &[text(&prefix)]).await,
                 Request::Swap(swaps) => {
                     let names: Vec<_> = swaps.iter().map(|swap| swap.name).collect();
                     let (old, new): (Vec<_>, Vec<_>) =
                         swaps.iter().map(|swap| (swap.old, swap.new)).unzip();
                     let (other_names, other_values): (Vec<_>, Vec<_>) =
                         swaps.iter().map(|swap| swap.other.unzip()).unzip();
-                    let parameters: [(&(dyn ToSql + Sync), _); 5] = [
+                    let parameters: [Parameter<'_>; 5] = [
                         (&names, Type::TEXT_ARRAY),
                         (&old, Type::BYTEA_ARRAY),
                         (&new, Type::BYTEA_ARRAY),
                         (&other_names, Type::TEXT_ARRAY),
                         (&other_values, Type::BYTEA_ARRAY),
                     ];
-                    self.query_typed(&format!("{SWAP} WHERE {DURABLE}"), &parameters)
+                    self.query(&format!("{SWAP} WHERE {DURABLE}"), &parameters)
                         .await
                 }
                 Request::Remove { first, end } => {
-                    self.query_typed(REMOVE, &[text(&first), text(&end)]).await
+                    self.query(REMOVE, &[text(&first), text(&end)]).await
                 }
             };
-            rows.and_then(|rows| {
-                rows.iter()
-                    .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
-                    .collect()
-            })
-            .map_err(|error| purpose().fault(&error))
+            let rows = rows.map_err(|error| purpose().fault(&error))?;
+            let named = |row: &Row| Some((row.get(0)?, row.get(1)?));
+            let values: Option<Values> = rows.iter().map(named).collect();
+            values.ok_or_else(|| foreign("PostgreSQL: a row of `tenure_cluster`"))
         })
     }
 }

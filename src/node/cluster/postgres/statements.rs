@@ -1,4 +1,4 @@
-//! The statements to `PostgreSQL`. Each call is one of them, so no lock is held while a client is
+//! The statements to `PostgreSQL`. Each call is one request, so no lock is held while a client is
 //! waited for.
 //!
 //! - **A session** lives while its row is there. A read deletes the rows whose term has passed by
@@ -15,17 +15,23 @@ mod streams;
 
 use std::time::Duration;
 
+use tokio::time::sleep;
+use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{FromSqlOwned, ToSql, Type};
-use tokio_postgres::{Error, Row};
+use tokio_postgres::types::Type;
 
 use crate::node::cluster::pool::{PooledConnection, foreign};
 use crate::node::cluster::store::{Changes, SessionId};
 use crate::reservation::remote::postgres::commit::DURABLE;
+use crate::reservation::remote::postgres::literal::Parameter;
+use crate::reservation::remote::postgres::request::{Column, Row};
 use crate::reservation::remote::postgres::{CHANNEL, Connection, Purpose, Servers, text};
 use crate::reservation::remote::retry::{Fault, Reconnect, Retry};
 
 pub(super) const CREATE_TABLES: &str = include_str!("tables.sql");
+
+/// How often a member behind a pooler reads the last index.
+const POOLED_POLL: Duration = Duration::from_millis(50);
 
 // In each statement, `$1` is the cluster, and `DURABLE` stands for that constant.
 
@@ -42,9 +48,15 @@ const KEEP_ALIVE: &str = "
 const CLOSE: &str =
     "DELETE FROM tenure_cluster_sessions WHERE cluster = $1 AND session = $2 RETURNING DURABLE";
 
+/// Returns the last index with each entry, and then the sessions. The entries may be long, so they
+/// are sent before any row is locked.
+///
 /// No member could renew its session while the server was down, so a term counts from the server's
 /// start at the earliest.
 const READ: &str = "
+    SELECT coalesce(last_index, 0), index, entry FROM (SELECT) AS one
+    LEFT JOIN tenure_clusters AS head ON head.cluster = $1
+    LEFT JOIN tenure_cluster_log AS log ON log.cluster = $1 AND index > $2 ORDER BY index;
     WITH ended AS (
         DELETE FROM tenure_cluster_sessions WHERE cluster = $1 AND session = ANY (ARRAY(
             SELECT session FROM tenure_cluster_sessions
@@ -52,12 +64,8 @@ const READ: &str = "
             FOR UPDATE SKIP LOCKED))
         RETURNING session, DURABLE),
     confirmed AS (SELECT DURABLE FROM tenure_clusters WHERE cluster = $1 AND last_index > $2 FOR KEY SHARE)
-    SELECT
-        coalesce((SELECT last_index FROM tenure_clusters WHERE cluster = $1), 0),
-        ARRAY(SELECT index FROM tenure_cluster_log WHERE cluster = $1 AND index > $2 ORDER BY index),
-        ARRAY(SELECT entry FROM tenure_cluster_log WHERE cluster = $1 AND index > $2 ORDER BY index),
-        ARRAY(SELECT session FROM tenure_cluster_sessions WHERE cluster = $1 EXCEPT SELECT session FROM ended),
-        (TABLE confirmed)";
+    SELECT live.session, (TABLE confirmed) FROM (SELECT) AS one LEFT JOIN (
+        SELECT session FROM tenure_cluster_sessions WHERE cluster = $1 EXCEPT SELECT session FROM ended) AS live ON true";
 
 /// `$2` the index, `$3` the entry, `$4` the first index to keep, `$5` the channel. Returns a row if
 /// it has appended.
@@ -83,8 +91,6 @@ const BLOB: &str =
 
 const REMOVE_BLOBS: &str =
     "DELETE FROM tenure_cluster_blobs WHERE cluster = $1 AND session = $2 AND number <= $3";
-
-type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 pub(super) struct Statements {
     connection: Connection,
@@ -117,6 +123,10 @@ impl PooledConnection for Statements {
             match self.watched {
                 None => self.watched = Some(self.last().await?),
                 Some(last) if last > after => return Ok(()),
+                Some(_) if self.connection.is_behind_pooler() => {
+                    sleep(POOLED_POLL).await;
+                    self.watched = None;
+                }
                 Some(_) => {
                     self.connection.notified().await;
                     self.watched = None;
@@ -169,19 +179,24 @@ impl Statements {
     }
 
     pub(super) async fn read(&mut self, after: u64) -> Result<Changes, Fault> {
-        let rows = self.query(READ, &[int(&signed(after))]).await?;
-        let row = rows.first().ok_or_else(foreign_row)?;
-        let (indexes, entries): (Vec<i64>, Vec<Vec<u8>>) = (column(row, 1)?, column(row, 2)?);
-        let entries = indexes
-            .into_iter()
-            .zip(entries)
-            .map(|(index, entry)| Ok((unsigned(index)?, entry)));
-        let sessions = column::<Vec<i64>>(row, 3)?.into_iter().map(session_id);
-        Ok(Changes {
-            last: unsigned(column(row, 0)?)?,
-            entries: entries.collect::<Result<_, Fault>>()?,
-            sessions: sessions.collect::<Result<_, _>>()?,
-        })
+        let answers = self.send(READ, &[int(&signed(after))]).await?;
+        let answers = answers.map_err(|error| self.connection.fault(&error))?;
+        let [log, sessions] = &answers[..] else {
+            return Err(foreign_row());
+        };
+        let mut changes = Changes::default();
+        for row in log {
+            changes.last = unsigned(column(row, 0)?)?;
+            if let Some(index) = column(row, 1)? {
+                changes.entries.push((unsigned(index)?, column(row, 2)?));
+            }
+        }
+        for row in sessions {
+            if let Some(session) = column(row, 0)? {
+                changes.sessions.push(session_id(session)?);
+            }
+        }
+        Ok(changes)
     }
 
     /// Whether the entry was appended.
@@ -247,21 +262,23 @@ impl Statements {
             .map(drop)
     }
 
+    /// Returns the rows of the first statement.
     async fn query(
         &mut self,
         statement: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Fault> {
-        let answer = self.send(statement, parameters).await?;
-        answer.map_err(|error| self.connection.fault(&error))
+        let answers = self.send(statement, parameters).await?;
+        let answers = answers.map_err(|error| self.connection.fault(&error))?;
+        Ok(answers.into_iter().next().unwrap_or_default())
     }
 
-    /// The inner error is that of the statement.
+    /// Returns the rows of each statement. The inner error is that of the request.
     async fn send(
         &mut self,
         statement: &str,
         parameters: &[Parameter<'_>],
-    ) -> Result<Result<Vec<Row>, Error>, Fault> {
+    ) -> Result<Result<Vec<Vec<Row>>, Error>, Fault> {
         if !self.has_tables {
             // The last one that every cluster needs.
             self.connection
@@ -269,10 +286,10 @@ impl Statements {
                 .await?;
             self.has_tables = true;
         }
-        let client = self.connection.client().await?;
+        let sender = self.connection.sender().await?;
         let all = [&[text(&self.connection.purpose.topic)], parameters].concat();
         let statement = statement.replace("DURABLE", DURABLE);
-        Ok(client.query_typed(&statement, &all).await)
+        Ok(sender.query_each(&statement, &all).await)
     }
 }
 
@@ -293,8 +310,8 @@ fn session_id(number: i64) -> Result<SessionId, Fault> {
     SessionId::new(unsigned(number)?).ok_or_else(foreign_row)
 }
 
-fn column<T: FromSqlOwned>(row: &Row, index: usize) -> Result<T, Fault> {
-    row.try_get(index).map_err(|_| foreign_row())
+fn column<T: Column>(row: &Row, index: usize) -> Result<T, Fault> {
+    row.get(index).ok_or_else(foreign_row)
 }
 
 fn foreign_row() -> Fault {

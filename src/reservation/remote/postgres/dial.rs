@@ -18,6 +18,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, NoTls, Soc
 
 use super::commit::drive;
 use crate::redact::redact;
+use crate::reservation::remote::rest::TCP_KEEPALIVE;
 
 const DEFAULT_PORT: u16 = 5432;
 
@@ -56,10 +57,17 @@ impl Servers {
         if config.get_application_name().is_none() {
             config.application_name("tenure");
         }
+        if config.get_keepalives_idle() == Config::new().get_keepalives_idle() {
+            config.keepalives_idle(TCP_KEEPALIVE);
+        }
         Self {
             config,
             connector: connector(NoTls),
         }
+    }
+
+    pub(super) fn application_name(&self) -> &str {
+        self.config.get_application_name().unwrap_or_default()
     }
 
     /// With `sslmode=prefer`, the default, a server could decline TLS and then ask for the

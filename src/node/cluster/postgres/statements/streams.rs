@@ -11,11 +11,11 @@
 //!
 //! A repeat and a read lock a row too, so their commits wait until the standby has the records.
 
-use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::{
-    CREATE_TABLES, Parameter, Statements, column, foreign_row, int, session_id, signed, unsigned,
+    CREATE_TABLES, Parameter, Row, Statements, column, foreign_row, int, session_id, signed,
+    unsigned,
 };
 use crate::node::cluster::store::{SessionId, StoreError};
 use crate::reservation::remote::retry::Fault;
@@ -44,15 +44,14 @@ const APPEND: &str = "
             WHERE cluster = $1 AND session = $2 AND greatest(renewed, pg_postmaster_start_time()) + term < statement_timestamp()),
         DURABLE";
 
-/// The records above `$3`, until they have 4 MiB.
+/// The records above `$3`, until they have 4 MiB. They are sent before any row is locked.
 const RECORDS: &str = "
-    WITH confirmed AS (
-        SELECT DURABLE FROM tenure_cluster_records WHERE cluster = $1 AND session = $2
-        ORDER BY number DESC LIMIT 1 FOR KEY SHARE)
-    SELECT number, record, (TABLE confirmed) FROM (
+    SELECT number, record FROM (
         SELECT number, record, sum(length(record)) OVER (ORDER BY number) - length(record) AS earlier
         FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number > $3 ORDER BY number LIMIT 4096) AS page
-    WHERE earlier < 4194304 ORDER BY number";
+    WHERE earlier < 4194304 ORDER BY number;
+    SELECT DURABLE FROM tenure_cluster_records WHERE cluster = $1 AND session = $2
+    ORDER BY number DESC LIMIT 1 FOR KEY SHARE";
 
 const STREAMS: &str = "SELECT DISTINCT session FROM tenure_cluster_records WHERE cluster = $1";
 

@@ -1,0 +1,52 @@
+//! Statements on a caller's connection, and perhaps in the caller's transaction.
+//!
+//! They carry the caller's own types, so they need the extended protocol. They are never prepared
+//! under a name: behind a pooler, the next transaction has another session, where that name is
+//! missing or means a statement of another client. An unnamed statement has to state the types of
+//! its parameters, so these are looked up first.
+
+use tokio_postgres::types::{Kind, Type};
+use tokio_postgres::{Error, GenericClient};
+
+/// An SQL condition that is always true. Until its transaction ends, the server closes the
+/// connection when TCP has had no sign of the client's machine for 10 s.
+///
+/// The server holds the transaction's locks while it waits for the client, by default for over two
+/// hours. A timeout would also end a transaction that is only slow.
+pub(crate) const PROBED: &str = "\
+(CASE WHEN current_setting('tcp_keepalives_idle')::int > 5 THEN
+    set_config('tcp_keepalives_idle', '5', true) || set_config('tcp_keepalives_interval', '1', true)
+    || set_config('tcp_keepalives_count', '5', true) <> '' ELSE true END)";
+
+/// Has a statement evaluate [`PROBED`] with the first use of a parameter, such as `$2`.
+///
+/// A condition would come too late: `ON CONFLICT` locks a row that it then leaves alone.
+pub(crate) fn probed(statement: &str, parameter: &str) -> String {
+    let expression = format!("CASE WHEN {PROBED} THEN {parameter} END");
+    statement.replacen(parameter, &expression, 1)
+}
+
+/// The types of the parameters for a table's keys, and for one column of values.
+pub(crate) async fn column_types<const N: usize>(
+    client: &impl GenericClient,
+    table: &str,
+    keys: [&str; N],
+    value: &str,
+) -> Result<([Type; N], Type), Error> {
+    // A field of `NULL` needs no privilege for its column.
+    let field = |column: &str| format!("(NULL::{table}).{column}");
+    let (keys, value) = (keys.map(field).join(", "), field(value));
+    let query = format!(
+        "SELECT {keys}, {value}, ARRAY[{value}] FROM (SELECT) AS one LEFT JOIN {table} ON false"
+    );
+    let row = client.query_typed_one(&query, &[]).await?;
+    let kind = |index: usize| row.columns()[index].type_().clone();
+    // The server describes a domain by its base type, unless it is in an array. An array of arrays
+    // has the type of its elements.
+    let (plain, array) = (kind(N), kind(N + 1));
+    let value = match array.kind() {
+        Kind::Array(element) if array != plain => element.clone(),
+        _ => plain,
+    };
+    Ok((std::array::from_fn(kind), value))
+}
