@@ -7,6 +7,7 @@ mod etcd;
 mod failover;
 mod network;
 mod once;
+mod pages;
 mod pooler;
 mod postgres;
 mod registry;

@@ -287,8 +287,12 @@ pub fn a_stream_is_compacted_and_does_not_grow_at_rest(fixture: &impl Fixture) {
     let store = fixture.store();
     let numbers = || {
         let stream = store.streams().unwrap()[0];
-        let records = store.records(stream, 0).unwrap();
-        (records[0].0, records[records.len() - 1].0)
+        let first = store.records(stream, 0).unwrap()[0].0;
+        let mut last = first;
+        while let Some((number, _)) = store.records(stream, last).unwrap().pop() {
+            last = number;
+        }
+        (first, last)
     };
     let node = a.0.node();
     let pass = || {

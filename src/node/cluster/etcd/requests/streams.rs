@@ -7,28 +7,31 @@
 //! etcd keeps deleted keys in its index until a compaction, and a request for a range walks over
 //! them. So no request here covers the records that were removed: the key `streams/<session>` says
 //! where the others begin.
+//!
+//! etcd limits an answer only by its number of keys, and doesn't tell their sizes beforehand. So a
+//! read asks for as many records as fit its page if each is of the greatest length, and asks again
+//! while they turn out to be short.
 
-use etcd_client::{
-    Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse,
-};
+use std::time::Instant;
+
+use etcd_client::{Compare, CompareOp, DeleteOptions, GetOptions, Txn, TxnOp, TxnOpResponse};
 
 use super::{Requests, digits, foreign_key, index_in, number_after};
-use crate::node::cluster::store::SessionId;
+use crate::node::cluster::store::{MAX_VALUE, SessionId};
 use crate::reservation::remote::retry::Fault;
 
-/// The size that an answer with records should have. etcd can only limit their count.
-const PAGE_BYTES: usize = 4 << 20;
-const FEWEST_RECORDS: usize = 4;
-const MOST_RECORDS: usize = 128;
+/// The most bytes in a page of records.
+const PAGE_BYTES: usize = 8 << 20;
+/// The records of a page's first request. A page ends when no more than that would fit.
+const FIRST_RECORDS: usize = 4;
+/// The requests for one page. A distant server gets fewer, so that the call ends in time.
+const MOST_REQUESTS: usize = 16;
 
 /// Results of a connection's earlier requests. They only save work.
 #[derive(Default)]
 pub(super) struct Cache {
     /// The session of the last append, and the number below which its records are removed.
     removed: Option<(SessionId, u64)>,
-    /// How many records the next read asks for, going by the sizes in the last one. `None` after a
-    /// failure.
-    page: Option<usize>,
 }
 
 impl Requests {
@@ -78,19 +81,31 @@ impl Requests {
         else {
             return Ok(Vec::new());
         };
-        let page = self.streams.page.take().unwrap_or(FEWEST_RECORDS);
-        let range = GetOptions::new()
-            .with_range(self.records_end(session))
-            .with_limit((page as u64).cast_signed());
-        let start = self.record_key(session, first.max(next));
-        let mut answer = self.connection.kv().await?.get(start, Some(range)).await?;
-        let longest = answer.kvs().iter().map(|stored| stored.value().len()).max();
-        let fitting = longest.and_then(|longest| PAGE_BYTES.checked_div(longest));
-        self.streams.page = fitting.map(|count| count.clamp(FEWEST_RECORDS, MOST_RECORDS));
-        let prefix = self.records_key(session);
-        let record =
-            |stored: KeyValue| Ok((number_after(&prefix, &stored)?, stored.into_key_value().1));
-        answer.take_kvs().into_iter().map(record).collect()
+        let (prefix, began) = (self.records_key(session), Instant::now());
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        let (mut next, mut count) = (first.max(next), FIRST_RECORDS);
+        let mut range = GetOptions::new().with_range(self.records_end(session));
+        for _ in 0..MOST_REQUESTS {
+            let limited = Some(range.with_limit((count as u64).cast_signed()));
+            let mut client = self.connection.kv().await?;
+            let mut answer = client.get(self.record_key(session, next), limited).await?;
+            let is_last = answer.kvs().len() < count;
+            for stored in answer.take_kvs() {
+                let number = number_after(&prefix, &stored)?;
+                (next, bytes) = (number.saturating_add(1), bytes + stored.value().len());
+                page.push((number, stored.into_key_value().1));
+            }
+            count = PAGE_BYTES.saturating_sub(bytes) / MAX_VALUE;
+            let is_late = began.elapsed() >= self.connection.timeout / 8;
+            if is_last || is_late || count <= FIRST_RECORDS {
+                break;
+            }
+            // etcd counts all keys of a range, whatever its limit is. Records never change, so an
+            // answer without the leader's consent can only end the page early.
+            let end = self.record_key(session, next.saturating_add(count as u64));
+            range = GetOptions::new().with_range(end).with_serializable();
+        }
+        Ok(page)
     }
 
     pub(in super::super) async fn streams(&mut self) -> Result<Vec<SessionId>, Fault> {
