@@ -147,15 +147,15 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
                 .isolation_level(IsolationLevel::ReadCommitted);
             let transaction = transaction.start().await.map_err(failed)?;
             let token = lease.token().as_i64();
-            let (mut begin, mut parameters) = (BEGIN, id.to_vec());
+            let (mut statement, mut parameters) = (BEGIN, id.to_vec());
             parameters.push((&token, Type::INT8));
             let fingerprint = self.fingerprint.as_deref();
             if let Some(own) = &fingerprint {
-                begin = BEGIN_WITH_FINGERPRINT;
+                statement = BEGIN_WITH_FINGERPRINT;
                 parameters.push((own, Type::BYTEA));
             }
             let begun = transaction
-                .execute_typed(&probed(begin, "$3"), &parameters)
+                .execute_typed(&probed(statement, "$3"), &parameters)
                 .await;
             if begun.map_err(failed)? == 0 {
                 // If the row was deleted just now, this fails: the operation must not run without a

@@ -115,27 +115,33 @@ impl Connection {
 
     /// Connects unless there is a connection that works.
     pub(crate) async fn client(&mut self) -> Result<Client, Fault> {
-        let (servers, endpoint) = (&self.servers, &self.servers.endpoints[self.server]);
-        let client = match self.client.clone() {
-            None => servers.connect(endpoint).await?,
-            Some(client) if !has_rested(self.last_used) => client,
-            Some(client) => {
-                let connect = async {
-                    // A client connects at its first request. After a failure, the caller's own
-                    // request gets the error.
-                    let new = servers.connect(endpoint).await?;
-                    ping(new.clone()).await;
-                    Ok(new)
-                };
-                let new = replacement(ping(client.clone()), connect).await?;
-                if new.is_some() {
-                    (self.watch, self.stream) = (None, None);
-                }
-                new.unwrap_or(client)
-            }
+        let client = match &self.client {
+            Some(client) if !has_rested(self.last_used) => client.clone(),
+            // That future is large, and seldom needed.
+            _ => Box::pin(self.client_slow()).await?,
         };
         self.last_used = Instant::now();
-        Ok(self.client.insert(client).clone())
+        Ok(client)
+    }
+
+    async fn client_slow(&mut self) -> Result<Client, Fault> {
+        let (servers, endpoint) = (&self.servers, &self.servers.endpoints[self.server]);
+        let Some(old) = self.client.clone() else {
+            let new = servers.connect(endpoint).await?;
+            return Ok(self.client.insert(new).clone());
+        };
+        let connect = async {
+            // A client connects at its first request. After a failure, the caller's own request
+            // gets the error.
+            let new = servers.connect(endpoint).await?;
+            ping(new.clone()).await;
+            Ok(new)
+        };
+        let Some(new) = Box::pin(replacement(ping(old.clone()), connect)).await? else {
+            return Ok(old);
+        };
+        (self.watch, self.stream) = (None, None);
+        Ok(self.client.insert(new).clone())
     }
 
     /// Without the client's limit of 4 MiB for an answer, which a few values can exceed.

@@ -104,32 +104,31 @@ impl Connection {
 
     /// Connects unless there is a connection that works.
     pub(crate) async fn sender(&mut self) -> Result<Sender, Fault> {
-        let new = match &self.link {
-            Some(link) if !link.client.is_closed() => {
-                // A ping would wait behind a request that is under way, which a new link would end.
-                let is_in_use = Arc::strong_count(&link.client) > 1;
-                if is_in_use || !has_rested(self.last_used) {
-                    return Ok(self.use_link(Arc::clone(&link.client)));
-                }
-                let ping = async { link.client.batch_execute("").await.is_ok() };
-                match replacement(ping, self.dial()).await? {
-                    Some(new) => new,
-                    None => return Ok(self.use_link(Arc::clone(&link.client))),
-                }
+        let open = self.link.as_ref().filter(|link| !link.client.is_closed());
+        // A ping would wait behind a request that is under way, which a new link would end.
+        let is_in_use = open.is_some_and(|link| Arc::strong_count(&link.client) > 1);
+        let client = match open.map(|link| Arc::clone(&link.client)) {
+            Some(client) if is_in_use || !has_rested(self.last_used) => client,
+            Some(client) => {
+                let ping = async { client.batch_execute("").await.is_ok() };
+                let new = Box::pin(replacement(ping, self.dial())).await?;
+                new.map_or(client, |link| self.use_link(link))
             }
-            _ => self.dial().await?,
+            None => {
+                let link = self.dial().await?;
+                self.use_link(link)
+            }
         };
-        self.disconnect();
-        let client = Arc::clone(&self.link.insert(new).client);
-        Ok(self.use_link(client))
-    }
-
-    fn use_link(&mut self, client: Arc<Client>) -> Sender {
         self.last_used = Instant::now();
-        Sender {
+        Ok(Sender {
             client,
             statement_timeout: self.statement_timeout,
-        }
+        })
+    }
+
+    fn use_link(&mut self, link: Link) -> Arc<Client> {
+        self.disconnect();
+        Arc::clone(&self.link.insert(link).client)
     }
 
     async fn dial(&self) -> Result<Link, Fault> {

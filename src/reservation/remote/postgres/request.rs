@@ -7,7 +7,8 @@
 //!
 //! The server does send rows before it commits, and waits when the socket is full. So a statement
 //! that locks rows returns little. A long answer comes from an earlier statement of the same
-//! request, which locks nothing.
+//! request, which locks nothing. (If that answer leaves just too little room for the short one, the
+//! locks last until TCP gives up sending.)
 //!
 //! **A request needs nothing of its session, and leaves nothing in it.** Its settings end with its
 //! transaction, and it prepares no statement. So a pooler may give each request another session.
