@@ -27,18 +27,19 @@ const TABLE: &str = "tenure_cluster_records";
 // In each statement, `$1` is the cluster and `$2` the session.
 
 /// `$3` the number, `$4` the record, `$5` the first number to keep. Says whether the session lives,
-/// whether its term has passed, and whether the record is stored.
+/// whether its term has passed, and whether the record is stored. Each use of `$4` would send it.
 const APPEND: &str = "
-    WITH live AS (
+    WITH given AS (SELECT $4 AS record),
+    live AS (
         SELECT FROM tenure_cluster_sessions
         WHERE cluster = $1 AND session = $2 AND greatest(renewed, pg_postmaster_start_time()) + term >= statement_timestamp()
         FOR KEY SHARE),
     fits AS (
         SELECT FROM live WHERE coalesce(
-            (SELECT record = $4 FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number = $3),
+            (SELECT record = (TABLE given) FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number = $3),
             $3 <= 1 OR EXISTS (SELECT FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number >= $3 - 1))),
     added AS (
-        INSERT INTO tenure_cluster_records (cluster, session, number, record) SELECT $1, $2, $3, $4 FROM fits
+        INSERT INTO tenure_cluster_records (cluster, session, number, record) SELECT $1, $2, $3, (TABLE given) FROM fits
         WHERE NOT EXISTS (SELECT FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number > $3)
         ON CONFLICT DO NOTHING),
     removed AS (
