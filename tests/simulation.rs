@@ -1,26 +1,16 @@
 //! Seeded scripts that mix all features, on a manager, a replica and clusters of nodes; see
 //! `support/src/simulator.rs`.
 //!
-//! A failure prints its seed, and the shortest script that it has found with the same fault.
-//! `TENURE_TEST_SEED=17` runs that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of
-//! seeds. The tests of journals take a part of them.
-
-use std::cell::RefCell;
-use std::sync::{Once, mpsc};
-use std::time::Duration;
-use std::{panic, thread};
+//! `support/src/simulator/seeds.rs` says how to choose the seeds. The comparisons of journals with
+//! the specification take a part of them.
 
 use tenure_test_support::simulator::layout::{NODES, UNITS};
-use tenure_test_support::simulator::script::{
-    Acquisition, Begin, Failover, Handing, LogStep, Options, Script, Step,
-};
-use tenure_test_support::simulator::{self, Notes, SUBJECTS, Subject};
+use tenure_test_support::simulator::remote::Arbiter;
+use tenure_test_support::simulator::script::{Failover, Handing, LogStep, Script, Step};
+use tenure_test_support::simulator::{SUBJECTS, Subject, seeds};
 
 /// The bytes of a script, which make some 200 steps.
 const BYTES: usize = 1200;
-/// A script that takes longer is in a deadlock. It is not shrunk.
-const PATIENCE: Duration = Duration::from_secs(60);
-const HANGS: &str = "the script does not end";
 
 /// Each of these has to happen, or the simulation shows less than it claims.
 const EVENTS: &[&str] = &[
@@ -130,155 +120,9 @@ const JOURNAL_EVENTS: &[&str] = &[
     "upgrade",
 ];
 
-thread_local! {
-    /// The last panic of this thread, while it runs a script.
-    static FAILURE: RefCell<Option<String>> = const { RefCell::new(None) };
-}
-
-fn variable(name: &str) -> Option<u64> {
-    Some(
-        std::env::var(name)
-            .ok()?
-            .parse()
-            .expect("the variable is a number"),
-    )
-}
-
-fn script(seed: u64) -> Script {
-    // Seeds that are close together would make similar choices.
-    let mut rng = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    Script::from_bytes(&(0..BYTES).map(|_| rng.u8(..)).collect::<Vec<_>>())
-}
-
-/// Runs a script on a thread of its own. Returns a panic as its location and message, instead of
-/// printing it.
-fn check(script: &Script, subject: Subject) -> Result<Notes, String> {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let print = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            FAILURE.with_borrow_mut(|failure| match failure {
-                Some(failure) => *failure = info.to_string(),
-                None => print(info),
-            });
-        }));
-    });
-    let (script, (sender, receiver)) = (script.clone(), mpsc::channel());
-    thread::spawn(move || {
-        FAILURE.set(Some(String::new()));
-        let result = panic::catch_unwind(|| simulator::run(&script, subject));
-        sender.send(result.map_err(|payload| {
-            // The hook does not see the panic of a waker.
-            let seen = FAILURE.take().filter(|failure| !failure.is_empty());
-            seen.or_else(|| payload.downcast_ref::<&str>().map(ToString::to_string))
-                .unwrap_or_default()
-        }))
-    });
-    receiver
-        .recv_timeout(PATIENCE)
-        .unwrap_or_else(|_| Err(HANGS.to_owned()))
-}
-
-/// The same step without options.
-fn plain(step: Step) -> Step {
-    match step {
-        Step::Acquire(slot, acquisition) => Step::Acquire(
-            slot,
-            Acquisition {
-                options: Options::default(),
-                ..acquisition
-            },
-        ),
-        Step::Lock(slot, begin, target, mode, waits) => Step::Lock(
-            slot,
-            Begin {
-                max_hold: 0,
-                ..begin
-            },
-            target,
-            mode,
-            waits,
-        ),
-        _ => step,
-    }
-}
-
-/// Leaves out steps and options for as long as the script fails at the same location.
-fn shrink(mut script: Script, subject: Subject, mut failure: String) -> (Script, String) {
-    let mut keeps_failing = |script: &mut Script, steps: Vec<Step>| {
-        let shorter = Script { steps, ..*script };
-        let same = check(&shorter, subject)
-            .err()
-            .filter(|new| new.lines().next() == failure.lines().next());
-        same.map(|same| (*script, failure) = (shorter, same))
-            .is_some()
-    };
-    for length in [64, 16, 4, 1, 2, 1, 1] {
-        let mut at = 0;
-        while at < script.steps.len() {
-            let mut steps = script.steps.clone();
-            steps.drain(at..steps.len().min(at + length));
-            if !keeps_failing(&mut script, steps) {
-                at += length;
-            }
-        }
-    }
-    for at in 0..script.steps.len() {
-        let mut steps = script.steps.clone();
-        steps[at] = plain(steps[at]);
-        keeps_failing(&mut script, steps);
-    }
-    (script, failure)
-}
-
-/// So many failures are shrunk. Of the others, only the seeds are listed.
-const REPORTS: usize = 6;
-
-fn report(name: &str, script: Script, subject: Subject, failure: String) -> String {
-    if failure == HANGS {
-        return format!("{name} fails on {subject:?}: {failure}");
-    }
-    let (Script { setting, steps }, failure) = shrink(script, subject, failure);
-    let lines: Vec<_> = steps.iter().map(|step| format!("    {step:?}")).collect();
-    format!(
-        "{name} fails on {subject:?}, in {} steps\n{setting:?}\n{}\n{failure}",
-        steps.len(),
-        lines.join("\n")
-    )
-}
-
 /// Runs the scripts of each seed. It takes so many percent of the seeds.
 fn simulate(percent: u64, events: &[&str], runs: impl Fn(Script) -> Vec<(Script, Subject)>) {
-    let count =
-        variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 });
-    let seed = variable("TENURE_TEST_SEED");
-    let seeds = seed.map_or(0..(count * percent).div_ceil(100), |seed| seed..seed + 1);
-    let (mut notes, mut failed) = (Notes::new(), vec![]);
-    for seed in seeds {
-        for (script, subject) in runs(script(seed)) {
-            let name = format!("seed {seed}");
-            match check(&script, subject) {
-                Ok(new) => notes.extend(new),
-                // For a patch of `tests/teeth`, the first failure is enough.
-                Err(failure) if std::env::var_os("TENURE_BROKEN").is_some() => {
-                    panic!("{name} fails on {subject:?}: {failure}");
-                }
-                Err(failure) if failed.len() < REPORTS => {
-                    failed.push(report(&name, script, subject, failure));
-                }
-                Err(_) => failed.push(format!("{name} fails on {subject:?}")),
-            }
-        }
-    }
-    assert!(failed.is_empty(), "{}", failed.join("\n\n"));
-    let missing: Vec<_> = events
-        .iter()
-        .filter(|event| !notes.contains(*event))
-        .collect();
-    assert!(
-        missing.is_empty() || count < 100 || seed.is_some(),
-        "never happened: {missing:?}"
-    );
+    seeds::simulate(percent, events, |seed| runs(Script::from_bytes(&seeds::bytes(seed, BYTES))));
 }
 
 fn on_subjects(script: &Script, has_journals: bool) -> Vec<(Script, Subject)> {
@@ -328,4 +172,14 @@ fn a_leader_may_fail_after_any_step() {
             .map(|steps| (Script { setting, steps }, Subject::JournaledFaults))
             .collect()
     });
+}
+
+#[test]
+fn remote_callers_are_told_the_truth() {
+    seeds::simulate_remote_callers::<Arbiter>();
+}
+
+#[test]
+fn a_seed_of_remote_callers_replays() {
+    seeds::assert_seeds_replay::<Arbiter>();
 }

@@ -1,0 +1,56 @@
+//! The messages between callers and nodes, and the forwarded calls between nodes.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use super::log::Links;
+use super::wire::{Reply, Request, Tick};
+
+#[derive(Clone)]
+pub(super) enum Message {
+    Request { to: usize, request: Request },
+    Reply(Reply),
+    /// A forwarded call, or its answer.
+    Forwarded { from: usize, to: usize, bytes: Vec<u8> },
+}
+
+pub(super) struct Network {
+    pub(super) links: Links,
+    /// By the tick of their arrival.
+    under_way: BTreeMap<Tick, Vec<Message>>,
+    /// No copy of a message takes longer.
+    longest_delay: Tick,
+    rng: Rng,
+}
+
+impl Network {
+    pub(super) fn new(nodes: usize, longest_delay: Tick, rng: Rng) -> Self {
+        let links = Links {
+            stopped_until: vec![0; nodes],
+            cut_off_until: vec![0; nodes],
+            ..Links::default()
+        };
+        Self { links, under_way: BTreeMap::new(), longest_delay, rng }
+    }
+
+    pub(super) fn send(&mut self, message: &Message) {
+        for arrival in self.links.arrivals(&mut self.rng, self.longest_delay) {
+            self.under_way.entry(arrival).or_default().push(message.clone());
+        }
+    }
+
+    /// Begins the next tick, and returns the messages that arrive in it.
+    pub(super) fn tick(&mut self) -> Vec<Message> {
+        self.links.now += 1;
+        let links = &self.links;
+        let mut due = self.under_way.remove(&links.now).unwrap_or_default();
+        due.retain(|message| match *message {
+            Message::Request { to, ref request } => links.is_running(to) && request.expires > links.now,
+            Message::Reply(_) => true,
+            Message::Forwarded { from, to, .. } => links.connects(from, to),
+        });
+        self.rng.shuffle(&mut due);
+        due
+    }
+}

@@ -1,0 +1,304 @@
+//! The handler of a remote caller's request on a node: the calls that the manual teaches.
+//!
+//! A grant, a `prepare` and a time until which a lock is durable are replied as they are. All other
+//! answers may be those of a deposed leader. So the handler *confirms* them as a database confirms
+//! a read: it flushes the shards, and waits for a barrier in each log that the node leads.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::ops::{Bound, Range};
+use std::task::Poll;
+
+use tenure::node::Routing;
+use tenure::{
+    FencingToken, HolderId, Key, Node, Remedy, SessionError, ShardState, Space, Timestamp,
+    TransactionError, TransactionPart,
+};
+
+use super::plan::{Setting, TICK, duration};
+use super::wire::{Answer, Call, Error, Holder, Kind, Listed, Lock, POSITIONS, Target, Tick};
+
+/// A transaction that renews itself does so for so many TTLs.
+pub(super) const MAX_HOLD: Tick = 3;
+
+/// The part of a node that its handlers share.
+pub(super) struct Server {
+    setting: Setting,
+    pub(super) node: Node,
+    /// The names of the rows, of 40 bytes each.
+    rows: [String; POSITIONS],
+    index: Space,
+    pub(super) now: Cell<Tick>,
+    /// Changes when the node begins or ends the lead of a log.
+    pub(super) generation: Cell<u64>,
+    /// The last tick at which a handler has asked for barriers.
+    pub(super) asked: Cell<Tick>,
+    /// The node has led all its logs at that tick.
+    pub(super) confirmed: Cell<Tick>,
+}
+
+/// What a node serves at one moment.
+#[derive(Clone, Copy, PartialEq)]
+struct Standing {
+    generation: u64,
+    /// Of the shards that a request is for. `None` unless all are open.
+    epochs: Option<[u64; POSITIONS]>,
+}
+
+/// Some calls also report locks that have left the node. The coordinator asks their next nodes
+/// itself.
+fn unless_left(result: Result<(), TransactionError>) -> Result<(), Error> {
+    match result {
+        Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) => Ok(()),
+        other => Ok(other?),
+    }
+}
+
+/// The same for a session.
+fn unless_not_served<T>(result: Result<T, SessionError>) -> Result<(), Error> {
+    match result {
+        Ok(_) | Err(SessionError::NotServed { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn bounds(first: usize, end: usize) -> (Bound<&'static str>, Bound<&'static str>) {
+    let start = Bound::Included(Setting::bound(first));
+    match end {
+        // As in a span, where an empty end stands for no end.
+        _ if end == first => (start, Bound::Excluded("")),
+        POSITIONS => (start, Bound::Unbounded),
+        _ => (start, Bound::Excluded(Setting::bound(end))),
+    }
+}
+
+impl Server {
+    pub(super) fn new(setting: Setting, node: Node) -> Self {
+        let name_at = |position: usize| {
+            let prefix = ["b", "d", "f", "h"][position];
+            let mut names = (0..).map(|number| format!("{prefix}/{number:038}"));
+            let is_there = |name: &String| node.slot_of(name) == Some(position as u32);
+            let name = names.find(|name| setting.routing == Routing::Ranges || is_there(name));
+            name.expect("each slot has a name")
+        };
+        Self {
+            setting,
+            rows: std::array::from_fn(name_at),
+            index: node.space(name_at(0)),
+            node,
+            now: Cell::new(0),
+            generation: Cell::new(0),
+            asked: Cell::new(0),
+            confirmed: Cell::new(0),
+        }
+    }
+
+    pub(super) async fn answer(&self, holder: Holder, call: &Call) -> Answer {
+        let positions = call.positions(self.setting);
+        let before = self.standing(&positions);
+        let has_no_shard = !self.setting.forwards && self.node.shards().is_empty();
+        let answer = match self.carry_out(holder, call).await {
+            Ok(answer @ Answer::Granted(..)) => return answer,
+            Ok(answer) if matches!(call, Call::Prepare(..)) => return answer,
+            Ok(Answer::InForce(_) | Answer::Ended { error: None, .. }) if has_no_shard => {
+                return Answer::OkWithoutShard;
+            }
+            Ok(answer) => answer,
+            Err(error) => Answer::Refused(error),
+        };
+        if self.confirm(&positions, before).await { answer } else { Answer::Unconfirmed }
+    }
+
+    fn standing(&self, positions: &Range<usize>) -> Standing {
+        let mut epochs = [0; POSITIONS];
+        let are_open = positions.clone().all(|position| {
+            let shard = self.node.route(&self.rows[position]);
+            let open = shard.filter(|shard| shard.state == ShardState::Open);
+            epochs[position] = open.map_or(0, |shard| shard.epoch);
+            epochs[position] > 0
+        });
+        Standing { generation: self.generation.get(), epochs: are_open.then_some(epochs) }
+    }
+
+    /// Whether the node has led these positions since `before`, and all its changes there are
+    /// durable.
+    async fn confirm(&self, positions: &Range<usize>, before: Standing) -> bool {
+        if before.epochs.is_none() {
+            return false;
+        }
+        let flush = self.node.flush(self.setting.span(positions));
+        let asked = self.now.get();
+        let barrier = poll_fn(|context| {
+            if self.confirmed.get() >= asked || self.generation.get() != before.generation {
+                return Poll::Ready(());
+            }
+            self.asked.set(self.now.get());
+            context.waker().wake_by_ref();
+            Poll::Pending
+        });
+        barrier.await;
+        flush.await.is_ok() && self.standing(positions) == before
+    }
+
+    async fn carry_out(&self, holder: Holder, call: &Call) -> Result<Answer, Error> {
+        let epoch = self.epoch_at(call.positions(self.setting).start);
+        let error = match *call {
+            Call::Lock(lock) => return self.lock(holder, lock).await,
+            Call::Heartbeat(target, token) => return self.heartbeat(holder, target, token).await,
+            Call::Prepare(target, ref tokens) => return self.prepare(holder, target, tokens).await,
+            Call::Holders(target) => return Ok(Answer::Holders(self.holders(target)?)),
+            Call::Rollback(Lock { step, .. }, _) => {
+                unless_left(self.part(holder).rollback(step..step + 1).await)?;
+                None
+            }
+            Call::Release(Target::Row(row), token) => {
+                self.node.release(&self.rows[row], token).err().map(Error::from)
+            }
+            Call::Release(Target::Range(..), _) => unreachable!("only a transaction has ranges"),
+            Call::Commit(_, ref locks) => {
+                let named = locks.iter().map(|&(target, token)| (self.key(target), token));
+                match self.part(holder).commit(named).await {
+                    committed if locks.is_empty() => unless_left(committed).err(),
+                    committed => committed.err().map(Error::from),
+                }
+            }
+            Call::Abort(_) if holder.kind == Kind::Transaction => {
+                unless_left(self.part(holder).abort().await).err()
+            }
+            Call::Abort(_) => unless_not_served(self.session(holder)?.close_async().await).err(),
+        };
+        match error {
+            Some(error) if error.remedy() != Remedy::Over => Err(error),
+            error => Ok(Answer::Ended { epoch, error }),
+        }
+    }
+
+    fn epoch_at(&self, position: usize) -> u64 {
+        self.node.route(&self.rows[position]).map_or(0, |shard| shard.epoch)
+    }
+
+    fn key(&self, target: Target) -> Key {
+        match target {
+            Target::Row(row) => self.node.key(&self.rows[row]),
+            Target::Range(first, end) => self.index.byte_key(bounds(first, end)),
+        }
+    }
+
+    fn part(&self, holder: Holder) -> TransactionPart<'_> {
+        let ttl = self.setting.ttl;
+        let part = self.node.transaction_by_id(HolderId::new(holder.owner, 1), duration(ttl));
+        let part = part.with_age(holder.age);
+        if holder.renews_itself { part.auto_renew(duration(MAX_HOLD * ttl)) } else { part }
+    }
+
+    fn session(&self, holder: Holder) -> Result<tenure::Session<'_>, Error> {
+        let id = HolderId::new(holder.owner, 1);
+        Ok(self.node.session_by_id(id, duration(self.setting.ttl))?)
+    }
+
+    async fn lock(&self, holder: Holder, lock: Lock) -> Result<Answer, Error> {
+        let Lock { target, mode, waits, .. } = lock;
+        let part = self.part(holder).at_step(lock.step);
+        let token = match (holder.kind, target) {
+            (Kind::Transaction, Target::Row(row)) if waits => part.lock(&self.rows[row], mode).await?,
+            (Kind::Transaction, Target::Row(row)) => part.try_lock(&self.rows[row], mode)?,
+            (_, Target::Range(first, end)) if waits => {
+                part.lock_byte_range(&self.index, bounds(first, end), mode).await?
+            }
+            (_, Target::Range(first, end)) => {
+                part.try_lock_byte_range(&self.index, bounds(first, end), mode)?
+            }
+            (kind, Target::Row(row)) => {
+                let name = &self.rows[row];
+                let acquire = match kind {
+                    Kind::Session => self.session(holder)?.acquire(name),
+                    _ => self.node.acquire(name, holder.owner, duration(self.setting.ttl)),
+                };
+                let acquire = acquire.mode(mode);
+                let lease = if waits { acquire.await } else { acquire.try_now() };
+                lease?.detach()
+            }
+        };
+        let until = if lock.is_durable { Some(self.durable(target, token).await?) } else { None };
+        Ok(Answer::Granted(token, until))
+    }
+
+    async fn heartbeat(
+        &self,
+        holder: Holder,
+        target: Target,
+        token: Option<FencingToken>,
+    ) -> Result<Answer, Error> {
+        match (holder.kind, target, token) {
+            (Kind::Lease, Target::Row(row), Some(token)) => {
+                self.node.renew(&self.rows[row], token, duration(self.setting.ttl))?;
+            }
+            (Kind::Session, ..) => unless_not_served(self.session(holder)?.keep_alive_async().await)?,
+            _ => unless_left(self.part(holder).keep_alive().await)?,
+        }
+        Ok(Answer::InForce(match token {
+            Some(token) => Some(self.durable(target, token).await?),
+            None => None,
+        }))
+    }
+
+    async fn prepare(
+        &self,
+        holder: Holder,
+        target: Target,
+        tokens: &[FencingToken],
+    ) -> Result<Answer, Error> {
+        let key = self.key(target);
+        self.part(holder).prepare(tokens.iter().map(|&token| (key, token))).await?;
+        // An upgrade that was rolled back has left the lock a token that the caller may not know.
+        let holders = self.holders(target).unwrap_or_default();
+        let own = holders.iter().find(|listed| listed.owner == holder.owner);
+        Ok(Answer::InForce(match own {
+            Some(own) => self.durable(target, own.token).await.ok(),
+            None => None,
+        }))
+    }
+
+    fn holders(&self, target: Target) -> Result<Vec<Listed>, Error> {
+        let holders = match target {
+            Target::Row(row) => self.node.holders(&self.rows[row])?,
+            Target::Range(..) => self.node.holders(self.key(target))?,
+        };
+        let listed = |holder: &tenure::Holder| Listed {
+            owner: holder.owner.0,
+            token: holder.token,
+            mode: holder.mode,
+        };
+        Ok(holders.iter().map(listed).collect())
+    }
+
+    async fn durable(&self, target: Target, token: FencingToken) -> Result<Tick, Error> {
+        let durable = match target {
+            Target::Row(row) => self.node.durable(&self.rows[row], token),
+            Target::Range(..) => self.node.durable(self.key(target), token),
+        };
+        Ok(self.tick_of(durable.await?))
+    }
+
+    /// The tick of a time on this node's clock. One that has passed counts as the start of the run.
+    fn tick_of(&self, time: Timestamp) -> Tick {
+        let left = time.checked_duration_since(self.node.now());
+        left.map_or(0, |left| self.now.get() + (left.as_nanos() / TICK.as_nanos()) as Tick)
+    }
+}
+
+impl Call {
+    /// The positions whose node has to answer.
+    pub(super) fn positions(&self, setting: Setting) -> Range<usize> {
+        match *self {
+            Self::Lock(Lock { target, .. })
+            | Self::Heartbeat(target, _)
+            | Self::Prepare(target, _)
+            | Self::Release(target, _)
+            | Self::Holders(target) => setting.positions_of(target),
+            Self::Rollback(_, position) | Self::Commit(position, _) | Self::Abort(position) => {
+                position..position + 1
+            }
+        }
+    }
+}

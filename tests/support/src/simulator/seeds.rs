@@ -1,0 +1,223 @@
+//! Runs the cases that seeds decode to, and reports a failure with the shortest case that it finds
+//! for the same fault.
+//!
+//! `TENURE_TEST_SEED=17` runs that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of
+//! seeds.
+
+use std::cell::RefCell;
+use std::marker::PhantomData;
+use std::sync::{Once, mpsc};
+use std::time::Duration;
+use std::{panic, thread};
+
+use super::remote::{self, Fault, Log, Plan};
+use super::script::{Acquisition, Begin, Options, Script, Step};
+use super::{Notes, Subject};
+
+/// A case that takes longer is in a deadlock. It is not shrunk.
+const PATIENCE: Duration = Duration::from_secs(60);
+const HANGS: &str = "the run does not end";
+/// So many failures are shrunk. Of the others, only the seeds and the faults are listed.
+const REPORTS: usize = 3;
+
+/// One run of the simulator. Any part of its steps makes a case too.
+pub trait Case: Clone + Send + 'static {
+    type Step: Copy + std::fmt::Debug;
+
+    /// Panics at a fault.
+    fn run(&self) -> Notes;
+
+    /// Its subject and its options.
+    fn describe(&self) -> String;
+
+    fn steps(&mut self) -> &mut Vec<Self::Step>;
+
+    /// The same step without options, if it has any.
+    fn plain(_step: Self::Step) -> Option<Self::Step> {
+        None
+    }
+}
+
+impl Case for (Script, Subject) {
+    type Step = Step;
+
+    fn run(&self) -> Notes {
+        super::run(&self.0, self.1)
+    }
+
+    fn describe(&self) -> String {
+        format!("{:?}, {:?}", self.1, self.0.setting)
+    }
+
+    fn steps(&mut self) -> &mut Vec<Step> {
+        &mut self.0.steps
+    }
+
+    fn plain(step: Step) -> Option<Step> {
+        match step {
+            Step::Acquire(slot, acquisition) => {
+                Some(Step::Acquire(slot, Acquisition { options: Options::default(), ..acquisition }))
+            }
+            Step::Lock(slot, begin, target, mode, waits) => {
+                Some(Step::Lock(slot, Begin { max_hold: 0, ..begin }, target, mode, waits))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A plan for remote callers, on that kind of log.
+pub struct Remote<L>(pub Plan, PhantomData<fn() -> L>);
+
+impl<L> Remote<L> {
+    /// The bytes of a plan, which make some 50 faults.
+    const BYTES: usize = 400;
+
+    pub fn of_seed(seed: u64) -> Self {
+        Self(Plan::from_bytes(&bytes(seed, Self::BYTES)), PhantomData)
+    }
+}
+
+impl<L> Clone for Remote<L> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone(), PhantomData)
+    }
+}
+
+impl<L: Log + 'static> Case for Remote<L> {
+    type Step = Fault;
+
+    fn run(&self) -> Notes {
+        remote::run::<L>(&self.0).0
+    }
+
+    fn describe(&self) -> String {
+        format!("{:?}", self.0.setting)
+    }
+
+    fn steps(&mut self) -> &mut Vec<Fault> {
+        &mut self.0.faults
+    }
+}
+
+thread_local! {
+    /// The last panic of this thread, while it runs a case.
+    static FAILURE: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+fn variable(name: &str) -> Option<u64> {
+    let value = std::env::var(name).ok()?;
+    Some(value.parse().expect("the variable is a number"))
+}
+
+pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
+    // Seeds that are close together would make similar choices.
+    let mut rng = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    (0..length).map(|_| rng.u8(..)).collect()
+}
+
+/// Runs a case on a thread of its own. Returns a panic as its location and message, instead of
+/// printing it.
+fn check(case: &impl Case) -> Result<Notes, String> {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            FAILURE.with_borrow_mut(|failure| match failure {
+                Some(failure) => *failure = info.to_string(),
+                None => print(info),
+            });
+        }));
+    });
+    let case = case.clone();
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || {
+        FAILURE.set(Some(String::new()));
+        let result = panic::catch_unwind(panic::AssertUnwindSafe(|| case.run()));
+        sender.send(result.map_err(|payload| {
+            // The hook does not see the panic of a waker.
+            let seen = FAILURE.take().filter(|failure| !failure.is_empty());
+            seen.or_else(|| payload.downcast_ref::<&str>().map(ToString::to_string))
+                .unwrap_or_default()
+        }))
+    });
+    receiver.recv_timeout(PATIENCE).unwrap_or_else(|_| Err(HANGS.to_owned()))
+}
+
+/// Leaves out steps and options for as long as the case fails at the same location.
+fn shrink<C: Case>(mut case: C, mut failure: String) -> (C, String) {
+    let mut keeps_failing = |case: &mut C, shorter: C| match check(&shorter) {
+        Err(new) if new.lines().next() == failure.lines().next() => {
+            *case = shorter;
+            failure = new;
+            true
+        }
+        _ => false,
+    };
+    for length in [64, 16, 4, 1, 2, 1, 1] {
+        let mut at = 0;
+        while at < case.steps().len() {
+            let mut shorter = case.clone();
+            shorter.steps().drain(at..case.steps().len().min(at + length));
+            if !keeps_failing(&mut case, shorter) {
+                at += length;
+            }
+        }
+    }
+    for at in 0..case.steps().len() {
+        if let Some(plain) = C::plain(case.steps()[at]) {
+            let mut simpler = case.clone();
+            simpler.steps()[at] = plain;
+            keeps_failing(&mut case, simpler);
+        }
+    }
+    (case, failure)
+}
+
+fn report(seed: u64, case: impl Case, failure: String) -> String {
+    if failure == HANGS {
+        return format!("seed {seed} fails on {}: {failure}", case.describe());
+    }
+    let (mut case, failure) = shrink(case, failure);
+    let lines: Vec<_> = case.steps().iter().map(|step| format!("    {step:?}")).collect();
+    format!("seed {seed} fails in {} steps, on {}\n{}\n{failure}", lines.len(), case.describe(), lines.join("\n"))
+}
+
+/// Runs the cases of so many percent of the seeds. Each of the `events` has to happen in one.
+pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> Vec<C>) {
+    let count = variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 });
+    let only = variable("TENURE_TEST_SEED");
+    let seeds = only.map_or(0..(count * percent).div_ceil(100), |seed| seed..seed + 1);
+    let mut notes = Notes::new();
+    let mut failed = vec![];
+    for seed in seeds {
+        for case in cases(seed) {
+            match check(&case) {
+                Ok(new) => notes.extend(new),
+                // For a patch of `tests/teeth`, the first failure is enough.
+                Err(failure) if std::env::var_os("TENURE_BROKEN").is_some() => {
+                    panic!("seed {seed} fails on {}: {failure}", case.describe());
+                }
+                Err(failure) if failed.len() < variable("REPORTS").map_or(REPORTS, |n| n as usize) => failed.push(report(seed, case, failure)),
+                Err(failure) => failed.push(format!("seed {seed} fails: {}", failure.lines().nth(1).unwrap_or(&failure))),
+            }
+        }
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n\n"));
+    let missing: Vec<_> = events.iter().filter(|event| !notes.contains(*event)).collect();
+    assert!(missing.is_empty() || count < 100 || only.is_some(), "never happened: {missing:?}");
+}
+
+/// Runs the remote callers of each seed on that kind of log.
+pub fn simulate_remote_callers<L: Log + 'static>() {
+    let events = [remote::EVENTS, &remote::KNOWN_FAILURES].concat();
+    simulate(100, &events, |seed| vec![Remote::<L>::of_seed(seed)]);
+}
+
+/// Checks that some seeds give the same messages and tokens in each run.
+pub fn assert_seeds_replay<L: Log>() {
+    for seed in 0..variable("TENURE_TEST_SEEDS").map_or(5, |count| count.div_ceil(20)) {
+        let Remote(plan, _) = Remote::<L>::of_seed(seed);
+        assert_eq!(remote::run::<L>(&plan), remote::run::<L>(&plan), "seed {seed}");
+    }
+}
