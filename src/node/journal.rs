@@ -187,7 +187,8 @@ impl Journal {
     /// epoch there, or a higher one. The error of [`apply`](Self::apply) if it lacks an entry.
     /// [`NoAuthority`](ShardError::NoAuthority) and [`OutOfMemory`](ShardError::OutOfMemory).
     pub fn lead(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        self.0.node.handler().lead(&self.0.log, &span.into(), epoch)
+        let changer = self.0.node.changer()?;
+        changer.lead(&self.0.log, &span.into(), epoch)
     }
 
     /// Closes all shards that the journal leads. Call it when the node is no longer the leader of

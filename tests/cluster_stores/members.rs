@@ -203,6 +203,7 @@ fn the_node_of_a_member_refuses_each_change_of_its_shards() {
         node.export(0..2, 9).map(drop),
         node.thaw(0..2, 9),
         node.close(0..2),
+        tenure::node::Journal::new(&node).lead(4..6, 9),
     ];
     for (call, answer) in answers.into_iter().enumerate() {
         assert_eq!(

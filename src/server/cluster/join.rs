@@ -207,15 +207,11 @@ async fn join_store(
         .term(options.term)
         .join()
         .await;
-    joined.map_err(|error| {
-        refused(
-            if matches!(error, ClusterError::OtherTerm { .. }) {
-                "term"
-            } else {
-                "store"
-            },
-            error,
-        )
+    joined.map_err(|error| match error {
+        ClusterError::OtherTerm { .. } => refused("term", error),
+        // The library's advice names a call that the server does not have.
+        ClusterError::RolledBack { .. } => refused("store", ROLLED_BACK),
+        _ => refused("store", error),
     })
 }
 
