@@ -22,8 +22,13 @@ use crate::{FencingToken, Key, OwnerId};
 pub enum AcquireError {
     /// A live lease holds the key.
     ///
-    /// If `owner` is the caller itself, an earlier request was granted and its response was lost.
-    /// The caller then already holds the lease of that `token`.
+    /// This is no grant, not even if `owner` is the caller itself. That lease may have another
+    /// mode, a release of it may be on its way, or it may belong to a wait that is about to be
+    /// cancelled. So never work under that `token`.
+    ///
+    /// After a lost reply, wait for the lease to expire. If no other request has had that owner,
+    /// you can release it by its token instead. Then ask again. A request of a
+    /// [transaction by id](crate::Node::transaction_by_id) needs neither: its repeat gets the lock.
     Held {
         /// The owner of that lease.
         owner: OwnerId,
@@ -175,6 +180,9 @@ pub enum AcquireError {
     /// The node routes by [ranges](crate::node::Routing::Ranges), and the key has no bytes: it is a
     /// tuple, a negative number, or the [`Key`] of a long name.
     Unroutable,
+    /// The range begins behind its end, or ends before the empty string. A lock on it would exclude
+    /// no other one. Unlike the end of a [`Span`](crate::node::Span), `""` does not mean "no end".
+    BackwardsRange,
 }
 
 impl AcquireError {
@@ -520,6 +528,7 @@ pub enum BuildError {
 }
 
 impl fmt::Display for AcquireError {
+    #[expect(clippy::too_many_lines, reason = "one message for each variant")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Held {
@@ -529,7 +538,7 @@ impl fmt::Display for AcquireError {
             } => write!(
                 f,
                 "the key is held by owner {owner} with token {token} for another {remaining:?}: \
-                 try again then, or use that token if you are that owner"
+                 try again then, or wait with `acquire`"
             ),
             Self::TtlTooShort { ttl, min } => too_short(f, *ttl, *min),
             Self::TtlTooLong { ttl, max } => too_long(f, *ttl, *max),
@@ -613,6 +622,10 @@ impl fmt::Display for AcquireError {
             Self::Prepared => f.write_str("the transaction is prepared, and takes no more locks: commit or restart it"),
             Self::AcrossShards => f.write_str(
                 "the range lies in several shards: lock a part of it in each, by the spans that `route` returns",
+            ),
+            Self::BackwardsRange => f.write_str(
+                "the range ends before it begins, so a lock on it would exclude nothing: swap its bounds, or write \
+                 `start..` for a range without an end",
             ),
             Self::Unroutable => f.write_str(
                 "this node routes by the bytes of keys, and this key has none: pass a string, a slice or an unsigned \

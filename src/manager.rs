@@ -74,7 +74,7 @@ use crate::engine::{Engine, Located, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::lease::{bad_ttl, release_error, renew_error};
 use crate::queue::PlainRequest;
-use crate::routing::{NotServed, SlotGate};
+use crate::routing::{NotServed, ShardState, SlotGate};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
@@ -250,8 +250,7 @@ impl LockManager {
     /// # Errors
     ///
     /// - [`AcquireError::Held`] if the key is held. It has the owner, the token and the remaining
-    ///   time of that lease. If the owner is the caller itself, an earlier request was granted, and
-    ///   its answer was lost.
+    ///   time of that lease. It is no grant, not even if the owner is the caller itself.
     /// - [`AcquireError::Delayed`] if the key is in a lock-delay or minimum hold after its last
     ///   lease.
     /// - [`AcquireError::TtlTooShort`] and [`AcquireError::TtlTooLong`] if the TTL is out of range.
@@ -677,7 +676,12 @@ impl LockManager {
         self.in_shard(raw, &key, || {
             let now = self.engine.time.now();
             let revoked = self.engine.leases().revoke(raw, now);
-            let first = revoked.first().ok_or(RevokeError::NotHeld)?;
+            let Some(first) = revoked.first() else {
+                // After a lapse, another node may have granted the key.
+                let known = self.engine.terms().check_known(raw).err();
+                let lapse = known.filter(|refusal| refusal.state == ShardState::Open);
+                return Err(lapse.map_or(RevokeError::NotHeld, Into::into));
+            };
             Ok(self.holder_of(first, now))
         })
     }
@@ -810,34 +814,32 @@ impl LockManager {
         live.then(|| Holder::of(&self.engine, seen, now))
     }
 
-    /// A live lease as it may be reported: capped at the end of its term, and `None` if all of it
-    /// is exported.
+    /// A live lease as it may be reported: capped at the end of its term. That end may have passed.
     #[inline]
-    fn confirmed(&self, holder: Holder) -> Option<Holder> {
+    fn capped(&self, holder: Holder) -> Holder {
         let (engine, time) = (&*self.engine, &self.engine.time);
         if !time.is_confined() {
-            return Some(holder);
+            return holder;
         }
-        let lock = (holder.key, holder.token.get());
-        let until = engine
-            .authority()
-            .confirm(lock, time.tick_of(holder.deadline.as_nanos()))?;
-        let is_here = !engine.transactions().in_part().is_exported(lock)
-            || engine.spaces().has_piece_of(lock);
-        is_here.then(|| Holder {
-            deadline: time.start_of(until),
-            remaining: holder.remaining.saturating_sub(
-                holder
-                    .deadline
-                    .saturating_duration_since(time.start_of(until)),
-            ),
+        let term_end = engine.authority().term_end(holder.key, holder.token.get());
+        let deadline = time.start_of(time.tick_of(holder.deadline.as_nanos()).min(term_end));
+        let cut_off = holder.deadline.saturating_duration_since(deadline);
+        Holder {
+            deadline,
+            remaining: holder.remaining.saturating_sub(cut_off),
             ..holder
-        })
+        }
     }
 
+    /// Describes a lease for a list of all, if it is live and not wholly exported.
     fn live(&self, seen: &Seen, now: u64) -> Option<Holder> {
-        let live = seen.contents.deadline > self.engine.time.tick_of(now);
-        self.confirmed(live.then(|| Holder::of(&self.engine, seen, now))?)
+        let engine = &*self.engine;
+        let lock = (seen.contents.key, seen.contents.token);
+        let has_left = engine.time.is_confined()
+            && engine.transactions().in_part().is_exported(lock)
+            && !engine.spaces().has_piece_of(lock);
+        let is_live = seen.contents.deadline > engine.time.tick_of(now);
+        (is_live && !has_left).then(|| self.capped(Holder::of(engine, seen, now)))
     }
 }
 

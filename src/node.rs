@@ -302,7 +302,14 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`NotServed`] if the key's shard is not open.
+    /// [`NotServed`] if this node can't know the answer:
+    ///
+    /// - The key's shard is not open.
+    /// - It is [`Open`](ShardState::Open), but its term has lapsed. Another node may have granted
+    ///   the key.
+    /// - Under [`Routing::Ranges`], the [key of a range](crate::Space::key) does not tell its
+    ///   shard. If the node has no such lock and does not serve all keys, the state is
+    ///   [`Unrouted`](ShardState::Unrouted). Try to lock the range instead.
     pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
         self.read(&key, || self.locks.holder(&key))
     }
@@ -311,7 +318,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`NotServed`] if the key's shard is not open.
+    /// Those of [`holder`](Self::holder).
     pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
         self.read(&key, || self.locks.holders(&key))
     }
@@ -321,8 +328,8 @@ impl Node {
         let (shards, key) = (self.locks.engine().shards(), self.key(named));
         let (_pin, spaces) = (shards.pin(key, named), self.locks.engine().spaces());
         let check = || match spaces.of(key) {
-            Some(space) => spaces.holders(&space, key).map(drop),
-            None => shards.check(key),
+            Some(space) => spaces.check_known(&space, key),
+            None => self.locks.engine().terms().check_known(key),
         };
         loop {
             let before = self.handler().routes.generation();

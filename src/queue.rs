@@ -68,7 +68,7 @@ pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed};
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::Light;
-pub(crate) use self::part::{Part, Steps, fingerprint};
+pub(crate) use self::part::{Asking, Part, Steps, fingerprint};
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, LeaseOptions, PlainRequest, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;

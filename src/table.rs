@@ -350,9 +350,6 @@ pub(crate) struct Table<L: Layout> {
     pub(crate) expired: Option<Mutex<Vec<Contents>>>,
     /// The shards, if this is the table of a node (rule N).
     pub(crate) routes: Option<Routes>,
-    /// Some shard is frozen, so a lease in the table may be a copy of one that has moved. It is set
-    /// before that gate closes, and cleared after the shard's leases are gone or served again.
-    pub(crate) has_frozen: AtomicBool,
     /// The shards have a limit on their leases.
     pub(crate) counts_leases: bool,
     /// The engine has a limit on its leases (`loan.rs`).
@@ -381,7 +378,6 @@ impl<L: Layout> Table<L> {
             exact: false,
             expired: None,
             routes: None,
-            has_frozen: AtomicBool::new(false),
             counts_leases: false,
             needs_slots: false,
             names: None,

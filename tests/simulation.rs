@@ -122,7 +122,9 @@ const JOURNAL_EVENTS: &[&str] = &[
 
 /// Runs the scripts of each seed. It takes so many percent of the seeds.
 fn simulate(percent: u64, events: &[&str], runs: impl Fn(Script) -> Vec<(Script, Subject)>) {
-    seeds::simulate(percent, events, |seed| runs(Script::from_bytes(&seeds::bytes(seed, BYTES))));
+    seeds::simulate(percent, events, |seed| {
+        runs(Script::from_bytes(&seeds::bytes(seed, BYTES)))
+    });
 }
 
 fn on_subjects(script: &Script, has_journals: bool) -> Vec<(Script, Subject)> {

@@ -393,7 +393,15 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         }
         drop(calls);
         sent.retain(|(_, call)| {
-            let verdict = self.receive_if_here(call);
+            let verdict = if engine.transactions().has_taken_back(call) {
+                Some(Verdict::Done {
+                    left: Ok(0),
+                    next: None,
+                    stamp: None,
+                })
+            } else {
+                self.receive_if_here(call)
+            };
             verdict
                 .map(|verdict| self.answer(call.origin, call.number, verdict))
                 .is_none()

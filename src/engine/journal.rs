@@ -40,13 +40,14 @@
 //!    exclude each other.
 //! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock
 //!    ends earlier there.
-//! 6. A deposed leader's wounds end no lock of a prepared transaction (`transactions/takeover.rs`).
+//! 6. A lead takes its notes and its uncommitted changes with it when it ends. A deposed leader's
+//!    wounds end no lock of a prepared transaction (`transactions/takeover.rs`).
 //!
 //! # Locks
 //!
-//! In their order: the node's lock for changes of shards; a journal's state; the call of a
-//! transaction; a queue or a space; the notes of all threads; the map of shards; a journal's inbox.
-//! No waker runs under any of them.
+//! In their order: the node's lock for changes of shards; a journal's state; the calls of
+//! holders; the call of a transaction; a queue or a space; the notes of all threads; the map of
+//! shards; a journal's inbox. No waker runs under any of them.
 
 mod cut;
 mod delta;
@@ -69,8 +70,8 @@ pub(crate) use self::delta::{
 };
 use self::image::Image;
 use self::notes::Inbox;
-pub(super) use self::notes::note_range;
 pub(crate) use self::notes::{Core, RangeChange};
+pub(super) use self::notes::{note_range, note_waiter};
 pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;

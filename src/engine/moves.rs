@@ -82,12 +82,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     /// Runs a change of shards; see the head of this file.
     fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
         let _postponed = postpone();
-        let mut frozen = self.engine.moves.0.lock();
-        let result = change(&mut frozen);
-        // Partner: `Table::may_refuse`.
-        let has_frozen = &self.engine.table.has_frozen;
-        has_frozen.store(!frozen.is_empty(), Ordering::Release);
-        result
+        change(&mut self.engine.moves.0.lock())
     }
 
     /// The spans in their order, each once, if all are shards in one of these states.
@@ -106,7 +101,6 @@ impl<L: Layout> NodeHandler<'_, L> {
     /// Closes the gate of a shard, and returns the refusal that its callers get from now on.
     fn shut(self, span: &Span, state: ShardState) -> NotServed {
         let mut shut = None;
-        self.engine.table.has_frozen.store(true, Ordering::SeqCst);
         self.routes.change(span, |map| {
             map.update(span, |record| {
                 record.gate = record.gate.with_state(state);
@@ -335,7 +329,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         }
         let refusal = self.shut(span, ShardState::Closed);
         if let Some(log) = journal {
-            log.closed(span, refusal);
+            self.journals().end_lead(&log, span, refusal);
         }
         // A call that has found the shard open must still find its lease.
         self.routes.await_calls();
@@ -436,14 +430,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         let leases = export.content.leases.iter();
         let permits = leases.filter(|lease| matches!(lease.mode, Mode::Permit { .. }));
         let permits: Vec<_> = permits.map(Saved::name).collect();
-        let join = |saved| {
-            if journal.is_some() {
-                transactions.forget_uncommitted(saved, export);
-            }
-            (saved, transactions.import(saved, span, &permits))
-        };
+        let join = |saved| (saved, transactions.import(saved, span, &permits));
         let parts: Vec<_> = export.holders.transactions.iter().map(join).collect();
-        let join = |saved| Some((saved, sessions.import(saved, span)?));
+        let join = |saved| Some((saved, sessions.import(saved, span, journal.is_some())?));
         let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
         // The image has their deadlines, so it needs their heartbeats, with or without a lease.
         for (_, core) in joined.iter().filter(|_| journal.is_some()) {

@@ -29,7 +29,7 @@ use super::thread_state::ThreadState;
 use super::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
-use crate::routing::{NotServed, Router, ShardState, Span};
+use crate::routing::{Gate, NotServed, Router, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Ordering, facade};
 use crate::table::{Ask, Layout, Refused, Table};
@@ -195,6 +195,27 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             }),
             _ => Ok(()),
         }
+    }
+
+    /// For a lock in a space that this node does not have. Under `Ranges`, its key does not tell its
+    /// shard. But that shard has the token's epoch or a later one, so it is elsewhere if no shard
+    /// here has.
+    #[cold]
+    pub(crate) fn check_token(self, token: u64) -> Result<(), NotServed> {
+        let Some(routes) = self.routes().filter(|routes| routes.has_ranges()) else {
+            return Ok(());
+        };
+        let may_have = |gate: Gate| {
+            gate.state() != ShardState::Closed && token <= routes.last_token(gate.epoch())
+        };
+        if routes.map().iter().any(|record| may_have(record.gate)) || routes.serves_all_keys() {
+            return Ok(());
+        }
+        let epoch = routes.map().iter().map(|record| record.gate.epoch()).max();
+        Err(NotServed {
+            state: ShardState::Closed,
+            epoch: epoch.unwrap_or(0),
+        })
     }
 
     /// Whether the key's leases here are only copies of exported ones, or have left

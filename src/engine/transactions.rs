@@ -8,7 +8,7 @@
 //! | `locks.rs` | operations on one lock, of a key or of a space |
 //! | `parts.rs`, `listed.rs` | on a node: calls by id; calls for one lock of a part |
 //! | `moves.rs`, `publishers.rs` | exports and imports |
-//! | `takeover.rs` | a journal's record overrules the state of a deposed leader |
+//! | `takeover.rs` | the end of a lead takes back what the leader had not committed |
 
 mod listed;
 mod locks;
@@ -32,7 +32,7 @@ use super::call::{Answers, Call, Member, Op};
 use super::journal::Commit;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{HolderCache, LockName, Phase, Published, TransactionCore};
-use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
+use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard};
 use crate::table::Layout;
 use crate::types::{HolderId, Key, OwnerId};
 
@@ -48,6 +48,8 @@ const ID_BITS: u32 = 48;
 pub(super) struct Transactions {
     stripes: Box<[CachePadded<Mutex<Stripe>>]>,
     parts: ById<TransactionCore>,
+    /// Set before the first part is added.
+    has_parts: AtomicBool,
     /// Held from the check that a lock is of no other transaction until it is published. It comes
     /// before all other locks.
     resuming: Mutex<()>,
@@ -66,6 +68,7 @@ impl Transactions {
         Self {
             stripes: (0..1 << STRIPE_BITS).map(stripe).collect(),
             parts: ById::default(),
+            has_parts: AtomicBool::new(false),
             resuming: Mutex::new(()),
         }
     }

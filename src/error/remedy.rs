@@ -76,7 +76,8 @@ remedies!(AcquireError, NotServed:
     Retry for Held | CapacityExceeded | AuthorityLost | TokensNotReserved | QueueFull | Delayed | TimedOut | ShardFull
         | EpochExhausted;
     Over for Deadlock | SessionOver | Lapsed | Closed | Aborted | TooYoung;
-    Fix for TtlTooShort | TtlTooLong | TokensExhausted | Permits | NotInSpace | Prepared | AcrossShards | Unroutable);
+    Fix for TtlTooShort | TtlTooLong | TokensExhausted | Permits | NotInSpace | Prepared | AcrossShards | Unroutable
+        | BackwardsRange);
 remedies!(SessionError, NotServed: Retry for AuthorityLost; Over for Over | Closed);
 remedies!(TransactionError:
     Elsewhere for Moved;

@@ -8,12 +8,18 @@ use crate::engine::Seen;
 use crate::engine::metrics::Histograms;
 use crate::error::Cycle;
 use crate::manager::{Events, Lost};
+use crate::queue::Signal;
+use crate::routing::ShardState;
 use crate::snapshot::{Holder, KeySnapshot, WaitEdge};
-use crate::types::{FencingToken, Key, ToKey};
+use crate::types::{FencingToken, Key, Loss, ToKey};
 
 impl LockManager {
     /// Returns the live lease of `key`, if there is one. Of several leases, returns the one that
     /// lasts longest.
+    ///
+    /// While a term has lapsed, or the key's shard is on its way to another node, this is the last
+    /// holder that the manager knows of. After a lapse, its `remaining` time is zero.
+    /// [`Node::holder`](crate::Node::holder) fails then instead.
     #[must_use]
     pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
         let engine = &*self.engine;
@@ -28,7 +34,7 @@ impl LockManager {
                     .max_by_key(|seen| seen.contents.deadline)?,
             };
             if let Some(holder) = self.still_live(&seen) {
-                return self.confirmed(holder);
+                return Some(self.capped(holder));
             }
         }
     }
@@ -42,10 +48,7 @@ impl LockManager {
             // If one is over, others may have come since.
             let live = seen.iter().map(|seen| self.still_live(seen));
             if let Some(live) = live.collect::<Option<Vec<_>>>() {
-                return live
-                    .into_iter()
-                    .filter_map(|holder| self.confirmed(holder))
-                    .collect();
+                return live.into_iter().map(|holder| self.capped(holder)).collect();
             }
         }
     }
@@ -54,7 +57,8 @@ impl LockManager {
     ///
     /// Like [`Lease::lost`](crate::Lease::lost), for leases with a guard elsewhere, or without one.
     /// If the lease was over before this call, the result is [`Revoked`](crate::Loss::Revoked),
-    /// however it ended.
+    /// however it ended. On a node that does not have the key's shard, it is
+    /// [`Moved`](crate::Loss::Moved).
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
@@ -62,6 +66,15 @@ impl LockManager {
             return lock.lost();
         }
         let _pin = engine.shards().pin(name.key, &key);
+        if engine
+            .shards()
+            .check(name.key)
+            .is_err_and(|refusal| refusal.state == ShardState::Closed)
+        {
+            let signal = Signal::new();
+            signal.set(Loss::Moved);
+            return Lost::new(signal).of(engine);
+        }
         Lost::new(engine.queues().signal(&name, u64::MAX)).of(engine)
     }
 

@@ -16,6 +16,14 @@ use crate::types::{Interval, Key, Mode, OwnerId};
 /// The steps at which a lock was asked for, each with its mode.
 pub(crate) type Steps = Vec<(u64, Mode)>;
 
+/// A request that has no answer yet, or whose task has not seen it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Asking {
+    pub(crate) key: Key,
+    pub(crate) step: u64,
+    pub(crate) mode: Mode,
+}
+
 /// See the head of this file. It is under the mutex of its transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
@@ -50,8 +58,9 @@ pub(crate) struct Part {
     pub(crate) wounded: Box<[LockName]>,
     /// It is forgotten after this tick, unless it has a live lock.
     pub(crate) kept_until: u64,
-    /// The step of the request that is running. One request at a time asks for a lock.
-    pub(crate) asking: Option<u64>,
+    /// The request that is running. One request at a time asks for a lock. Its step enters `steps`
+    /// only with its grant, so that no export or delta has it before.
+    pub(crate) asking: Option<Asking>,
     /// The requests that wait for that one to end.
     pub(crate) next: Vec<Waker>,
 }

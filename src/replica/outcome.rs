@@ -80,9 +80,8 @@ pub enum Outcome {
 pub enum Refusal {
     /// A live lease is in the way. Of several, this is the one that lasts longest.
     ///
-    /// If the owner is the command's own, the command asks for an exclusive lease, and the owner
-    /// has sent no other request for the key, then an earlier request was granted, and its response
-    /// was lost.
+    /// It is no grant, not even if the owner is the command's own: see
+    /// [`AcquireError::Held`](crate::AcquireError::Held).
     Held {
         /// The owner of that lease.
         owner: OwnerId,
@@ -156,7 +155,7 @@ impl fmt::Display for Refusal {
             } => write!(
                 f,
                 "the key is held by owner {owner} with token {token} for another {remaining:?}: \
-                 try again then, or use that token if you are that owner"
+                 try again then"
             ),
             Self::Delayed { remaining } => write!(
                 f,

@@ -180,6 +180,11 @@ impl fmt::Display for NotServed {
             (_, 0) => f.write_str(
                 "the key's shard has never been open on this node: open it, or ask the node that serves it",
             ),
+            (ShardState::Open, epoch) => write!(
+                f,
+                "the key's shard is open at epoch {epoch}, but its term has lapsed: try again when the term is \
+                 renewed, or ask the node that has taken the shard over"
+            ),
             (ShardState::Frozen, epoch) => write!(
                 f,
                 "the key's shard is frozen at epoch {epoch}, because it is moving: try again soon, on the node \

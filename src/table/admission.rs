@@ -13,7 +13,6 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{Cell, Given, Table};
 use crate::routing::{Gate, Router, Routes, SlotGate};
-use crate::sync::Ordering;
 use crate::sync::hint::unlikely;
 use crate::types::Key;
 
@@ -25,11 +24,17 @@ impl<L: Layout> Table<L> {
         self
     }
 
-    /// Whether a live lease may refuse a grant without a check of its gate. The caller asks this
-    /// *before* it reads the lease, which then was served at some moment of the call.
+    /// Whether the key's gate is open. Each fast refusal asks this *after* it has read the lease in
+    /// its way, which may be a copy of one that is leaving or has yet to arrive (rule N).
     #[inline(always)]
-    pub(crate) fn may_refuse(&self) -> bool {
-        !self.has_frozen.load(Ordering::Acquire)
+    pub(super) fn is_served(&self, local: &Local, key: Key, checks: Checks<'_>) -> bool {
+        let gate = match (checks, &self.routes) {
+            (Checks::Ungated, _) | (_, None) => return true,
+            (_, Some(routes)) if routes.has_fast_gates => routes.fast_gate(key).load(),
+            (Checks::All(given), Some(routes)) => self.gate_by_name(routes, local, key, given),
+            (_, Some(routes)) => self.gate_slow(routes, local, key, false),
+        };
+        gate.is_open()
     }
 
     /// The token for a grant that raises its bucket to that version and counter, if it may be

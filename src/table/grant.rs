@@ -177,7 +177,6 @@ impl<L: Layout> Table<L> {
                 // misprediction.
                 if ask.mode == Mode::Exclusive
                     && word.head().suggests(ask.hash)
-                    && (matches!(checks, Checks::Ungated) || self.may_refuse())
                     && let Some(candidate) = self.find_fast_in(bucket, word, ask.key, 1)
                     && let Some(held) = candidate.only_lease(ask.key)
                     && is_live(local, held.deadline)
@@ -226,8 +225,10 @@ impl<L: Layout> Table<L> {
         let word = bucket.load::<L>();
         let keep = match walk(local, bucket, word) {
             Ok(keep) => keep,
-            Err(Some(held)) => return ChainGrant::Held(held),
-            Err(None) => return ChainGrant::Neither,
+            Err(Some(held)) if self.is_served(local, ask.key, checks) => {
+                return ChainGrant::Held(held);
+            }
+            Err(_) => return ChainGrant::Neither,
         };
         if let Checks::All(given) = checks
             && self.has_names()
@@ -268,8 +269,8 @@ impl<L: Layout> Table<L> {
     }
 
     /// Grants an exclusive lease, where the bucket holds a few leases and no mark of the key.
-    /// Refuses if one of them is the key's and its deadline `is_live`, unless a shard is frozen;
-    /// grants in front of them if none is the key's.
+    /// Refuses if one of them is the key's and its deadline `is_live`; grants in front of them if
+    /// none is the key's.
     #[inline(always)]
     pub(crate) fn grant_chain(
         &self,
@@ -278,8 +279,6 @@ impl<L: Layout> Table<L> {
         stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(u64) -> bool,
     ) -> ChainGrant<'_> {
-        let may_refuse = self.may_refuse();
-        let is_live = |deadline| may_refuse && is_live(deadline);
         self.grant_with(
             local,
             ask,
@@ -289,7 +288,7 @@ impl<L: Layout> Table<L> {
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {
                     if !state.is_exclusive() {
-                        return Err(self.refuse_by_sharers((bucket, word), at, ask.key, is_live));
+                        return Err(self.refuse_by_sharers((bucket, word), at, ask.key, &is_live));
                     }
                     let held = cell.contents_of(ask.key, state);
                     // Rule 7: the cell may have been recycled while it was read.

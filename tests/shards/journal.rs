@@ -9,6 +9,7 @@ mod lapses;
 mod reshaping;
 mod snapshots;
 mod threads;
+mod unfinished;
 mod waits;
 
 use tenure::node::Journal;

@@ -115,3 +115,14 @@ fn a_range_is_listed_until_all_of_it_is_exported() {
         assert_eq!(node.iter().count(), listed);
     }
 }
+
+#[test]
+fn a_node_calls_no_range_or_position_free_that_another_node_may_have() {
+    let node = node(Routing::Ranges, &ManualClock::new());
+    node.open(hundreds(0, 1), 1).unwrap();
+    let space = node.space("index");
+    let state = |key| node.holder(key).map_err(|refusal| refusal.state);
+    assert_eq!(state(space.key(50..=50)), Ok(None));
+    assert_eq!(state(space.key(150..=150)), Err(ShardState::Closed));
+    assert_eq!(state(space.key(150..160)), Err(ShardState::Unrouted));
+}

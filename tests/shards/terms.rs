@@ -246,3 +246,38 @@ fn a_node_without_a_term_still_says_which_shards_and_locks_it_does_not_have() {
         }
     }
 }
+
+#[test]
+fn no_query_calls_a_key_free_while_its_term_has_lapsed() {
+    for is_per_shard in [false, true] {
+        let (node, clock, renew) = under_a_term(is_per_shard);
+        let (shard, space) = (node.shard(0), node.shard(0).space("index"));
+        let mut transaction = shard.transaction(1, TTL);
+        transaction.try_lock("held", Mode::Exclusive).unwrap();
+        transaction
+            .try_lock_range(&space, 1..9, Mode::Exclusive)
+            .unwrap();
+        let held = [shard.key("held"), space.key(1..9)];
+        let free = [shard.key("free"), space.key(20..29), space.key(30..=30)];
+        clock.advance(TERM);
+        for key in held.into_iter().chain(free) {
+            let refusal = node.holder(key).unwrap_err();
+            assert_eq!(
+                (refusal.state, refusal.remedy()),
+                (ShardState::Open, Remedy::Retry)
+            );
+            assert!(refusal.to_string().contains("lapsed"));
+            assert_eq!(node.holders(key), Err(refusal));
+        }
+        assert_eq!(node.revoke(free[0]).unwrap_err().remedy(), Remedy::Retry);
+        for key in held {
+            let holder = LockManager::holder(&node, key).unwrap();
+            assert_eq!((holder.owner.0, holder.remaining), (1, Duration::ZERO));
+            assert_eq!(LockManager::holders(&node, key), [holder]);
+        }
+        assert_eq!(node.iter().count(), 2);
+        renew(&node);
+        assert!(held.iter().all(|key| node.holder(key).unwrap().is_some()));
+        assert!(free.iter().all(|key| node.holder(key).unwrap().is_none()));
+    }
+}

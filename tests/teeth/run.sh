@@ -16,6 +16,8 @@ tree="$CARGO_TARGET_DIR/teeth/tree"
 LIMIT="${LIMIT:-120}"
 
 rm -rf "$tree"
+# While the copy is there, cargo takes its build for that of the checkout, whatever changes here.
+trap 'rm -rf "$tree"' EXIT
 mkdir -p "$tree"
 git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t "$tree"
 patches=$(find tests/teeth -name '*.patch' | sort)
@@ -56,6 +58,10 @@ run() { # the words after "Noticed by:"
     local last=$((${#words[@]} - 1))
     (
         cd "$tree"
+        if [[ ${words[last]} == remote_callers_* ]]; then
+            export TENURE_TEST_SEEDS=200
+            LIMIT=$((LIMIT * 5))
+        fi
         timeout "$LIMIT" cargo test --quiet --profile dev "${words[@]:0:last}" -- --exact "${words[last]}" >"$log" 2>&1 || exit 1
         grep -q '1 passed' "$log" || exit 102
     )
@@ -80,7 +86,7 @@ for patch in $patches; do
         echo "FAIL $name: $what; NOT noticed by $test"
         surprises=1
     else
-        echo "PASS $name: $what; noticed by $test"
+        echo "PASS $name: $what; noticed by $test$(sed -n 's/^\(seed [0-9]*\) fails.*/, at \1/p' "$log")"
     fi
 done
 echo "Invariants broken: $covered"

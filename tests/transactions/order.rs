@@ -68,7 +68,7 @@ fn byte_ranges_have_open_and_closed_bounds() {
             ((Excluded(&a), Included(&c)), [0, 0, 1, 1, 0]),
             ((Unbounded, Included(&a)), [1, 1, 0, 0, 0]),
             ((Excluded(&c), Unbounded), [0, 0, 0, 0, 1]),
-            ((Included(&c), Included(&a)), [0; 5]),
+            ((Included(&a), Excluded(&a)), [0; 5]),
         ] {
             let mut scan = locks.transaction(1, HOUR);
             scan.try_lock_byte_range(&space, range, Shared).unwrap();
@@ -103,4 +103,26 @@ fn a_number_is_its_big_endian_bytes() {
         [255, 256, 511, 512].map(is_held),
         [false, true, true, false]
     );
+}
+
+#[test]
+fn a_range_that_is_written_backwards_is_refused() {
+    let (locks, _) = manual();
+    let space = locks.space("index");
+    let mut scan = locks.transaction(1, HOUR);
+    let answers = [
+        scan.try_lock_byte_range(&space, "m".."", Exclusive),
+        scan.try_lock_byte_range(&space, "".."", Exclusive),
+        scan.try_lock_byte_range(&space, .."", Exclusive),
+        scan.lock_byte_range(&space, "m"..="a", Exclusive).wait(),
+        scan.lock_range(&space, (Included(9), Excluded(3)), Exclusive)
+            .wait(),
+    ];
+    for answer in answers {
+        let error = answer.unwrap_err();
+        assert_eq!(error, tenure::AcquireError::BackwardsRange);
+        assert_eq!(error.remedy(), tenure::Remedy::Fix);
+    }
+    assert!(locks.is_empty());
+    scan.try_lock_byte_range(&space, "m".., Exclusive).unwrap();
 }

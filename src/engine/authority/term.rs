@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Authority;
 use crate::engine::ticks::{BadTtl, ENDLESS, Timeline};
 use crate::error::AcquireError;
+use crate::routing::{Gate, NotServed};
 use crate::sync::Ordering;
 use crate::table::{Layout, Table};
 use crate::types::Key;
@@ -71,6 +72,20 @@ impl<'e, L: Layout> TermHandler<'e, L> {
         let own = time.has_shard_terms().then(|| self.shard_term(key));
         let end = time.safe_tick().min(own.unwrap_or(ENDLESS));
         self.confirm_within(end, ENDLESS).is_none()
+    }
+
+    /// Fails unless this node knows the holders of a key: its shard is open, and has a term.
+    pub(crate) fn check_known(self, key: Key) -> Result<(), NotServed> {
+        let gate = self.table.router().map(|routes| routes.gate(key));
+        let own = self.time.has_shard_terms().then(|| self.shard_term(key));
+        gate.map_or(Ok(()), |gate| self.check_read(gate, own.unwrap_or(ENDLESS)))
+    }
+
+    /// The same for a shard with that gate, whose own term ends at that tick.
+    pub(in crate::engine) fn check_read(self, gate: Gate, end: u64) -> Result<(), NotServed> {
+        gate.check()?;
+        let confirmed = self.confirm_within(end.min(self.time.safe_tick()), ENDLESS);
+        confirmed.map(drop).ok_or(gate.refusal())
     }
 
     /// Why a table that is shut does not grant the token `wanted`.

@@ -56,13 +56,6 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 return Err(Denied::Other(error));
             }
         };
-        // The table finds a lease before it reads the gate, and that lease may have moved.
-        if !self.engine.table.may_refuse()
-            && let Err(error) = self.engine.shards().check_grant(plain.key)
-        {
-            thread_state::put(state);
-            return Err(Denied::Other(error));
-        }
         if self.engine.observers.is_on() {
             let mut state = state;
             let granted = self.engine.queues().grant_observed(
@@ -97,6 +90,11 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 .engine
                 .queues()
                 .enter_now(&Request::in_mode(*plain, mode)),
+            // The table finds a lease before it reads the gate: see `Table::is_served`.
+            Err(held @ Denied::Held { .. }) => {
+                let served = self.engine.shards().check_grant(plain.key);
+                Err(served.map_or_else(Denied::Other, |()| held))
+            }
             Err(denied) => Err(denied),
         }
     }

@@ -7,6 +7,10 @@
 //! Each key is read under the lock of its queue. Each space is read under its lock, and only then
 //! are its notes taken. So a delta never has a lock without the end of one that blocked it, or the
 //! end of a lock without the upgrade that has replaced it.
+//!
+//! A key may have got a new holder since the round took its notes. A call by id grants, *then*
+//! notes its transaction. The cut reads the keys, *then* waits for the calls under way, and looks
+//! into the inbox again. So if it has read that grant, it finds the note.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -251,11 +255,44 @@ impl<L: Layout> JournalHandler<'_, L> {
             }
         }
         state.round = Some(round);
+        self.add_new_holders(log, state, &mut readings);
         let compare = |(span, reading): (Span, Reading)| {
             let section = self.compare(span.clone(), state.images.get(&span)?, reading);
             (!section.is_empty()).then_some(section)
         };
         readings.by_span.into_iter().filter_map(compare).collect()
+    }
+
+    /// Adds the holders that were noted since the round began, for the locks that the cut has read.
+    /// Their notes stay for the next round.
+    fn add_new_holders(self, log: &Log, state: &State, readings: &mut Readings) {
+        self.engine.transactions().await_calls();
+        for (span, reading) in &mut readings.by_span {
+            let inbox = log.inbox.lock();
+            if inbox.keys.is_empty() && inbox.spaces.is_empty() {
+                return;
+            }
+            let of_rows = reading
+                .rows
+                .iter()
+                .filter_map(|(key, _)| Some((*key, inbox.keys.get(key)?)));
+            let of_ranges = reading.ranges.iter().filter_map(|(lock, range)| {
+                let note = inbox.spaces.get(&range.as_ref()?.space)?.get(lock)?;
+                Some((lock.0, &note.cores))
+            });
+            let noted = of_rows
+                .chain(of_ranges)
+                .filter(|(_, cores)| !cores.is_empty());
+            let noted: Vec<_> = noted.map(|(key, cores)| (key, cores.clone())).collect();
+            drop(inbox);
+            let Some(image) = state.images.get(span) else {
+                continue;
+            };
+            for (key, cores) in noted {
+                let cores = cores.into_iter().map(|core| self.identify(core));
+                reading.touch(key, image, cores.collect());
+            }
+        }
     }
 
     fn read_session(self, state: &State, readings: &mut Readings, core: &Arc<SessionCore>) {

@@ -4,6 +4,11 @@
 //! not grow with its other locks. It may be ahead of those readings. Then its key is noted again,
 //! and the next cut has the rest.
 //!
+//! It is never behind them: a delta with a lock of a transaction by id also has that transaction.
+//! Otherwise the next leader would have a lock that no abort finds. A waiter's transaction is noted
+//! with its grant, and counts as the holder before its task is polled. Any other grant is noted
+//! before its call returns, and the cut waits for that (`cut.rs`).
+//!
 //! | a lock | the holder has it | has given it up |
 //! |---|---|---|
 //! | is in the image after this cut | listed | stays as it is, until its end is read |
@@ -85,7 +90,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         touched.keys.sort_unstable();
         touched.keys.dedup();
         let old = image.records.get(&holder);
-        let present = match touched.core.clone().or_else(|| self.find(holder)) {
+        // A note may be from an earlier lead. A takeover has replaced an expired holder since.
+        let present = match self.find(holder).or_else(|| touched.core.clone()) {
             Some(Core::Transaction(core)) => self.read_transaction(holder, &core, &touched, old),
             Some(Core::Session(core)) => {
                 Some(self.read_session_state(holder, &core, &touched, span))
@@ -170,6 +176,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     ) -> Option<Present> {
         let _call = core.calls.lock();
         core.list_upgrade();
+        let unseen = core.unseen_grant();
         let (time, state) = (&self.engine.time, core.state.lock());
         (state.number == holder.id.number()).then_some(())?;
         let part = state.part.as_deref();
@@ -201,6 +208,13 @@ impl<L: Layout> JournalHandler<'_, L> {
                     present.released.insert(lock, rest.collect());
                 }
             }
+        }
+        if let Some((lock, asking)) = unseen.zip(part.and_then(|part| part.asking)) {
+            let listing = Listing {
+                steps: vec![(asking.step, asking.mode)],
+                earlier: vec![],
+            };
+            present.locks.insert(lock, listing);
         }
         Some(present)
     }

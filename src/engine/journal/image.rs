@@ -12,10 +12,10 @@ use super::listed::Listed;
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::ticks::nanos;
-use crate::queue::LockName;
+use crate::queue::{LockName, Phase};
 use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
-use crate::types::Key;
+use crate::types::{HolderId, Key};
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
@@ -130,6 +130,22 @@ impl Image {
     /// The holders that list a lock of that key.
     pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
         self.listed.holders_of(key)
+    }
+
+    /// Whether it has the abort of that transaction.
+    pub(super) fn has_aborted(&self, id: HolderId) -> bool {
+        let record = self.records.get(&Holder {
+            id,
+            is_session: false,
+        });
+        let header = record.map(|record| &record.header);
+        matches!(
+            header,
+            Some(Header::Transaction {
+                phase: Phase::Aborted(_),
+                ..
+            })
+        )
     }
 
     /// Applies the content of a section, which may have keys of other shards.

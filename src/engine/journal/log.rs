@@ -73,13 +73,6 @@ impl Log {
         state.images.iter().map(summary).collect()
     }
 
-    /// Called when the gate of a shard has closed, before its leases go.
-    pub(in crate::engine) fn closed(&self, span: &Span, refusal: NotServed) {
-        self.state.lock().stop_leading(span);
-        self.fail_waits_in(span, refusal);
-        self.wake_cutters();
-    }
-
     /// Keeps the journal from leading until it has applied that entry, or a new one.
     pub(crate) fn fail_to_read(&self, edges: Edges, error: ShardError) {
         self.state.lock().sequence.fail_to_read(edges, error);
@@ -548,6 +541,27 @@ impl<L: Layout> JournalHandler<'_, L> {
         self.purge_later(log, &mut state, None);
         drop(state);
         self.node.close_led(log, &led)
+    }
+
+    /// Called when the gate of a shard has closed, before its leases go.
+    pub(in crate::engine) fn end_lead(self, log: &Log, span: &Span, refusal: NotServed) {
+        let mut state = log.state.lock();
+        state.stop_leading(span);
+        let leads_others = state.led.iter().next().is_some();
+        log.inbox.lock().forget(span, leads_others);
+        state.round.take_if(|_| !leads_others);
+        let is_aborted = |id| {
+            state
+                .images
+                .overlapping(span)
+                .any(|(_, image)| image.has_aborted(id))
+        };
+        self.engine
+            .transactions()
+            .take_wounds_back(span, is_aborted);
+        drop(state);
+        log.fail_waits_in(span, refusal);
+        log.wake_cutters();
     }
 
     /// Closes all shards that the journal leads.

@@ -5,7 +5,7 @@
 //! - A key's queue is noted when a thread has taken its lock, which the cut takes too. The note
 //!   takes the same way.
 //! - A lock in a space goes to the inbox at once, under the lock of the space.
-//! - A transaction goes there right after it has listed a lock.
+//! - A transaction goes there right after it has listed a lock, and with the grant to its waiter.
 //! - A session goes there right after its deadline has changed, for each span in its book.
 //!
 //! A cut adds its span to the book, *then* reads the deadline. A heartbeat changes the deadline,
@@ -27,7 +27,7 @@ use super::{JournalHandler, Log, State};
 use crate::checkpoint::Bounds;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, Exported, Holders};
-use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
+use crate::queue::{LockName, Phase, SessionCore, TransactionCore, Waiter};
 use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{postpone, wake_all};
@@ -112,7 +112,11 @@ impl Core {
         match self {
             Self::Transaction(core) => {
                 let state = core.state.lock();
-                state.phase != Phase::Ended && state.locks.contains_key(&key)
+                let asking = state.part.as_ref().and_then(|part| part.asking);
+                // The key of a range changes if the transaction has another one with the same hash.
+                let asks =
+                    asking.is_some_and(|asking| asking.key == key || key.space_of_lock().is_some());
+                state.phase != Phase::Ended && (asks || state.locks.contains_key(&key))
             }
             Self::Session(core) => core.until() > 0,
         }
@@ -153,6 +157,17 @@ impl Inbox {
     pub(super) fn take_keys(&mut self) -> Vec<(Key, Vec<Core>)> {
         self.pruned = 0;
         std::mem::take(&mut self.keys).into_iter().collect()
+    }
+
+    /// Drops the notes of a lead that has ended. If the journal leads other shards, the cut skips
+    /// the keys of this one.
+    pub(super) fn forget(&mut self, span: &Span, leads_others: bool) {
+        self.leaving.retain(|leaving| !span.contains(&leaving.span));
+        if !leads_others {
+            self.take_keys();
+            self.spaces.clear();
+            self.sessions.clear();
+        }
     }
 
     pub(super) fn add_keys(&mut self, keys: impl IntoIterator<Item = Key>) {
@@ -372,6 +387,20 @@ fn collect<L: Layout>(engine: &Engine<L>) {
     let _postponed = postpone();
     if let Some(journals) = engine.journals() {
         journals.collect();
+    }
+}
+
+/// Called under the lock of the key's queue, which has granted it to a waiter. That lock's own note
+/// leads to the cut.
+#[cold]
+#[inline(never)]
+pub(in crate::engine) fn note_waiter(routes: Option<Router<'_>>, waiter: &Waiter) {
+    let key = waiter.key();
+    if let Some((core, routes)) = waiter.request.core().zip(routes)
+        && let Some(log) = routes.record_of(key, Log::of).flatten()
+    {
+        let core = Core::Transaction(Arc::clone(core));
+        core.add_to(log.inbox.lock().keys.entry(key).or_default(), key);
     }
 }
 

@@ -144,6 +144,16 @@ impl Commit {
     }
 }
 
+impl State {
+    /// The image at that position, once the first delta of its leader's epoch has committed. Before
+    /// that, its deadlines have this replica's lag, which the other replicas don't grant.
+    fn confirmed_image(&self, position: &[u8]) -> Option<&Image> {
+        let (_, led) = self.led.find(position)?;
+        let (_, image) = self.images.find(position)?;
+        (image.version.epoch == led.epoch).then_some(image)
+    }
+}
+
 impl Log {
     pub(crate) fn set_timeout(&self, timeout: Duration) {
         self.inbox.lock().timeout = timeout;
@@ -168,7 +178,13 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Waits for locks, each of which needs a shard here with a journal. The answer is no later
     /// than the reading `until`.
     pub(crate) fn wait_for_all(self, locks: &[LockName], until: u64) -> Arc<Commit> {
-        let locate = |&lock: &LockName| self.locate(lock).ok_or(CommitFailure::Lost(lock));
+        let unlocated = |lock: LockName| match self.engine.shards().check_token(lock.1) {
+            Err(refusal) if lock.0.space_of_lock().is_some() => {
+                CommitFailure::NotServed(refusal, Some(lock))
+            }
+            _ => CommitFailure::Lost(lock),
+        };
+        let locate = |&lock: &LockName| self.locate(lock).ok_or_else(|| unlocated(lock));
         match locks.iter().map(locate).collect() {
             Ok(wanted) => self.wait(wanted, until, true),
             Err(why) => Commit::failed(why),
@@ -218,7 +234,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             },
         );
         let is_active = core.state.lock().phase == Phase::Active;
-        let is_durable = log.state.lock().images.find(position).is_some_and(|(_, image)| {
+        let is_durable = log.state.lock().confirmed_image(position).is_some_and(|image| {
             let header = image.records.get(&holder).map(|record| &record.header);
             lasts(image, lock, deadline)
                 && matches!(header, Some(&Header::Transaction { phase, .. }) if is_active || phase != Phase::Active)
@@ -238,8 +254,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         position: &[u8],
     ) -> bool {
         let until = self.engine.time.nanos_until(until, 0);
-        let is_durable = (log.state.lock().images.find(position))
-            .is_some_and(|(_, image)| lasts(image, lease, until));
+        let is_durable = (log.state.lock().confirmed_image(position))
+            .is_some_and(|image| lasts(image, lease, until));
         if !is_durable {
             log.inbox.lock().add_keys([lease.0]);
             log.wake_cutters();

@@ -28,11 +28,14 @@ impl<'e, L: Layout> NodeHandler<'e, L> {
         log: &Arc<Log>,
         export: &Exported,
     ) -> Result<(), ShardError> {
+        if !export.is_empty() {
+            self.check_content(export)?;
+        }
+        self.engine.transactions().forget_uncommitted(export);
         if export.is_empty() {
             self.open_empty(&export.span, export.epochs.1, Some(log));
             return Ok(());
         }
-        self.check_content(export)?;
         self.put_export(export, Some(log))
     }
 

@@ -332,6 +332,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         self,
         saved: &SavedSession,
         span: &Span,
+        is_takeover: bool,
     ) -> Option<Arc<SessionCore>> {
         let (time, now) = (&self.engine.time, self.engine.time.now());
         // An id is remembered for a TTL after its deadline. So each takes half of the time that is
@@ -346,8 +347,12 @@ impl<L: Layout> SessionHandler<'_, L> {
         let (tick, deadline) = (time.tick_of(now), time.resumed(now, nanos(remaining))?);
         // Without a lease in the shard, the session here has no reason to last longer.
         let is_only_known = saved.leases.is_empty() && !saved.remaining.is_zero();
+        // A former leader has got no heartbeats, so its expiry says nothing against the journal.
+        let is_overruled = |core: &SessionCore| is_takeover && !has_expired && core.is_over(tick);
         let stays = |core: &SessionCore| {
-            is_only_known || core.was_closed() || core.keep_alive(tick, deadline).is_some()
+            is_only_known && !is_overruled(core)
+                || core.was_closed()
+                || core.keep_alive(tick, deadline).is_some()
         };
         let known = self.engine.sessions.by_id.get(saved.id);
         let core = known.filter(|core| stays(core)).or_else(|| {

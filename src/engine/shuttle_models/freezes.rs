@@ -156,7 +156,7 @@ fn shuttle_a_close_leaves_no_waiter_behind() {
 
 /// The next node may have released the lease, so its copy must refuse no caller.
 ///
-/// Has found: `Table::may_refuse` is asked after the lease was read.
+/// Has found: a refusal reads no gate.
 #[test]
 fn shuttle_an_exported_lease_is_never_named_while_its_shard_closes() {
     check(|| {
@@ -170,6 +170,32 @@ fn shuttle_an_exported_lease_is_never_named_while_its_shard_closes() {
             assert_matches!(answer, Err(AcquireError::NotServed { .. }));
         }
         assert_eq!(join(closer), Ok(()));
+    });
+}
+
+/// The lease is there before its shard opens. Until then, another node may serve it.
+///
+/// Has found: a refusal reads no gate.
+#[test]
+fn shuttle_an_imported_lease_is_never_named_before_its_shard_opens() {
+    check(|| {
+        let source = World::node();
+        let _held = source.lease(KEY, LONG);
+        assert_eq!(source.shards().freeze(&[Span::from(0)]), Ok(()));
+        let export = source.shards().export(&Span::from(0), 2).expect("frozen");
+        let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
+        let importer = world.spawn(move |world| world.shards().import(&export));
+        for _ in 0..8 {
+            let answer = world.locks.try_acquire(KEY, 2, LONG).map(drop);
+            if !matches!(answer, Err(AcquireError::NotServed { .. })) {
+                assert_matches!(answer, Err(AcquireError::Held { .. }));
+                assert_eq!(
+                    world.engine.shards().check(Key::from_raw(KEY.into())),
+                    Ok(())
+                );
+            }
+        }
+        assert_eq!(join(importer), Ok(()));
     });
 }
 

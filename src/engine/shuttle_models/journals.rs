@@ -166,3 +166,39 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
         join(upgrader);
     });
 }
+
+/// A leader may crash after any delta. An abort on the next one finds only the locks that the image
+/// lists for the transaction.
+///
+/// Has found: a cut does not wait for the calls under way; a grant to a waiter leaves no note.
+#[test]
+fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
+    check(|| {
+        let (world, log) = journaled();
+        let rival = toss().then(|| world.lease(KEY, LONG));
+        let asker = world.spawn(|world| {
+            let part = TransactionPart::new(&world.engine, HolderId::new(7, 1), LONG, None);
+            part.lock(KEY, Mode::Exclusive).wait().expect("its turn");
+        });
+        let releaser = thread::spawn(move || drop(rival));
+        let journals = world.shards().journals();
+        for _ in 0..4 {
+            let Some(delta) = journals.cut(&log) else {
+                continue;
+            };
+            assert_eq!(journals.apply(&log, delta, 0), Ok(()));
+            let image = world.image(&log).sections.remove(0);
+            let leases = image
+                .rows
+                .iter()
+                .flat_map(|(key, row)| row.to_full(*key).leases);
+            let listed = image.holders.iter().flat_map(|holder| &holder.listed);
+            assert_eq!(
+                leases.filter(|lease| lease.owner == 7).count(),
+                listed.count()
+            );
+        }
+        join(releaser);
+        join(asker);
+    });
+}

@@ -319,6 +319,10 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn served(&mut self, name: LockName) -> Result<&RangeLock, Gone> {
         let Some(lock) = self.state.table.get(name) else {
             self.check_slot().map_err(Gone::NotServed)?;
+            self.base
+                .shards()
+                .check_token(name.1)
+                .map_err(Gone::NotServed)?;
             let of_space = self.base.name(Key::whole(self.space.number), name.1);
             return Err(Gone::Ended(self.base.table.over(self.thread, &of_space)));
         };
@@ -358,7 +362,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
-    fn holders(&self, key: Key) -> Result<Vec<Seen>, NotServed> {
+    pub(super) fn holders(&self, key: Key) -> Result<Vec<Seen>, NotServed> {
         self.check_slot()?;
         let table = &self.state.table;
         let mut names = match key.as_position() {

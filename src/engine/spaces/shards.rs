@@ -17,7 +17,7 @@ use crate::queue::{LockName, RangeLock, Waiter};
 use crate::routing::{Gate, NotServed, Record, Router, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{Interval, Loss, Point};
+use crate::types::{Interval, Key, Loss, Point};
 
 /// How often the node asks whether a lock that has left still has its transaction here.
 const ROUTE_CHECK: std::time::Duration = std::time::Duration::from_secs(60);
@@ -25,6 +25,12 @@ const ROUTE_CHECK: std::time::Duration = std::time::Duration::from_secs(60);
 /// The refusal for a part that no shard of this node has ever had.
 const UNKNOWN: NotServed = NotServed {
     state: ShardState::Closed,
+    epoch: 0,
+};
+
+/// The refusal for a key that names no shard.
+const UNROUTED: NotServed = NotServed {
+    state: ShardState::Unrouted,
     epoch: 0,
 };
 
@@ -183,6 +189,11 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
+    /// Fails unless this node can say which locks that key of the space has.
+    pub(crate) fn check_known(self, space: &SpaceCore, key: Key) -> Result<(), NotServed> {
+        self.with(space, |locked| locked.check_known(key))
+    }
+
     /// The number of locks and of waiters in the span.
     pub(crate) fn count(self, span: &Span) -> (usize, usize) {
         let (mut locks, mut waiters) = (0, 0);
@@ -210,6 +221,27 @@ impl<L: Layout> LockedSpace<'_, L> {
             .routes()
             .filter(|routes| routes.routing != Routing::Ranges);
         slots.map_or(Ok(()), |routes| routes.gate(self.space.name).check())
+    }
+
+    fn check_known(&self, key: Key) -> Result<(), NotServed> {
+        let held = self.holders(key)?;
+        let lock = held
+            .first()
+            .and_then(|seen| self.state.table.get((key, seen.contents.token)));
+        let interval = match (lock, key.as_position(), self.ranges()) {
+            (Some(lock), ..) => lock.intervals().first().unwrap_or(&lock.whole).clone(),
+            (None, Some(position), _) => Interval::of_position(position),
+            // The key is a hash of its bounds, so the lock may be in any shard.
+            (None, None, Some(routes)) if !routes.serves_all_keys() => return Err(UNROUTED),
+            (None, None, _) => Interval::all(),
+        };
+        let gate = match self.ranges() {
+            Some(routes) => Some(first_gate(routes, &interval)?.0),
+            None => self.routes().map(|routes| routes.gate(self.space.name)),
+        };
+        let intervals = lock.map_or(std::slice::from_ref(&interval), RangeLock::intervals);
+        let term_end = self.term_over(intervals);
+        gate.map_or(Ok(()), |gate| self.base.terms().check_read(gate, term_end))
     }
 
     /// The open gate that gives a lock on the interval its token; none on a plain manager. A waiter

@@ -15,7 +15,7 @@ use super::locks::{lost, moved};
 use crate::engine::call::{Call, Op};
 use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
-use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter, fingerprint};
+use crate::queue::{Asking, LockName, Phase, Published, TransactionCore, Waiter, fingerprint};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{HolderId, Interval, Key, Mode};
@@ -172,7 +172,15 @@ impl TransactionCore {
         mode.filter(|_| self.waiter_for(key).is_none())
     }
 
-    /// Lists the token of a part's upgrade that was granted, and that its task has not seen yet.
+    /// A new lock that was granted to its waiter, and that the waiter's task has not seen yet.
+    pub(in crate::engine) fn unseen_grant(&self) -> Option<LockName> {
+        let waiter = self.state.lock().waiter.upgrade();
+        let waiter = waiter.filter(|waiter| waiter.request.upgrade.is_none())?;
+        Some((waiter.key(), waiter.untaken()?.token))
+    }
+
+    /// Lists the token and the step of a part's upgrade that was granted, and that its task has not
+    /// seen yet.
     pub(in crate::engine) fn list_upgrade(&self) {
         let waiter = self.state.lock().waiter.upgrade();
         if let Some(waiter) = &waiter
@@ -181,6 +189,11 @@ impl TransactionCore {
             let mut state = self.state.lock();
             if state.part.is_some() && state.lists((waiter.key(), old)) {
                 state.list((waiter.key(), new.token), None);
+                if let Some(part) = &mut state.part
+                    && let Some(Asking { step, mode, .. }) = part.asking
+                {
+                    part.add_steps(waiter.key(), &[(step, mode)]);
+                }
             }
         }
     }

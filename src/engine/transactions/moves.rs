@@ -47,21 +47,12 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// would wait for its own grant.
     pub(in crate::engine) fn withdraw_unseen(self, span: &Span) {
         for core in self.engine.transactions.parts.touching(span).into_values() {
-            // The task takes its answer under this mutex.
             let _call = core.calls.lock();
-            let waiter = core.state.lock().waiter.upgrade();
-            if let Some(waiter) = waiter.filter(|waiter| waiter.request.upgrade.is_none())
-                && let Some(granted) = waiter.untaken()
-                && let (key, token) = (waiter.key(), granted.token)
-                && self
-                    .span_of((key, token))
-                    .is_some_and(|own| own.overlaps(span))
+            if let Some(lock) = core.unseen_grant()
+                && self.span_of(lock).is_some_and(|own| own.overlaps(span))
             {
-                // An error says that it is over.
-                let _ = self.release(key, token);
-                let token = FencingToken::granted(token);
-                // The grant has woken the task.
-                waiter.answer(Err(AcquireError::Moved { token }));
+                let token = FencingToken::granted(lock.1);
+                self.withdraw(&core, lock, AcquireError::Moved { token });
             }
         }
     }

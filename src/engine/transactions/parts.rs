@@ -37,7 +37,7 @@ use crate::engine::journal::Commit;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore};
 use crate::routing::{Routing, ShardState, Span};
-use crate::sync::Arc;
+use crate::sync::{Arc, Ordering};
 use crate::table::Layout;
 use crate::types::HolderId;
 
@@ -102,6 +102,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
         core: &Arc<TransactionCore>,
         kept: Duration,
     ) -> bool {
+        let has_parts = &self.engine.transactions.has_parts;
+        if !has_parts.load(Ordering::Acquire) {
+            has_parts.store(true, Ordering::Release);
+        }
         let until = self.keep_part(core, kept);
         let is_new = Arc::ptr_eq(
             core,
@@ -209,6 +213,16 @@ impl<L: Layout> TransactionHandler<'_, L> {
     pub(super) fn span_of(self, lock: LockName) -> Option<Span> {
         let (position, range) = self.engine.forward().route_of(lock, Op::Check)?;
         range.or_else(|| self.engine.shards().span_at(&position))
+    }
+
+    /// Returns when each call by id has ended that may have made a grant which the caller has read.
+    /// The caller holds no lock of a part, a queue or a space.
+    pub(in crate::engine) fn await_calls(self) {
+        // A part is added before its first grant, which publishes this flag too.
+        let has_parts = self.engine.transactions.has_parts.load(Ordering::Acquire);
+        if let Some(node) = self.engine.node().filter(|_| has_parts) {
+            node.routes.await_calls();
+        }
     }
 
     /// Runs a call for the part; see the head of this file.
@@ -344,14 +358,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
         } else if state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
-        let (result, waiter) = (check_not_aborted(&state), state.waiter.upgrade());
+        let result = check_not_aborted(&state);
         drop(state);
         self.end(core);
-        if let Some(waiter) = waiter {
-            self.engine
-                .waits()
-                .fail(&waiter, AcquireError::Aborted { by: None });
-        }
+        self.fail_request(core);
         core.list_upgrade();
         result
     }
@@ -382,18 +392,45 @@ impl<L: Layout> TransactionHandler<'_, L> {
     pub(super) fn undo(self, core: &TransactionCore, steps: Range<u64>) {
         self.keep_part(core, core.ttl.saturating_mul(3));
         let mut state = core.state.lock();
-        let waiter = state.waiter.upgrade();
         let is_undone = state.part.as_mut().is_some_and(|part| {
             part.undo(steps);
-            part.asking.is_some_and(|step| part.is_undone(step))
+            part.asking
+                .is_some_and(|asking| part.is_undone(asking.step))
         });
         drop(state);
-        if let Some(waiter) = waiter.filter(|_| is_undone) {
-            self.engine
-                .waits()
-                .fail(&waiter, AcquireError::Aborted { by: None });
+        if is_undone {
+            self.fail_request(core);
         }
         core.list_upgrade();
+    }
+
+    /// Fails the request that waits, or whose task has yet to see its new lock. Inside a
+    /// [call](Self::call).
+    fn fail_request(self, core: &TransactionCore) {
+        let waiter = core.state.lock().waiter.upgrade();
+        let aborted = || AcquireError::Aborted { by: None };
+        if waiter.is_some_and(|waiter| !self.engine.waits().fail(&waiter, aborted()))
+            && let Some(lock) = core.unseen_grant()
+        {
+            self.withdraw(core, lock, aborted());
+        }
+    }
+
+    /// Releases the [unseen grant](TransactionCore::unseen_grant) of a part, and gives its task
+    /// that error instead. The caller holds `calls`, under which the task takes its answer.
+    pub(super) fn withdraw(
+        self,
+        core: &TransactionCore,
+        (key, token): LockName,
+        error: AcquireError,
+    ) {
+        // An error says that it is over.
+        let _ = self.release(key, token);
+        let waiter = core.state.lock().waiter.upgrade();
+        if let Some(waiter) = waiter {
+            // The grant has woken the task.
+            waiter.answer(Err(error));
+        }
     }
 
     /// Gives up those of these `locks` that have arrived after their steps were rolled back, or

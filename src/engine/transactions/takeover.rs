@@ -1,18 +1,16 @@
-//! Undoes the changes that a deposed leader has made to a transaction by id, and has never
-//! committed.
+//! Takes back the changes that a leader has made to a transaction by id, and has never committed.
 //!
-//! After a move, all that the old node remembers is true. After a takeover it may not be, since the
-//! coordinator has gone on with the next leader. So the journal's record wins, according to the
-//! deposed leader's state:
+//! After a move, all that the old node remembers is true. After a lead it may not be, since the
+//! coordinator has gone on with the next leader. So the journal's record wins:
 //!
-//! - *A wound*, and the record has a prepared transaction: it is prepared. The locks that the wound
-//!   has released are listed again, live or lost.
-//! - *A further lock*, and the record has a prepared transaction: the lock is forgotten, since the
-//!   `prepare` has not named it.
-//! - *An upgrade*, and the record has the earlier lock: that lock is listed.
-//! - *A loss that a commit has found*, and the record has that lock: the commit can be repeated.
-//! - *An abort, a commit or a rollback*, and the record has the locks: it stays in effect, since
-//!   the coordinator has asked for it.
+//! - *A wound* ends with the lead of a shard that the transaction has asked for, and before the
+//!   next one, unless the record there has it. The locks that it has released are listed again. One
+//!   whose release has committed is lost, so that transaction still fails.
+//! - *A lock or an upgrade* that the record lacks is forgotten at the takeover. Until then the node
+//!   forwards calls for it, since its delta may commit late.
+//! - *A loss that a commit has found* is forgotten if the record has that lock, or its release.
+//! - *An abort, a commit or a rollback* stays in effect. The coordinator has asked for it, and a
+//!   late copy of that request would do the same.
 //!
 //! A wound also reaches other nodes, as a forwarded call or in the record of another shard. There
 //! it spares a prepared transaction. If the wound has taken a lock for good, the `prepare` that
@@ -22,11 +20,11 @@ use super::TransactionHandler;
 use super::listed::check_not_aborted;
 use crate::checkpoint::{Saved, SavedRange};
 use crate::engine::Exported;
-use crate::engine::call::Op;
-use crate::engine::exported::SavedTransaction;
-use crate::queue::{LockName, Phase, TransactionCore};
+use crate::engine::call::{Call, Member, Op};
+use crate::queue::{LockName, Phase, Steps, TransactionCore, fingerprint};
+use crate::routing::Span;
 use crate::table::Layout;
-use crate::types::OwnerId;
+use crate::types::{HolderId, OwnerId};
 
 impl Exported {
     fn has(&self, lock: LockName) -> bool {
@@ -52,35 +50,71 @@ impl<L: Layout> TransactionHandler<'_, L> {
             && check_not_aborted(&core.state.lock()).is_ok())
     }
 
-    /// Corrects the part of a record, before a takeover imports that.
-    pub(in crate::engine) fn forget_uncommitted(self, saved: &SavedTransaction, export: &Exported) {
-        let Some(core) = self.engine.transactions.parts.get(saved.id) else {
-            return;
+    /// Whether a call forwards a wound that this node has taken back since.
+    pub(in crate::engine) fn has_taken_back(self, call: &Call) -> bool {
+        let (Op::Abort(Some(_)), Member::Transaction { id, .. }) = (call.op, call.member) else {
+            return false;
         };
-        let _call = core.calls.lock();
-        if matches!(saved.phase, Phase::Prepared | Phase::Ended) {
-            core.take_wound_back();
-            self.forget_unprepared(&core, saved, export);
-        }
-        for &((key, token), _) in saved.locks.iter().filter(|(lock, _)| export.has(*lock)) {
-            let is_lost = |own| !export.has((key, own)) && self.deadline(key, own).is_none();
-            if let Some(upgrade) = core
-                .token_of(key)
-                .filter(|&own| own > token && is_lost(own))
-            {
-                core.state.lock().unlist((key, upgrade));
+        let core = self.engine.transactions.parts.get(id);
+        core.is_some_and(|core| core.check_running().is_ok())
+    }
+
+    /// Called at the end of a lead, with the aborts that have committed in its span.
+    pub(in crate::engine) fn take_wounds_back(
+        self,
+        span: &Span,
+        is_aborted: impl Fn(HolderId) -> bool,
+    ) {
+        for (id, core) in self.engine.transactions.parts.touching(span) {
+            if !is_aborted(id) {
+                let _call = core.calls.lock();
+                core.take_wound_back();
             }
         }
-        if let Some(part) = &mut core.state.lock().part {
-            part.lost.take_if(|lock| export.has(*lock));
+    }
+
+    /// Corrects the parts that know the shard or that it knows, before a takeover opens it.
+    pub(in crate::engine) fn forget_uncommitted(self, export: &Exported) {
+        let parts = &self.engine.transactions.parts;
+        let records = &export.holders.transactions;
+        let mut cores = parts.touching(&export.span);
+        cores.extend(
+            records
+                .iter()
+                .filter_map(|saved| Some((saved.id, parts.get(saved.id)?))),
+        );
+        for (id, core) in cores {
+            let at = records.binary_search_by_key(&id, |saved| saved.id).ok();
+            let saved = at.map(|at| &records[at]);
+            let _call = core.calls.lock();
+            if !saved.is_some_and(|saved| matches!(saved.phase, Phase::Aborted(_))) {
+                core.take_wound_back();
+            }
+            let recorded = saved.map_or(&[][..], |saved| &saved.locks);
+            self.forget_unrecorded(&core, recorded, export);
+            for &((key, token), _) in recorded.iter().filter(|(lock, _)| export.has(*lock)) {
+                let is_lost = |own| !export.has((key, own)) && self.deadline(key, own).is_none();
+                if let Some(upgrade) = core
+                    .token_of(key)
+                    .filter(|&own| own > token && is_lost(own))
+                {
+                    core.state.lock().unlist((key, upgrade));
+                }
+            }
+            let released = saved.map_or(&[][..], |saved| &saved.released);
+            let was_released = |lock| released.iter().any(|(own, _)| *own == fingerprint(lock));
+            if let Some(part) = &mut core.state.lock().part {
+                part.lost
+                    .take_if(|lock| export.has(*lock) || was_released(*lock));
+            }
         }
     }
 
     /// Takes the locks within the shard off the list if the record has none of their keys.
-    fn forget_unprepared(
+    fn forget_unrecorded(
         self,
         core: &TransactionCore,
-        saved: &SavedTransaction,
+        recorded: &[(LockName, Steps)],
         export: &Exported,
     ) {
         let state = core.state.lock();
@@ -89,8 +123,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             .into_iter()
             .flat_map(|part| part.keys_by_position.overlapping(&export.span));
         let unknown = keys.filter(|key| {
-            saved
-                .locks
+            recorded
                 .binary_search_by_key(key, |((key, _), _)| *key)
                 .is_err()
         });
@@ -111,7 +144,7 @@ impl TransactionCore {
     fn take_wound_back(&self) {
         let state = &mut *self.state.lock();
         if let (Phase::Aborted(Some(_)), Some(part)) = (state.phase, &mut state.part) {
-            state.phase = Phase::Prepared;
+            state.phase = Phase::Active;
             for (key, token) in std::mem::take(&mut part.wounded) {
                 state.locks.entry(key).or_insert(token);
             }

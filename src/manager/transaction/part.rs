@@ -188,7 +188,7 @@ impl<'n> TransactionPart<'n> {
     }
 
     /// Undoes these steps: a lock is released, or gets the mode that its other steps have asked
-    /// for.
+    /// for. A permit that was made exclusive stays exclusive.
     ///
     /// To return to a savepoint, pass the steps from there up to the next one that you will use.
     /// Later requests at these steps fail, and a late rollback leaves later steps alone. Send it to
@@ -223,6 +223,7 @@ impl<'n> TransactionPart<'n> {
                 Some(_) => {
                     engine.spaces().of(key).is_some()
                         && engine.forward().is_elsewhere((key, token.get()))
+                        || shards.check_token(token.get()).is_err()
                 }
                 None => {
                     is_closed

@@ -5,11 +5,11 @@
 //! request (`request.rs`).
 //!
 //! 1. It waits for its turn, until the request before it has ended. Then, in one call of the part,
-//!    it records its step and asks for the lock.
+//!    it asks for the lock.
 //! 2. It waits until its waiter has an answer. Then it takes the answer, in one call of the part.
 //!
-//! A call that gets the answer also lists the lock, and gives it up again if its step was rolled
-//! back or the part has ended. No other call and no export comes in between
+//! A call that gets the answer also lists the lock with its step, and gives it up again if that was
+//! rolled back or the part has ended. No other call and no export comes in between
 //! (`engine/transactions/parts.rs`). Wakers are cloned and dropped outside of it.
 
 use std::fmt;
@@ -25,7 +25,7 @@ use super::space::{ByteRange, Shape, Space};
 use super::state::State;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
-use crate::queue::{Phase, Published, TransactionCore, Waiter};
+use crate::queue::{Asking, Phase, Published, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
 use crate::types::{FencingToken, Key, Mode, ToKey};
@@ -306,11 +306,12 @@ impl<'n> PartLock<'n> {
             // A guard has taken it, before all steps.
             own.add_steps(key, &[(0, held.unwrap_or_default())]);
         }
-        if token.is_some() && own.has_step(key, (step, mode)) {
+        // A record of release 0.2.0 may have the step of an upgrade that was still waiting.
+        let has_mode = held.flatten().is_none_or(|held| held.covers(mode));
+        if token.is_some() && own.has_step(key, (step, mode)) && has_mode {
             return token;
         }
-        own.add_steps(key, &[(step, mode)]);
-        own.asking = Some(step);
+        own.asking = Some(Asking { key, step, mode });
         None
     }
 
@@ -382,7 +383,6 @@ impl<'n> PartLock<'n> {
         if key != turn.key || !has_lock {
             own.remove_step(turn.key, asked);
         }
-        // The release of an earlier lock of that key may have taken the step out.
         if has_lock {
             own.add_steps(key, &[asked]);
         }

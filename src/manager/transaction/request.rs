@@ -50,6 +50,8 @@ pub(super) struct InSpace {
     pub(super) interval: Interval,
     pub(super) is_numeric: bool,
     pub(super) is_range: bool,
+    /// The request fails.
+    pub(super) is_backwards: bool,
 }
 
 #[derive(Debug)]
@@ -458,12 +460,9 @@ impl<'t> LockRequest<'t> {
             let answer = std::task::ready!(waiter.poll(context));
             let is_upgrade = waiter.request.upgrade.is_some();
             *self.step = Step::Done;
-            let time = &self.engine.time;
             match answer {
                 // Nothing was done under it, and the transaction has nothing else to lose.
-                Ok(late)
-                    if self.state.count() == 0 && !time.is_before(time.now(), late.deadline) =>
-                {
+                Ok(late) if self.state.count() == 0 && self.has_expired(&late) => {
                     *self.step = Step::New;
                 }
                 Ok(acquired) => return Poll::Ready(self.take(&acquired)),
@@ -475,6 +474,18 @@ impl<'t> LockRequest<'t> {
                 }
             }
         }
+    }
+
+    /// Whether a grant is over before its task has seen it. A heartbeat may have renewed it.
+    fn has_expired(&self, grant: &Acquired) -> bool {
+        let time = &self.engine.time;
+        let is_over = |deadline| !time.is_before(time.now(), deadline);
+        is_over(grant.deadline)
+            && self
+                .engine
+                .transactions()
+                .deadline(self.key, grant.token)
+                .is_none_or(is_over)
     }
 
     /// Asks the engine. `None` if the request waits from now on.
@@ -546,6 +557,9 @@ impl<'t> LockRequest<'t> {
         };
         if asked.space.engine != engine.id || matches!(self.mode, Mode::Permit { .. }) {
             return Err(AcquireError::NotInSpace);
+        }
+        if asked.is_backwards {
+            return Err(AcquireError::BackwardsRange);
         }
         while let Some(index) = locks.index_of(self.key) {
             // Its key may be that of another range, or of one that has left in part.

@@ -161,6 +161,11 @@ fn numbers(range: &impl RangeBounds<u64>) -> Interval {
     Interval::of_numbers(range.start_bound().cloned(), range.end_bound().cloned())
 }
 
+fn is_backwards<T: Ord>(start: Bound<T>, end: Bound<T>) -> bool {
+    use Bound::{Excluded, Included};
+    matches!((start, end), (Included(start) | Excluded(start), Included(end) | Excluded(end)) if start > end)
+}
+
 fn bytes(range: &impl ByteRange) -> Interval {
     let (start, end) = range.bounds();
     Interval::of_bytes(start, end)
@@ -172,15 +177,24 @@ pub(super) enum Shape {
     Numbers(Interval),
     String(Interval),
     Strings(Interval),
+    /// A range that ends before it begins.
+    Backwards,
 }
 
 impl Shape {
     pub(super) fn numbers(range: &impl RangeBounds<u64>) -> Self {
+        if is_backwards(range.start_bound(), range.end_bound()) {
+            return Self::Backwards;
+        }
         Self::Numbers(numbers(range))
     }
 
     pub(super) fn strings(range: &impl ByteRange) -> Self {
-        Self::Strings(bytes(range))
+        let (start, end) = range.bounds();
+        if is_backwards(start, end) || matches!(end, Bound::Excluded([])) {
+            return Self::Backwards;
+        }
+        Self::Strings(Interval::of_bytes(start, end))
     }
 
     fn string(position: &[u8]) -> Self {
@@ -191,11 +205,13 @@ impl Shape {
 impl Space {
     /// The key of a lock in this space, and the rest of its request.
     pub(super) fn target(&self, shape: Shape) -> (Key, Box<InSpace>) {
+        let is_backwards = matches!(shape, Shape::Backwards);
         let (interval, is_numeric, is_range) = match shape {
             Shape::Number(position) => (Interval::of_position(position), true, false),
             Shape::Numbers(interval) => (interval, true, true),
             Shape::String(interval) => (interval, false, false),
             Shape::Strings(interval) => (interval, false, true),
+            Shape::Backwards => (numbers(&(0..0)), true, true),
         };
         let key = self.key_of(&interval);
         let asked = InSpace {
@@ -203,6 +219,7 @@ impl Space {
             interval,
             is_numeric,
             is_range,
+            is_backwards,
         };
         (key, Box::new(asked))
     }
@@ -256,9 +273,8 @@ impl Transaction<'_> {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](Self::try_lock), [`NotInSpace`](AcquireError::NotInSpace) and
-    /// [`AcrossShards`](AcquireError::AcrossShards). The lease in the way may be a position or a
-    /// range.
+    /// Those of [`try_lock`](Self::try_lock) and of [`lock_range`](Self::lock_range). The lease in
+    /// the way may be a position or a range.
     pub fn try_lock_range(
         &mut self,
         space: &Space,
@@ -278,7 +294,8 @@ impl Transaction<'_> {
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](Self::lock), [`NotInSpace`](AcquireError::NotInSpace) and
+    /// Those of [`lock`](Self::lock), [`NotInSpace`](AcquireError::NotInSpace),
+    /// [`BackwardsRange`](AcquireError::BackwardsRange) and
     /// [`AcrossShards`](AcquireError::AcrossShards). No lock of a space waits for capacity under
     /// [`max_keys`](crate::Builder::max_keys).
     pub fn lock_range<'t>(

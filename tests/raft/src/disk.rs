@@ -15,7 +15,9 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn new(voters: Vec<u64>) -> Self {
         let mut disk = Self::default();
-        disk.snapshot.mut_metadata().set_conf_state(ConfState::from((voters, vec![])));
+        disk.snapshot
+            .mut_metadata()
+            .set_conf_state(ConfState::from((voters, vec![])));
         disk
     }
 
@@ -85,7 +87,9 @@ impl Storage for Disk {
             return Err(Error::Store(StorageError::Compacted));
         }
         let entry = self.entries.get(self.offset(index));
-        entry.map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
+        entry
+            .map(|entry| entry.term)
+            .ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> Result<u64> {

@@ -19,6 +19,8 @@ use self::disk::Disk;
 const HEARTBEAT: usize = 2;
 const ELECTION_TIMEOUT: usize = 10;
 const LONGEST_DELAY: u64 = 12;
+/// A link carries so many messages in a tick, and drops further ones.
+const BANDWIDTH: usize = 6;
 
 /// One Raft group, with a replica on each node.
 pub struct RaftGroup {
@@ -28,6 +30,8 @@ pub struct RaftGroup {
     /// Without it, a leader that is cut off never steps down.
     checks_quorum: bool,
     has_pre_vote: bool,
+    /// Of the election timeouts.
+    seed: u64,
     rng: Rng,
 }
 
@@ -51,7 +55,10 @@ impl Replica {
     fn start(config: &Config, disk: Disk) -> Self {
         let snapshot = disk.snapshot.clone();
         let index = snapshot.get_metadata().index;
-        let config = Config { applied: index, ..config.clone() };
+        let config = Config {
+            applied: index,
+            ..config.clone()
+        };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let mut replica = Self {
             raft: RawNode::new(&config, disk, &logger).expect("the options are in order"),
@@ -59,14 +66,25 @@ impl Replica {
             applied: 0,
         };
         if index > 0 {
-            replica.ready.push_back((index, Committed::Snapshot(snapshot.data.to_vec())));
+            replica
+                .ready
+                .push_back((index, Committed::Snapshot(snapshot.data.to_vec())));
         }
         replica
     }
 
     fn add_committed(&mut self, entries: Vec<Entry>) {
-        for Entry { index, term, data, .. } in entries {
-            self.ready.push_back((index, Committed::Entry { term, bytes: data.to_vec() }));
+        for Entry {
+            index, term, data, ..
+        } in entries
+        {
+            self.ready.push_back((
+                index,
+                Committed::Entry {
+                    term,
+                    bytes: data.to_vec(),
+                },
+            ));
         }
     }
 
@@ -93,20 +111,17 @@ impl Replica {
         // The commit index is not written here. After a restart, it may be behind.
         self.add_committed(rest.take_committed_entries());
         messages.extend(rest.take_messages());
+        self.raft.advance_apply();
         messages
     }
 }
 
 impl RaftGroup {
-    /// `raft-rs` picks an election timeout at random, from a range. This one has a single value.
-    fn config(&mut self, node: usize) -> Config {
-        let timeout = ELECTION_TIMEOUT + 2 * node + self.rng.usize(..2);
+    fn config(&self, node: usize) -> Config {
         Config {
             id: id_of(node),
             heartbeat_tick: HEARTBEAT,
             election_tick: ELECTION_TIMEOUT,
-            min_election_tick: timeout,
-            max_election_tick: timeout + 1,
             max_size_per_msg: u64::MAX,
             check_quorum: self.checks_quorum,
             pre_vote: self.has_pre_vote,
@@ -115,13 +130,24 @@ impl RaftGroup {
     }
 
     fn send_all(&mut self, node: usize, links: &Links) {
+        let mut sent = vec![0; self.replicas.len()];
         for message in self.replicas[node].persist() {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 // The leader finds out by its next probe whether the snapshot has arrived.
-                self.replicas[node].raft.report_snapshot(message.to, SnapshotStatus::Finish);
+                self.replicas[node]
+                    .raft
+                    .report_snapshot(message.to, SnapshotStatus::Finish);
+            }
+            // Raft answers each copy of a message. Without a limit, repeats would multiply.
+            sent[node_of(message.to)] += 1;
+            if sent[node_of(message.to)] > BANDWIDTH {
+                continue;
             }
             for arrival in links.arrivals(&mut self.rng, LONGEST_DELAY) {
-                self.under_way.entry(arrival).or_default().push(message.clone());
+                self.under_way
+                    .entry(arrival)
+                    .or_default()
+                    .push(message.clone());
             }
         }
     }
@@ -134,6 +160,7 @@ impl Log for RaftGroup {
             under_way: BTreeMap::new(),
             checks_quorum: rng.u8(..3) == 0,
             has_pre_vote: rng.bool(),
+            seed: rng.u64(..),
             rng,
         };
         for node in 0..nodes {
@@ -155,7 +182,14 @@ impl Log for RaftGroup {
             }
         }
         for node in (0..self.replicas.len()).filter(|&node| links.is_running(node)) {
-            self.replicas[node].raft.tick();
+            let raft = &mut self.replicas[node].raft;
+            // `raft-rs` has picked this timeout by a generator that no seed controls.
+            let mut rng = Rng::with_seed(
+                self.seed ^ (raft.raft.term << 8 | id_of(node)).wrapping_mul(0x9e37_79b9),
+            );
+            raft.raft
+                .set_randomized_election_timeout(rng.usize(ELECTION_TIMEOUT..2 * ELECTION_TIMEOUT));
+            raft.tick();
             self.send_all(node, links);
         }
     }
@@ -188,7 +222,10 @@ impl Log for RaftGroup {
     }
 
     fn elect(&mut self, node: usize) {
-        self.replicas[node].raft.campaign().expect("each node is a voter");
+        self.replicas[node]
+            .raft
+            .campaign()
+            .expect("each node is a voter");
     }
 
     fn transfer(&mut self, from: usize, to: usize) {

@@ -276,6 +276,7 @@ fn a_forwarded_prepare_fails_for_a_lock_that_a_wound_has_taken_for_good() {
     group.journals[2].lead(1, 2).unwrap();
     group.commit(2);
     wound(&group[2], 1);
+    group.commit(2);
     group.journals[2].resign();
     group.journals[2].lead(1, 3).unwrap();
     let other = group[2].shard(1).try_acquire(LONG_NAME, 3, TTL);
@@ -338,4 +339,163 @@ fn a_commit_that_a_deposed_leader_has_refused_for_its_wound_can_be_repeated() {
     assert_ne!(part(&group[0], 0).commit(locks).now(), Some(Ok(())));
     group.take_over(0, 3);
     assert_eq!(part(&group[0], 0).commit(locks).now(), Some(Ok(())));
+}
+
+#[test]
+fn an_uncommitted_wound_does_not_end_a_durable_lock_when_its_leader_returns() {
+    for forwards in [false, true] {
+        let group = group();
+        let [(_, token)] = lock(&group[0], 0, Mode::Exclusive);
+        group.commit(0);
+        group.net.cut(!forwards);
+        wound(&group[0], 0);
+        for (leader, epoch) in [(1, 2), (0, 3), (2, 4)] {
+            group.take_over(leader, epoch);
+            group.net.pass(5, || ());
+            group[leader].shard(0).validate(LONG_NAME, token).unwrap();
+            assert_eq!(part(&group[leader], 0).keep_alive().now(), Some(Ok(())));
+        }
+    }
+}
+
+#[test]
+fn an_uncommitted_wound_does_not_refuse_a_request_in_another_shard_after_its_lead() {
+    let group = group();
+    lock(&group[0], 0, Mode::Exclusive);
+    group.commit(0);
+    wound(&group[0], 0);
+    group.take_over(1, 2);
+    lock(&group[0], 1, Mode::Exclusive);
+}
+
+#[test]
+fn a_wound_is_no_longer_forwarded_once_it_is_taken_back() {
+    let group = group();
+    let [[(_, token)], _] = [0, 1].map(|slot| lock(&group[0], slot, Mode::Exclusive));
+    group.commit(0);
+    group.take_over(1, 2);
+    group.net.cut(true);
+    wound(&group[0], 1);
+    group.journals[0].resign();
+    group.net.cut(false);
+    group.net.pass(5, || ());
+    group[1].shard(0).validate(LONG_NAME, token).unwrap();
+}
+
+#[test]
+fn a_leader_that_returns_forgets_the_lock_that_it_never_committed() {
+    let group = group();
+    lock(&group[0], 0, Mode::Exclusive);
+    group.take_over(1, 2);
+    group.take_over(0, 3);
+    let locks = lock(&group[0], 0, Mode::Exclusive);
+    assert_eq!(part(&group[0], 0).commit(locks).now(), Some(Ok(())));
+}
+
+/// The journal of the first node may go on leading another shard, and so keep its other notes.
+#[test]
+fn an_uncut_heartbeat_does_not_end_the_session_when_its_leader_returns() {
+    for leads_another in [false, true] {
+        let group = group();
+        group.net.cut(true);
+        let session = |at: usize| {
+            group[at]
+                .shard(0)
+                .session_by_id(HolderId::new(1, 1), TTL)
+                .unwrap()
+        };
+        let first = session(0).try_acquire("first").unwrap().detach();
+        group.commit(0);
+        group.net.pass(1, || ());
+        session(0).keep_alive().unwrap();
+        if !leads_another {
+            group.journals[0].resign();
+        }
+        group.take_over(1, 2);
+        group[1].shard(0).release("first", first).unwrap();
+        let token = session(1).try_acquire(LONG_NAME).unwrap().detach();
+        let keep_alive = |leader: usize| {
+            session(leader).keep_alive().unwrap();
+            group.commit(leader);
+        };
+        group.net.pass(40, || keep_alive(1));
+        group.take_over(0, 3);
+        group.take_over(2, 4);
+        group.net.pass(40, || keep_alive(2));
+        group[2].shard(0).validate(LONG_NAME, token).unwrap();
+    }
+}
+
+#[test]
+fn a_session_without_a_lease_lives_on_although_it_has_expired_on_the_leader_that_returns() {
+    let group = group();
+    group.net.cut(true);
+    let session = |at: usize| {
+        group[at]
+            .shard(0)
+            .session_by_id(HolderId::new(1, 1), TTL)
+            .unwrap()
+    };
+    let token = session(0).try_acquire(LONG_NAME).unwrap().detach();
+    group.commit(0);
+    group.take_over(1, 2);
+    group[1].shard(0).release(LONG_NAME, token).unwrap();
+    group.net.pass(40, || {
+        session(1).keep_alive().unwrap();
+        group.commit(1);
+    });
+    group.take_over(0, 3);
+    session(0)
+        .try_acquire(LONG_NAME)
+        .unwrap()
+        .release()
+        .unwrap();
+}
+
+#[test]
+fn a_commit_that_another_leader_has_carried_out_can_be_repeated_where_it_was_called_lost() {
+    let group = group();
+    group.net.cut(true);
+    let locks = lock(&group[0], 0, Mode::Exclusive);
+    group.commit(0);
+    group.journals[1].lead(0, 2).unwrap();
+    group.net.pass(20, || ());
+    assert_eq!(part(&group[1], 0).keep_alive().now(), Some(Ok(())));
+    group.net.pass(12, || ());
+    let stale = part(&group[0], 0).commit(locks).now();
+    assert!(matches!(stale, Some(Err(TransactionError::Lost { .. }))));
+    assert_eq!(part(&group[1], 0).commit(locks).now(), Some(Ok(())));
+    group.commit(1);
+    group.take_over(0, 3);
+    assert_eq!(part(&group[0], 0).commit(locks).now(), Some(Ok(())));
+}
+
+#[test]
+fn a_follower_and_a_former_leader_call_no_lock_lost() {
+    for group in Group::of_each_routing() {
+        group.net.cut(true);
+        group.take_over(1, 2);
+        let spaces = [0, 1, 2].map(|at| group[at].space("index"));
+        let part = |at: usize| group[at].transaction_by_id(HolderId::new(1, 1), TTL);
+        let range = part(1).try_lock_byte_range(&spaces[1], "a".."f", Mode::Shared);
+        let (range, lease) = (range.unwrap(), take(&group[1], LONG_NAME));
+        group.commit(1);
+        for at in [0, 2] {
+            let key = spaces[at].byte_key("a".."f");
+            let remedies = [
+                group[at].validate(key, range).unwrap_err().remedy(),
+                group[at].release(key, range).unwrap_err().remedy(),
+                group[at].durable(key, range).wait().unwrap_err().remedy(),
+                part(at)
+                    .prepare([(key, range)])
+                    .wait()
+                    .unwrap_err()
+                    .remedy(),
+                part(at).commit([(key, range)]).wait().unwrap_err().remedy(),
+            ];
+            assert_eq!(remedies, [Remedy::Elsewhere; 5]);
+            let mut lost = Task::new(group[at].lost(LONG_NAME, lease));
+            assert_eq!(lost.poll(), Some(tenure::Loss::Moved));
+        }
+    }
 }

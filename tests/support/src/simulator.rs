@@ -1,5 +1,10 @@
-//! Runs one script on every subject, beside one specification. The fuzz target `simulation` runs
-//! the same.
+//! The simulator. It has two judges, and `seeds.rs` runs both.
+//!
+//! - [`remote`] judges remote callers only by what they were told, through any failover.
+//! - [`run`] runs one script of local callers on every subject, and compares each answer and each
+//!   lock with one specification. The rest of this comment is about that.
+//!
+//! The fuzz target `simulation` runs both too.
 //!
 //! | file | job |
 //! |---|---|
@@ -63,8 +68,9 @@
 //! - A trial takeover need not have a lock that its node renews, or that may have been released. It
 //!   compares the mode only of a lock with one entry. A lock that had expired at the last cut may
 //!   last for the lag.
-//! - A failover without a flush ends in an empty shard, as a crash does. A transaction that has
-//!   asked for a lock there may be over.
+//! - The specification can't go back in time. So after a failover without a flush, the new leader
+//!   and the holders are checked, and the comparison starts that shard afresh. A transaction that
+//!   has asked for a lock there may be over. The remote callers go on with what is left.
 //! - An `acquire_all` is cancelled before its node succeeds itself.
 
 mod cluster;

@@ -114,8 +114,12 @@ impl<L: Log> World<L> {
             setting,
             shared: Rc::new(Shared::new(network, Checker::new(setting))),
             callers: vec![],
-            hosts: (0..setting.nodes).map(|at| Host::start(setting, at, 0, &mut rng)).collect(),
-            logs: (0..setting.groups).map(|_| L::new(setting.nodes, rng.fork())).collect(),
+            hosts: (0..setting.nodes)
+                .map(|at| Host::start(setting, at, 0, &mut rng))
+                .collect(),
+            logs: (0..setting.groups)
+                .map(|_| L::new(setting.nodes, rng.fork()))
+                .collect(),
             leaders: vec![vec![]; setting.groups],
             rng,
         };
@@ -141,12 +145,19 @@ impl<L: Log> World<L> {
     }
 
     fn mention(&self, event: String) {
-        self.shared.checker.borrow_mut().mention(self.shared.now(), event);
+        self.shared
+            .checker
+            .borrow_mut()
+            .mention(self.shared.now(), event);
     }
 
     fn take_notes(&mut self, at: usize) {
         for member in &mut self.hosts[at].members {
-            self.shared.checker.borrow_mut().notes.append(&mut member.notes);
+            self.shared
+                .checker
+                .borrow_mut()
+                .notes
+                .append(&mut member.notes);
         }
     }
 
@@ -160,14 +171,17 @@ impl<L: Log> World<L> {
 
     fn tick(&mut self) {
         let messages = self.shared.network.borrow_mut().tick();
-        let running: Vec<_> = (0..self.hosts.len()).filter(|&at| self.is_running(at)).collect();
+        let running: Vec<_> = (0..self.hosts.len())
+            .filter(|&at| self.is_running(at))
+            .collect();
         for &at in &running {
             self.hosts[at].wake(self.shared.now());
         }
         for message in messages {
             self.deliver(message);
         }
-        self.callers.retain_mut(|caller| poll_with(caller, Waker::noop()).is_pending());
+        self.callers
+            .retain_mut(|caller| poll_with(caller, Waker::noop()).is_pending());
         for log in &mut self.logs {
             log.tick(&self.shared.network.borrow().links);
         }
@@ -177,7 +191,8 @@ impl<L: Log> World<L> {
         let mut leaders = self.shared.leaders.borrow_mut();
         for (position, nodes) in leaders.iter_mut().enumerate() {
             nodes.clear();
-            nodes.extend((0..self.hosts.len()).filter(|&at| self.group_led(at, position).is_some()));
+            nodes
+                .extend((0..self.hosts.len()).filter(|&at| self.group_led(at, position).is_some()));
             if nodes.len() > 1 {
                 self.note("two nodes lead");
             }
@@ -190,7 +205,11 @@ impl<L: Log> World<L> {
             Message::Reply(reply) => self.shared.deliver(reply),
             Message::Forwarded { from, to, bytes } => {
                 if let Some(bytes) = self.hosts[to].server.node.receive(&bytes).unwrap() {
-                    self.send(&Message::Forwarded { from: to, to: from, bytes });
+                    self.send(&Message::Forwarded {
+                        from: to,
+                        to: from,
+                        bytes,
+                    });
                     self.note("call forwarded");
                 }
             }
@@ -208,7 +227,12 @@ impl<L: Log> World<L> {
                 _ if term == before[group] => {}
                 Some(term) => {
                     self.mention(format!("node {at} leads group {group} in term {term}"));
-                    if self.leaders[group].iter().rev().skip(1).any(|&earlier| earlier == at) {
+                    if self.leaders[group]
+                        .iter()
+                        .rev()
+                        .skip(1)
+                        .any(|&earlier| earlier == at)
+                    {
                         self.note("earlier leader leads again");
                     }
                     self.leaders[group].push(at);
@@ -218,10 +242,19 @@ impl<L: Log> World<L> {
         }
         while let Ok(call) = self.hosts[at].forwarded.try_recv() {
             let is_there = |own: &usize| self.setting.span(&(*own..own + 1)).overlaps(call.span());
-            let position = (0..POSITIONS).find(is_there).expect("the positions have all keys");
-            let leader = self.rng.choice(&self.shared.leaders.borrow()[position]).copied();
+            let position = (0..POSITIONS)
+                .find(is_there)
+                .expect("the positions have all keys");
+            let leader = self
+                .rng
+                .choice(&self.shared.leaders.borrow()[position])
+                .copied();
             if let Some(to) = leader {
-                self.send(&Message::Forwarded { from: at, to, bytes: call.into_bytes() });
+                self.send(&Message::Forwarded {
+                    from: at,
+                    to,
+                    bytes: call.into_bytes(),
+                });
             }
         }
     }
@@ -263,10 +296,15 @@ impl<L: Log> World<L> {
             Fault::Reelect { group } => {
                 let present = *self.leaders[group].last()?;
                 let earlier = self.leaders[group].iter().rfind(|&&node| node != present);
-                self.elect(group, earlier.copied().unwrap_or((present + 1) % self.hosts.len()));
+                self.elect(
+                    group,
+                    earlier.copied().unwrap_or((present + 1) % self.hosts.len()),
+                );
             }
             Fault::Transfer { group, to } => {
-                let at = self.node_of(Victim::LeaderOf(group)).filter(|&at| self.is_running(at))?;
+                let at = self
+                    .node_of(Victim::LeaderOf(group))
+                    .filter(|&at| self.is_running(at))?;
                 self.hosts[at].members[group].hand_over(Purpose::Transfer { to }, now);
             }
             Fault::Kill(victim, ticks) => {
@@ -275,10 +313,12 @@ impl<L: Log> World<L> {
                 self.shared.network.borrow_mut().links.stopped_until[at] = now + ticks;
             }
             Fault::Pause(victim, ticks) => {
-                self.shared.network.borrow_mut().links.stopped_until[self.node_of(victim)?] = now + ticks;
+                self.shared.network.borrow_mut().links.stopped_until[self.node_of(victim)?] =
+                    now + ticks;
             }
             Fault::CutOff(victim, ticks) => {
-                self.shared.network.borrow_mut().links.cut_off_until[self.node_of(victim)?] = now + ticks;
+                self.shared.network.borrow_mut().links.cut_off_until[self.node_of(victim)?] =
+                    now + ticks;
             }
             Fault::Weather { losses, repeats } => {
                 let links = &mut self.shared.network.borrow_mut().links;
@@ -289,12 +329,24 @@ impl<L: Log> World<L> {
                 self.hosts[node].members[group].compact(&mut self.logs[group]);
             }
             Fault::Compact { .. } => return None,
-            Fault::SplitBefore(position) => self.propose_at(position, &Entry::SplitBefore(position))?,
-            Fault::MergeBefore(position) => self.propose_at(position, &Entry::MergeBefore(position))?,
-            Fault::Move { position, to, is_planned: false } => {
+            Fault::SplitBefore(position) => {
+                self.propose_at(position, &Entry::SplitBefore(position))?;
+            }
+            Fault::MergeBefore(position) => {
+                self.propose_at(position, &Entry::MergeBefore(position))?;
+            }
+            Fault::Move {
+                position,
+                to,
+                is_planned: false,
+            } => {
                 self.propose_at(position, &Entry::Leave { position, to })?;
             }
-            Fault::Move { position, to, is_planned: true } => {
+            Fault::Move {
+                position,
+                to,
+                is_planned: true,
+            } => {
                 let (at, group) = self.leader_of(position)?;
                 self.hosts[at].members[group].hand_over(Purpose::Leave { position, to }, now);
             }
@@ -339,7 +391,10 @@ impl<L: Log> World<L> {
             self.tick();
         }
         let checker = self.shared.checker.borrow();
-        let stuck: BTreeSet<_> = checker.active_since(self.shared.now() - self.setting.ttl).into_iter().collect();
+        let stuck: BTreeSet<_> = checker
+            .active_since(self.shared.now() - self.setting.ttl)
+            .into_iter()
+            .collect();
         checker.fail(&Vec::from_iter(stuck), fault);
     }
 }

@@ -55,12 +55,23 @@ impl Case for (Script, Subject) {
 
     fn plain(step: Step) -> Option<Step> {
         match step {
-            Step::Acquire(slot, acquisition) => {
-                Some(Step::Acquire(slot, Acquisition { options: Options::default(), ..acquisition }))
-            }
-            Step::Lock(slot, begin, target, mode, waits) => {
-                Some(Step::Lock(slot, Begin { max_hold: 0, ..begin }, target, mode, waits))
-            }
+            Step::Acquire(slot, acquisition) => Some(Step::Acquire(
+                slot,
+                Acquisition {
+                    options: Options::default(),
+                    ..acquisition
+                },
+            )),
+            Step::Lock(slot, begin, target, mode, waits) => Some(Step::Lock(
+                slot,
+                Begin {
+                    max_hold: 0,
+                    ..begin
+                },
+                target,
+                mode,
+                waits,
+            )),
             _ => None,
         }
     }
@@ -141,7 +152,9 @@ fn check(case: &impl Case) -> Result<Notes, String> {
                 .unwrap_or_default()
         }))
     });
-    receiver.recv_timeout(PATIENCE).unwrap_or_else(|_| Err(HANGS.to_owned()))
+    receiver
+        .recv_timeout(PATIENCE)
+        .unwrap_or_else(|_| Err(HANGS.to_owned()))
 }
 
 /// Leaves out steps and options for as long as the case fails at the same location.
@@ -158,7 +171,9 @@ fn shrink<C: Case>(mut case: C, mut failure: String) -> (C, String) {
         let mut at = 0;
         while at < case.steps().len() {
             let mut shorter = case.clone();
-            shorter.steps().drain(at..case.steps().len().min(at + length));
+            shorter
+                .steps()
+                .drain(at..case.steps().len().min(at + length));
             if !keeps_failing(&mut case, shorter) {
                 at += length;
             }
@@ -179,13 +194,23 @@ fn report(seed: u64, case: impl Case, failure: String) -> String {
         return format!("seed {seed} fails on {}: {failure}", case.describe());
     }
     let (mut case, failure) = shrink(case, failure);
-    let lines: Vec<_> = case.steps().iter().map(|step| format!("    {step:?}")).collect();
-    format!("seed {seed} fails in {} steps, on {}\n{}\n{failure}", lines.len(), case.describe(), lines.join("\n"))
+    let lines: Vec<_> = case
+        .steps()
+        .iter()
+        .map(|step| format!("    {step:?}"))
+        .collect();
+    format!(
+        "seed {seed} fails in {} steps, on {}\n{}\n{failure}",
+        lines.len(),
+        case.describe(),
+        lines.join("\n")
+    )
 }
 
 /// Runs the cases of so many percent of the seeds. Each of the `events` has to happen in one.
 pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> Vec<C>) {
-    let count = variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 });
+    let count =
+        variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 });
     let only = variable("TENURE_TEST_SEED");
     let seeds = only.map_or(0..(count * percent).div_ceil(100), |seed| seed..seed + 1);
     let mut notes = Notes::new();
@@ -198,14 +223,23 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
                 Err(failure) if std::env::var_os("TENURE_BROKEN").is_some() => {
                     panic!("seed {seed} fails on {}: {failure}", case.describe());
                 }
-                Err(failure) if failed.len() < variable("REPORTS").map_or(REPORTS, |n| n as usize) => failed.push(report(seed, case, failure)),
-                Err(failure) => failed.push(format!("seed {seed} fails: {}", failure.lines().nth(1).unwrap_or(&failure))),
+                Err(failure) if failed.len() < REPORTS => failed.push(report(seed, case, failure)),
+                Err(failure) => failed.push(format!(
+                    "seed {seed} fails: {}",
+                    failure.lines().nth(1).unwrap_or(&failure)
+                )),
             }
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
-    let missing: Vec<_> = events.iter().filter(|event| !notes.contains(*event)).collect();
-    assert!(missing.is_empty() || count < 100 || only.is_some(), "never happened: {missing:?}");
+    let missing: Vec<_> = events
+        .iter()
+        .filter(|event| !notes.contains(*event))
+        .collect();
+    assert!(
+        missing.is_empty() || count < 100 || only.is_some(),
+        "never happened: {missing:?}"
+    );
 }
 
 /// Runs the remote callers of each seed on that kind of log.
@@ -218,6 +252,10 @@ pub fn simulate_remote_callers<L: Log + 'static>() {
 pub fn assert_seeds_replay<L: Log>() {
     for seed in 0..variable("TENURE_TEST_SEEDS").map_or(5, |count| count.div_ceil(20)) {
         let Remote(plan, _) = Remote::<L>::of_seed(seed);
-        assert_eq!(remote::run::<L>(&plan), remote::run::<L>(&plan), "seed {seed}");
+        assert_eq!(
+            remote::run::<L>(&plan),
+            remote::run::<L>(&plan),
+            "seed {seed}"
+        );
     }
 }

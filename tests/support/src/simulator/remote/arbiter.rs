@@ -56,10 +56,14 @@ impl Arbiter {
         for proposal in std::mem::take(&mut self.proposed) {
             if self.has_majority(links, proposal.node) {
                 let arrivals = links.arrivals(&mut self.rng, 8).into_iter();
-                self.under_way.extend(arrivals.map(|arrival| (arrival, proposal.clone())));
+                self.under_way
+                    .extend(arrivals.map(|arrival| (arrival, proposal.clone())));
             }
         }
-        for (_, proposal) in self.under_way.extract_if(.., |(arrival, _)| *arrival <= self.now) {
+        for (_, proposal) in self
+            .under_way
+            .extract_if(.., |(arrival, _)| *arrival <= self.now)
+        {
             if proposal.term == self.term || self.rng.u8(..3) == 0 {
                 self.entries.push((self.term, proposal.bytes));
             }
@@ -71,10 +75,16 @@ impl Arbiter {
         if lags || !self.has_majority(links, node) || self.replicas[node].deaf_until > self.now {
             return;
         }
-        let others = self.replicas.iter().filter_map(|other| other.snapshot.as_ref());
+        let others = self
+            .replicas
+            .iter()
+            .filter_map(|other| other.snapshot.as_ref());
         let newest = others.max_by_key(|(length, _)| *length);
         let is_far_behind = |(length, _): &&(usize, _)| *length > self.replicas[node].known + 4;
-        let sent = newest.filter(is_far_behind).filter(|_| node != self.leader).cloned();
+        let sent = newest
+            .filter(is_far_behind)
+            .filter(|_| node != self.leader)
+            .cloned();
         let replica = &mut self.replicas[node];
         replica.snapshot = sent.or(replica.snapshot.take());
         replica.known = self.entries.len();

@@ -58,7 +58,9 @@ impl<'c> Attempt<'c> {
             loop {
                 self.client.sleep(interval / 2).await;
                 let targets: Vec<_> = self.held.borrow().keys().copied().collect();
-                let beats = targets.into_iter().map(|target| self.heartbeat(target, interval));
+                let beats = targets
+                    .into_iter()
+                    .map(|target| self.heartbeat(target, interval));
                 if join_all(beats).await.contains(&false) {
                     return None;
                 }
@@ -69,7 +71,11 @@ impl<'c> Attempt<'c> {
 
     fn token_of(&self, target: Target) -> Option<FencingToken> {
         let held = self.held.borrow();
-        held.get(&target).filter(|held| !held.may_have_new_token)?.tokens.last().copied()
+        held.get(&target)
+            .filter(|held| !held.may_have_new_token)?
+            .tokens
+            .last()
+            .copied()
     }
 
     /// False if the holder is over.
@@ -79,7 +85,9 @@ impl<'c> Attempt<'c> {
         // It may have released or upgraded the lock meanwhile.
         let is_same = token == self.token_of(target);
         match (answer, self.held.borrow_mut().get_mut(&target)) {
-            (Some(Answer::InForce(Some(until))), Some(held)) if is_same => held.durable_until = until,
+            (Some(Answer::InForce(Some(until))), Some(held)) if is_same => {
+                held.durable_until = until;
+            }
             (Some(Answer::Refused(_)), Some(_)) if is_same => return false,
             _ => {}
         }
@@ -88,7 +96,9 @@ impl<'c> Attempt<'c> {
 
     /// Returns whether the lock was granted. `None` if the holder is over.
     async fn lock(&self, lock: Lock, patience: Tick) -> Option<bool> {
-        self.asked.borrow_mut().extend(self.client.setting.positions_of(lock.target));
+        self.asked
+            .borrow_mut()
+            .extend(self.client.setting.positions_of(lock.target));
         if let Some(held) = self.held.borrow_mut().get_mut(&lock.target) {
             held.may_have_new_token = true;
         }
@@ -121,7 +131,11 @@ impl<'c> Attempt<'c> {
         let is_shared = !held.contains_key(&target) && client.chance(55);
         Lock {
             target,
-            mode: if is_shared { Mode::Shared } else { Mode::Exclusive },
+            mode: if is_shared {
+                Mode::Shared
+            } else {
+                Mode::Exclusive
+            },
             step,
             waits: client.chance(75),
             is_durable: !is_transaction || client.chance(60),
@@ -135,16 +149,26 @@ impl<'c> Attempt<'c> {
         if self.lock(lock, patience).await? && keeps {
             let checker = self.client.shared.checker.borrow();
             for account in lock.target.accounts() {
-                self.balances.borrow_mut().entry(account).or_insert(checker.balance(account));
+                self.balances
+                    .borrow_mut()
+                    .entry(account)
+                    .or_insert(checker.balance(account));
             }
             return Some(());
         }
         match before {
-            Some(held) => self.held.borrow_mut().insert(lock.target, Held { may_have_new_token: true, ..held }),
+            Some(held) => self.held.borrow_mut().insert(
+                lock.target,
+                Held {
+                    may_have_new_token: true,
+                    ..held
+                },
+            ),
             None => self.held.borrow_mut().remove(&lock.target),
         };
         let positions = self.client.setting.positions_of(lock.target);
-        let rollbacks = positions.map(|at| self.call(Call::Rollback(lock, at), self.client.setting.ttl));
+        let rollbacks =
+            positions.map(|at| self.call(Call::Rollback(lock, at), self.client.setting.ttl));
         let is_done = |answer: &Option<Answer>| matches!(answer, Some(Answer::Ended { .. }));
         join_all(rollbacks).await.iter().all(is_done).then_some(())
     }
@@ -152,21 +176,28 @@ impl<'c> Attempt<'c> {
     /// Prepares all locks, and adds 1 to each account that the transaction has exclusively.
     async fn prepare_and_write(&self) -> Option<()> {
         let prepare = async |(target, held): (Target, Held)| {
-            let prepared = self.call(Call::Prepare(target, held.tokens), self.client.setting.ttl).await;
+            let prepared = self
+                .call(Call::Prepare(target, held.tokens), self.client.setting.ttl)
+                .await;
             match prepared {
                 Some(Answer::InForce(until)) => until.unwrap_or(0).max(held.durable_until),
                 _ => 0,
             }
         };
         let locks = self.held.borrow().clone();
-        let until = join_all(locks.clone().into_iter().map(prepare)).await.into_iter().min()?;
+        let until = join_all(locks.clone().into_iter().map(prepare))
+            .await
+            .into_iter()
+            .min()?;
         self.client.sleep(self.client.pick(&[0, 0, 5, 20])).await;
         let now = self.client.shared.now();
         if now >= until {
             return None;
         }
         let exclusive = locks.iter().filter(|(_, held)| held.is_exclusive);
-        let written: BTreeSet<_> = exclusive.flat_map(|(target, _)| target.accounts()).collect();
+        let written: BTreeSet<_> = exclusive
+            .flat_map(|(target, _)| target.accounts())
+            .collect();
         let mut checker = self.client.shared.checker.borrow_mut();
         checker.write(self.holder, &self.balances.borrow(), &written, now);
         Some(())
@@ -177,18 +208,31 @@ impl<'c> Attempt<'c> {
         let setting = self.client.setting;
         let call_at = |position: usize| {
             let held = self.held.borrow();
-            let here = held.iter().filter(|(target, _)| setting.positions_of(**target).contains(&position));
-            let locks = here.flat_map(|(&target, held)| held.tokens.iter().map(move |&token| (target, token)));
-            if commits { Call::Commit(position, locks.collect()) } else { Call::Abort(position) }
+            let here = held
+                .iter()
+                .filter(|(target, _)| setting.positions_of(**target).contains(&position));
+            let locks = here
+                .flat_map(|(&target, held)| held.tokens.iter().map(move |&token| (target, token)));
+            if commits {
+                Call::Commit(position, locks.collect())
+            } else {
+                Call::Abort(position)
+            }
         };
         let positions = self.asked.take();
-        join_all(positions.into_iter().map(|position| self.call(call_at(position), FOREVER))).await;
+        join_all(
+            positions
+                .into_iter()
+                .map(|position| self.call(call_at(position), FOREVER)),
+        )
+        .await;
     }
 
     async fn release(&self, target: Target) {
         let held = self.held.borrow_mut().remove(&target);
         if let Some(held) = held {
-            self.call(Call::Release(target, held.tokens[0]), FOREVER).await;
+            self.call(Call::Release(target, held.tokens[0]), FOREVER)
+                .await;
         }
     }
 }
@@ -209,7 +253,8 @@ impl Client {
     async fn think(&self) {
         if !self.shared.is_calm.get() {
             let ttl = self.setting.ttl;
-            self.sleep(self.pick(&[0, 0, 0, 3, 10, ttl / 2, 2 * ttl])).await;
+            self.sleep(self.pick(&[0, 0, 0, 3, 10, ttl / 2, 2 * ttl]))
+                .await;
         }
     }
 
@@ -220,9 +265,16 @@ impl Client {
             let work = async {
                 for step in 1..=self.pick(&[1, 2, 2, 3, 4]) {
                     let lock = attempt.choose_lock(step);
-                    if !attempt.held.borrow().get(&lock.target).is_some_and(|held| held.is_exclusive) {
+                    if !attempt
+                        .held
+                        .borrow()
+                        .get(&lock.target)
+                        .is_some_and(|held| held.is_exclusive)
+                    {
                         let patience = self.pick(&[10, self.setting.ttl / 2, self.setting.ttl]);
-                        attempt.lock_and_read(lock, patience, self.chance(90)).await?;
+                        attempt
+                            .lock_and_read(lock, patience, self.chance(90))
+                            .await?;
                     }
                     self.think().await;
                 }
@@ -243,7 +295,11 @@ impl Client {
             let kind = self.pick(&[Kind::Session, Kind::Session, Kind::Lease]);
             let attempt = Attempt::new(&self, self.new_holder(kind, false));
             let work = async {
-                let rounds = if kind == Kind::Session { self.pick(&[2, 5, 9]) } else { 1 };
+                let rounds = if kind == Kind::Session {
+                    self.pick(&[2, 5, 9])
+                } else {
+                    1
+                };
                 for _ in (0..rounds).take_while(|_| !self.shared.is_calm.get()) {
                     let lock = attempt.choose_lock(0);
                     if attempt.token_of(lock.target).is_some() {
@@ -270,7 +326,8 @@ impl Client {
     pub(super) async fn observe(self) {
         let holder = self.new_holder(Kind::Lease, false);
         while !self.shared.is_calm.get() {
-            self.call(holder, Call::Holders(self.choose_target(true)), 20).await;
+            self.call(holder, Call::Holders(self.choose_target(true)), 20)
+                .await;
             self.sleep(self.pick(&[1, 8])).await;
         }
     }
@@ -278,12 +335,19 @@ impl Client {
     /// Writes all accounts in one transaction, however often it has to begin again.
     pub(super) async fn audit(self) {
         let rows = (0..POSITIONS).map(Target::Row);
-        let targets = rows.chain((0..POSITIONS).map(|position| Target::Range(position, position + 1)));
+        let targets =
+            rows.chain((0..POSITIONS).map(|position| Target::Range(position, position + 1)));
         loop {
             let attempt = Attempt::new(&self, self.new_holder(Kind::Transaction, false));
             let work = async {
                 for (target, step) in targets.clone().zip(1..) {
-                    let lock = Lock { target, mode: Mode::Exclusive, step, waits: true, is_durable: false };
+                    let lock = Lock {
+                        target,
+                        mode: Mode::Exclusive,
+                        step,
+                        waits: true,
+                        is_durable: false,
+                    };
                     attempt.lock_and_read(lock, FOREVER, true).await?;
                 }
                 attempt.prepare_and_write().await

@@ -22,7 +22,9 @@ use tenure::{FencingToken, Prevention};
 
 use super::known;
 use super::plan::Setting;
-use super::wire::{Answer, Call, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick};
+use super::wire::{
+    Answer, Call, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick,
+};
 use crate::lock_modes::{covers, may_be_beside};
 use crate::simulator::Notes;
 
@@ -93,7 +95,8 @@ impl Ask {
     }
 
     fn excludes(&self, other: &Self) -> bool {
-        self.lock.target.overlaps(other.lock.target) && !may_be_beside(self.lock.mode, other.lock.mode)
+        self.lock.target.overlaps(other.lock.target)
+            && !may_be_beside(self.lock.mode, other.lock.mode)
     }
 
     /// Whether it is promised beyond that tick, and not given up by then.
@@ -125,10 +128,30 @@ impl Checker {
         let mut lines = String::new();
         for (tick, event) in &self.history {
             let line = match event {
-                Event::Sent(Request { number, holder, call, .. }, to) if owners.contains(&holder.owner) => {
-                    format!("{:?} {} asks node {to} #{number}: {call:?}", holder.kind, holder.owner)
+                Event::Sent(
+                    Request {
+                        number,
+                        holder,
+                        call,
+                        ..
+                    },
+                    to,
+                ) if owners.contains(&holder.owner) => {
+                    format!(
+                        "{:?} {} asks node {to} #{number}: {call:?}",
+                        holder.kind, holder.owner
+                    )
                 }
-                Event::Replied(owner, Reply { number, node, began, answer, .. }) if owners.contains(owner) => {
+                Event::Replied(
+                    owner,
+                    Reply {
+                        number,
+                        node,
+                        began,
+                        answer,
+                        ..
+                    },
+                ) if owners.contains(owner) => {
                     format!("    node {node} replies to #{number} of tick {began}: {answer:?}")
                 }
                 Event::Cluster(event) if !lines.is_empty() || owners.is_empty() => event.clone(),
@@ -149,7 +172,8 @@ impl Checker {
                 Event::Cluster(_) => {}
             }
         }
-        self.asks().for_each(|(_, ask)| ask.token().hash(&mut hasher));
+        self.asks()
+            .for_each(|(_, ask)| ask.token().hash(&mut hasher));
         hasher.finish()
     }
 
@@ -171,14 +195,26 @@ impl Checker {
     pub(super) fn sent(&mut self, request: &Request, to: usize, now: Tick) {
         self.history.push((now, Event::Sent(request.clone(), to)));
         let holder = request.holder;
-        let record = self.holders.entry(holder.owner).or_insert(Record { holder, asks: vec![], closes: Default::default() });
+        let record = self.holders.entry(holder.owner).or_insert(Record {
+            holder,
+            asks: vec![],
+            closes: Default::default(),
+        });
         let Call::Lock(lock) = request.call else {
-            for ask in record.asks.iter_mut().filter(|ask| takes_back(&request.call, ask)) {
+            for ask in record
+                .asks
+                .iter_mut()
+                .filter(|ask| takes_back(&request.call, ask))
+            {
                 ask.given_up.get_or_insert(now);
             }
             return;
         };
-        match record.asks.last_mut().filter(|ask| ask.number == request.number) {
+        match record
+            .asks
+            .last_mut()
+            .filter(|ask| ask.number == request.number)
+        {
             Some(ask) => ask.expires = ask.expires.max(request.expires),
             None => record.asks.push(Ask {
                 number: request.number,
@@ -195,7 +231,8 @@ impl Checker {
     /// Judges the reply to a request that was first sent at the tick `asked`.
     pub(super) fn replied(&mut self, request: &Request, asked: Tick, reply: &Reply, now: Tick) {
         let owner = request.holder.owner;
-        self.history.push((now, Event::Replied(owner, reply.clone())));
+        self.history
+            .push((now, Event::Replied(owner, reply.clone())));
         match (&reply.answer, &request.call) {
             (&Answer::Granted(token, until), _) => self.granted(request, token, until, reply.sent),
             (&Answer::InForce(until), call) => self.in_force(owner, call, until, reply.began),
@@ -203,9 +240,18 @@ impl Checker {
                 if let (Some(error), Call::Commit(..)) = (error, call) {
                     self.check_commit(request, error, reply);
                 }
-                self.ended(owner, call, End { at: now, epoch: *epoch });
+                self.ended(
+                    owner,
+                    call,
+                    End {
+                        at: now,
+                        epoch: *epoch,
+                    },
+                );
             }
-            (Answer::Holders(listed), &Call::Holders(target)) => self.listed(target, listed, asked, reply),
+            (Answer::Holders(listed), &Call::Holders(target)) => {
+                self.listed(target, listed, asked, reply);
+            }
             (Answer::Refused(error), _) => self.check_refusal(request, error, asked, reply),
             (Answer::OkWithoutShard, _) => _ = self.notes.insert(known::OK_WITHOUT_SHARD),
             _ => {}
@@ -213,23 +259,40 @@ impl Checker {
     }
 
     fn asks_mut(&mut self, owner: u64) -> &mut [Ask] {
-        &mut self.holders.get_mut(&owner).expect("it has sent a request").asks
+        &mut self
+            .holders
+            .get_mut(&owner)
+            .expect("it has sent a request")
+            .asks
     }
 
     /// All requests for locks, each with its holder.
     fn asks(&self) -> impl Iterator<Item = (Holder, &Ask)> {
-        self.holders.values().flat_map(|record| record.asks.iter().map(|ask| (record.holder, ask)))
+        self.holders
+            .values()
+            .flat_map(|record| record.asks.iter().map(|ask| (record.holder, ask)))
     }
 
     fn granted(&mut self, request: &Request, token: FencingToken, until: Option<Tick>, at: Tick) {
         let owner = request.holder.owner;
         let asks = self.asks_mut(owner);
         let (ask, earlier) = asks.split_last_mut().expect("it has asked");
-        ask.claim = Some(Claim { token, granted: at, until, checked: ask.sent, is_prepared: false });
+        ask.claim = Some(Claim {
+            token,
+            granted: at,
+            until,
+            checked: ask.sent,
+            is_prepared: false,
+        });
         let target = ask.lock.target;
-        let is_upgrade = earlier.iter().any(|own| own.lock.target == target && own.given_up.is_none());
+        let is_upgrade = earlier
+            .iter()
+            .any(|own| own.lock.target == target && own.given_up.is_none());
         if target.accounts().is_empty() {
-            self.fail(&[owner], "a range that is written backwards gets a token, which excludes nobody");
+            self.fail(
+                &[owner],
+                "a range that is written backwards gets a token, which excludes no lock",
+            );
         }
         self.note_if(is_upgrade, "upgrade");
         self.note_if(matches!(target, Target::Range(..)), "range");
@@ -243,11 +306,15 @@ impl Checker {
                 continue;
             };
             match call {
-                Call::Heartbeat(target, token) if *target == ask.lock.target && *token == Some(claim.token) => {
+                Call::Heartbeat(target, token)
+                    if *target == ask.lock.target && *token == Some(claim.token) =>
+                {
                     claim.checked = claim.checked.max(began);
                     claim.until = claim.until.max(until);
                 }
-                Call::Prepare(target, tokens) if *target == ask.lock.target && tokens.contains(&claim.token) => {
+                Call::Prepare(target, tokens)
+                    if *target == ask.lock.target && tokens.contains(&claim.token) =>
+                {
                     claim.is_prepared = true;
                     claim.until = claim.until.max(until).max(Some(claim.granted + 1));
                 }
@@ -293,7 +360,9 @@ impl Checker {
                 continue;
             };
             // A repeat or a further request may get the token of an earlier one.
-            let same = asks.iter().filter(|earlier| earlier.lock.target == ask.lock.target);
+            let same = asks
+                .iter()
+                .filter(|earlier| earlier.lock.target == ask.lock.target);
             let first_sent = same.map(|earlier| earlier.sent).min().unwrap_or(ask.sent);
             let is_rival = |(rival, other): &(Holder, &Ask)| {
                 rival.owner != owner && other.lock.target.overlaps(ask.lock.target)
@@ -305,13 +374,18 @@ impl Checker {
                 let mut is_earlier = claim.granted < first_sent;
                 if let Some(theirs) = self.tenure_of(rival, other).filter(|_| ask.excludes(other)) {
                     if own.start.max(theirs.start) < own.end.min(theirs.end) {
-                        let fault = format!("two holders (I1): {ask:?} during {own:?}, and {other:?} during {theirs:?}");
+                        let fault = format!(
+                            "two holders (I1): {ask:?} during {own:?}, and {other:?} during {theirs:?}"
+                        );
                         self.fail(&[owner, rival.owner], &fault);
                     }
                     is_earlier |= !theirs.is_empty() && !own.is_empty() && theirs.start < own.start;
                 }
                 if is_earlier && other.token() >= ask.token() {
-                    self.fail(&[owner, rival.owner], &format!("a token falls (I2): {other:?}, then {ask:?}"));
+                    self.fail(
+                        &[owner, rival.owner],
+                        &format!("a token falls (I2): {other:?}, then {ask:?}"),
+                    );
                 }
             }
         }
@@ -322,11 +396,19 @@ impl Checker {
     }
 
     /// Rule 3. The transaction adds 1 to each balance of the `written` accounts.
-    pub(super) fn write(&mut self, holder: Holder, read: &BTreeMap<usize, u64>, written: &BTreeSet<usize>, now: Tick) {
+    pub(super) fn write(
+        &mut self,
+        holder: Holder,
+        read: &BTreeMap<usize, u64>,
+        written: &BTreeSet<usize>,
+        now: Tick,
+    ) {
         for (&account, &balance) in read {
             let (present, writer) = self.bank[account];
             if balance != present {
-                let fault = format!("an update of account {account} is lost at tick {now}: {balance} was read, and it has {present}");
+                let fault = format!(
+                    "an update of account {account} is lost at tick {now}: {balance} was read, and it has {present}"
+                );
                 self.fail(&[holder.owner, writer], &fault);
             }
         }
@@ -343,8 +425,13 @@ impl Checker {
         };
         let mut ends = vec![];
         let is_same = |ask: &&Ask| ask.lock.target == target && ask.token() == Some(found.token);
-        let lease = record.asks.iter().find(is_same).filter(|_| record.holder.kind != Kind::Transaction);
-        let may_be_it = |ask: &&Ask| ask.lock.target.overlaps(target) && covers(ask.lock.mode, found.mode);
+        let lease = record
+            .asks
+            .iter()
+            .find(is_same)
+            .filter(|_| record.holder.kind != Kind::Transaction);
+        let may_be_it =
+            |ask: &&Ask| ask.lock.target.overlaps(target) && covers(ask.lock.mode, found.mode);
         for ask in record.asks.iter().filter(may_be_it) {
             let positions = self.setting.positions_of(ask.lock.target);
             ends.extend(positions.map(|position| match (record.holder.kind, lease) {
@@ -359,7 +446,9 @@ impl Checker {
         }
         let last_epoch = ends.iter().flatten().map(|end| end.epoch).max();
         if last_epoch.is_none_or(|last| found.token.get() >> COUNTER_BITS <= last) {
-            let fault = format!("a lock outlasts its end: {found:?} of {target:?} is found after tick {asked}");
+            let fault = format!(
+                "a lock outlasts its end: {found:?} of {target:?} is found after tick {asked}"
+            );
             self.fail(&[found.owner], &fault);
         }
         self.notes.insert(known::LATE_GRANT);
@@ -370,10 +459,15 @@ impl Checker {
             self.check_not_ended(target, found, asked);
         }
         for (holder, ask) in self.asks().filter(|(_, ask)| ask.lock.target == target) {
-            let is_listed = |found: &Listed| found.owner == holder.owner && covers(found.mode, ask.lock.mode);
-            let holds = ask.claim.is_some_and(|claim| claim.granted < asked) && ask.is_promised_at(reply.sent);
+            let is_listed =
+                |found: &Listed| found.owner == holder.owner && covers(found.mode, ask.lock.mode);
+            let holds = ask.claim.is_some_and(|claim| claim.granted < asked)
+                && ask.is_promised_at(reply.sent);
             if holds && !listed.iter().any(is_listed) && !self.may_have_lost_by_wound(holder, ask) {
-                self.fail(&[holder.owner], &format!("a query of tick {} misses {ask:?}", reply.began));
+                self.fail(
+                    &[holder.owner],
+                    &format!("a query of tick {} misses {ask:?}", reply.began),
+                );
             }
         }
         self.note_if(!listed.is_empty(), "query with holders");

@@ -70,7 +70,12 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(setting: Setting, shared: &Rc<Shared>, rng: Rng) -> Self {
-        Self { setting, shared: Rc::clone(shared), rng: rng.into(), routes: Default::default() }
+        Self {
+            setting,
+            shared: Rc::clone(shared),
+            rng: rng.into(),
+            routes: Default::default(),
+        }
     }
 
     pub(super) fn chance(&self, percent: u8) -> bool {
@@ -87,12 +92,24 @@ impl Client {
 
     pub(super) fn new_holder(&self, kind: Kind, renews_itself: bool) -> Holder {
         let owner = self.shared.next_serial();
-        Holder { kind, owner, age: self.below(1000) as u64, renews_itself }
+        Holder {
+            kind,
+            owner,
+            age: self.below(1000) as u64,
+            renews_itself,
+        }
     }
 
     pub(super) async fn sleep(&self, ticks: Tick) {
         let end = self.shared.now() + ticks;
-        poll_fn(|_| if self.shared.now() < end { Poll::Pending } else { Poll::Ready(()) }).await;
+        poll_fn(|_| {
+            if self.shared.now() < end {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
+        })
+        .await;
     }
 
     /// Returns the first answer that says neither to ask another node nor to try again. `None` if
@@ -101,24 +118,43 @@ impl Client {
         let shared = &*self.shared;
         let positions = call.positions(self.setting);
         let asked = shared.now();
-        let mut request = Request { number: shared.next_serial(), holder, call, expires: 0 };
+        let mut request = Request {
+            number: shared.next_serial(),
+            holder,
+            call,
+            expires: 0,
+        };
         let number = request.number;
         shared.replies.borrow_mut().insert(number, vec![]);
         scopeguard::defer! { shared.replies.borrow_mut().remove(&number); }
+        if matches!(request.call, Call::Lock(_)) && !shared.is_calm.get() && self.chance(20) {
+            self.send_straggler(request.clone());
+        }
         while shared.now() - asked < patience {
             let to = self.route(&positions);
             let lifetime = self.pick(&[12, 20, self.setting.ttl / 2]);
             request.expires = shared.now() + lifetime;
             shared.checker.borrow_mut().sent(&request, to, shared.now());
-            shared.network.borrow_mut().send(&Message::Request { to, request: request.clone() });
-            let Some(reply) = self.next_reply(number, self.pick(&[6, lifetime, lifetime])).await else {
+            shared.network.borrow_mut().send(&Message::Request {
+                to,
+                request: request.clone(),
+            });
+            let Some(reply) = self
+                .next_reply(number, self.pick(&[6, lifetime, lifetime]))
+                .await
+            else {
                 self.reroute(&positions);
                 continue;
             };
-            shared.checker.borrow_mut().replied(&request, asked, &reply, shared.now());
+            shared
+                .checker
+                .borrow_mut()
+                .replied(&request, asked, &reply, shared.now());
             match reply.answer {
                 Answer::Unconfirmed | Answer::OkWithoutShard => self.reroute(&positions),
-                Answer::Refused(error) if matches!(error.remedy(), Remedy::Retry | Remedy::Elsewhere) => {
+                Answer::Refused(error)
+                    if matches!(error.remedy(), Remedy::Retry | Remedy::Elsewhere) =>
+                {
                     self.sleep(self.below(4) as Tick).await;
                 }
                 answer => return Some(answer),
@@ -127,17 +163,44 @@ impl Client {
         None
     }
 
+    /// Sends a copy to any node, with almost the longest delay that the manual allows. Its holder
+    /// may have ended by then, and that node may lead.
+    fn send_straggler(&self, mut request: Request) {
+        let now = self.shared.now();
+        let to = self.below(self.setting.nodes);
+        request.expires =
+            now + self.setting.ttl - self.below(self.setting.ttl as usize / 2) as Tick;
+        self.shared.checker.borrow_mut().sent(&request, to, now);
+        let arrival = request.expires - 5;
+        self.shared
+            .network
+            .borrow_mut()
+            .send_late(Message::Request { to, request }, arrival);
+    }
+
     async fn next_reply(&self, number: u64, timeout: Tick) -> Option<Reply> {
         let end = self.shared.now() + timeout;
-        poll_fn(|_| match self.shared.replies.borrow_mut().get_mut(&number).and_then(Vec::pop) {
-            None if self.shared.now() < end => Poll::Pending,
-            reply => Poll::Ready(reply),
+        poll_fn(|_| {
+            match self
+                .shared
+                .replies
+                .borrow_mut()
+                .get_mut(&number)
+                .and_then(Vec::pop)
+            {
+                None if self.shared.now() < end => Poll::Pending,
+                reply => Poll::Ready(reply),
+            }
         })
         .await
     }
 
     fn route(&self, positions: &Range<usize>) -> usize {
-        if self.chance(8) { self.below(self.setting.nodes) } else { self.routes[positions.start].get() }
+        if self.chance(8) {
+            self.below(self.setting.nodes)
+        } else {
+            self.routes[positions.start].get()
+        }
     }
 
     /// Asks a placement service, which may name a deposed leader.
@@ -161,7 +224,11 @@ pub(super) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) ->
             }
             Poll::Pending => true,
         });
-        if pending.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        if pending.is_empty() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     })
     .await;
     outputs

@@ -44,11 +44,16 @@ impl Host {
     pub(super) fn start(setting: Setting, at: usize, now: Tick, rng: &mut Rng) -> Self {
         let clock = ManualClock::new();
         clock.advance(duration(rng.u64(..1_000_000)));
-        let mut locks = on(&clock).tick(TICK).hash_seed(HashSeed::new(setting.seed.into()));
+        let mut locks = on(&clock)
+            .tick(TICK)
+            .hash_seed(HashSeed::new(setting.seed.into()));
         if let Some(prevention) = setting.prevention {
             locks = locks.deadlock_prevention(prevention);
         }
-        let node = Node::builder("bank", setting.routing).locks(locks).build().unwrap();
+        let node = Node::builder("bank", setting.routing)
+            .locks(locks)
+            .build()
+            .unwrap();
         let (courier, forwarded) = mpsc::channel();
         if setting.forwards {
             node.forward_with(duration(PATIENCE), move |call| _ = courier.send(call));
@@ -57,12 +62,21 @@ impl Host {
         let members = members.collect();
         let server = Server::new(setting, node);
         server.now.set(now);
-        Self { at, setting, handlers: vec![], members, server: Rc::new(server), clock, forwarded }
+        Self {
+            at,
+            setting,
+            handlers: vec![],
+            members,
+            server: Rc::new(server),
+            clock,
+            forwarded,
+        }
     }
 
     /// Sets the clock after a tick or a pause, and cancels the requests that have expired.
     pub(super) fn wake(&mut self, now: Tick) {
-        self.clock.advance(duration(now - self.server.now.replace(now)));
+        self.clock
+            .advance(duration(now - self.server.now.replace(now)));
         self.server.node.advance();
         self.handlers.retain(|handler| handler.expires > now);
     }
@@ -73,7 +87,9 @@ impl Host {
             number: request.number,
             began: server.now.get(),
             expires: request.expires,
-            task: Task::new(Box::pin(async move { server.answer(request.holder, &request.call).await })),
+            task: Task::new(Box::pin(async move {
+                server.answer(request.holder, &request.call).await
+            })),
             seen: None,
         });
     }
@@ -83,7 +99,10 @@ impl Host {
         let mut replies = vec![];
         self.handlers.retain_mut(|handler| {
             let wakes = handler.task.wakes();
-            if handler.seen.is_some_and(|seen| seen == wakes || rng.u8(..100) < self.setting.sloth) {
+            if handler
+                .seen
+                .is_some_and(|seen| seen == wakes || rng.u8(..100) < self.setting.sloth)
+            {
                 return true;
             }
             handler.seen = Some(wakes);
@@ -119,7 +138,13 @@ impl Host {
         for (member, log) in self.members.iter_mut().zip(&mut *logs) {
             member.work(log, now, rng.u8(..100) >= self.setting.sloth / 2);
             if let Some(lead) = member.lead.as_ref().filter(|_| server.asked.get() == now) {
-                member.propose(log, &Entry::Barrier { term: lead.term, tick: now });
+                member.propose(
+                    log,
+                    &Entry::Barrier {
+                        term: lead.term,
+                        tick: now,
+                    },
+                );
             }
         }
         for (member, log) in self.members.iter().zip(logs) {
@@ -130,8 +155,13 @@ impl Host {
         if self.terms() != terms {
             server.generation.set(server.generation.get() + 1);
         }
-        let leads = self.members.iter().filter_map(|member| member.lead.as_ref());
-        server.confirmed.set(leads.map(|lead| lead.confirmed).min().unwrap_or(0));
+        let leads = self
+            .members
+            .iter()
+            .filter_map(|member| member.lead.as_ref());
+        server
+            .confirmed
+            .set(leads.map(|lead| lead.confirmed).min().unwrap_or(0));
     }
 }
 

@@ -10,8 +10,8 @@ pub(super) const OK_WITHOUT_SHARD: &str = "known failure: Ok from a node without
 /// grants a late copy of its request.
 pub(super) const LATE_GRANT: &str = "known failure: a late request is granted after the end";
 
-/// A node has granted a lock whose reply never arrived, or whose rollback went to another node. It
-/// reports that lock as lost, although the transaction does not count on it.
-pub(super) const UNWANTED_LOCK_LOST: &str = "known failure: a lock that is not wanted counts as lost";
+/// A node keeps its own opinion of a transaction. It reports a lock as lost whose reply has never
+/// arrived, or that was rolled back or is committed on another node.
+pub(super) const STALE_LOSS: &str = "known failure: a stale lock is reported as lost";
 
-pub const KNOWN_FAILURES: [&str; 3] = [OK_WITHOUT_SHARD, LATE_GRANT, UNWANTED_LOCK_LOST];
+pub const KNOWN_FAILURES: [&str; 3] = [OK_WITHOUT_SHARD, LATE_GRANT, STALE_LOSS];

@@ -24,13 +24,19 @@ type Shard = Range<usize>;
 pub(super) enum Entry {
     Delta(Vec<u8>),
     /// Shows the leader of that term that it still led at that tick.
-    Barrier { term: u64, tick: Tick },
+    Barrier {
+        term: u64,
+        tick: Tick,
+    },
     SplitBefore(usize),
     MergeBefore(usize),
     /// Makes an epoch for shards that have closed, or whose hand-over is called off.
     Raise,
     /// The shard of that position leaves for another group.
-    Leave { position: usize, to: usize },
+    Leave {
+        position: usize,
+        to: usize,
+    },
     Arrive(Transit),
     /// The other group has the shard of the transit with that number.
     Left(u64),
@@ -98,7 +104,10 @@ pub(super) struct Member {
 
 impl State {
     fn shard_of(&self, position: usize) -> Option<Shard> {
-        self.shards.iter().find(|shard| shard.contains(&position)).cloned()
+        self.shards
+            .iter()
+            .find(|shard| shard.contains(&position))
+            .cloned()
     }
 
     pub(super) fn has(&self, position: usize) -> bool {
@@ -139,7 +148,11 @@ impl Member {
     /// Applies all that has committed.
     pub(super) fn follow(&mut self, log: &mut impl Log) {
         let term_led = log.term_led(self.at);
-        if self.lead.take_if(|lead| Some(lead.term) != term_led).is_some() {
+        if self
+            .lead
+            .take_if(|lead| Some(lead.term) != term_led)
+            .is_some()
+        {
             self.journal.resign();
         }
         while let Some(committed) = log.next(self.at) {
@@ -152,7 +165,10 @@ impl Member {
                 }
                 Committed::Entry { term, bytes } if bytes.is_empty() => {
                     if term_led == Some(term) {
-                        self.lead = Some(Lead { term, ..Lead::default() });
+                        self.lead = Some(Lead {
+                            term,
+                            ..Lead::default()
+                        });
                     }
                 }
                 Committed::Entry { term, bytes } => {
@@ -200,30 +216,44 @@ impl Member {
     /// A late delta of an earlier leader closes a shard.
     fn forget_closed(&mut self) {
         if let Some(mut lead) = self.lead.take() {
-            lead.open.retain(|shard| self.state_of(shard) != ShardState::Closed);
+            lead.open
+                .retain(|shard| self.state_of(shard) != ShardState::Closed);
             self.lead = Some(lead);
         }
     }
 
     fn split_before(&mut self, position: usize) {
-        let Some(whole) = self.state.shard_of(position).filter(|own| own.start < position) else {
+        let Some(whole) = self
+            .state
+            .shard_of(position)
+            .filter(|own| own.start < position)
+        else {
             return;
         };
         let halves = [whole.start..position, position..whole.end];
         let [left, right] = halves.each_ref().map(|half| self.setting.span(half));
-        self.reshape(&[whole], &halves, |node, epoch| node.split(&left, &right, epoch));
+        self.reshape(&[whole], &halves, |node, epoch| {
+            node.split(&left, &right, epoch)
+        });
         self.notes.insert("split");
     }
 
     fn merge_before(&mut self, position: usize) {
-        let left = self.state.shards.iter().find(|own| own.end == position).cloned();
+        let left = self
+            .state
+            .shards
+            .iter()
+            .find(|own| own.end == position)
+            .cloned();
         let Some((left, right)) = left.zip(self.state.shard_of(position)) else {
             return;
         };
         let whole = left.start..right.end;
         let halves = [left, right];
         let [left, right] = halves.each_ref().map(|half| self.setting.span(half));
-        self.reshape(&halves, &[whole], |node, epoch| node.merge(&left, &right, epoch));
+        self.reshape(&halves, &[whole], |node, epoch| {
+            node.merge(&left, &right, epoch)
+        });
         self.notes.insert("merge");
     }
 
@@ -240,12 +270,19 @@ impl Member {
         let Some(mut lead) = self.lead.take() else {
             return;
         };
-        let led: Vec<_> = lead.open.extract_if(.., |shard| old.contains(shard)).collect();
-        if led.len() == old.len() && led.iter().all(|own| self.state_of(own) == ShardState::Open) {
+        let own_shards: Vec<_> = lead
+            .open
+            .extract_if(.., |shard| old.contains(shard))
+            .collect();
+        if own_shards.len() == old.len()
+            && own_shards
+                .iter()
+                .all(|own| self.state_of(own) == ShardState::Open)
+        {
             change(&self.node, self.state.epochs.at(lead.term)).unwrap();
             lead.open.extend_from_slice(new);
         } else {
-            for shard in &led {
+            for shard in &own_shards {
                 self.node.close(self.setting.span(shard)).unwrap();
             }
         }
@@ -258,7 +295,11 @@ impl Member {
             return;
         };
         lead.hand_over = None;
-        for shard in lead.open.iter().filter(|own| self.state_of(own) == ShardState::Frozen) {
+        for shard in lead
+            .open
+            .iter()
+            .filter(|own| self.state_of(own) == ShardState::Frozen)
+        {
             let epoch = self.state.epochs.at(lead.term);
             self.node.thaw(self.setting.span(shard), epoch).unwrap();
         }
@@ -312,13 +353,18 @@ impl Member {
         let mut needs_epoch = !self.open_shards(&mut lead);
         if let Some(hand_over) = &mut lead.hand_over {
             needs_epoch |= now > hand_over.since + HAND_OVER_TIMEOUT;
-            let is_flushed = hand_over.flushes.iter().all(|flush| flush.now() == Some(Ok(())));
+            let is_flushed = hand_over
+                .flushes
+                .iter()
+                .all(|flush| flush.now() == Some(Ok(())));
             match hand_over.purpose.take_if(|_| is_flushed) {
                 Some(Purpose::Transfer { to }) => {
                     log.transfer(self.at, to);
                     self.notes.insert("transfer of the lead");
                 }
-                Some(Purpose::Leave { position, to }) => entries.push(Entry::Leave { position, to }),
+                Some(Purpose::Leave { position, to }) => {
+                    entries.push(Entry::Leave { position, to });
+                }
                 None => {}
             }
         }
@@ -347,7 +393,10 @@ impl Member {
             if lead.open.contains(shard) {
                 continue;
             }
-            match self.journal.lead(self.setting.span(shard), self.state.epochs.at(lead.term)) {
+            match self
+                .journal
+                .lead(self.setting.span(shard), self.state.epochs.at(lead.term))
+            {
                 Ok(()) => lead.open.push(shard.clone()),
                 Err(ShardError::StaleEpoch { .. }) => has_epochs = false,
                 // This node's replica of the shard's former log is behind.

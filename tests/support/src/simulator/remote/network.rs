@@ -9,10 +9,17 @@ use super::wire::{Reply, Request, Tick};
 
 #[derive(Clone)]
 pub(super) enum Message {
-    Request { to: usize, request: Request },
+    Request {
+        to: usize,
+        request: Request,
+    },
     Reply(Reply),
     /// A forwarded call, or its answer.
-    Forwarded { from: usize, to: usize, bytes: Vec<u8> },
+    Forwarded {
+        from: usize,
+        to: usize,
+        bytes: Vec<u8>,
+    },
 }
 
 pub(super) struct Network {
@@ -31,13 +38,26 @@ impl Network {
             cut_off_until: vec![0; nodes],
             ..Links::default()
         };
-        Self { links, under_way: BTreeMap::new(), longest_delay, rng }
+        Self {
+            links,
+            under_way: BTreeMap::new(),
+            longest_delay,
+            rng,
+        }
     }
 
     pub(super) fn send(&mut self, message: &Message) {
         for arrival in self.links.arrivals(&mut self.rng, self.longest_delay) {
-            self.under_way.entry(arrival).or_default().push(message.clone());
+            self.under_way
+                .entry(arrival)
+                .or_default()
+                .push(message.clone());
         }
+    }
+
+    /// Sends one copy that arrives at that tick.
+    pub(super) fn send_late(&mut self, message: Message, arrival: Tick) {
+        self.under_way.entry(arrival).or_default().push(message);
     }
 
     /// Begins the next tick, and returns the messages that arrive in it.
@@ -46,7 +66,9 @@ impl Network {
         let links = &self.links;
         let mut due = self.under_way.remove(&links.now).unwrap_or_default();
         due.retain(|message| match *message {
-            Message::Request { to, ref request } => links.is_running(to) && request.expires > links.now,
+            Message::Request { to, ref request } => {
+                links.is_running(to) && request.expires > links.now
+            }
             Message::Reply(_) => true,
             Message::Forwarded { from, to, .. } => links.connects(from, to),
         });

@@ -48,23 +48,41 @@ pub struct Setting {
 pub enum Fault {
     Pass(Tick),
     /// A node stands for election. The leader is not told.
-    Elect { group: usize, node: usize },
+    Elect {
+        group: usize,
+        node: usize,
+    },
     /// The same for the node that has led before the present leader.
-    Reelect { group: usize },
+    Reelect {
+        group: usize,
+    },
     /// The leader hands its shards over, and then its lead.
-    Transfer { group: usize, to: usize },
+    Transfer {
+        group: usize,
+        to: usize,
+    },
     /// The node restarts after so many ticks, with its logs only.
     Kill(Victim, Tick),
     Pause(Victim, Tick),
     /// For so many ticks, the node reaches callers but no other node.
     CutOff(Victim, Tick),
     /// The percentage of messages that are lost, and of those that are repeated or late.
-    Weather { losses: u8, repeats: u8 },
-    Compact { group: usize, node: usize },
+    Weather {
+        losses: u8,
+        repeats: u8,
+    },
+    Compact {
+        group: usize,
+        node: usize,
+    },
     SplitBefore(usize),
     MergeBefore(usize),
     /// The shard of a position moves to another log, with or without a hand-over.
-    Move { position: usize, to: usize, is_planned: bool },
+    Move {
+        position: usize,
+        to: usize,
+        is_planned: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -86,7 +104,9 @@ impl Decoder<'_> {
     }
 
     fn setting(&mut self) -> Setting {
-        let hashed = Routing::Hashed { slots: POSITIONS as u32 };
+        let hashed = Routing::Hashed {
+            slots: POSITIONS as u32,
+        };
         let wounds = Some(Prevention::WoundWait);
         Setting {
             seed: (0..8).fold(0, |seed, _| seed << 8 | self.below(256) as u64),
@@ -124,7 +144,11 @@ impl Decoder<'_> {
             8 => Fault::Compact { group, node },
             9 => Fault::SplitBefore(position),
             10 => Fault::MergeBefore(position),
-            _ => Fault::Move { position, to: group, is_planned: self.pick(&[false, true]) },
+            _ => Fault::Move {
+                position,
+                to: group,
+                is_planned: self.pick(&[false, true]),
+            },
         }
     }
 }

@@ -55,9 +55,9 @@ fn unless_left(result: Result<(), TransactionError>) -> Result<(), Error> {
 }
 
 /// The same for a session.
-fn unless_not_served<T>(result: Result<T, SessionError>) -> Result<(), Error> {
+fn unless_not_served(result: Result<(), SessionError>) -> Result<(), Error> {
     match result {
-        Ok(_) | Err(SessionError::NotServed { .. }) => Ok(()),
+        Ok(()) | Err(SessionError::NotServed { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
@@ -104,9 +104,28 @@ impl Server {
                 return Answer::OkWithoutShard;
             }
             Ok(answer) => answer,
+            // A `prepare` or a commit covers the transaction's other locks on this node too.
+            Err(Error::Transaction(TransactionError::Moved { key, .. }))
+                if !self.names(call, key) =>
+            {
+                return Answer::Unconfirmed;
+            }
             Err(error) => Answer::Refused(error),
         };
-        if self.confirm(&positions, before).await { answer } else { Answer::Unconfirmed }
+        if self.confirm(&positions, before).await {
+            answer
+        } else {
+            Answer::Unconfirmed
+        }
+    }
+
+    /// Whether the call is for the lock with that key.
+    fn names(&self, call: &Call, key: Key) -> bool {
+        match call {
+            Call::Prepare(target, _) => self.key(*target) == key,
+            Call::Commit(_, locks) => locks.iter().any(|(target, _)| self.key(*target) == key),
+            _ => true,
+        }
     }
 
     fn standing(&self, positions: &Range<usize>) -> Standing {
@@ -117,7 +136,10 @@ impl Server {
             epochs[position] = open.map_or(0, |shard| shard.epoch);
             epochs[position] > 0
         });
-        Standing { generation: self.generation.get(), epochs: are_open.then_some(epochs) }
+        Standing {
+            generation: self.generation.get(),
+            epochs: are_open.then_some(epochs),
+        }
     }
 
     /// Whether the node has led these positions since `before`, and all its changes there are
@@ -151,12 +173,16 @@ impl Server {
                 unless_left(self.part(holder).rollback(step..step + 1).await)?;
                 None
             }
-            Call::Release(Target::Row(row), token) => {
-                self.node.release(&self.rows[row], token).err().map(Error::from)
-            }
+            Call::Release(Target::Row(row), token) => self
+                .node
+                .release(&self.rows[row], token)
+                .err()
+                .map(Error::from),
             Call::Release(Target::Range(..), _) => unreachable!("only a transaction has ranges"),
             Call::Commit(_, ref locks) => {
-                let named = locks.iter().map(|&(target, token)| (self.key(target), token));
+                let named = locks
+                    .iter()
+                    .map(|&(target, token)| (self.key(target), token));
                 match self.part(holder).commit(named).await {
                     committed if locks.is_empty() => unless_left(committed).err(),
                     committed => committed.err().map(Error::from),
@@ -174,7 +200,9 @@ impl Server {
     }
 
     fn epoch_at(&self, position: usize) -> u64 {
-        self.node.route(&self.rows[position]).map_or(0, |shard| shard.epoch)
+        self.node
+            .route(&self.rows[position])
+            .map_or(0, |shard| shard.epoch)
     }
 
     fn key(&self, target: Target) -> Key {
@@ -186,9 +214,15 @@ impl Server {
 
     fn part(&self, holder: Holder) -> TransactionPart<'_> {
         let ttl = self.setting.ttl;
-        let part = self.node.transaction_by_id(HolderId::new(holder.owner, 1), duration(ttl));
+        let part = self
+            .node
+            .transaction_by_id(HolderId::new(holder.owner, 1), duration(ttl));
         let part = part.with_age(holder.age);
-        if holder.renews_itself { part.auto_renew(duration(MAX_HOLD * ttl)) } else { part }
+        if holder.renews_itself {
+            part.auto_renew(duration(MAX_HOLD * ttl))
+        } else {
+            part
+        }
     }
 
     fn session(&self, holder: Holder) -> Result<tenure::Session<'_>, Error> {
@@ -197,13 +231,21 @@ impl Server {
     }
 
     async fn lock(&self, holder: Holder, lock: Lock) -> Result<Answer, Error> {
-        let Lock { target, mode, waits, .. } = lock;
+        let Lock {
+            target,
+            mode,
+            waits,
+            ..
+        } = lock;
         let part = self.part(holder).at_step(lock.step);
         let token = match (holder.kind, target) {
-            (Kind::Transaction, Target::Row(row)) if waits => part.lock(&self.rows[row], mode).await?,
+            (Kind::Transaction, Target::Row(row)) if waits => {
+                part.lock(&self.rows[row], mode).await?
+            }
             (Kind::Transaction, Target::Row(row)) => part.try_lock(&self.rows[row], mode)?,
             (_, Target::Range(first, end)) if waits => {
-                part.lock_byte_range(&self.index, bounds(first, end), mode).await?
+                part.lock_byte_range(&self.index, bounds(first, end), mode)
+                    .await?
             }
             (_, Target::Range(first, end)) => {
                 part.try_lock_byte_range(&self.index, bounds(first, end), mode)?
@@ -212,14 +254,24 @@ impl Server {
                 let name = &self.rows[row];
                 let acquire = match kind {
                     Kind::Session => self.session(holder)?.acquire(name),
-                    _ => self.node.acquire(name, holder.owner, duration(self.setting.ttl)),
+                    _ => self
+                        .node
+                        .acquire(name, holder.owner, duration(self.setting.ttl)),
                 };
                 let acquire = acquire.mode(mode);
-                let lease = if waits { acquire.await } else { acquire.try_now() };
+                let lease = if waits {
+                    acquire.await
+                } else {
+                    acquire.try_now()
+                };
                 lease?.detach()
             }
         };
-        let until = if lock.is_durable { Some(self.durable(target, token).await?) } else { None };
+        let until = if lock.is_durable {
+            Some(self.durable(target, token).await?)
+        } else {
+            None
+        };
         Ok(Answer::Granted(token, until))
     }
 
@@ -231,9 +283,12 @@ impl Server {
     ) -> Result<Answer, Error> {
         match (holder.kind, target, token) {
             (Kind::Lease, Target::Row(row), Some(token)) => {
-                self.node.renew(&self.rows[row], token, duration(self.setting.ttl))?;
+                self.node
+                    .renew(&self.rows[row], token, duration(self.setting.ttl))?;
             }
-            (Kind::Session, ..) => unless_not_served(self.session(holder)?.keep_alive_async().await)?,
+            (Kind::Session, ..) => {
+                unless_not_served(self.session(holder)?.keep_alive_async().await.map(drop))?;
+            }
             _ => unless_left(self.part(holder).keep_alive().await)?,
         }
         Ok(Answer::InForce(match token {
@@ -249,7 +304,9 @@ impl Server {
         tokens: &[FencingToken],
     ) -> Result<Answer, Error> {
         let key = self.key(target);
-        self.part(holder).prepare(tokens.iter().map(|&token| (key, token))).await?;
+        self.part(holder)
+            .prepare(tokens.iter().map(|&token| (key, token)))
+            .await?;
         // An upgrade that was rolled back has left the lock a token that the caller may not know.
         let holders = self.holders(target).unwrap_or_default();
         let own = holders.iter().find(|listed| listed.owner == holder.owner);
@@ -262,7 +319,11 @@ impl Server {
     fn holders(&self, target: Target) -> Result<Vec<Listed>, Error> {
         let holders = match target {
             Target::Row(row) => self.node.holders(&self.rows[row])?,
-            Target::Range(..) => self.node.holders(self.key(target))?,
+            Target::Range(..) => match self.node.holders(self.key(target)) {
+                // The key of a free range has no shard. The handler confirms that of its bounds.
+                Err(refusal) if refusal.state == ShardState::Unrouted => vec![],
+                holders => holders?,
+            },
         };
         let listed = |holder: &tenure::Holder| Listed {
             owner: holder.owner.0,
@@ -283,7 +344,9 @@ impl Server {
     /// The tick of a time on this node's clock. One that has passed counts as the start of the run.
     fn tick_of(&self, time: Timestamp) -> Tick {
         let left = time.checked_duration_since(self.node.now());
-        left.map_or(0, |left| self.now.get() + (left.as_nanos() / TICK.as_nanos()) as Tick)
+        left.map_or(0, |left| {
+            self.now.get() + (left.as_nanos() / TICK.as_nanos()) as Tick
+        })
     }
 }
 

@@ -3,9 +3,9 @@
 //!
 //! | remedy | it misleads if |
 //! |---|---|
-//! | `Elsewhere` | always: no other node has these locks |
+//! | `Elsewhere` | it is for a lock of the request, which no other node has |
 //! | `Retry` | it names a lock that has ended, or the transaction's own one |
-//! | `Over` | the lock that it names is promised beyond that time; no rival can have caused the wound |
+//! | `Over` | its lock is promised beyond that time; no rival can have caused the wound |
 //! | `Fix` | the request was in order |
 
 use tenure::{
@@ -14,7 +14,9 @@ use tenure::{
 };
 
 use super::{Ask, Checker, known};
-use crate::simulator::remote::wire::{Call, Error, Holder, Kind, Listed, Reply, Request, Target, Tick};
+use crate::simulator::remote::wire::{
+    Call, Error, Holder, Kind, Listed, POSITIONS, Reply, Request, Target, Tick,
+};
 
 /// The statement of an error whose remedy is `Over`.
 enum Loss {
@@ -36,54 +38,100 @@ impl Error {
             | Self::Transaction(TransactionError::Lost { token, .. }) => Loss::Lock(token),
             Self::Acquire(AcquireError::Aborted { by: Some(by) })
             | Self::Transaction(TransactionError::Aborted { by: Some(by) }) => Loss::Wound(by),
-            Self::Acquire(AcquireError::Deadlock { .. } | AcquireError::TooYoung { .. }) => Loss::Conflict,
+            Self::Acquire(AcquireError::Deadlock { .. } | AcquireError::TooYoung { .. }) => {
+                Loss::Conflict
+            }
             _ => Loss::Holder,
         }
     }
 }
 
 impl Checker {
-    pub(super) fn check_refusal(&mut self, request: &Request, error: &Error, asked: Tick, reply: &Reply) {
+    pub(super) fn check_refusal(
+        &mut self,
+        request: &Request,
+        error: &Error,
+        asked: Tick,
+        reply: &Reply,
+    ) {
         let holder = request.holder;
         let is_true = match (error.remedy(), error, &request.call) {
             (_, &Error::Acquire(AcquireError::Held { owner, token, .. }), Call::Lock(lock)) => {
                 // The answer does not say in which mode it is held.
-                let found = Listed { owner: owner.0, token, mode: Mode::Shared };
-                self.check_not_ended(lock.target, found, asked);
+                let found = Listed {
+                    owner: owner.0,
+                    token,
+                    mode: Mode::Shared,
+                };
+                // A range may be refused for the lock that an earlier waiter waits for.
+                let within = match lock.target {
+                    Target::Range(..) => Target::Range(0, POSITIONS),
+                    row @ Target::Row(_) => row,
+                };
+                self.check_not_ended(within, found, asked);
                 self.notes.insert("held");
                 owner.0 != holder.owner || holder.kind != Kind::Transaction
             }
             (Remedy::Retry, ..) => true,
-            (Remedy::Over, ..) => self.may_be_over(request, error, reply.sent),
+            (Remedy::Over, ..) => self.may_be_over(request, error, reply),
             (Remedy::Fix, Error::Acquire(error), Call::Lock(lock)) => match lock.target {
-                Target::Range(first, end) if *error == AcquireError::AcrossShards => end > first + 1,
-                target => target.accounts().is_empty(),
+                Target::Range(first, end) if *error == AcquireError::AcrossShards => {
+                    end > first + 1
+                }
+                target => *error == AcquireError::BackwardsRange && target.accounts().is_empty(),
             },
             _ => false,
         };
-        if !is_true {
-            self.fail(&[holder.owner], &format!("a remedy misleads: {:?} for {error:?}", error.remedy()));
+        match error.remedy() {
+            _ if is_true => {}
+            Remedy::Over => self.fail(
+                &[holder.owner],
+                &format!("a holder is wrongly told to stop: {error:?}"),
+            ),
+            remedy => self.fail(
+                &[holder.owner],
+                &format!("the remedy {remedy:?} misleads: {error:?}"),
+            ),
         }
         self.note_if(matches!(request.call, Call::Prepare(..)), "prepare fails");
     }
 
     /// A commit has released the locks, and says that one was not in force.
     pub(super) fn check_commit(&mut self, request: &Request, error: &Error, reply: &Reply) {
-        if !self.may_be_over(request, error, reply.sent) {
-            self.fail(&[request.holder.owner], &format!("a commit misleads: {error:?}"));
+        if !self.may_be_over(request, error, reply) {
+            self.fail(
+                &[request.holder.owner],
+                &format!("a commit misleads: {error:?}"),
+            );
         }
     }
 
-    fn may_be_over(&mut self, request: &Request, error: &Error, now: Tick) -> bool {
+    fn may_be_over(&mut self, request: &Request, error: &Error, reply: &Reply) -> bool {
         let holder = request.holder;
+        let now = reply.sent;
         let asks = &self.holders[&holder.owner].asks;
         // The end that this very call asks for excuses nothing.
         let is_commit = matches!(request.call, Call::Commit(..));
-        let last_end = asks.iter().filter_map(|ask| ask.given_up).max().filter(|_| is_commit);
-        let is_wanted = |ask: &Ask| ask.given_up.is_none_or(|at| now < at || Some(at) == last_end);
+        let last_end = asks
+            .iter()
+            .filter_map(|ask| ask.given_up)
+            .max()
+            .filter(|_| is_commit);
+        let is_wanted = |ask: &Ask| {
+            ask.given_up
+                .is_none_or(|at| now < at || Some(at) == last_end)
+        };
         let is_safe = |ask: &Ask| {
             let until = ask.claim.and_then(|claim| claim.until);
-            is_wanted(ask) && until.is_some_and(|until| now < until) && !self.may_have_lost_by_wound(holder, ask)
+            is_wanted(ask)
+                && until.is_some_and(|until| now < until)
+                && !self.may_have_lost_by_wound(holder, ask)
+        };
+        let positions = request.call.positions(self.setting);
+        let is_here = |ask: &Ask| {
+            self.setting
+                .positions_of(ask.lock.target)
+                .any(|own| positions.contains(&own))
         };
         match error.loss() {
             Loss::Conflict => true,
@@ -94,52 +142,73 @@ impl Checker {
             }
             Loss::Lock(token) => {
                 // A token does not name its key.
-                let named: Vec<_> = asks.iter().filter(|ask| ask.token() == Some(token)).collect();
+                let named: Vec<_> = asks
+                    .iter()
+                    .filter(|ask| ask.token() == Some(token))
+                    .collect();
                 let is_replaced = |ask: &Ask| {
                     let mut later = asks.iter().filter(|other| other.number > ask.number);
-                    matches!(error, Error::Durable(_)) && later.any(|other| other.lock.target == ask.lock.target)
+                    matches!(error, Error::Durable(_))
+                        && later.any(|other| other.lock.target == ask.lock.target)
                 };
-                if matches!(error, Error::Transaction(_) | Error::Acquire(_)) && !named.iter().any(|ask| is_wanted(ask)) {
-                    self.notes.insert(known::UNWANTED_LOCK_LOST);
+                // A commit names all locks that the transaction counts on at its position.
+                let counts = |ask: &&Ask| is_wanted(ask) && (!is_commit || is_here(ask));
+                if matches!(error, Error::Transaction(_) | Error::Acquire(_))
+                    && !named.iter().any(counts)
+                {
+                    self.notes.insert(known::STALE_LOSS);
                     return true;
                 }
-                let is_true = named.is_empty() || named.iter().any(|ask| !is_safe(ask) || is_replaced(ask));
+                let is_true =
+                    named.is_empty() || named.iter().any(|ask| !is_safe(ask) || is_replaced(ask));
                 self.notes.insert("holder told of a loss");
                 is_true
             }
             Loss::Holder => {
-                let positions = request.call.positions(self.setting);
-                let is_here = |ask: &&Ask| {
-                    let was_granted = ask.claim.is_some_and(|claim| claim.granted < now);
-                    was_granted && self.setting.positions_of(ask.lock.target).any(|own| positions.contains(&own))
-                };
-                !asks.iter().filter(is_here).any(is_safe)
+                let was_granted =
+                    |ask: &Ask| ask.claim.is_some_and(|claim| claim.granted < reply.began);
+                !asks
+                    .iter()
+                    .any(|ask| was_granted(ask) && is_here(ask) && is_safe(ask))
             }
         }
     }
 
     pub(super) fn may_have_lost_by_wound(&self, holder: Holder, ask: &Ask) -> bool {
-        let is_exposed = ask.claim.is_some_and(|claim| self.may_be_wounded(holder, claim));
+        let is_exposed = ask
+            .claim
+            .is_some_and(|claim| self.may_be_wounded(holder, claim));
         is_exposed && self.wounders(holder).next().is_some()
     }
 
-    /// The older transactions that may have wounded that one. Each has had a conflicting request
-    /// under way since leaders last found all its locks in force.
+    /// The older transactions that may have wounded that one. Each has had a request for the same
+    /// target under way since leaders last found all its locks in force. The modes don't matter: a
+    /// waiter also wounds a younger one before it.
     ///
     /// A node that forwards passes a wound on, and that message may arrive at any later time.
     fn wounders(&self, victim: Holder) -> impl Iterator<Item = Holder> {
         let asks = &self.holders[&victim.owner].asks;
         let checked = |ask: &Ask| {
-            let same = asks.iter().filter(|later| later.number >= ask.number && later.lock.target == ask.lock.target);
+            let same = asks
+                .iter()
+                .filter(|later| later.number >= ask.number && later.lock.target == ask.lock.target);
             let times = same.map(|own| own.claim.map_or(ask.sent, |claim| claim.checked));
             times.max().unwrap_or(ask.sent)
         };
-        let sound_since = asks.iter().map(checked).min().filter(|_| !self.setting.forwards);
+        let sound_since = asks
+            .iter()
+            .map(checked)
+            .min()
+            .filter(|_| !self.setting.forwards);
         let wounds = self.setting.prevention == Some(Prevention::WoundWait);
         self.asks().filter_map(move |(rival, theirs)| {
-            let is_older = rival.kind == Kind::Transaction && (rival.age, rival.owner) < (victim.age, victim.owner);
-            let conflicts = asks.iter().any(|own| own.excludes(theirs) && theirs.expires >= own.sent);
-            (wounds && is_older && conflicts && theirs.expires >= sound_since.unwrap_or(0)).then_some(rival)
+            let is_older = rival.kind == Kind::Transaction
+                && (rival.age, rival.owner) < (victim.age, victim.owner);
+            let conflicts = asks.iter().any(|own| {
+                own.lock.target.overlaps(theirs.lock.target) && theirs.expires >= own.sent
+            });
+            (wounds && is_older && conflicts && theirs.expires >= sound_since.unwrap_or(0))
+                .then_some(rival)
         })
     }
 }
