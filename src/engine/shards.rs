@@ -197,9 +197,9 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         }
     }
 
-    /// For a lock in a space that this node does not have. Under `Ranges`, its key does not tell its
-    /// shard. But that shard has the token's epoch or a later one, so it is elsewhere if no shard
-    /// here has.
+    /// For a lock in a space that this node does not have. Under `Ranges`, its key does not tell
+    /// its shard. But that shard has the token's epoch or a later one, so it is elsewhere if no
+    /// shard here has.
     #[cold]
     pub(crate) fn check_token(self, token: u64) -> Result<(), NotServed> {
         let Some(routes) = self.routes().filter(|routes| routes.has_ranges()) else {
