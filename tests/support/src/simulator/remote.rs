@@ -131,6 +131,8 @@ impl<L: Log> World<L> {
             let client = world.new_client();
             world.callers.push(Box::pin(client.hold()));
         }
+        let raider = world.new_client();
+        world.callers.push(Box::pin(raider.raid()));
         let observer = world.new_client();
         world.callers.push(Box::pin(observer.observe()));
         world

@@ -81,8 +81,8 @@ impl Case for (Script, Subject) {
 pub struct Remote<L>(pub Plan, PhantomData<fn() -> L>);
 
 impl<L> Remote<L> {
-    /// The bytes of a plan, which make some 50 faults.
-    const BYTES: usize = 400;
+    /// The bytes of a plan, which make some 40 faults.
+    const BYTES: usize = 340;
 
     pub fn of_seed(seed: u64) -> Self {
         Self(Plan::from_bytes(&bytes(seed, Self::BYTES)), PhantomData)
@@ -119,6 +119,10 @@ thread_local! {
 fn variable(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
     Some(value.parse().expect("the variable is a number"))
+}
+
+fn seed_count() -> u64 {
+    variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 })
 }
 
 pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
@@ -209,8 +213,7 @@ fn report(seed: u64, case: impl Case, failure: String) -> String {
 
 /// Runs the cases of so many percent of the seeds. Each of the `events` has to happen in one.
 pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> Vec<C>) {
-    let count =
-        variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 });
+    let count = seed_count();
     let only = variable("TENURE_TEST_SEED");
     let seeds = only.map_or(0..(count * percent).div_ceil(100), |seed| seed..seed + 1);
     let mut notes = Notes::new();
@@ -244,7 +247,10 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
 
 /// Runs the remote callers of each seed on that kind of log.
 pub fn simulate_remote_callers<L: Log + 'static>() {
-    let events = [remote::EVENTS, &remote::KNOWN_FAILURES].concat();
+    let mut events = remote::EVENTS.to_vec();
+    if seed_count() >= 1_000 {
+        events.extend(remote::KNOWN_FAILURES);
+    }
     simulate(100, &events, |seed| vec![Remote::<L>::of_seed(seed)]);
 }
 

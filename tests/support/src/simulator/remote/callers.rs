@@ -1,4 +1,4 @@
-//! The remote callers: coordinators of a bank, holders of sessions and leases, and an observer.
+//! The remote callers: coordinators of a bank, holders of sessions and leases, and a few others.
 //!
 //! They keep the duties that `docs/forwarding.md` lists, and believe what they are told. The bank
 //! checks no token, so only exclusion protects it.
@@ -319,6 +319,36 @@ impl Client {
                 _ => attempt.end(false).await,
             }
             self.sleep(self.pick(&[1, 10, 40])).await;
+        }
+    }
+
+    /// While two nodes take themselves for a leader, asks one of them for a lock as the oldest
+    /// transaction, and aborts at once. It may wound on a deposed leader, and not on the true one.
+    pub(super) async fn raid(self) {
+        while !self.shared.is_calm.get() {
+            self.sleep(2).await;
+            let target = self.choose_target(true);
+            let positions = self.setting.positions_of(target);
+            let leaders = self.shared.leaders.borrow()[positions.start].clone();
+            if leaders.len() < 2 {
+                continue;
+            }
+            let holder = Holder {
+                age: 0,
+                ..self.new_holder(Kind::Transaction, false)
+            };
+            let lock = Lock {
+                target,
+                mode: Mode::Exclusive,
+                step: 1,
+                waits: true,
+                is_durable: false,
+            };
+            self.send_once(self.pick(&leaders), holder, Call::Lock(lock));
+            self.sleep(3).await;
+            join_all(positions.map(|position| self.call(holder, Call::Abort(position), FOREVER)))
+                .await;
+            self.sleep(10).await;
         }
     }
 

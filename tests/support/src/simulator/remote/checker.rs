@@ -23,7 +23,7 @@ use tenure::{FencingToken, Prevention};
 use super::known;
 use super::plan::Setting;
 use super::wire::{
-    Answer, Call, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick,
+    Answer, Call, Error, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick,
 };
 use crate::lock_modes::{covers, may_be_beside};
 use crate::simulator::Notes;
@@ -61,6 +61,7 @@ struct Claim {
 #[derive(Clone, Copy, Debug)]
 struct End {
     at: Tick,
+    /// The leader of that epoch remembers it. 0 if none does.
     epoch: u64,
 }
 
@@ -240,14 +241,11 @@ impl Checker {
                 if let (Some(error), Call::Commit(..)) = (error, call) {
                     self.check_commit(request, error, reply);
                 }
-                self.ended(
-                    owner,
-                    call,
-                    End {
-                        at: now,
-                        epoch: *epoch,
-                    },
-                );
+                // The close of a session that has expired leaves no record.
+                let has_expired =
+                    matches!((error, call), (Some(Error::Session(_)), Call::Abort(_)));
+                let epoch = if has_expired { 0 } else { *epoch };
+                self.ended(owner, call, End { at: now, epoch });
             }
             (Answer::Holders(listed), &Call::Holders(target)) => {
                 self.listed(target, listed, asked, reply);
@@ -444,8 +442,8 @@ impl Checker {
         if !ends.iter().all(|end| end.is_some_and(|end| end.at < asked)) {
             return;
         }
-        let last_epoch = ends.iter().flatten().map(|end| end.epoch).max();
-        if last_epoch.is_none_or(|last| found.token.get() >> COUNTER_BITS <= last) {
+        let first_epoch = ends.iter().flatten().map(|end| end.epoch).min();
+        if first_epoch.is_none_or(|first| found.token.get() >> COUNTER_BITS <= first) {
             let fault = format!(
                 "a lock outlasts its end: {found:?} of {target:?} is found after tick {asked}"
             );

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use fastrand::Rng;
-use tenure::Remedy;
+use tenure::{Prevention, Remedy};
 
 use super::checker::Checker;
 use super::network::{Message, Network};
@@ -127,7 +127,10 @@ impl Client {
         let number = request.number;
         shared.replies.borrow_mut().insert(number, vec![]);
         scopeguard::defer! { shared.replies.borrow_mut().remove(&number); }
-        if matches!(request.call, Call::Lock(_)) && !shared.is_calm.get() && self.chance(20) {
+        // A straggler could explain any wound for a TTL, and so would hide the false ones.
+        let may_straggle = matches!(request.call, Call::Lock(_))
+            && self.setting.prevention != Some(Prevention::WoundWait);
+        if may_straggle && !shared.is_calm.get() && self.chance(30) {
             self.send_straggler(request.clone());
         }
         while shared.now() - asked < patience {
@@ -163,6 +166,22 @@ impl Client {
         None
     }
 
+    /// Sends one short-lived copy of a request, and waits for no reply.
+    pub(super) fn send_once(&self, to: usize, holder: Holder, call: Call) {
+        let now = self.shared.now();
+        let request = Request {
+            number: self.shared.next_serial(),
+            holder,
+            call,
+            expires: now + 3,
+        };
+        self.shared.checker.borrow_mut().sent(&request, to, now);
+        self.shared
+            .network
+            .borrow_mut()
+            .send(&Message::Request { to, request });
+    }
+
     /// Sends a copy to any node, with almost the longest delay that the manual allows. Its holder
     /// may have ended by then, and that node may lead.
     fn send_straggler(&self, mut request: Request) {
@@ -196,7 +215,7 @@ impl Client {
     }
 
     fn route(&self, positions: &Range<usize>) -> usize {
-        if self.chance(8) {
+        if self.chance(self.setting.misroutes) {
             self.below(self.setting.nodes)
         } else {
             self.routes[positions.start].get()

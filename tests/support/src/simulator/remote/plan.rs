@@ -42,6 +42,8 @@ pub struct Setting {
     pub ranges: u8,
     /// The percentage of ticks in which a node leaves a task that was woken, or a cut, for later.
     pub sloth: u8,
+    /// The percentage of requests that go to any node.
+    pub misroutes: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -117,11 +119,27 @@ impl Decoder<'_> {
             forwards: self.pick(&[false, false, true]),
             ttl: self.pick(&[60, 120]),
             coordinators: self.pick(&[2, 3, 4]),
-            sessions: self.pick(&[0, 1, 2]),
+            sessions: self.pick(&[0, 1, 2, 2]),
             positions: self.pick(&[1, 2, POSITIONS, POSITIONS]),
             ranges: self.pick(&[0, 0, 40, 100]),
             sloth: self.pick(&[0, 30, 70]),
+            misroutes: self.pick(&[0, 2, 10]),
         }
+    }
+
+    /// A leader is deposed, returns for a moment with all that it remembers, and is deposed again.
+    fn comeback(&mut self, setting: Setting) -> [Fault; 5] {
+        let group = self.below(setting.groups);
+        [
+            Fault::Reelect { group },
+            Fault::Pass(self.pick(&[30, setting.ttl + 20])),
+            Fault::Reelect { group },
+            Fault::Pass(self.pick(&[4, 6, 9, 25])),
+            Fault::Elect {
+                group,
+                node: self.below(setting.nodes),
+            },
+        ]
     }
 
     fn fault(&mut self, kind: usize, setting: Setting) -> Fault {
@@ -132,7 +150,7 @@ impl Decoder<'_> {
         let ticks = self.pick(&[3, 10, 25, setting.ttl / 2, 2 * setting.ttl]);
         match kind {
             0 => Fault::Elect { group, node },
-            1 | 2 => Fault::Reelect { group },
+            2 => Fault::Reelect { group },
             3 => Fault::Transfer { group, to: node },
             4 => Fault::Kill(victim, ticks),
             5 => Fault::Pause(victim, ticks),
@@ -158,7 +176,7 @@ impl Plan {
         let mut decoder = Decoder(bytes);
         let setting = decoder.setting();
         // Each plan has a mix of its own, so that a few kinds of faults meet often.
-        let mut kinds = vec![0];
+        let mut kinds = vec![0, 1];
         for kind in 0..12 {
             kinds.extend(vec![kind; decoder.pick(&[0, 1, 1, 3])]);
         }
@@ -166,7 +184,10 @@ impl Plan {
         let mut faults = vec![];
         while !decoder.0.is_empty() {
             let kind = decoder.pick(&kinds);
-            faults.push(decoder.fault(kind, setting));
+            match kind {
+                1 => faults.extend(decoder.comeback(setting)),
+                _ => faults.push(decoder.fault(kind, setting)),
+            }
             faults.push(Fault::Pass(decoder.below(longest_pause) as Tick));
         }
         Self { setting, faults }
