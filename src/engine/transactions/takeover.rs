@@ -21,10 +21,11 @@ use super::listed::check_not_aborted;
 use crate::checkpoint::{Saved, SavedRange};
 use crate::engine::Exported;
 use crate::engine::call::{Call, Member, Op};
+use crate::error::AcquireError;
 use crate::queue::{LockName, Phase, Steps, TransactionCore, fingerprint};
 use crate::routing::Span;
 use crate::table::Layout;
-use crate::types::{HolderId, OwnerId};
+use crate::types::{FencingToken, HolderId, OwnerId};
 
 impl Exported {
     fn has(&self, lock: LockName) -> bool {
@@ -92,6 +93,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             }
             let recorded = saved.map_or(&[][..], |saved| &saved.locks);
             self.forget_unrecorded(&core, recorded, export);
+            core.fail_lost_upgrade(export);
             for &((key, token), _) in recorded.iter().filter(|(lock, _)| export.has(*lock)) {
                 let is_lost = |own| !export.has((key, own)) && self.deadline(key, own).is_none();
                 if let Some(upgrade) = core
@@ -141,6 +143,21 @@ impl<L: Layout> TransactionHandler<'_, L> {
 }
 
 impl TransactionCore {
+    /// Takes an upgrade from a task that has not seen it, if the takeover undoes it. The task would
+    /// list it in place of the lock that has survived.
+    fn fail_lost_upgrade(&self, export: &Exported) {
+        let waiter = self.state.lock().waiter.upgrade();
+        if let Some(waiter) = waiter
+            && let Some((old, new)) = waiter.request.upgrade.zip(waiter.untaken())
+            && export.has((waiter.key(), old))
+            && !export.has((waiter.key(), new.token))
+        {
+            let token = FencingToken::granted(new.token);
+            // The grant has woken the task.
+            waiter.answer(Err(AcquireError::Moved { token }));
+        }
+    }
+
     fn take_wound_back(&self) {
         let state = &mut *self.state.lock();
         if let (Phase::Aborted(Some(_)), Some(part)) = (state.phase, &mut state.part) {

@@ -185,3 +185,18 @@ fn an_unseen_grant_that_heartbeats_have_kept_for_over_a_ttl_is_the_answer() {
         assert!(group[0].is_empty());
     });
 }
+
+#[test]
+fn an_unseen_upgrade_that_its_leader_has_lost_does_not_replace_the_surviving_lock() {
+    each_case(|subject, group| {
+        let (shared, mut upgrade) = subject.wait_for_upgrade(&group[0]);
+        group.commit(0);
+        part(&group[0], 2).abort().wait().unwrap();
+        group.journals[0].resign();
+        group.take_over(0, 2);
+        assert_eq!(upgrade.poll().unwrap().unwrap_err().remedy(), Remedy::Retry);
+        let locks = [(subject.key(&group[0]), shared)];
+        assert_eq!(part(&group[0], 1).commit(locks).now(), Some(Ok(())));
+        assert!(group[0].is_empty());
+    });
+}

@@ -151,8 +151,8 @@ impl Checker {
                     matches!(error, Error::Durable(_))
                         && later.any(|other| other.lock.target == ask.lock.target)
                 };
-                // A commit names all locks that the transaction counts on at its position.
-                let counts = |ask: &&Ask| is_wanted(ask) && (!is_commit || is_here(ask));
+                // The request is for the locks at its positions. Others have requests of their own.
+                let counts = |ask: &&Ask| is_wanted(ask) && is_here(ask);
                 if matches!(error, Error::Transaction(_) | Error::Acquire(_))
                     && !named.iter().any(counts)
                 {
@@ -192,7 +192,8 @@ impl Checker {
             let same = asks
                 .iter()
                 .filter(|later| later.number >= ask.number && later.lock.target == ask.lock.target);
-            let times = same.map(|own| own.claim.map_or(ask.sent, |claim| claim.checked));
+            // The grant of an upgrade confirms nothing: it may be that of a deposed leader.
+            let times = same.filter_map(|own| Some(own.claim?.checked).filter(|&at| at > own.sent));
             times.max().unwrap_or(ask.sent)
         };
         let sound_since = asks
