@@ -169,8 +169,6 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
 
 /// A leader may crash after any delta. An abort on the next one finds only the locks that the image
 /// lists for the transaction.
-///
-/// Has found: a cut does not wait for the calls under way; a grant to a waiter leaves no note.
 #[test]
 fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
     check(|| {
