@@ -155,6 +155,8 @@ fn shuttle_a_close_leaves_no_waiter_behind() {
 }
 
 /// The next node may have released the lease, so its copy must refuse no caller.
+///
+/// Has found: the fast or the slow path refuses without reading the gate.
 #[test]
 fn shuttle_an_exported_lease_is_never_named_while_its_shard_closes() {
     check(|| {
@@ -172,6 +174,8 @@ fn shuttle_an_exported_lease_is_never_named_while_its_shard_closes() {
 }
 
 /// The lease is there before its shard opens. Until then, another node may serve it.
+///
+/// Has found: the fast or the slow path refuses without reading the gate.
 #[test]
 fn shuttle_an_imported_lease_is_never_named_before_its_shard_opens() {
     check(|| {

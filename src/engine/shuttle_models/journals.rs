@@ -169,6 +169,9 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
 
 /// A leader may crash after any delta. An abort on the next one finds only the locks that the image
 /// lists for the transaction.
+///
+/// Has found: the cut does not wait for the calls under way, or does not look into the inbox again;
+/// a hand-over does not note its waiter.
 #[test]
 fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
     check(|| {
