@@ -332,6 +332,9 @@ impl Node {
     /// Await the result, or call its `wait`. It gives the time until which the lock is safe,
     /// whichever node fails. On a new leader it shows whether the lock has survived. Guards have
     /// [a method of their own](crate::Lease::durable), and a transaction waits in its `prepare`.
+    ///
+    /// A lock of a [transaction by id](Self::transaction_by_id) is also found by its tokens from
+    /// before upgrades.
     pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
         let (engine, raw) = (self.locks.engine(), self.key(&key));
         let _pin = engine.shards().pin(raw, &key);

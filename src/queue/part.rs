@@ -46,6 +46,10 @@ pub(crate) struct Part {
     /// The earlier tokens of its upgraded locks. They count only while that lock is listed, since a
     /// takeover may undo an upgrade.
     pub(crate) earlier: BTreeMap<LockName, Vec<u64>>,
+    /// The guards on this node that have resumed some of its locks, by [`TransactionCore::id`].
+    ///
+    /// [`TransactionCore::id`]: super::TransactionCore::id
+    pub(crate) successors: BTreeSet<u64>,
     /// The first lock that a commit has found lost.
     pub(crate) lost: Option<LockName>,
     /// Set if it has ended by an abort: with the transaction that has wounded it, if any.

@@ -13,6 +13,9 @@
 //! |---|---|---|
 //! | is in the image after this cut | listed | stays as it is, until its end is read |
 //! | is not | stays as it is: if it is listed, it is lost | taken off the list |
+//!
+//! A lock that another transaction has resumed is taken off the list too. Otherwise the next leader
+//! would release it at a wound or an abort of the former one (I1).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -115,7 +118,7 @@ impl<L: Layout> JournalHandler<'_, L> {
                 let stays = if holder.is_session {
                     is_live && (is_own || !is_known)
                 } else if is_live {
-                    is_own || own().next().is_none()
+                    is_own || own().next().is_none() && !self.has_passed_on(holder, lock)
                 } else {
                     is_own && !present.released.contains_key(&lock)
                 };
@@ -164,6 +167,15 @@ impl<L: Layout> JournalHandler<'_, L> {
             && change.unlisted.is_empty()
             && change.prolonged.is_none();
         (has_lost || is_leaving || !is_same).then_some((present.change, read))
+    }
+
+    /// Whether another transaction of the same owner lists the lock.
+    fn has_passed_on(self, Holder { id, .. }: Holder, lock: LockName) -> bool {
+        let other = self.engine.transactions().publisher(id.owner().0, lock);
+        other.is_some_and(|other| {
+            let state = other.state.lock();
+            state.number != id.number() && state.lists(lock)
+        })
     }
 
     /// `None` if it has another id by now, after a restart.

@@ -127,6 +127,18 @@ impl Image {
         of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining))
     }
 
+    /// The deadline of the upgrade that has replaced a lock of a transaction by id.
+    #[cold]
+    pub(super) fn deadline_of_upgrade(&self, (key, token): LockName) -> Option<u64> {
+        let records = self
+            .holders_of(key)
+            .filter_map(|holder| self.records.get(&holder));
+        let (&upgrade, _) = records
+            .flat_map(|record| of_key(&record.locks, key))
+            .find(|(_, listing)| listing.earlier.binary_search(&token).is_ok())?;
+        self.deadline(upgrade)
+    }
+
     /// The holders that list a lock of that key.
     pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
         self.listed.holders_of(key)

@@ -184,7 +184,14 @@ impl<L: Layout> JournalHandler<'_, L> {
             }
             _ => CommitFailure::Lost(lock),
         };
-        let locate = |&lock: &LockName| self.locate(lock).ok_or_else(|| unlocated(lock));
+        let upgraded = |lock: LockName| {
+            let span = self.engine.spaces().span_of_later(lock)?;
+            Some(Wanted::In(span, Some(lock)))
+        };
+        let locate = |&lock: &LockName| {
+            let wanted = self.locate(lock).or_else(|| upgraded(lock));
+            wanted.ok_or_else(|| unlocated(lock))
+        };
         match locks.iter().map(locate).collect() {
             Ok(wanted) => self.wait(wanted, until, true),
             Err(why) => Commit::failed(why),
@@ -461,7 +468,14 @@ fn durable_until_in<'s>(
     let Some(lock) = lock else {
         return Ok(u64::MAX);
     };
-    let deadlines = images.map(|(_, image)| Some(shifted(image.deadline(lock)?, image.offset)));
+    let deadlines = images.map(|(_, image)| {
+        // A late copy of a request may have upgraded it, and no caller has got the new token.
+        let upgraded = || image.deadline_of_upgrade(lock);
+        Some(shifted(
+            image.deadline(lock).or_else(upgraded)?,
+            image.offset,
+        ))
+    });
     // `None` is the least.
     let first = deadlines.min().flatten().filter(|&deadline| deadline > now);
     first.ok_or(CommitFailure::Lost(lock))

@@ -164,6 +164,18 @@ impl<L: Layout> SpaceHandler<'_, L> {
         Some((self.position_of(space, &whole), Some(span_of(&whole))))
     }
 
+    /// The bounds of a lock with the same key and a higher token: an upgrade may have replaced that
+    /// one. Takes time in the number of the space's locks.
+    #[cold]
+    pub(in crate::engine) fn span_of_later(self, (key, token): LockName) -> Option<Span> {
+        let space = self.of(key)?;
+        self.with(&space, |locked| {
+            let mut locks = locked.ranges().map(|_| locked.state.table.locks())?;
+            let (_, later) = locks.find(|((own, later), _)| *own == key && *later > token)?;
+            Some(span_of(&later.whole))
+        })
+    }
+
     /// The tick at which the first own term of the lock's shards ends.
     pub(in crate::engine) fn term_of(self, space: &SpaceCore, name: LockName) -> u64 {
         self.with(space, |locked| {

@@ -49,7 +49,7 @@ fn unless_moved(error: TransactionError) -> Result<u64, TransactionError> {
 }
 
 impl Published {
-    pub(super) fn lists(&self, (key, token): LockName) -> bool {
+    pub(in crate::engine) fn lists(&self, (key, token): LockName) -> bool {
         self.locks.get(&key) == Some(&token)
     }
 

@@ -135,7 +135,7 @@ impl State {
                 .publisher(self.owner, lock.name())
                 .filter(|other| other.id != core.id)
             {
-                Some(part) if part.state.lock().part.is_some() => parts.push((part, key)),
+                Some(part) if part.state.lock().part.is_some() => parts.push((part, lock.name())),
                 Some(_) => return Err(TransactionError::Lost { key, token }),
                 None => {}
             }
@@ -162,8 +162,8 @@ impl State {
         // So that no other transaction resumes them. Before the parts give them up, so that a
         // waiter always finds their age.
         self.publish(engine)?;
-        for (part, key) in parts {
-            part.state.lock().locks.remove(&key);
+        for (part, lock) in parts {
+            transactions.pass_on(&part, lock, &core);
         }
         let is_resumed = |&(key, token): &(Key, u64)| {
             names

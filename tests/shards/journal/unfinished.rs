@@ -200,3 +200,52 @@ fn an_unseen_upgrade_that_its_leader_has_lost_does_not_replace_the_surviving_loc
         assert!(group[0].is_empty());
     });
 }
+
+/// The first grant is lost with its leader, so the next one takes the late copy for a new request.
+#[test]
+fn a_late_request_that_changes_the_token_leaves_the_known_one_durable() {
+    for late in [Mode::Shared, Mode::Exclusive] {
+        each_case(|subject, group| {
+            subject.lock(&group[0], 1, 1, late).granted();
+            group.take_over(1, 2);
+            let known = subject.lock(&group[1], 1, 2, Mode::Shared).granted();
+            subject.lock(&group[1], 1, 1, late).granted();
+            let durable = || {
+                let durable = group[1].durable(subject.key(&group[1]), known);
+                group.commit(1);
+                durable.wait().map(drop).map_err(|error| error.remedy())
+            };
+            assert_eq!(durable(), Ok(()), "{subject:?}, {late:?}");
+            part(&group[1], 1).rollback(1..3).wait().unwrap();
+            assert_eq!(durable(), Err(Remedy::Over));
+        });
+    }
+}
+
+#[test]
+fn a_resumed_lock_stays_with_its_new_transaction_through_a_takeover() {
+    for is_committed in [true, false] {
+        each_case(|subject, group| {
+            let token = subject.lock(&group[0], 1, 1, Mode::Exclusive).granted();
+            group.commit(0);
+            group.take_over(1, 2);
+            let key = subject.key(&group[1]);
+            let mut resumed = group[1].transaction(1, TTL);
+            resumed.resume([(key, token)]).unwrap();
+            let next = if is_committed {
+                group.commit(1);
+                2
+            } else {
+                group.journals[1].resign();
+                1
+            };
+            group.take_over(next, 3);
+            part(&group[next], 1).abort().wait().unwrap();
+            let rival = subject.lock(&group[next], 2, 1, Mode::Shared).poll();
+            assert_eq!(rival, None, "I1: {subject:?}, on node {next}");
+            if !is_committed {
+                assert_eq!(resumed.commit(), Ok(()));
+            }
+        });
+    }
+}
