@@ -83,6 +83,8 @@ pub(crate) struct Replica {
     /// The tick at which it has last applied its delta in flight.
     pub(crate) committed_at: u64,
     has_skipped: bool,
+    /// It has refused a damaged copy of its next entry, and has to apply the right bytes.
+    has_refused: bool,
     pub(crate) lag: [u64; UNITS],
 }
 
@@ -139,6 +141,7 @@ impl Logs {
             in_flight: None,
             committed_at: 0,
             has_skipped: false,
+            has_refused: false,
             lag: [0; UNITS],
         }
     }
@@ -360,7 +363,7 @@ impl Logs {
     pub(crate) fn apply(&mut self, log: usize, node: usize) -> Option<()> {
         let (before, replica) = (self.versions(log, node), &mut self.replicas[log][node]);
         let entry = Rc::clone(self.entries[log].get(replica.applied)?);
-        replica.applied += 1;
+        (replica.applied, replica.has_refused) = (replica.applied + 1, false);
         let (result, has_skipped) = (entry.content.apply(&replica.journal), replica.has_skipped);
         let mut is_own = false;
         if let Content::Delta(proposal) = &entry.content {
@@ -418,7 +421,8 @@ impl Logs {
     pub(crate) fn skip(&mut self, log: usize, node: usize) -> Option<()> {
         let replica = &mut self.replicas[log][node];
         let next = &self.entries[log].get(replica.applied)?.content;
-        (matches!(next, Content::Delta(_)) && replica.in_flight.is_none()).then_some(())?;
+        let may_skip = replica.in_flight.is_none() && !replica.has_refused;
+        (matches!(next, Content::Delta(_)) && may_skip).then_some(())?;
         (replica.applied, replica.has_skipped) = (replica.applied + 1, true);
         Some(())
     }
@@ -437,6 +441,7 @@ impl Logs {
         }
         assert!(replica.journal.apply(&bytes).is_err(), "damage is applied");
         assert_eq!(before, self.versions(log, node), "damage has an effect");
+        self.replicas[log][node].has_refused = true;
         self.notes.insert("damaged delta refused");
         Some(())
     }

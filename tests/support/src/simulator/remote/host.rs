@@ -114,6 +114,7 @@ impl Host {
                 node: self.at,
                 began: handler.began,
                 sent: self.server.now.get(),
+                named: self.server.named_in(&answer),
                 answer,
             });
             false

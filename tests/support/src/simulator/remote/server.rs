@@ -96,6 +96,8 @@ impl Server {
     pub(super) async fn answer(&self, holder: Holder, call: &Call) -> Answer {
         let positions = call.positions(self.setting);
         let before = self.standing(&positions);
+        let reach = call.reach(self.setting);
+        let reach_before = self.standing(&reach);
         let has_no_shard = !self.setting.forwards && self.node.shards().is_empty();
         let answer = match self.carry_out(holder, call).await {
             Ok(answer @ Answer::Granted(..)) => return answer,
@@ -112,11 +114,36 @@ impl Server {
             }
             Err(error) => Answer::Refused(error),
         };
-        if self.confirm(&positions, before).await {
+        let confirmation = match answer {
+            // That holds if any part of a range has left.
+            Answer::Refused(Error::Transaction(TransactionError::Moved { .. })) => {
+                self.confirm(&reach, reach_before)
+            }
+            _ => self.confirm(&positions, before),
+        };
+        if confirmation.await {
             answer
         } else {
             Answer::Unconfirmed
         }
+    }
+
+    /// The lock that an answer calls lost, if it has its key.
+    pub(super) fn named_in(&self, answer: &Answer) -> Option<Target> {
+        let (Answer::Refused(error)
+        | Answer::Ended {
+            error: Some(error), ..
+        }) = answer
+        else {
+            return None;
+        };
+        let Error::Transaction(TransactionError::Lost { key, .. }) = error else {
+            return None;
+        };
+        let ranges_from = |first| (first + 1..=POSITIONS).map(move |end| Target::Range(first, end));
+        let rows = (0..POSITIONS).map(Target::Row);
+        let mut targets = rows.chain((0..POSITIONS).flat_map(ranges_from));
+        targets.find(|&target| self.key(target) == *key)
     }
 
     /// Whether the call is for the lock with that key.
@@ -363,5 +390,17 @@ impl Call {
                 position..position + 1
             }
         }
+    }
+
+    /// The same, and all other positions of the locks that it names.
+    fn reach(&self, setting: Setting) -> Range<usize> {
+        let mut reach = self.positions(setting);
+        if let Self::Commit(_, locks) = self {
+            for &(target, _) in locks {
+                let own = setting.positions_of(target);
+                reach = reach.start.min(own.start)..reach.end.max(own.end);
+            }
+        }
+        reach
     }
 }

@@ -100,6 +100,8 @@ pub(super) struct Reply {
     /// When it sent this reply.
     pub(super) sent: Tick,
     pub(super) answer: Answer,
+    /// The lock whose key an error of that answer has.
+    pub(super) named: Option<Target>,
 }
 
 #[derive(Clone, Debug)]

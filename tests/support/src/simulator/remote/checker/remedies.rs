@@ -141,16 +141,12 @@ impl Checker {
                 is_explained
             }
             Loss::Lock(token) => {
-                // A token does not name its key.
+                // Locks in different shards may have the same token.
                 let named: Vec<_> = asks
                     .iter()
                     .filter(|ask| ask.token() == Some(token))
+                    .filter(|ask| reply.named.is_none_or(|target| target == ask.lock.target))
                     .collect();
-                let is_replaced = |ask: &Ask| {
-                    let mut later = asks.iter().filter(|other| other.number > ask.number);
-                    matches!(error, Error::Durable(_))
-                        && later.any(|other| other.lock.target == ask.lock.target)
-                };
                 // The request is for the locks at its positions. Others have requests of their own.
                 let counts = |ask: &&Ask| is_wanted(ask) && is_here(ask);
                 if matches!(error, Error::Transaction(_) | Error::Acquire(_))
@@ -159,8 +155,7 @@ impl Checker {
                     self.notes.insert(known::STALE_LOSS);
                     return true;
                 }
-                let is_true =
-                    named.is_empty() || named.iter().any(|ask| !is_safe(ask) || is_replaced(ask));
+                let is_true = named.is_empty() || named.iter().any(|ask| !is_safe(ask));
                 self.notes.insert("holder told of a loss");
                 is_true
             }
