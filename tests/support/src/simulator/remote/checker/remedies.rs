@@ -15,7 +15,7 @@ use tenure::{
 
 use super::{Ask, Checker, known};
 use crate::simulator::remote::wire::{
-    Call, Error, Holder, Kind, Listed, POSITIONS, Reply, Request, Target, Tick,
+    Call, Error, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick,
 };
 
 /// The statement of an error whose remedy is `Over`.
@@ -142,10 +142,14 @@ impl Checker {
             }
             Loss::Lock(token) => {
                 // Locks in different shards may have the same token.
+                let target = match (error, &request.call) {
+                    (Error::Durable(_), &Call::Lock(Lock { target, .. })) => Some(target),
+                    _ => reply.named,
+                };
                 let named: Vec<_> = asks
                     .iter()
                     .filter(|ask| ask.token() == Some(token))
-                    .filter(|ask| reply.named.is_none_or(|target| target == ask.lock.target))
+                    .filter(|ask| target.is_none_or(|target| target == ask.lock.target))
                     .collect();
                 // The request is for the locks at its positions. Others have requests of their own.
                 let counts = |ask: &&Ask| is_wanted(ask) && is_here(ask);
