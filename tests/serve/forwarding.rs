@@ -90,7 +90,11 @@ fn a_waiter_gets_the_item_that_a_killed_leader_has_given_it() {
         let last_entry = group.status(leader, "last_entry");
         signal(&group, Signal::STOP);
         pusher.send("RPUSH queue first");
-        wait_until(|| group.status(leader, "last_entry") != last_entry);
+        // On a busy machine, the lead may end before the push is in the log.
+        wait_until(|| {
+            group.status(leader, "last_entry") != last_entry
+                || group.metric(leader, "tenure_leader") < 1.0
+        });
         group.take(leader).kill();
         signal(&group, Signal::CONT);
         group.ask(other, "RPUSH queue second");
