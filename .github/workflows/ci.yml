@@ -38,8 +38,8 @@ jobs:
       matrix:
         command: ${{ fromJSON(needs.commands.outputs.list) }}
     runs-on: ubuntu-latest
-    # `.ci/run` takes under 40 minutes.
-    timeout-minutes: ${{ matrix.command == '.ci/run' && 60 || 360 }}
+    # `.ci/run` takes under an hour.
+    timeout-minutes: ${{ matrix.command == '.ci/run' && 90 || 360 }}
     container:
       # The compiler of the budgets in benches/instructions.txt, on Debian, as root.
       image: rust:1.95.0-bookworm
