@@ -189,6 +189,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// Takes a lock off the list of a part, since that guard has resumed it.
+    ///
+    /// The guard has published it before, and a cut in between lists it for both. So this takes the
+    /// lock off, and *then* notes it: the next cut corrects the record of the part.
     pub(crate) fn pass_on(self, former: &TransactionCore, lock: LockName, guard: &TransactionCore) {
         let mut state = former.state.lock();
         state.locks.remove(&lock.0);

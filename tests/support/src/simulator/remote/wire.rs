@@ -100,7 +100,7 @@ pub(super) struct Reply {
     /// When it sent this reply.
     pub(super) sent: Tick,
     pub(super) answer: Answer,
-    /// The lock whose key an error of that answer has.
+    /// The lock that the answer calls lost, if its error has a key.
     pub(super) named: Option<Target>,
 }
 

@@ -7,6 +7,8 @@
 //! | `Retry` | it names a lock that has ended, or the transaction's own one |
 //! | `Over` | its lock is promised beyond that time; no rival can have caused the wound |
 //! | `Fix` | the request was in order |
+//!
+//! A lock whose grant has not reached its caller is promised for no time. Its loss is not judged.
 
 use tenure::{
     AcquireError, DurableError, FencingToken, Mode, OwnerId, Prevention, Remedy, RenewError,
