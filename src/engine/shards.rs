@@ -276,15 +276,20 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// Runs operations on leases so that no export comes between them. An export waits for them
     /// after it has marked its shard.
     pub(crate) fn calling<T>(self, operations: impl FnOnce() -> T) -> T {
-        let outermost = self.routes().filter(|_| !IS_CALLING.with(Cell::get));
-        let Some(routes) = outermost else {
-            return operations();
-        };
-        let _postponed = postpone();
-        let _entered = routes.enter();
-        IS_CALLING.with(|is_calling| is_calling.set(true));
-        scopeguard::defer! { IS_CALLING.with(|is_calling| is_calling.set(false)); }
+        let _call = self.begin_call();
         operations()
+    }
+
+    /// The same until the result is dropped.
+    #[inline(always)]
+    pub(crate) fn begin_call(self) -> Option<impl Sized + use<'e, L>> {
+        let outermost = self.routes().filter(|_| !IS_CALLING.with(Cell::get))?;
+        let postponed = postpone();
+        let entered = outermost.routes.enter();
+        IS_CALLING.with(|is_calling| is_calling.set(true));
+        let leave = |()| IS_CALLING.with(|is_calling| is_calling.set(false));
+        // They are dropped in this order.
+        Some((scopeguard::guard((), leave), entered, postponed))
     }
 
     /// Runs a call by token, if the key's shard is open. It changes nothing if it fails.

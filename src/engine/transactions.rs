@@ -8,6 +8,7 @@
 //! | `locks.rs` | operations on one lock, of a key or of a space |
 //! | `parts.rs`, `listed.rs` | on a node: calls by id; calls for one lock of a part |
 //! | `moves.rs`, `publishers.rs` | exports and imports |
+//! | `resumed.rs` | which transaction has a lock that was resumed |
 //! | `takeover.rs` | the end of a lead takes back what the leader had not committed |
 
 mod listed;
@@ -16,6 +17,7 @@ mod moves;
 mod parts;
 mod publishers;
 mod renewal;
+mod resumed;
 mod takeover;
 
 use std::collections::BTreeMap;
@@ -254,13 +256,6 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
     }
 
-    /// Runs a resumption, one at a time.
-    pub(crate) fn resuming<R>(self, resume: impl FnOnce() -> R) -> R {
-        let _postponed = crate::sync::wake::postpone();
-        let _resuming = self.engine.transactions.resuming.lock();
-        resume()
-    }
-
     /// Ends a transaction for other threads, and returns the phase that it was in. Its locks stay.
     pub(crate) fn end(self, core: &TransactionCore) -> Phase {
         let (phase, timer) = {
@@ -279,6 +274,9 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
     /// Fails the transaction's wait, and releases its locks. It is wounded `by` an older one, or
     /// else its handle asks for it. False if it is in a phase that rules that out.
     pub(crate) fn abort(self, core: &TransactionCore, by: Option<OwnerId>) -> bool {
+        // See `resumed.rs`.
+        let has_resumed = core.state.lock().has_resumed;
+        let _call = has_resumed.then(|| self.engine.shards().begin_call());
         self.abort_and_ask(core, by).is_some()
     }
 
@@ -294,24 +292,26 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
             _ => {}
         }
         drop(state);
-        self.abort(core, by);
+        self.abort_and_ask(core, by);
     }
 
     /// [`abort`](Self::abort), with the answers for the locks that have left.
     fn abort_and_ask(self, core: &TransactionCore, by: Option<OwnerId>) -> Option<Arc<Answers>> {
-        let (locks, waiter) = {
+        let (mut locks, waiter) = {
             let mut state = core.state.lock();
             match (state.phase, by) {
                 (Phase::Active, _) | (Phase::Prepared, None) => state.phase = Phase::Aborted(by),
                 _ => return None,
             }
-            let locks = std::mem::take(&mut state.locks);
-            if let Some(part) = state.part.as_mut().filter(|_| by.is_some()) {
-                part.wounded = locks.iter().map(|(&key, &token)| (key, token)).collect();
+            let locks: Vec<_> = std::mem::take(&mut state.locks).into_iter().collect();
+            let has_resumed = state.has_resumed;
+            match &mut state.part {
+                Some(part) if by.is_some() => part.wounded.clone_from(&locks),
+                None if has_resumed => state.forfeited.extend(&locks),
+                _ => {}
             }
             (locks, state.waiter.upgrade())
         };
-        let mut locks: Vec<_> = locks.into_iter().collect();
         locks.sort_unstable();
         if let Some(waiter) = waiter
             && !self

@@ -323,6 +323,9 @@ impl Transaction<'_> {
             engine.transactions(),
             engine.time.tick_of(engine.time.now()),
         );
+        if self.state.check_forfeits().is_err() {
+            return Some(engine.time.start_of(now));
+        }
         let locks = self.state.locks.from(0).map(Lock::name);
         let (remote, here): (Vec<_>, Vec<_>) =
             locks.partition(|&lock| transactions.is_exported(lock));

@@ -46,10 +46,6 @@ pub(crate) struct Part {
     /// The earlier tokens of its upgraded locks. They count only while that lock is listed, since a
     /// takeover may undo an upgrade.
     pub(crate) earlier: BTreeMap<LockName, Vec<u64>>,
-    /// The guards on this node that have resumed some of its locks, by [`TransactionCore::id`].
-    ///
-    /// [`TransactionCore::id`]: super::TransactionCore::id
-    pub(crate) successors: BTreeSet<u64>,
     /// The first lock that a commit has found lost.
     pub(crate) lost: Option<LockName>,
     /// Set if it has ended by an abort: with the transaction that has wounded it, if any.
@@ -59,7 +55,7 @@ pub(crate) struct Part {
     )]
     pub(crate) aborted: Option<Option<OwnerId>>,
     /// The locks that it had when it was wounded.
-    pub(crate) wounded: Box<[LockName]>,
+    pub(crate) wounded: Vec<LockName>,
     /// It is forgotten after this tick, unless it has a live lock.
     pub(crate) kept_until: u64,
     /// The request that is running. One request at a time asks for a lock. Its step enters `steps`

@@ -20,13 +20,13 @@
 //!   the same way, one of the two takes the waiter out.
 //! - *A commit* against *an abort*. The commit ends the transaction here before it releases a lock.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use super::{Part, Waiter};
+use super::{LockName, Part, Waiter};
 use crate::sync::{Arc, Mutex};
 use crate::types::{Key, OwnerId};
 
@@ -64,6 +64,11 @@ pub(crate) struct Published {
     /// The tokens of its locks. All are here while it waits, and always if other threads may keep
     /// it alive or abort it.
     pub(crate) locks: HashMap<Key, u64, RandomState>,
+    /// Set before its guard resumes a lock.
+    pub(crate) has_resumed: bool,
+    /// The locks that such a guard still lists, and that are no longer its own
+    /// (`engine/transactions/resumed.rs`).
+    pub(crate) forfeited: BTreeSet<LockName>,
     /// The key of a lock that may have another token by now.
     pub(crate) upgrading: Option<Key>,
     /// One of these is or was a permit.

@@ -7,6 +7,7 @@ mod entries;
 mod holders;
 mod lapses;
 mod reshaping;
+mod resumed;
 mod snapshots;
 mod threads;
 mod unfinished;

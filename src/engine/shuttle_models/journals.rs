@@ -203,3 +203,64 @@ fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
         join(asker);
     });
 }
+
+impl World {
+    /// Gives the key to a transaction by id, and commits that.
+    fn lock_by_id(&self, log: &Arc<Log>) -> FencingToken {
+        let part = TransactionPart::new(&self.engine, HolderId::new(7, 1), LONG, None);
+        let token = part.lock(KEY, Mode::Shared).wait().expect("free");
+        self.commit(log);
+        token
+    }
+}
+
+/// On the next leader, an abort of either transaction would release the lock.
+///
+/// Has found: the guard is noted before the part has given the lock up.
+#[test]
+fn shuttle_no_delta_lists_a_resumed_lock_twice() {
+    check(|| {
+        let (world, log) = journaled();
+        let token = world.lock_by_id(&log);
+        let resumer = world.spawn(move |world| {
+            let mut guard = world.locks.transaction(7, LONG).into_owned();
+            guard.resume([(KEY, token)]).expect("live");
+            guard
+        });
+        let listings = || -> usize {
+            let holders = world.image(&log).sections.remove(0).holders;
+            holders.iter().map(|holder| holder.listed.len()).sum()
+        };
+        for _ in 0..3 {
+            world.commit(&log);
+            assert!(listings() <= 1, "I1");
+        }
+        let _guard = join(resumer);
+        world.commit(&log);
+        assert_eq!(listings(), 1);
+    });
+}
+
+/// The resumption has not committed, so the takeover gives the lock back to the part.
+///
+/// Has found: the import does not wait for the calls under way; the guard's end is no call.
+#[test]
+fn shuttle_a_guard_changes_no_lock_that_a_takeover_gives_back() {
+    check(|| {
+        let (world, log) = journaled();
+        let token = world.lock_by_id(&log);
+        let mut guard = world.locks.transaction(7, LONG).into_owned();
+        guard.resume([(KEY, token)]).expect("live");
+        assert_eq!(world.shards().journals().resign(&log), Ok(()));
+        let user = thread::spawn(move || match (toss(), toss()) {
+            (false, false) => drop(guard),
+            (false, true) => assert!(guard.handle().abort()),
+            (true, false) => assert!(guard.unlock(KEY).is_err()),
+            (true, true) => assert!(guard.try_lock(KEY, Mode::Exclusive).is_err()),
+        });
+        assert_eq!(world.shards().lead(&log, &Span::from(0), 2), Ok(()));
+        join(user);
+        let tokens: Vec<_> = world.held().iter().map(|(token, _)| *token).collect();
+        assert_eq!(tokens, [token.get()], "I1");
+    });
+}

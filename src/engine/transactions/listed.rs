@@ -79,7 +79,7 @@ impl Published {
         }
     }
 
-    pub(super) fn unlist(&mut self, lock: LockName) {
+    pub(crate) fn unlist(&mut self, lock: LockName) {
         if self.lists(lock) {
             self.locks.remove(&lock.0);
             if let Some(part) = &mut self.part {
@@ -325,11 +325,12 @@ impl<L: Layout> TransactionHandler<'_, L> {
             .as_ref()
             .is_some_and(|part| part.is_rolled_back(key));
         drop(state);
+        let gives_up = matches!(op, Op::Abort(_) | Op::Release { .. } | Op::Commit);
         match (op, listed) {
+            // It was resumed, or the sender's resumption has not committed (I1).
+            _ if gives_up && self.is_of_another(Some(core), lock) => Err(lost(key, token)),
             // A piece of a range or a late grant may be left that the abort has not seen.
-            (Op::Abort(_) | Op::Release { .. } | Op::Commit, _) if is_aborted => {
-                self.give_up(core, lock, Op::Abort(None))
-            }
+            _ if gives_up && is_aborted => self.give_up(core, lock, Op::Abort(None)),
             // The end has overtaken it.
             (Op::Detach, Some(own)) if own == token && (is_aborted || has_ended) => {
                 self.give_up(core, lock, Op::Commit)

@@ -157,7 +157,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// The lock, if it is still there, over or not.
-    fn find(self, key: Key, token: u64) -> Option<Seen> {
+    pub(super) fn find(self, key: Key, token: u64) -> Option<Seen> {
         let engine = self.engine;
         match engine.spaces().of(key) {
             Some(space) => engine.spaces().owned(&space, (key, token), true).ok(),
@@ -335,16 +335,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
     ) -> Result<u64, TransactionError> {
         match op {
             Op::Renew(ttl) => return self.renew((key, token), ttl, self.engine.time.now()),
+            Op::Weaken(_) | Op::Release { .. } | Op::Commit | Op::Abort(_)
+                if self.is_of_another(core, (key, token)) =>
+            {
+                return Err(lost(key, token));
+            }
             Op::Weaken(mode) => _ = self.weaken(key, token, mode)?,
             Op::Release { .. } | Op::Commit | Op::Abort(_) => {
-                // Another transaction may have resumed it.
-                let seen = core.is_none().then(|| self.find(key, token));
-                let publisher = seen
-                    .flatten()
-                    .and_then(|seen| self.publisher(seen.contents.owner, (key, token)));
-                if publisher.is_some() {
-                    return Err(lost(key, token));
-                }
                 return self.release(key, token).map(|()| ENDLESS);
             }
             _ => {}

@@ -188,40 +188,6 @@ impl<L: Layout> TransactionHandler<'_, L> {
         })
     }
 
-    /// Takes a lock off the list of a part, since that guard has resumed it.
-    ///
-    /// The guard has published it before, and a cut in between lists it for both. So this takes the
-    /// lock off, and *then* notes it: the next cut corrects the record of the part.
-    pub(crate) fn pass_on(self, former: &TransactionCore, lock: LockName, guard: &TransactionCore) {
-        let mut state = former.state.lock();
-        state.locks.remove(&lock.0);
-        if let Some(part) = &mut state.part {
-            part.successors.insert(guard.id);
-        }
-        drop(state);
-        self.note(former, [lock]);
-    }
-
-    /// The locks of a record, but for those that a guard here has resumed and still has. A leader
-    /// that is elected again may find a record from before that.
-    fn not_passed_on<'s>(
-        self,
-        core: &TransactionCore,
-        saved: &'s SavedTransaction,
-    ) -> Vec<&'s (LockName, Steps)> {
-        let ids = core
-            .state
-            .lock()
-            .part
-            .as_ref()
-            .map(|part| part.successors.clone());
-        let guard = |id| self.engine.transactions.get(core.owner, id);
-        let guards: Vec<_> = ids.into_iter().flatten().filter_map(guard).collect();
-        let is_passed_on = |lock| guards.iter().any(|guard| guard.state.lock().lists(lock));
-        let locks = saved.locks.iter();
-        locks.filter(|(lock, _)| !is_passed_on(*lock)).collect()
-    }
-
     /// Joins a record to its transaction here. The leases are there, and the gate is still closed.
     /// `permits` has those that are permits, in order.
     pub(in crate::engine) fn import(
@@ -239,8 +205,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if let Phase::Aborted(by) = saved.phase {
             self.abort_as(&core, by);
         }
-        let locks = self.not_passed_on(&core, saved);
-        for (lock, _) in &locks {
+        for (lock, _) in &saved.locks {
             self.link(&core, *lock);
         }
         let mut joined = Joined {
@@ -254,8 +219,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self.engine.transactions.parts.touch(saved.id, span);
         let renewed_until = time.resumed(time.now(), nanos(saved.renewed_for));
         let shard = span.positions();
-        let locate = |(lock, _): &&(LockName, Steps)| self.engine.forward().positions_of(*lock);
-        let positions: Vec<_> = locks.iter().map(locate).collect();
+        let locate = |(lock, _): &(LockName, Steps)| self.engine.forward().positions_of(*lock);
+        let positions: Vec<_> = saved.locks.iter().map(locate).collect();
         let mut state = core.state.lock();
         state.age = state.age.or(saved.age);
         if !saved.renewed_for.is_zero() {
@@ -266,7 +231,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
-        for ((lock, steps), positions) in locks.into_iter().zip(&positions) {
+        for ((lock, steps), positions) in saved.locks.iter().zip(&positions) {
             // A lost lock whose position its last node had forgotten may be of another shard, or
             // have a successor here.
             let is_foreign = lock.0.space_of_lock().is_none()

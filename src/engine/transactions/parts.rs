@@ -300,6 +300,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             self.adopt_expected(core, expected);
             let mut state = core.state.lock();
             check_running(&state)?;
+            state.check_forfeits()?;
             check_expected(expected, |lock| state.counts_on(lock))?;
             state.phase = Phase::Prepared;
             // A named lock that another node has released may have been upgraded there.
@@ -323,7 +324,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let checked = {
                 let state = core.state.lock();
                 check_not_aborted(&state)?;
-                check_expected(expected, |lock| state.knows(lock))
+                (state.check_forfeits()).and(check_expected(expected, |lock| state.knows(lock)))
             };
             // These two errors change nothing, so that the call can be repeated.
             if let Err(elsewhere @ TransactionError::Moved { .. }) = checked {

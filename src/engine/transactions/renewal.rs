@@ -96,7 +96,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
             ttl,
             is_selected,
         );
-        let phase = core.state.lock().phase;
+        let state = core.state.lock();
+        let (phase, kept) = (state.phase, state.check_forfeits());
+        drop(state);
         let (first, away) = match phase {
             Phase::Aborted(by) => return Err(TransactionError::Aborted { by }),
             Phase::Ended => return Err(TransactionError::Ended),
@@ -110,7 +112,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             .engine
             .forward()
             .ask(away, Op::Renew(ttl), core.member());
-        Ok((first?, answers))
+        Ok((kept.and(first)?, answers))
     }
 
     /// Makes the manager renew the transaction's locks for `max_hold` from now.
@@ -175,7 +177,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// aborted.
     pub(crate) fn restart(self, core: &TransactionCore) {
         let mut state = core.state.lock();
-        state.phase = Phase::Active;
+        (state.phase, state.has_resumed) = (Phase::Active, false);
+        state.forfeited.clear();
         // Its parts on other nodes stay as they have ended.
         let origin = self.engine.outbox.origin();
         state.number = (state.number ^ origin).wrapping_add(1 << ID_BITS) ^ origin;

@@ -11,8 +11,7 @@
 //! - *A loss that a commit has found* is forgotten if the record has that lock, or its release.
 //! - *An abort, a commit or a rollback* stays in effect. The coordinator has asked for it, and a
 //!   late copy of that request would do the same.
-//! - *A resumption* stays in effect while its guard has the lock and the former part is known
-//!   (`moves.rs`). The record does not win here, even if that part was prepared on another leader.
+//! - *A resumption* that the record lacks is undone at the takeover (`resumed.rs`).
 //!
 //! A wound also reaches other nodes, as a forwarded call or in the record of another shard. There
 //! it spares a prepared transaction. If the wound has taken a lock for good, the `prepare` that

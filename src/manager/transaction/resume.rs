@@ -22,8 +22,12 @@ impl Transaction<'_> {
     /// With an imported lock, the transaction inherits from the former one: its age unless this one
     /// has its own, its automatic renewal, and its prepared state.
     ///
-    /// Do not pass a lock that another transaction of this manager still lists: only that one may
-    /// continue with it, and its end releases it. `take_moved` takes a lock off the list.
+    /// Do not pass a lock that another guard still lists, on whichever node: its end releases the
+    /// lock. `take_moved` takes a lock off the list.
+    ///
+    /// In a shard with a [journal](crate::node::Journal), a resumption is durable once
+    /// [`prepare`](Self::prepare) has succeeded. A failover before that may leave the lock with the
+    /// former transaction. This one then fails with `Lost`, and a new one can resume the lock.
     ///
     /// # Errors
     ///
@@ -107,6 +111,31 @@ impl Transaction<'_> {
 }
 
 impl State {
+    /// The shared part, if it has resumed locks.
+    #[inline(always)]
+    fn resumer(&self) -> Option<&TransactionCore> {
+        let has_resumed = self.rare.as_ref().is_some_and(|rare| rare.has_resumed);
+        self.core.as_deref().filter(|_| has_resumed)
+    }
+
+    /// Until the result is dropped, no import brings a lock that it is not known to have forfeited
+    /// (`engine/transactions/resumed.rs`).
+    #[inline(always)]
+    pub(super) fn hold_imports<'e>(&self, engine: &'e Engine) -> Option<impl Sized + use<'e>> {
+        self.resumer()?;
+        engine.shards().begin_call()
+    }
+
+    #[inline(always)]
+    pub(super) fn has_forfeited(&self, lock: &Lock) -> bool {
+        let is_noted = |core: &TransactionCore| core.state.lock().forfeited.contains(&lock.name());
+        lock.is_resumed() && self.resumer().is_some_and(is_noted)
+    }
+
+    pub(super) fn check_forfeits(&self) -> Result<(), TransactionError> {
+        (self.resumer()).map_or(Ok(()), |core| core.state.lock().check_forfeits())
+    }
+
     /// The `names` are sorted. No other resumption is under way.
     fn resume(
         &mut self,
@@ -114,8 +143,11 @@ impl State {
         names: &[(Key, FencingToken)],
     ) -> Result<(), TransactionError> {
         let transactions = engine.transactions();
+        // So that no shard leaves and returns with another record meanwhile.
+        let _call = engine.shards().begin_call();
         self.note_resumption(engine);
         let core = Arc::clone(self.core(engine));
+        (self.rare().has_resumed, core.state.lock().has_resumed) = (true, true);
         let (mut new, mut parts) = (Vec::<Lock>::new(), vec![]);
         for &(key, token) in names {
             let seen = transactions.find_own(key, token.get(), self.owner);
@@ -152,18 +184,24 @@ impl State {
             let token = FencingToken::granted(token);
             return Err(TransactionError::Moved { key, token });
         }
+        let mut is_renewed_longer = false;
+        for (part, _) in &parts {
+            is_renewed_longer |= self.inherit(engine, part);
+        }
         for lock in &new {
             transactions.link(&core, lock.name());
             self.push(*lock, first);
         }
-        for (part, _) in &parts {
-            self.inherit(engine, part);
-        }
         // So that no other transaction resumes them. Before the parts give them up, so that a
-        // waiter always finds their age.
-        self.publish(engine)?;
-        for (part, lock) in parts {
-            transactions.pass_on(&part, lock, &core);
+        // waiter always finds their age. A cut reads the guard only after that, or a delta could
+        // list a lock for both (I1).
+        self.publish_and(engine, || {
+            for (part, lock) in parts {
+                part.state.lock().unlist(lock);
+            }
+        })?;
+        if is_renewed_longer {
+            transactions.renew_now(&core);
         }
         let is_resumed = |&(key, token): &(Key, u64)| {
             names
@@ -176,8 +214,9 @@ impl State {
             .try_for_each(|lock| self.prevent_waits_for(engine, lock.name()))
     }
 
-    /// Takes over the age, the renewal and the prepared state that an import has brought.
-    fn inherit(&mut self, engine: &Engine, part: &TransactionCore) {
+    /// Takes over the age, the renewal and the prepared state that an import has brought. Returns
+    /// whether the renewal lasts longer now.
+    fn inherit(&mut self, engine: &Engine, part: &TransactionCore) -> bool {
         let former = part.state.lock();
         let (age, phase, renew_until) = (former.age, former.phase, former.renew_until);
         drop(former);
@@ -196,8 +235,6 @@ impl State {
         if (is_renewed_longer || is_aged) && !self.is_shared() {
             self.share(engine);
         }
-        if is_renewed_longer {
-            engine.transactions().renew_now(&core);
-        }
+        is_renewed_longer
     }
 }

@@ -140,12 +140,17 @@ impl Transaction<'_> {
             .collect();
         // The caller gives up the work under these locks, in force or not.
         let _ = state.release_from_but(engine, mark.locks, &resumed);
+        let _call = state.hold_imports(engine);
         for (key, mode) in strengthened.into_iter().rev() {
             let index = state.locks.index_of(key);
             let Some(index) = index.filter(|_| !matches!(mode, Mode::Permit { .. })) else {
                 continue;
             };
-            let name = state.locks.at(index).name();
+            let lock = *state.locks.at(index);
+            if state.has_forfeited(&lock) {
+                continue;
+            }
+            let name = lock.name();
             match engine.transactions().weaken(key, name.1, mode) {
                 Ok(handle) => state.locks.at(index).handle = handle,
                 Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {

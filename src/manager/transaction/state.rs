@@ -12,6 +12,7 @@
 //! them before a wait, and each at its grant once it is *shared*: once other threads may renew or
 //! abort it at any time.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use scopeguard::ScopeGuard;
@@ -64,6 +65,7 @@ pub(super) struct Rare {
     pub(super) age: Age,
     is_shared: bool,
     pub(super) is_prepared: bool,
+    pub(super) has_resumed: bool,
     watch: Option<KeyWatch>,
     /// Those to which it can still return, from the first.
     pub(super) savepoints: Vec<SavepointState>,
@@ -198,16 +200,27 @@ impl State {
 
     /// Publishes the locks that are new, unless the transaction was aborted.
     pub(super) fn publish(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        self.publish_and(engine, || ())
+    }
+
+    /// The same, with a step before journals learn of them.
+    #[inline(always)]
+    pub(super) fn publish_and(
+        &mut self,
+        engine: &Engine,
+        before_note: impl FnOnce(),
+    ) -> Result<(), TransactionError> {
         let core = Arc::clone(self.core(engine));
         let mut state = core.state.lock();
         if let Phase::Aborted(by) = state.phase {
             return Err(TransactionError::Aborted { by });
         }
         for lock in self.locks.from(self.published) {
-            state.locks.insert(lock.key, lock.token);
+            state.publish(lock.name());
             state.has_permit |= lock.is_permit();
         }
         drop(state);
+        before_note();
         let new = self.locks.from(self.published).map(Lock::name);
         engine.transactions().note(&core, new);
         self.published = self.locks.with_holes().len();
@@ -257,12 +270,12 @@ impl State {
             .map_err(|lost| self.explain(engine, lost))
     }
 
-    /// Fails if the transaction was aborted, or the manager is closed.
+    /// Fails if the transaction was aborted or has forfeited a lock, or the manager is closed.
     pub(super) fn check_running(&self, engine: &Engine) -> Result<(), TransactionError> {
         match self.core.as_ref().map(|core| core.state.lock().phase) {
             _ if engine.is_closed() => Err(TransactionError::Closed),
             Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
-            _ => Ok(()),
+            _ => self.check_forfeits(),
         }
     }
 
@@ -292,12 +305,14 @@ impl State {
             let watch = &mut self.rare().watch;
             watch.get_or_insert_with(|| engine.interventions.watch(owner));
         }
-        let watch = self.rare.as_mut().and_then(|rare| rare.watch.as_mut());
-        if let Some(watch) = &watch {
+        if let Some(watch) = self.rare.as_ref().and_then(|rare| rare.watch.as_ref()) {
             watch.add(self.locks.from(watch.covered).map(|lock| lock.key));
         }
         let counter = engine.interventions.counter(owner);
         let version = counter.version();
+        // After the counter: an import changes it after it has noted a forfeit.
+        self.check_forfeits()?;
+        let watch = self.rare.as_mut().and_then(|rare| rare.watch.as_mut());
         let is_idle = counter.is_still(version);
         let of_watch = watch.as_ref().map_or(0, |watch| watch.counter().version());
         let is_in_time = engine.time.is_before(engine.time.now(), self.valid_until);
@@ -439,6 +454,9 @@ impl State {
     /// Releases a lock at the clock reading `now`. Fails unless it was in force.
     #[inline(always)]
     fn release(&self, engine: &Engine, lock: &Lock, now: &mut u64) -> Result<(), TransactionError> {
+        if self.has_forfeited(lock) {
+            return Err(lock.lost());
+        }
         let intervene = || engine.interventions.begin(self.owner, lock.key);
         let _intervention = self.may_be_resumed(engine).then(intervene);
         // A transfer changes the bucket, so the fast path fails after it.
@@ -471,8 +489,11 @@ impl State {
         wait: Wait,
     ) -> Result<(), TransactionError> {
         let lock = *self.locks.at(index);
+        let call = self.hold_imports(engine);
         self.unpublish(index);
-        let released = match self.release(engine, &lock, &mut engine.time.now()) {
+        let released = self.release(engine, &lock, &mut engine.time.now());
+        drop(call);
+        let released = match released {
             Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
                 let sent = remote::send(engine, &[lock.name()], RELEASE, self.member());
                 // Cancelled or unanswered, the release continues. So no later request may be
@@ -496,7 +517,7 @@ impl State {
             self.valid_until = 0;
             // Its handle has to find it lost, too.
             if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
-                core.state.lock().locks.insert(lock.key, lock.token);
+                core.state.lock().publish(lock.name());
             }
             return Err(self.explain(engine, lost));
         }
@@ -515,7 +536,10 @@ impl State {
             // Their indexes are no longer known, so they are published anew.
             if let Some(core) = &self.core {
                 let mut state = core.state.lock();
-                state.locks = self.locks.from(0).map(Lock::name).collect();
+                state.locks = HashMap::default();
+                for lock in self.locks.from(0) {
+                    state.publish(lock.name());
+                }
                 state.has_permit |= self.locks.from(0).any(Lock::is_permit);
                 self.published = self.locks.with_holes().len();
             }
@@ -529,6 +553,7 @@ impl State {
         engine: &Engine,
         first: usize,
     ) -> Result<(), TransactionError> {
+        let _call = self.hold_imports(engine);
         for index in first..self.published {
             if self.locks.at(index).token != 0 {
                 self.unpublish(index);
@@ -672,12 +697,14 @@ impl State {
         first: usize,
         confirm: impl FnOnce(Vec<Sent>) -> Result<(), TransactionError>,
     ) -> Result<(), TransactionError> {
-        let core = self.core.take();
-        let phase = core.as_ref().map(|core| engine.transactions().end(core));
+        let call = self.hold_imports(engine);
+        let phase = (self.core.as_ref()).map(|core| engine.transactions().end(core));
         let (mut released, moved) = match first {
             0 => self.release_locks(engine, 0),
             _ => self.release_locks_slow(engine, first, engine.time.now()),
         };
+        drop(call);
+        let core = self.core.take();
         self.locks.clear();
         if self.rare.is_some() || !moved.is_empty() {
             let sent = self.end_rare(engine, core.as_deref(), moved);

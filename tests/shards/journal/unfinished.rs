@@ -6,17 +6,23 @@ use super::*;
 
 /// The subject of the requests: a key, or a range.
 #[derive(Clone, Copy, Debug)]
-enum Subject {
+pub(super) enum Subject {
     Key,
     Range,
 }
 
-fn part(node: &Node, owner: u64) -> TransactionPart<'_> {
+pub(super) fn part(node: &Node, owner: u64) -> TransactionPart<'_> {
     node.transaction_by_id(HolderId::new(owner, 1), TTL)
 }
 
 impl Subject {
-    fn lock(self, node: &Node, owner: u64, step: u64, mode: Mode) -> Task<tenure::PartLock<'_>> {
+    pub(super) fn lock(
+        self,
+        node: &Node,
+        owner: u64,
+        step: u64,
+        mode: Mode,
+    ) -> Task<tenure::PartLock<'_>> {
         let part = part(node, owner).at_step(step);
         Task::new(match self {
             Self::Key => part.lock(LONG_NAME, mode),
@@ -24,7 +30,7 @@ impl Subject {
         })
     }
 
-    fn key(self, node: &Node) -> Key {
+    pub(super) fn key(self, node: &Node) -> Key {
         match self {
             Self::Key => node.key(LONG_NAME),
             Self::Range => node.space("index").byte_key("p".."q"),
@@ -58,7 +64,7 @@ impl Subject {
     }
 }
 
-fn each_case(test: impl Fn(Subject, Group)) {
+pub(super) fn each_case(test: impl Fn(Subject, Group)) {
     for subject in [Subject::Key, Subject::Range] {
         for group in Group::of_each_routing() {
             // No forwarded call repairs anything.
@@ -218,34 +224,6 @@ fn a_late_request_that_changes_the_token_leaves_the_known_one_durable() {
             assert_eq!(durable(), Ok(()), "{subject:?}, {late:?}");
             part(&group[1], 1).rollback(1..3).wait().unwrap();
             assert_eq!(durable(), Err(Remedy::Over));
-        });
-    }
-}
-
-#[test]
-fn a_resumed_lock_stays_with_its_new_transaction_through_a_takeover() {
-    for is_committed in [true, false] {
-        each_case(|subject, group| {
-            let token = subject.lock(&group[0], 1, 1, Mode::Exclusive).granted();
-            group.commit(0);
-            group.take_over(1, 2);
-            let key = subject.key(&group[1]);
-            let mut resumed = group[1].transaction(1, TTL);
-            resumed.resume([(key, token)]).unwrap();
-            let next = if is_committed {
-                group.commit(1);
-                2
-            } else {
-                group.journals[1].resign();
-                1
-            };
-            group.take_over(next, 3);
-            part(&group[next], 1).abort().wait().unwrap();
-            let rival = subject.lock(&group[next], 2, 1, Mode::Shared).poll();
-            assert_eq!(rival, None, "I1: {subject:?}, on node {next}");
-            if !is_committed {
-                assert_eq!(resumed.commit(), Ok(()));
-            }
         });
     }
 }

@@ -1,0 +1,158 @@
+//! A lock that was resumed has had two transactions. Only one may release it (I1).
+//!
+//! Both may have it in memory. The former one still lists it on a node that the shard has left. And
+//! the guard may have resumed it under a lead that has ended before that was committed. So the
+//! record that arrives with the shard decides:
+//!
+//! | a record has the lock, and here it is listed by | effect |
+//! |---|---|
+//! | another part | the part forgets it |
+//! | another guard that has resumed locks | the guard has *forfeited* it, and fails with `Lost` |
+//!
+//! An abort empties the list of a guard, so that guard forfeits all its locks at once. A forwarded
+//! call changes no lock that only another transaction lists.
+//!
+//! A guard looks for a forfeit and changes a resumed lock inside one
+//! [call](crate::engine::shards::ShardHandler::calling). An import notes the forfeits, *then* waits
+//! for the calls under way, and only then adds the leases. So the guard finds its forfeit, or finds
+//! that the lock is elsewhere.
+
+use std::collections::{BTreeMap, HashMap};
+
+use foldhash::fast::RandomState;
+
+use super::TransactionHandler;
+use super::locks::lost;
+use crate::checkpoint::SavedRange;
+use crate::engine::Exported;
+use crate::error::TransactionError;
+use crate::queue::{LockName, Phase, Published, TransactionCore};
+use crate::table::Layout;
+use crate::types::HolderId;
+
+/// The locks in the records of one owner, each with the number of its transaction.
+type Recorded = HashMap<LockName, u64, RandomState>;
+
+impl Published {
+    /// Lets other threads see locks of a guard.
+    pub(crate) fn publish(&mut self, lock @ (key, token): LockName) {
+        if !self.forfeited.contains(&lock) {
+            self.locks.insert(key, token);
+        }
+    }
+
+    /// Fails if a lock was forfeited. An abort is the better explanation.
+    pub(crate) fn check_forfeits(&self) -> Result<(), TransactionError> {
+        match (self.forfeited.first(), self.phase) {
+            (None, _) => Ok(()),
+            (Some(_), Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
+            (Some(&(key, token)), _) => Err(lost(key, token)),
+        }
+    }
+
+    /// Takes time in the number of its locks or of the recorded ones, whichever is lower.
+    fn yield_to(&mut self, recorded: &Recorded) {
+        let number = self.number;
+        let is_of_another = |lock: &LockName| recorded.get(lock).is_some_and(|&of| of != number);
+        let mut locks: Vec<LockName> = if self.locks.len() < recorded.len() {
+            let own = self.locks.iter().map(|(&key, &token)| (key, token));
+            own.collect()
+        } else {
+            let all = recorded.keys().copied();
+            all.filter(|&lock| self.lists(lock)).collect()
+        };
+        locks.retain(is_of_another);
+        for &lock in &locks {
+            self.unlist(lock);
+        }
+        if let Some(part) = &mut self.part {
+            part.wounded.retain(|lock| !is_of_another(lock));
+            return;
+        }
+        if matches!(self.phase, Phase::Aborted(_)) {
+            // Its abort may not have committed. Then the guard releases them again.
+            let is_own = |lock: &LockName| recorded.get(lock) == Some(&number);
+            self.forfeited.retain(|lock| !is_own(lock));
+        }
+        self.forfeited.extend(locks);
+    }
+}
+
+impl Exported {
+    /// The locks in the records of that owner.
+    ///
+    /// The pieces of a range may have been resumed on several nodes, and a move may bring them
+    /// together. So a piece counts only at a takeover, where it may also be the one that a guard
+    /// here has resumed in vain.
+    fn recorded(&self, owner: u64, is_takeover: bool) -> Recorded {
+        let (records, ranges) = (&self.holders.transactions, &self.content.ranges);
+        let is_piece = |lock: &LockName| {
+            let at = ranges.binary_search_by_key(lock, SavedRange::name);
+            at.is_ok_and(|at| !ranges[at].parts.is_empty())
+        };
+        let first = records.partition_point(|saved| saved.id < HolderId::new(owner, 0));
+        let own = records[first..].iter();
+        own.take_while(|saved| saved.id.owner().0 == owner)
+            .flat_map(|saved| {
+                saved
+                    .locks
+                    .iter()
+                    .map(|(lock, _)| (*lock, saved.id.number()))
+            })
+            .filter(|(lock, _)| is_takeover || !is_piece(lock))
+            .collect()
+    }
+}
+
+impl<L: Layout> TransactionHandler<'_, L> {
+    /// Runs a resumption, one at a time.
+    pub(crate) fn resuming<R>(self, resume: impl FnOnce() -> R) -> R {
+        let _postponed = crate::sync::wake::postpone();
+        let _resuming = self.engine.transactions.resuming.lock();
+        resume()
+    }
+
+    /// Whether the lock is there, and a transaction other than that one lists it. Takes time in the
+    /// number of its owner's transactions.
+    pub(super) fn is_of_another(self, core: Option<&TransactionCore>, lock: LockName) -> bool {
+        if core.is_some_and(|core| core.state.lock().lists(lock)) {
+            return false;
+        }
+        let seen = self.find(lock.0, lock.1);
+        let other = seen.and_then(|seen| self.publisher(seen.contents.owner, lock));
+        other.is_some_and(|other| other.state.lock().lists(lock))
+    }
+
+    /// Takes the locks in the records of an export from other transactions here. Called before its
+    /// leases are added.
+    pub(in crate::engine) fn yield_to_records(self, export: &Exported, is_takeover: bool) {
+        let (all, interventions) = (&self.engine.transactions, &self.engine.interventions);
+        let mut by_owner = BTreeMap::<u64, Vec<_>>::new();
+        let records = export.holders.transactions.iter();
+        let mut owners: Vec<_> = records.map(|saved| saved.id.owner().0).collect();
+        if owners.is_empty() {
+            return;
+        }
+        for core in all.parts.touching(&export.span).into_values() {
+            by_owner.entry(core.owner).or_default().push(core);
+        }
+        owners.dedup();
+        owners.retain(|&owner| interventions.resumptions(owner) > 0);
+        for &owner in &owners {
+            let mut cores = all.of_owner(owner);
+            cores.retain(|core| core.state.lock().has_resumed);
+            by_owner.entry(owner).or_default().extend(cores);
+        }
+        for (owner, cores) in by_owner {
+            let recorded = export.recorded(owner, is_takeover);
+            for core in cores {
+                let _call = core.calls.lock();
+                core.state.lock().yield_to(&recorded);
+            }
+        }
+        if let Some(node) = self.engine.node().filter(|_| !owners.is_empty()) {
+            interventions.count_for_all();
+            node.routes.await_calls();
+        }
+    }
+}
