@@ -205,12 +205,10 @@ fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
 }
 
 impl World {
-    /// Gives the key to a transaction by id, and commits that.
-    fn lock_by_id(&self, log: &Arc<Log>) -> FencingToken {
+    /// Gives the key to a transaction by id.
+    fn lock_by_id(&self) -> FencingToken {
         let part = TransactionPart::new(&self.engine, HolderId::new(7, 1), LONG, None);
-        let token = part.lock(KEY, Mode::Shared).wait().expect("free");
-        self.commit(log);
-        token
+        part.lock(KEY, Mode::Shared).wait().expect("free")
     }
 }
 
@@ -221,7 +219,7 @@ impl World {
 fn shuttle_no_delta_lists_a_resumed_lock_twice() {
     check(|| {
         let (world, log) = journaled();
-        let token = world.lock_by_id(&log);
+        let token = world.lock_by_id();
         let resumer = world.spawn(move |world| {
             let mut guard = world.locks.transaction(7, LONG).into_owned();
             guard.resume([(KEY, token)]).expect("live");
@@ -231,8 +229,9 @@ fn shuttle_no_delta_lists_a_resumed_lock_twice() {
             let holders = world.image(&log).sections.remove(0).holders;
             holders.iter().map(|holder| holder.listed.len()).sum()
         };
-        for _ in 0..3 {
-            world.commit(&log);
+        let journals = world.shards().journals();
+        while let Some(delta) = journals.cut(&log) {
+            assert_eq!(journals.apply(&log, delta, 0), Ok(()));
             assert!(listings() <= 1, "I1");
         }
         let _guard = join(resumer);
@@ -243,12 +242,14 @@ fn shuttle_no_delta_lists_a_resumed_lock_twice() {
 
 /// The resumption has not committed, so the takeover gives the lock back to the part.
 ///
-/// Has found: the import does not wait for the calls under way; the guard's end is no call.
+/// Has found: the import does not wait for the calls under way; the guard's end is no call; an
+/// `unlock` that fails hides the lock from the import.
 #[test]
 fn shuttle_a_guard_changes_no_lock_that_a_takeover_gives_back() {
     check(|| {
         let (world, log) = journaled();
-        let token = world.lock_by_id(&log);
+        let token = world.lock_by_id();
+        world.commit(&log);
         let mut guard = world.locks.transaction(7, LONG).into_owned();
         guard.resume([(KEY, token)]).expect("live");
         assert_eq!(world.shards().journals().resign(&log), Ok(()));

@@ -489,11 +489,7 @@ impl State {
         wait: Wait,
     ) -> Result<(), TransactionError> {
         let lock = *self.locks.at(index);
-        let call = self.hold_imports(engine);
-        self.unpublish(index);
-        let released = self.release(engine, &lock, &mut engine.time.now());
-        drop(call);
-        let released = match released {
+        let released = match self.release_one(engine, index) {
             Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
                 let sent = remote::send(engine, &[lock.name()], RELEASE, self.member());
                 // Cancelled or unanswered, the release continues. So no later request may be
@@ -509,20 +505,51 @@ impl State {
                     return released;
                 }
                 ScopeGuard::into_inner(given_up);
-                released
+                released.inspect_err(|_| self.publish_lost(index))
             }
             released => released,
         };
         if let Err(lost) = released {
             self.valid_until = 0;
-            // Its handle has to find it lost, too.
-            if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
-                core.state.lock().publish(lock.name());
-            }
             return Err(self.explain(engine, lost));
         }
         self.forget(index);
         Ok(())
+    }
+
+    /// The part of that on this node. The lock stays published if it fails for good.
+    fn release_one(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
+        let (lock, forwards) = (*self.locks.at(index), engine.forward().is_on());
+        let _call = self.hold_imports(engine);
+        // An import has to find a resumed lock that the guard will keep.
+        if forwards || !lock.is_resumed() || !engine.transactions().is_exported(lock.name()) {
+            self.unpublish(index);
+        }
+        let released = self.release(engine, &lock, &mut engine.time.now());
+        match released {
+            Ok(()) => {}
+            Err(TransactionError::Moved { .. }) if forwards => {}
+            Err(TransactionError::Moved { .. }) => self.publish_again(index),
+            Err(_) => self.publish_lost(index),
+        }
+        released
+    }
+
+    fn publish_again(&self, index: usize) {
+        if let Some(core) = self.core.as_ref().filter(|_| index < self.published) {
+            let lock = self.locks.with_holes()[index].name();
+            core.state.lock().publish(lock);
+        }
+    }
+
+    /// Lets its handle find the lock lost, too. One that was resumed may be live for another
+    /// transaction.
+    fn publish_lost(&self, index: usize) {
+        let lock = self.locks.with_holes()[index];
+        match self.core.as_ref().filter(|_| lock.is_resumed()) {
+            Some(core) => _ = core.state.lock().forfeited.insert(lock.name()),
+            None => self.publish_again(index),
+        }
     }
 
     /// Takes the lock at that index out of the list. The others may move.
