@@ -287,12 +287,20 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
+    /// Lets one search at a time break cycles. A wound may begin a call, and a search may be part of
+    /// one. So the call comes first.
+    fn confirming(self) -> impl Sized {
+        let (detector, shards) = (&self.engine.detector, self.engine.shards());
+        let call = detector.prevents().then(|| shards.begin_call());
+        (detector.confirming.lock(), call)
+    }
+
     /// Breaks the cycles through a waiter. The caller has postponed wakers.
     fn break_cycles(self, waiter: &Arc<Waiter>) {
         if !self.may_be_in_cycle(waiter) {
             return;
         }
-        let _confirming = self.engine.detector.confirming.lock();
+        let _confirming = self.confirming();
         // A cycle that the next search finds again existed as a whole between the two.
         let mut last = None;
         while let Found::Cycle(waiters) = Search::new(self, waiter).find_cycle(usize::MAX) {
@@ -344,7 +352,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     /// a permit are renewed.
     pub(super) fn break_knot(self, waiter: &Arc<Waiter>) {
         let _postponed = postpone();
-        let _confirming = self.engine.detector.confirming.lock();
+        let _confirming = self.confirming();
         let knot = || Search::new(self, waiter).find_knot();
         if let Some(waiters) = knot()
             && knot().is_some_and(|again| {

@@ -384,9 +384,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         if engine.time.authority(engine.time.now()) == Some(Duration::ZERO) {
             return Err(ShardError::NoAuthority);
         }
-        engine
-            .transactions()
-            .yield_to_records(export, journal.is_some());
+        engine.transactions().yield_to_records(export);
         let pin = |(key, name): &(Key, Arc<[u8]>)| engine.table.pin(*key, Some(name));
         // A takeover has pinned them.
         let unpinned = export.names.iter().filter(|_| journal.is_none());

@@ -258,6 +258,15 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
 
     /// Ends a transaction for other threads, and returns the phase that it was in. Its locks stay.
     pub(crate) fn end(self, core: &TransactionCore) -> Phase {
+        let phase = self.mark_ended(core);
+        let mut stripe = self.engine.transactions.stripe(core.owner);
+        stripe.cores.remove(&(core.owner, core.id));
+        phase
+    }
+
+    /// The same, but it is still found by its locks.
+    #[inline]
+    fn mark_ended(self, core: &TransactionCore) -> Phase {
         let (phase, timer) = {
             let mut state = core.state.lock();
             (
@@ -266,8 +275,6 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
             )
         };
         self.stop_timer(timer);
-        let mut stripe = self.engine.transactions.stripe(core.owner);
-        stripe.cores.remove(&(core.owner, core.id));
         phase
     }
 

@@ -55,6 +55,7 @@ pub(crate) enum Phase {
 
 /// The state that a transaction shares with other threads.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Published {
     pub(crate) phase: Phase,
     /// Its id in the cluster, together with its owner. A restart changes it.

@@ -205,7 +205,14 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if let Phase::Aborted(by) = saved.phase {
             self.abort_as(&core, by);
         }
-        for (lock, _) in &saved.locks {
+        // A guard may have passed a lock on since.
+        let is_own = |lock| match home {
+            Some(_) => core.state.lock().lists(lock),
+            None => !self.joins_resumed(&core, lock),
+        };
+        let locks = saved.locks.iter().filter(|(lock, _)| is_own(*lock));
+        let locks: Vec<_> = locks.collect();
+        for (lock, _) in &locks {
             self.link(&core, *lock);
         }
         let mut joined = Joined {
@@ -217,10 +224,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return joined;
         }
         self.engine.transactions.parts.touch(saved.id, span);
+        self.register_if_ended(saved.id, &core);
         let renewed_until = time.resumed(time.now(), nanos(saved.renewed_for));
         let shard = span.positions();
-        let locate = |(lock, _): &(LockName, Steps)| self.engine.forward().positions_of(*lock);
-        let positions: Vec<_> = saved.locks.iter().map(locate).collect();
+        let locate = |(lock, _): &&(LockName, Steps)| self.engine.forward().positions_of(*lock);
+        let positions: Vec<_> = locks.iter().map(locate).collect();
         let mut state = core.state.lock();
         state.age = state.age.or(saved.age);
         if !saved.renewed_for.is_zero() {
@@ -231,7 +239,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
-        for ((lock, steps), positions) in saved.locks.iter().zip(&positions) {
+        for ((lock, steps), positions) in locks.into_iter().zip(&positions) {
             // A lost lock whose position its last node had forgotten may be of another shard, or
             // have a successor here.
             let is_foreign = lock.0.space_of_lock().is_none()
@@ -275,7 +283,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let is_part = core.state.lock().part.is_some();
         if is_part {
             if saved.phase == Phase::Ended {
-                self.end(core);
+                self.mark_ended(core);
             }
             self.call(core, || self.settle_part(core, arrived(), &joined.undone));
         }

@@ -9,6 +9,9 @@
 //! | another part | the part forgets it |
 //! | another guard that has resumed locks | the guard has *forfeited* it, and fails with `Lost` |
 //!
+//! A record says nothing about the pieces of a range that are here already. A transaction that has
+//! resumed one of these keeps it, and gets those that arrive.
+//!
 //! An abort empties the list of a guard, so that guard forfeits all its locks at once. A forwarded
 //! call changes no lock that only another transaction lists.
 //!
@@ -23,10 +26,10 @@ use foldhash::fast::RandomState;
 
 use super::TransactionHandler;
 use super::locks::lost;
-use crate::checkpoint::SavedRange;
 use crate::engine::Exported;
 use crate::error::TransactionError;
 use crate::queue::{LockName, Phase, Published, TransactionCore};
+use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::HolderId;
 
@@ -78,32 +81,6 @@ impl Published {
     }
 }
 
-impl Exported {
-    /// The locks in the records of that owner.
-    ///
-    /// The pieces of a range may have been resumed on several nodes, and a move may bring them
-    /// together. So a piece counts only at a takeover, where it may also be the one that a guard
-    /// here has resumed in vain.
-    fn recorded(&self, owner: u64, is_takeover: bool) -> Recorded {
-        let (records, ranges) = (&self.holders.transactions, &self.content.ranges);
-        let is_piece = |lock: &LockName| {
-            let at = ranges.binary_search_by_key(lock, SavedRange::name);
-            at.is_ok_and(|at| !ranges[at].parts.is_empty())
-        };
-        let first = records.partition_point(|saved| saved.id < HolderId::new(owner, 0));
-        let own = records[first..].iter();
-        own.take_while(|saved| saved.id.owner().0 == owner)
-            .flat_map(|saved| {
-                saved
-                    .locks
-                    .iter()
-                    .map(|(lock, _)| (*lock, saved.id.number()))
-            })
-            .filter(|(lock, _)| is_takeover || !is_piece(lock))
-            .collect()
-    }
-}
-
 impl<L: Layout> TransactionHandler<'_, L> {
     /// Runs a resumption, one at a time.
     pub(crate) fn resuming<R>(self, resume: impl FnOnce() -> R) -> R {
@@ -123,9 +100,51 @@ impl<L: Layout> TransactionHandler<'_, L> {
         other.is_some_and(|other| other.state.lock().lists(lock))
     }
 
+    /// Lets a resumption find a part that gets locks after its end. Otherwise the part would keep
+    /// them, and release them at a repeat of that end.
+    pub(super) fn register_if_ended(self, id: HolderId, core: &Arc<TransactionCore>) {
+        let all = &self.engine.transactions;
+        if core.state.lock().phase != Phase::Ended {
+            return;
+        }
+        let name = (core.owner, core.id);
+        all.stripe(core.owner).cores.insert(name, Arc::clone(core));
+        // A part is forgotten, *then* unregistered.
+        if !all.parts.get(id).is_some_and(|own| Arc::ptr_eq(&own, core)) {
+            self.end(core);
+        }
+    }
+
+    /// Whether an arriving piece of a range goes to another transaction, which has resumed a piece
+    /// here.
+    pub(super) fn joins_resumed(self, core: &TransactionCore, lock: LockName) -> bool {
+        let is_range = self.engine.spaces().of(lock.0).is_some();
+        let other = is_range.then(|| self.publisher(core.owner, lock)).flatten();
+        other.is_some_and(|other| {
+            let state = other.state.lock();
+            other.id != core.id && state.has_resumed && state.lists(lock)
+        })
+    }
+
+    /// The locks in the records of that owner, but for ranges that have a piece here.
+    fn recorded(self, export: &Exported, owner: u64) -> Recorded {
+        let records = &export.holders.transactions;
+        let first = records.partition_point(|saved| saved.id < HolderId::new(owner, 0));
+        let own = records[first..].iter();
+        let mut recorded = Recorded::default();
+        for saved in own.take_while(|saved| saved.id.owner().0 == owner) {
+            for &(lock @ (key, token), _) in &saved.locks {
+                if key.space_of_lock().is_none() || self.find(key, token).is_none() {
+                    recorded.insert(lock, saved.id.number());
+                }
+            }
+        }
+        recorded
+    }
+
     /// Takes the locks in the records of an export from other transactions here. Called before its
     /// leases are added.
-    pub(in crate::engine) fn yield_to_records(self, export: &Exported, is_takeover: bool) {
+    pub(in crate::engine) fn yield_to_records(self, export: &Exported) {
         let (all, interventions) = (&self.engine.transactions, &self.engine.interventions);
         let mut by_owner = BTreeMap::<u64, Vec<_>>::new();
         let records = export.holders.transactions.iter();
@@ -144,7 +163,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             by_owner.entry(owner).or_default().extend(cores);
         }
         for (owner, cores) in by_owner {
-            let recorded = export.recorded(owner, is_takeover);
+            let recorded = self.recorded(export, owner);
             for core in cores {
                 let _call = core.calls.lock();
                 core.state.lock().yield_to(&recorded);

@@ -4,10 +4,9 @@ use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use crate::error::TransactionError;
 use crate::queue::Acquired;
 use crate::table::Handle;
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{Key, Mode};
 
 /// More locks than this have an index. Fewer are searched one by one, if a key may be among them.
 pub(super) const FEW: usize = 128;
@@ -78,11 +77,6 @@ impl Lock {
 
     pub(super) fn name(&self) -> (Key, u64) {
         (self.key, self.token)
-    }
-
-    pub(super) fn lost(&self) -> TransactionError {
-        let (key, token) = (self.key, FencingToken::granted(self.token));
-        TransactionError::Lost { key, token }
     }
 }
 

@@ -110,6 +110,20 @@ impl Transaction<'_> {
     }
 }
 
+impl Lock {
+    /// The result of its release after a forfeit. If it has left, the node that has it decides: the
+    /// abort that has taken it may not have committed.
+    #[cold]
+    pub(super) fn forfeited(&self, engine: &Engine) -> TransactionError {
+        let (key, token) = (self.key, FencingToken::granted(self.token));
+        if engine.forward().is_on() && engine.transactions().is_exported(self.name()) {
+            TransactionError::Moved { key, token }
+        } else {
+            TransactionError::Lost { key, token }
+        }
+    }
+}
+
 impl State {
     /// The shared part, if it has resumed locks.
     #[inline(always)]

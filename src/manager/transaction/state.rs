@@ -455,7 +455,7 @@ impl State {
     #[inline(always)]
     fn release(&self, engine: &Engine, lock: &Lock, now: &mut u64) -> Result<(), TransactionError> {
         if self.has_forfeited(lock) {
-            return Err(lock.lost());
+            return Err(lock.forfeited(engine));
         }
         let intervene = || engine.interventions.begin(self.owner, lock.key);
         let _intervention = self.may_be_resumed(engine).then(intervene);

@@ -6,6 +6,8 @@ use tenure::Transaction;
 use super::unfinished::{Subject, each_case, part};
 use super::*;
 
+const NONE: [(tenure::Key, FencingToken); 0] = [];
+
 /// Owner 1 has the lock by id, and a guard on node 1, which leads, has resumed it.
 fn resume(subject: Subject, group: &Group, mode: Mode) -> (Transaction<'_>, FencingToken) {
     let token = subject.lock(&group[0], 1, 1, mode).granted();
@@ -101,8 +103,6 @@ fn a_guard_whose_resumption_has_not_committed_is_told_so_by_each_call() {
         assert!(group[1].is_empty());
     });
 }
-
-const NONE: [(tenure::Key, FencingToken); 0] = [];
 
 #[derive(Clone, Copy, Debug)]
 enum End {
@@ -200,4 +200,79 @@ fn a_range_that_was_resumed_in_two_pieces_comes_together_again() {
     drop(left);
     assert_eq!(whole.commit(), Ok(()));
     assert_eq!(net.lens(), [0; 3]);
+}
+
+#[test]
+fn the_end_of_a_guard_releases_a_resumed_lock_whose_abort_has_not_committed() {
+    for next in [1, 2] {
+        for subject in [Subject::Key, Subject::Range] {
+            let group = Group::new(HASHED, ALL);
+            let (mut guard, _) = resume(subject, &group, Mode::Exclusive);
+            group.commit(1);
+            assert!(guard.handle().abort());
+            group.journals[1].resign();
+            group.take_over(next, 3);
+            assert_held(subject, &group[next]);
+            drop(guard);
+            assert!(group[next].is_empty(), "{subject:?}, on node {next}");
+        }
+    }
+}
+
+#[test]
+fn a_former_transaction_that_has_ended_before_its_lock_arrived_does_not_release_it() {
+    let (net, subject) = (Net::new(HASHED, ALL), Subject::Range);
+    let token = subject.lock(&net[0], 1, 1, Mode::Exclusive).granted();
+    let named = [(subject.key(&net[0]), token)];
+    part(&net[1], 1).commit(NONE).wait().unwrap();
+    net.hand_over(ALL, 0, 1);
+    let mut guard = net[1].transaction(1, TTL);
+    guard.resume(named).unwrap();
+    assert!(part(&net[1], 1).commit(named).wait().is_err());
+    assert_held(subject, &net[1]);
+    assert_eq!(guard.commit(), Ok(()));
+}
+
+#[test]
+fn a_guard_keeps_its_piece_of_a_range_when_another_arrives_with_the_former_transaction() {
+    let (low, high) = (Span::keys("", "m"), Span::keys("m", ""));
+    let group = Group::new(Routing::Ranges, Span::keys("", ""));
+    let lock = |at: usize, owner, range| {
+        let index = group[at].space("index");
+        part(&group[at], owner).try_lock_byte_range(&index, range, Mode::Exclusive)
+    };
+    let token = lock(0, 1, "a".."z").unwrap();
+    group[0].split(&low, &high, 2).unwrap();
+    group.commit(0);
+    group.journals[1].lead(&low, 3).unwrap();
+    let mut guard = group[1].transaction(1, TTL);
+    let key = group[1].space("index").byte_key("a".."z");
+    guard.resume([(key, token)]).unwrap();
+    group.commit(1);
+    group.journals[1].lead(&high, 4).unwrap();
+    group.commit(1);
+
+    part(&group[1], 1).abort().wait().unwrap();
+    assert!(lock(1, 2, "b".."c").is_err(), "I1");
+    assert_eq!(guard.commit(), Ok(()));
+    assert!(group[1].is_empty());
+}
+
+#[test]
+fn a_range_is_resumed_on_the_node_of_the_guard_that_has_passed_it_on() {
+    for (net, shard) in nets() {
+        let mut former = net[0].transaction(1, TTL).with_age(1);
+        let index = net[0].space("index");
+        former
+            .try_lock_byte_range(&index, "p".."q", Mode::Exclusive)
+            .unwrap();
+        net.hand_over(shard.clone(), 0, 1);
+        let moved = former.take_moved();
+        net.hand_over(shard, 1, 0);
+        let mut guard = net[0].transaction(1, TTL);
+        guard.resume(moved).unwrap();
+        drop(former);
+        assert_held(Subject::Range, &net[0]);
+        assert_eq!(guard.commit(), Ok(()));
+    }
 }
