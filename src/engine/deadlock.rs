@@ -287,8 +287,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
-    /// Lets one search at a time break cycles. A wound may begin a call, and a search may be part of
-    /// one. So the call comes first.
+    /// Lets one search at a time break cycles. A wound may begin a call, and a search may be part
+    /// of one. So the call comes first.
     fn confirming(self) -> impl Sized {
         let (detector, shards) = (&self.engine.detector, self.engine.shards());
         let call = detector.prevents().then(|| shards.begin_call());
