@@ -28,6 +28,7 @@ use tenure::{
     Acquire, FencingToken, HashSeed, KeyHash, Lease, LockManager, ManualClock, Mode, OwnerId,
 };
 
+use tenure_harness::by_id::{self, Coordinators, Leader, Spread};
 use tenure_harness::calls::{Call, Locks};
 use tenure_harness::measure::{Meter, Numbers};
 use tenure_harness::real::rows::{self, Loaded, Row};
@@ -104,6 +105,15 @@ const ROWS: [(&str, Row, u64, u64); 5] = [
     ("refusal", Row::Refusal, 10_000, SOMETIMES),
     ("renewal", Row::Renewal, 10_000, SOMETIMES),
     ("large_pair", Row::Pair, LARGE, SOMETIMES),
+];
+
+/// The transactions by id of the benchmark `node`, and whether they have a journal. Each is an
+/// operation `ROUTING_NAME`.
+const BY_ID: [(&str, Spread, bool); 4] = [
+    ("by_id", Spread::TenShards, false),
+    ("by_id_one", Spread::OneShard, false),
+    ("logged", Spread::TenShards, true),
+    ("logged_one", Spread::OneShard, true),
 ];
 
 /// The everyday calls of the benchmark `node`. Each is two operations: `call_NAME` on a manager,
@@ -195,7 +205,25 @@ fn entries() -> impl Iterator<Item = Entry> {
             }),
         })
     });
+    let [hashed, _, ranges] = rows::ROUTINGS;
+    let by_id = [hashed, ranges].into_iter().flat_map(|(prefix, routing)| {
+        BY_ID.map(|(name, spread, has_journal)| Entry {
+            name: format!("{}_{name}", prefix.to_lowercase()),
+            repetitions: 20 * by_id::BATCH as u64,
+            baseline: 0,
+            run: Box::new(move |times| transactions_by_id(routing, spread, has_journal, times)),
+        })
+    });
+    let heartbeats = [("heartbeat_1k", false), ("heartbeat_1k_logged", true)];
+    let heartbeats = heartbeats.map(|(name, has_journal)| Entry {
+        name: name.to_owned(),
+        repetitions: RARELY / 10,
+        baseline: 0,
+        run: Box::new(move |times| heartbeats_by_id(has_journal, times)),
+    });
     headline
+        .chain(by_id)
+        .chain(heartbeats)
         .chain(operations)
         .chain(calls("call", everyday::<LockManager>))
         .chain(calls("shard", everyday::<Node>))
@@ -311,6 +339,35 @@ fn on_real_node<const BY_CALLER: bool>(
     let real = Loaded::<_, BY_CALLER>::node(routing, locks.key_hash(KeyHash::Xxh3), out as usize);
     wake_clock(&real.table.0);
     let all_succeeded = real.repeat(row, Times(times));
+    Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
+}
+
+/// A leader whose clock moves only when the caller says so. Otherwise its alarms would depend on the
+/// speed of the count.
+fn leader(routing: Routing, has_journal: bool) -> (Leader, ManualClock) {
+    let clock = ManualClock::new();
+    let locks = LockManager::builder().hash_seed(SEED).driver(false);
+    let leader = Leader::new(routing, locks.clock(clock.clone()), has_journal);
+    (leader, clock)
+}
+
+fn transactions_by_id(routing: Routing, spread: Spread, has_journal: bool, times: u64) -> Done {
+    let (leader, clock) = leader(routing, has_journal);
+    let mut coordinators = Coordinators::new(&leader, spread, Numbers::new(0, 1));
+    let all_succeeded = Times(times / by_id::BATCH as u64).repeat(|| {
+        clock.advance(LATER);
+        coordinators.run(&leader)
+    });
+    Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
+}
+
+fn heartbeats_by_id(has_journal: bool, times: u64) -> Done {
+    let (leader, clock) = leader(Routing::Ranges, has_journal);
+    let mut heartbeat = by_id::heartbeats(&leader, MANY as usize);
+    let all_succeeded = Times(times).repeat(|| {
+        clock.advance(LATER);
+        heartbeat()
+    });
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
 }
 

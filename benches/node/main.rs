@@ -7,6 +7,7 @@
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]
 
+mod by_id;
 mod crowds;
 mod everyday;
 mod footprint;
@@ -45,13 +46,15 @@ fn main() {
     // First, while the process has no freed memory that would hide its growth.
     let weighed = journal::weigh(&plan);
     footprint::run(&plan);
-    drop(weighed);
+    let sustained = by_id::sustain(&plan);
+    drop((weighed, sustained));
     let panels = real::run_peer(&plan);
     if let Some(path) = options.plot.filter(|_| !panels.is_empty())
         && let Err(error) = plot::write(&path, "the peer's time over that of tenure", &panels)
     {
         fail(format!("{} can't be written: {error}", path.display()));
     }
+    by_id::run(&plan);
     everyday::run(&plan);
     hand_over::run(&plan);
     crowds::run(&plan);

@@ -12,6 +12,7 @@
 #![allow(clippy::missing_panics_doc, clippy::missing_errors_doc)]
 
 mod attempt;
+pub mod by_id;
 pub mod calls;
 pub mod check;
 mod contender;

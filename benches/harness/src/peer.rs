@@ -288,6 +288,10 @@ impl<K: PeerKey + ?Sized> Peer<K> {
 }
 
 impl<K: PeerKey + ?Sized> Guard<'_, K> {
+    pub(crate) fn token(&self) -> u64 {
+        self.token
+    }
+
     /// Releases the lease, and says whether it was still in the table.
     #[inline(always)]
     pub fn release(self) -> bool {
