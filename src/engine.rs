@@ -29,7 +29,6 @@
 mod after_op;
 pub(crate) mod authority;
 mod base;
-mod by_id;
 mod call;
 mod capacity;
 pub(crate) mod checkpoint;
@@ -45,6 +44,7 @@ mod lease_times;
 mod moves;
 mod observe;
 mod queued;
+mod records;
 mod registry;
 mod report;
 mod seen;
@@ -60,7 +60,7 @@ pub(crate) mod ticks;
 mod transactions;
 
 use std::ops::Deref;
-use std::sync::Weak;
+use std::sync::{OnceLock, Weak};
 
 use crossbeam_utils::CachePadded;
 
@@ -73,7 +73,7 @@ use self::deadlock::{Detector, WaitHandler};
 use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
 pub(crate) use self::exported::{Exported, Holders, SavedSession, SavedTransaction};
-pub(crate) use self::forward::Courier;
+pub(crate) use self::forward::{Courier, Route};
 use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};
@@ -85,6 +85,9 @@ pub(crate) use self::moves::ShardCounts;
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
 use self::queued::{QueueHandler, QueuedKeys};
+pub(crate) use self::records::{
+    Arrival, Departure, End, Ending, Ends, Leaving, Records, fingerprint,
+};
 use self::registry::Registry;
 pub(crate) use self::seen::Seen;
 use self::session::{SessionHandler, Sessions};
@@ -94,7 +97,7 @@ pub(crate) use self::spaces::{Gone, SpaceCore, SpaceRequest};
 use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
-pub(crate) use self::transactions::{Confirming, Expected, Location};
+pub(crate) use self::transactions::{Location, lost, moved};
 use self::transactions::{TransactionHandler, Transactions};
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
@@ -116,6 +119,7 @@ pub(crate) struct Engine<L: Layout = Wide> {
     spaces: Spaces,
     moves: Moves,
     outbox: Outbox,
+    records: OnceLock<Arc<dyn Records<L>>>,
     pub(crate) threads: Registry,
     /// How far a counter may be raised at once.
     max_raise: u64,
@@ -214,6 +218,7 @@ impl<L: Layout> Engine<L> {
             spaces: Spaces::new(),
             moves: Moves::default(),
             outbox: Outbox::new(),
+            records: OnceLock::new(),
             threads: Registry::default(),
             max_raise: options.max_raise,
             trimmed: AtomicUsize::new(0),
@@ -279,6 +284,17 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn forward(&self) -> ForwardHandler<'_, L> {
         ForwardHandler::new(self)
+    }
+
+    /// `None` on a plain manager.
+    pub(crate) fn records(&self) -> Option<&dyn Records<L>> {
+        self.records.get().map(|records| &**records)
+    }
+
+    /// Called by the builder of a node, before a shard opens.
+    pub(crate) fn set_records(&self, records: Arc<dyn Records<L>>) {
+        let is_first = self.records.set(records).is_ok();
+        debug_assert!(is_first);
     }
 
     /// Another strong reference to this engine.

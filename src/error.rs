@@ -217,6 +217,7 @@ impl From<TransactionError> for AcquireError {
             TransactionError::Ended | TransactionError::Unknown => Self::Aborted { by: None },
             TransactionError::Closed => Self::Closed,
             TransactionError::Stalled => Self::TimedOut,
+            TransactionError::NotServed { state, epoch } => Self::NotServed { state, epoch },
         }
     }
 }
@@ -307,6 +308,20 @@ pub enum TransactionError {
     /// The [journal](crate::node::Journal) of a lock has committed nothing for too long, so the
     /// transaction is prepared, but not durable. Its locks are unchanged.
     Stalled,
+    /// A call by id needs a shard that this node does not serve. It has named a span that is not
+    /// served, or the node has no record of the transaction, and another node may have one.
+    NotServed {
+        /// The state of that shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
+}
+
+impl From<NotServed> for TransactionError {
+    fn from(NotServed { state, epoch }: NotServed) -> Self {
+        Self::NotServed { state, epoch }
+    }
 }
 
 /// The reason why a renewal failed. The lease, if there is one, is as it was.
@@ -697,6 +712,7 @@ Self::Moving { token, .. } => write!(f, "the lock with token {token} is moving t
             ),
             &Self::Aborted { by } => aborted(f, by),
             Self::Stalled => durable::stalled(f),
+&Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
 Self::Ended => {
                 f.write_str("the transaction was committed or dropped: stop keeping it alive")
             }

@@ -40,11 +40,12 @@ pub use self::fence::{Fence, Fenced, StaleToken};
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
 pub use self::manager::{
-    Acquire, AcquireAll, Builder, ByteRange, Confirmation, Durable, Events, Flush, Lease,
-    LockManager, Lost, MultiLease, PartLock, Savepoint, Session, Space, SpaceLock, Stats,
-    Transaction, TransactionHandle, TransactionLock, TransactionPart, Upgrade,
+    Acquire, AcquireAll, Builder, ByteRange, Durable, Events, Flush, Lease, LockManager, Lost,
+    MultiLease, Savepoint, Session, Space, SpaceLock, Stats, Transaction, TransactionHandle,
+    TransactionLock, Upgrade,
 };
 pub use self::node::{Node, Shard, ShardState};
+pub use self::node::{confirmation::Confirmation, lock::PartLock, part::TransactionPart};
 pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,
 };

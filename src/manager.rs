@@ -19,7 +19,7 @@
 //! - `session.rs`: `session`; [`Session`]
 //! - `spaces.rs`: the calls by key and token, for the locks of a [`Space`]
 //! - `stats.rs`: `stats`, `trim`; [`Stats`]
-//! - `transaction.rs`: `transaction`, `space`; [`Transaction`], [`TransactionPart`] and their types
+//! - `transaction.rs`: `transaction`, `space`; [`Transaction`] and its types
 //!
 //! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
 //! answers.
@@ -63,9 +63,9 @@ pub use self::retry::Retry;
 pub use self::session::Session;
 pub use self::stats::Stats;
 pub use self::transaction::{
-    ByteRange, Confirmation, PartLock, Savepoint, Space, SpaceLock, Transaction, TransactionHandle,
-    TransactionLock, TransactionPart,
+    ByteRange, Savepoint, Space, SpaceLock, Transaction, TransactionHandle, TransactionLock,
 };
+pub(crate) use self::transaction::{InSpace, Shape, as_timeout, enter_request, key_in};
 pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;

@@ -9,6 +9,7 @@ mod bytes;
 pub mod cluster;
 mod export;
 mod forward;
+pub(crate) mod holders;
 mod journal;
 mod message;
 mod moves;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::builder::NodeBuilder;
+pub(crate) use self::by_id::{confirmation, lock, part};
 pub use self::export::Export;
 pub use self::forward::Forwarded;
 pub use self::journal::{Journal, JournalShard, NextDelta, RaftEpochs};
@@ -86,6 +88,7 @@ use crate::types::{Key, OwnerId, ToKey};
 #[derive(Clone)]
 pub struct Node {
     locks: LockManager,
+    holders: Arc<holders::Holders>,
     routing: Routing,
     name: Arc<str>,
     fingerprint: u128,

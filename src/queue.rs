@@ -40,12 +40,10 @@
 //! A thread holds at most one lock of each kind. On a node, the lock of a call by id comes before
 //! all of these ([`TransactionCore::calls`]).
 
-mod by_position;
 mod entries;
 mod holders;
 mod lanes;
 mod light;
-mod part;
 mod ranges;
 mod request;
 mod session_slots;
@@ -63,18 +61,16 @@ use std::task::Waker;
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
-pub(crate) use self::by_position::ByPosition;
 pub(crate) use self::entries::{AutoRenewal, Entry};
-pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed};
+pub(crate) use self::holders::{Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed};
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::Light;
-pub(crate) use self::part::{Asking, Part, Steps, fingerprint};
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, LeaseOptions, PlainRequest, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
 pub(crate) use self::transaction::{
-    Age, HolderCache, Phase, Published, Rank, TransactionCore, Work,
+    Age, HolderCache, Phase, Published, Rank, Steps, TransactionCore, Undone, Work,
 };
 use self::wait_list::{Class, WaitList};
 pub(crate) use self::waiter::{Entered, Waiter};

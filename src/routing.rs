@@ -6,6 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | `span.rs` | [`Span`], the name of a shard |
+//! | `span_map.rs` | a map from spans |
 //! | `gate.rs` | the word that says whether a shard is open, and turns counters into its tokens |
 //! | `map.rs` | the shards that a node knows, by span, and the rules for their epochs |
 //! | `index.rs` | a copy of the map for grants, under [`Routing::Ranges`] |
@@ -27,14 +28,15 @@ mod map;
 mod quota;
 mod router;
 mod span;
+mod span_map;
 
 use std::sync::PoisonError;
 
 #[cfg(not(tenure_shuttle))]
-use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard};
+pub(crate) use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard};
 // Shuttle runs all threads on one, so a lock that it does not know would block them all.
 #[cfg(tenure_shuttle)]
-use shuttle::sync::{RwLock as ShardedLock, RwLockReadGuard as ShardedLockReadGuard};
+pub(crate) use shuttle::sync::{RwLock as ShardedLock, RwLockReadGuard as ShardedLockReadGuard};
 
 pub use self::error::{NotServed, ShardError, ShardState};
 pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
@@ -43,6 +45,7 @@ use self::index::SharedIndex;
 pub(crate) use self::map::{Record, ShardMap};
 pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;
+pub(crate) use self::span_map::SpanMap;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
 use crate::types::{Key, MAX_SLOTS};
@@ -99,6 +102,14 @@ impl Routing {
             Self::Caller { .. } => key.slot(),
             Self::Hashed { slots } if key != Key::UNROUTED => key.hashed_slot(slots),
             _ => u32::MAX,
+        }
+    }
+
+    /// The span of all keys.
+    pub(crate) fn whole(self) -> Span {
+        match self {
+            Self::Ranges => Span::keys("", ""),
+            _ => Span::slots(0..self.slots()),
         }
     }
 

@@ -155,7 +155,7 @@ pub(crate) use self::local::{Counters, Due, LastStamp, LeaseEnd, Local, Moved, U
 pub(crate) use self::lookup::{Collected, Found};
 pub(crate) use self::mark::Marked;
 pub(crate) use self::names::REPORTS_ENDS;
-pub(crate) use self::pins::Pin;
+pub(crate) use self::pins::{Held as HeldName, Pin};
 pub(crate) use self::raise::RaiseFailure;
 pub(crate) use self::release::Ended;
 pub(crate) use self::renew::{RenewalFailure, Wanted};
@@ -224,11 +224,16 @@ impl Handle {
         }
     }
 
-    /// The handle of an entry of a lease that the key's queue holds. No cell has a state as high as
-    /// this one's.
+    /// The handle of an entry of a lease that the key's queue holds. It points to cell 0, whose
+    /// state is always 0.
     pub(crate) fn queued(code: u64, entry: u64) -> Self {
         Self {
-            location: code << 32,
+            location: code << 32
+                | if entry == FIRST_ENTRY || entry == BY_TOKEN {
+                    0
+                } else {
+                    LATER_ENTRY
+                },
             state: u64::MAX - entry,
         }
     }
@@ -251,15 +256,12 @@ impl Handle {
     /// The number of the entry that this handle's guard belongs to. A plain lease has only the
     /// first one.
     pub(crate) fn entry(self) -> u64 {
-        match self.cell() {
-            // A guard stores `location` and `state` one after the other. While one thread records
-            // that a plain lease has moved to its queue, another may read the new `location` with
-            // the old state, that of a cell. Such a lease has only its first entry.
-            0 => match u64::MAX - self.state {
-                entry if entry < MAX_ENTRIES => entry,
-                _ => FIRST_ENTRY,
-            },
-            _ => FIRST_ENTRY,
+        // A guard stores `location` and `state` one after the other, so a first entry may have
+        // the state of the cell that its lease has left.
+        if self.cell() == 0 && self.location & LATER_ENTRY != 0 {
+            u64::MAX - self.state
+        } else {
+            FIRST_ENTRY
         }
     }
 
@@ -300,8 +302,11 @@ const SEAT_SHIFT: u32 = 32 + 5;
 /// The number of the first entry of a lease.
 pub(crate) const FIRST_ENTRY: u64 = 0;
 
-/// The numbers of entries are below this, so that no state of a cell reads as one of them.
-pub(crate) const MAX_ENTRIES: u64 = 1 << 36;
+/// The numbers of entries are below this.
+pub(crate) const MAX_ENTRIES: u64 = 3 << 62;
+
+/// In the location of a queued lease's handle: its state is the number of a later entry.
+const LATER_ENTRY: u64 = 1 << 31;
 
 /// Stands for the number of an entry if the caller has the token but no guard.
 pub(crate) const BY_TOKEN: u64 = u64::MAX;

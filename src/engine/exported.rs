@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Receipt;
+use super::{End, Ends, Receipt, fingerprint};
 use crate::checkpoint::{Bounds, Content};
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
@@ -35,6 +35,8 @@ pub(crate) struct Holders {
     /// For the leases that were entered more than once.
     pub(crate) entries: Vec<(LockName, Numbering)>,
     pub(crate) receipts: Vec<(Receipt, Duration)>,
+    /// Only at a takeover, with times from now. An export has them among its transactions.
+    pub(crate) ends: Ends,
 }
 
 /// A session with an id, in an export.
@@ -63,10 +65,51 @@ pub(crate) struct SavedTransaction {
     /// Its locks in the shard, sorted. Those that the export lacks are lost.
     pub(crate) locks: Vec<(LockName, Steps)>,
     pub(crate) undone: Vec<Range<u64>>,
-    /// Sorted; see [`Part::released`](crate::queue::Part). Each with its pieces that may still be
-    /// held.
+    /// The [`fingerprint`]s of the locks that it has given up in force, sorted. Release 0.2.0 adds
+    /// the pieces of a range that other shards may have.
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
-    /// Sorted; see [`Part::earlier`](crate::queue::Part). The bytes of an export have them among
-    /// the released ones.
+    /// The tokens that its locks had before upgrades, sorted. The bytes of an export have them
+    /// among the released ones.
     pub(crate) earlier: Vec<(LockName, Vec<u64>)>,
+}
+
+impl SavedTransaction {
+    /// One without locks.
+    pub(crate) fn new(id: HolderId, ttl: Duration, kept_for: Duration) -> Self {
+        Self {
+            id,
+            ttl,
+            age: None,
+            phase: Phase::Active,
+            renewed_for: Duration::ZERO,
+            kept_for,
+            locks: vec![],
+            undone: vec![],
+            released: vec![],
+            earlier: vec![],
+        }
+    }
+
+    /// Adds an end of the same transaction.
+    pub(crate) fn add_end(&mut self, end: &End, kept_for: Duration) {
+        self.phase = self.phase.later(end.phase());
+        self.kept_for = self.kept_for.max(kept_for);
+        self.released
+            .extend(end.released.iter().map(|&lock| (lock, vec![])));
+        if let Some(lost) = end.lost()
+            && let Err(at) = (self.locks).binary_search_by_key(&lost.0, |((key, _), _)| *key)
+        {
+            self.locks.insert(at, (lost, Steps::new()));
+        }
+    }
+
+    /// Counts the earlier tokens as released. Without a journal, no upgrade is undone.
+    pub(super) fn settle_upgrades(&mut self) {
+        for ((key, _), tokens) in std::mem::take(&mut self.earlier) {
+            let released = |token| (fingerprint((key, token)), vec![]);
+            self.released.extend(tokens.into_iter().map(released));
+        }
+        self.released.sort_by_key(|(lock, _)| *lock);
+        self.released.dedup_by_key(|(lock, _)| *lock);
+    }
 }

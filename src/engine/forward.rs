@@ -55,6 +55,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// not flooded with repeats.
 const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 
+/// The position of a lock, and its span if it is a range that may lie in several shards.
+pub(crate) type Route = (Vec<u8>, Option<Span>);
+
 /// Takes a call to the node that serves its position.
 pub(crate) struct Courier {
     /// How long a guard waits for a verdict: a thread in real time, a task on the clock of its
@@ -129,17 +132,11 @@ impl fmt::Debug for Outbox {
     }
 }
 
-/// All positions of a lock, by the result of [`ForwardHandler::route_of`].
-fn positions(first: &[u8], range: Option<&Span>) -> Interval {
-    let point = || Interval::of_bytes(Bound::Included(first), Bound::Included(first));
-    range
-        .filter(|range| !range.is_empty())
-        .map_or_else(point, Span::positions)
-}
-
 impl Pending {
     fn positions(&self) -> Interval {
-        positions(&self.call.position, self.end.as_ref())
+        let first = Bound::Included(&self.call.position[..]);
+        let range = self.end.as_ref().filter(|range| !range.is_empty());
+        range.map_or_else(|| Interval::of_bytes(first, first), Span::positions)
     }
 
     fn finish(self, result: Result<u64, Failure>) {
@@ -222,7 +219,11 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         op: Op,
         member: Member,
     ) -> Arc<Answers> {
-        self.ask_with_steps(locks.into_iter().map(|lock| (lock, vec![])), op, member)
+        self.ask_with_steps(
+            locks.into_iter().map(|lock| (lock, Steps::new())),
+            op,
+            member,
+        )
     }
 
     pub(crate) fn ask_with_steps(
@@ -231,13 +232,30 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         op: Op,
         member: Member,
     ) -> Arc<Answers> {
+        let is_on = self.is_on();
+        let routed = |(lock, steps)| {
+            (
+                lock,
+                is_on.then(|| self.route_of(lock, op)).flatten(),
+                steps,
+            )
+        };
+        self.ask_routed(locks.into_iter().map(routed), op, member)
+    }
+
+    /// The same for locks whose routes are known. One without a route is over.
+    pub(crate) fn ask_routed(
+        self,
+        locks: impl IntoIterator<Item = (LockName, Option<Route>, Steps)>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
         let (engine, answers) = (self.engine, Answers::new());
         let now = engine.time.now();
         let tick = engine.time.tick_of(now);
         let (is_on, mut numbers, mut first) = (self.is_on(), vec![], None);
-        for (lock, steps) in locks {
-            let route = is_on.then(|| self.route_of(lock, op));
-            let Some(Some((position, end))) = route else {
+        for (lock, route, steps) in locks {
+            let Some((position, end)) = route.filter(|_| is_on) else {
                 let failure = if is_on {
                     Failure::Over
                 } else {
@@ -277,12 +295,6 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             self.give_up_after(ttl / 3, &answers, lock);
         }
         answers
-    }
-
-    /// Where a lock is among the spans. `None` if that is forgotten.
-    pub(crate) fn positions_of(self, lock: LockName) -> Option<Interval> {
-        let (first, range) = self.route_of(lock, Op::Check)?;
-        Some(positions(&first, range.as_ref()))
     }
 
     /// The smallest span that has all of the lock. `None` if its position is forgotten.
@@ -336,13 +348,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         });
     }
 
-    /// The position of a lock, and its span if it is a range that may lie in several shards. `None`
-    /// if that is forgotten.
-    pub(in crate::engine) fn route_of(
-        self,
-        lock: LockName,
-        op: Op,
-    ) -> Option<(Vec<u8>, Option<Span>)> {
+    /// `None` if the position of the lock is forgotten.
+    pub(crate) fn route_of(self, lock: LockName, op: Op) -> Option<Route> {
         let (engine, node) = (self.engine, self.engine.node()?);
         if let Some(space) = engine.spaces().of(lock.0) {
             return engine.spaces().route_of(&space, lock);
@@ -393,7 +400,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         }
         drop(calls);
         sent.retain(|(_, call)| {
-            let verdict = if engine.transactions().has_taken_back(call) {
+            let verdict = if self.is_taken_back(call) {
                 Some(Verdict::Done {
                     left: Ok(0),
                     next: None,
@@ -408,6 +415,15 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         });
         call_each(sent, |(courier, call)| (courier.send)(call));
         self.set_alarm();
+    }
+
+    /// Whether a call forwards a wound that has ended with the lead of its shards.
+    fn is_taken_back(self, call: &Call) -> bool {
+        let (Op::Abort(Some(_)), Member::Transaction { id, .. }) = (call.op, call.member) else {
+            return false;
+        };
+        let records = self.engine.records();
+        records.is_some_and(|records| records.has_recovered(id))
     }
 
     fn set_alarm(self) {

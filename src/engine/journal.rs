@@ -4,7 +4,8 @@
 //! its key.
 //!
 //! 1. *Note* (`notes.rs`, `table/changes.rs`): a change of a key, a space or a holder is marked as
-//!    dirty before its call returns.
+//!    dirty before its call returns. The records of holders by id keep their own notes
+//!    (`records.rs`).
 //! 2. *Cut* (`cut.rs`, `holders.rs`): the leader reads the noted state, compares it with the
 //!    *image* (the committed state of the shard), and makes a *delta* of the differences.
 //! 3. *Apply* (`log.rs`, `sequence.rs`, `image.rs`): each replica, the leader too, applies a
@@ -40,14 +41,14 @@
 //!    exclude each other.
 //! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock
 //!    ends earlier there.
-//! 6. A lead takes its notes and its uncommitted changes with it when it ends. A deposed leader's
-//!    wounds end no lock of a prepared transaction (`transactions/takeover.rs`).
+//! 6. A lead takes its notes and its uncommitted changes with it when it ends. So do the records
+//!    of its shards.
 //!
 //! # Locks
 //!
 //! In their order: the node's lock for changes of shards; a journal's state; the calls of
-//! holders; the call of a transaction; a queue or a space; the notes of all threads; the map of
-//! shards; a journal's inbox. No waker runs under any of them.
+//! holders; the locks of records (`node/holders.rs`); a queue or a space; the notes of all threads;
+//! the map of shards; a journal's inbox. No waker runs under any of them.
 
 mod cut;
 mod delta;
@@ -56,9 +57,9 @@ mod image;
 mod listed;
 mod log;
 mod notes;
+mod records;
 mod row;
 mod sequence;
-mod spans;
 mod takeover;
 mod waits;
 
@@ -66,20 +67,21 @@ use std::collections::{BTreeSet, HashMap};
 
 use self::cut::Round;
 pub(crate) use self::delta::{
-    Base, Delta, Header, Holder, HolderChange, Listing, Section, SessionState, Start, Version,
+    Base, Delta, FORMAT, Header, Holder, HolderChange, Listing, Section, SessionState, Start,
+    Version,
 };
 use self::image::Image;
 use self::notes::Inbox;
+pub(super) use self::notes::note_range;
 pub(crate) use self::notes::{Core, RangeChange};
-pub(super) use self::notes::{note_range, note_waiter};
+pub(crate) use self::records::{Likely, ShardCut};
 pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;
-use self::spans::SpanMap;
 pub(crate) use self::waits::{Commit, CommitFailure};
 use super::{Engine, NodeHandler};
-use crate::routing::Span;
-use crate::sync::Mutex;
+use crate::routing::{Span, SpanMap};
+use crate::sync::{AtomicBool, Mutex};
 use crate::table::Layout;
 use crate::types::Key;
 
@@ -90,6 +92,10 @@ pub(crate) struct Log {
     origin: u64,
     state: Mutex<State>,
     inbox: Mutex<Inbox>,
+    /// Set while a cut reads.
+    is_cutting: AtomicBool,
+    /// A copy from the state.
+    writes_format_1: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -101,6 +107,10 @@ struct State {
     /// The versions of the deltas that could not be applied.
     gaps: SpanMap<Version>,
     sequence: Sequence,
+    /// The highest format among the entries that were applied; 0 before the first.
+    format: u32,
+    /// The format that the embedder has asked for.
+    chosen_format: Option<u32>,
     /// An alarm will purge the images.
     is_purging: bool,
     led: SpanMap<Led>,
@@ -122,14 +132,16 @@ struct Led {
 
 /// Keep the names of the keys in an image, so that the note of a release can be routed
 /// (`table/names`).
-type Pins = HashMap<Key, crate::table::Pin, foldhash::fast::RandomState>;
+type Pins = HashMap<Key, crate::table::HeldName, foldhash::fast::RandomState>;
 
 /// The delta of the last cut, until it is applied.
 #[derive(Debug)]
 struct InFlight {
-    /// The spans of its sections that the journal has led ever since.
-    spans: SpanMap<()>,
-    /// Sorted.
+    /// The spans of its sections, but for some that the journal has stopped leading.
+    spans: Vec<Span>,
+    /// The spans that the journal has stopped leading since.
+    interrupted: SpanMap<()>,
+    /// Sorted when they are first searched.
     keys: Vec<Key>,
 }
 
@@ -148,6 +160,19 @@ impl<L: Layout> Engine<L> {
             return None;
         }
         self.node().map(NodeHandler::journals)
+    }
+
+    /// Runs a change of a key that the caller notes in the key's records, and not in the table.
+    #[inline]
+    pub(crate) fn recording<R>(&self, key: Key, change: impl FnOnce() -> R) -> R {
+        let set = |recorded| {
+            let mut state = super::thread_state::take(self);
+            state.recorded = recorded;
+            super::thread_state::put(state);
+        };
+        set(Some(key));
+        let _reset = scopeguard::guard((), |()| set(None));
+        change()
     }
 
     /// Notes a key whose lease a fast path has renewed.

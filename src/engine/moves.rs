@@ -30,20 +30,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::scan::ShardCounts;
-use super::SavedTransaction;
 use super::checkpoint::{Saver, import};
 use super::exported::{Exported, Holders};
 use super::journal::Log;
 use super::observe::Scanned;
 use super::shards::NodeHandler;
 use super::transactions::Publishers;
+use super::{Arrival, Departure, Ends, Leaving, SavedTransaction};
 use crate::checkpoint::{Saved, SavedRange};
 use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Mutex, Ordering};
 use crate::table::Layout;
-use crate::types::{HolderId, Key, Loss, Mode};
+use crate::types::{Key, Loss};
 
 /// The keys that the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
@@ -51,8 +51,6 @@ struct Frozen {
     keys: Vec<Key>,
     /// For how long the lease of each exported key with a name may last.
     lasting: Vec<(Key, Duration)>,
-    /// The exported locks that guards have taken, by transaction.
-    guarded: Vec<(HolderId, Vec<LockName>)>,
     /// Shared with the shards that have frozen with it, if there are any.
     publishers: Option<Arc<Publishers>>,
     /// The sweep has ended.
@@ -162,6 +160,9 @@ impl<L: Layout> NodeHandler<'_, L> {
             } else {
                 self.raise(span, [span], epoch, journal.as_ref());
             }
+            if let Some(records) = self.engine.records() {
+                records.thaw(span);
+            }
             self.engine.forward().retry_now(span);
             #[expect(
                 clippy::redundant_closure_for_method_calls,
@@ -200,12 +201,21 @@ impl<L: Layout> NodeHandler<'_, L> {
                 span,
                 (source, epoch),
                 frozen.ok_or(ShardError::OutOfMemory)?,
+                Departure::Planned,
             ))
         })
     }
 
-    fn mark_and_read(self, span: &Span, epochs: (u64, u64), frozen: &mut Frozen) -> Exported {
-        self.engine.transactions().withdraw_unseen(span);
+    fn mark_and_read(
+        self,
+        span: &Span,
+        epochs: (u64, u64),
+        frozen: &mut Frozen,
+        departure: Departure,
+    ) -> Exported {
+        // First: from now on, no call by id changes a lease here.
+        let records = self.engine.records();
+        let leaving = records.map(|records| records.export(self.engine, span, departure));
         let journal = self.routes.map().find(span.start()).and_then(Log::of);
         frozen.lasting = journal.map_or(vec![], |log| self.journals().keep_names(&log, span));
         self.engine
@@ -218,11 +228,17 @@ impl<L: Layout> NodeHandler<'_, L> {
             });
         });
         self.routes.await_calls();
-        self.read(span, epochs, frozen)
+        self.read(span, epochs, frozen, leaving.unwrap_or_default())
     }
 
     /// Reads a shard that is marked as exported.
-    fn read(self, span: &Span, epochs: (u64, u64), frozen: &mut Frozen) -> Exported {
+    fn read(
+        self,
+        span: &Span,
+        epochs: (u64, u64),
+        frozen: &mut Frozen,
+        leaving: Leaving,
+    ) -> Exported {
         let (engine, time) = (self.engine, &self.engine.time);
         let (mut saver, mut names, mut sessions) =
             (Saver::new(engine, true), vec![], BTreeMap::new());
@@ -264,11 +280,11 @@ impl<L: Layout> NodeHandler<'_, L> {
         let transferred = std::mem::take(&mut saver.transferred);
         let entries = std::mem::take(&mut saver.numberings);
         let content = saver.finish();
-        let transactions =
-            engine
-                .transactions()
-                .export(span, &content, frozen.publishers.as_deref());
-        frozen.guarded = transactions.iter().map(SavedTransaction::guarded).collect();
+        let mut transactions = leaving.transactions;
+        transactions.extend((engine.transactions()).export(&content, frozen.publishers.as_deref()));
+        // A guard that is being detached may be in both lists. Its record counts.
+        transactions.sort_by_key(|saved| saved.id);
+        transactions.dedup_by_key(|saved| saved.id);
         Exported {
             span: span.clone(),
             epochs,
@@ -277,9 +293,12 @@ impl<L: Layout> NodeHandler<'_, L> {
             holders: Holders {
                 labels,
                 transactions,
-                sessions: engine
-                    .sessions()
-                    .export(span, &content, sessions.into_values()),
+                sessions: engine.sessions().export(
+                    &leaving.sessions,
+                    &content,
+                    sessions.into_values(),
+                ),
+                ends: Ends::default(),
                 entries,
                 receipts: engine.forward().export_receipts(span),
             },
@@ -325,7 +344,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         drop(map);
         // Its locks may live on in the journal. So their holders are treated as after a move.
         if let (Some(_), Some(epoch), Some(frozen)) = (&journal, unexported, all.get_mut(span)) {
-            self.mark_and_read(span, (epoch, epoch + 1), frozen);
+            self.mark_and_read(span, (epoch, epoch + 1), frozen, Departure::Deposed);
         }
         let refusal = self.shut(span, ShardState::Closed);
         if let Some(log) = journal {
@@ -351,7 +370,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         for key in self.fetching(&frozen.keys) {
             self.evict(key, loss);
         }
-        self.engine.transactions().forget_guarded(&frozen.guarded);
+        if let Some(records) = self.engine.records() {
+            records.close(self.engine, span);
+        }
         self.engine.forward().retry_now(span);
     }
 
@@ -427,37 +448,39 @@ impl<L: Layout> NodeHandler<'_, L> {
     /// Gives the leases of an export their transactions and sessions, and opens the gate.
     fn open_imported(self, export: &Exported, journal: Option<&Arc<Log>>) {
         let (engine, span) = (self.engine, &export.span);
-        let (transactions, sessions) = (engine.transactions(), engine.sessions());
-        let leases = export.content.leases.iter();
-        let permits = leases.filter(|lease| matches!(lease.mode, Mode::Permit { .. }));
-        let permits: Vec<_> = permits.map(Saved::name).collect();
-        let join = |saved| (saved, transactions.import(saved, span, &permits));
-        let parts: Vec<_> = export.holders.transactions.iter().map(join).collect();
+        let sessions = engine.sessions();
         let join = |saved| Some((saved, sessions.import(saved, span, journal.is_some())?));
         let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
-        // The image has their deadlines, so it needs their heartbeats, with or without a lease.
-        for (_, core) in joined.iter().filter(|_| journal.is_some()) {
-            core.book.lock().journaled.insert(span.clone());
-        }
         // Any of these leases may be a transaction's on another node, which relies on the count
         // from now on.
         engine.interventions.begin_counting();
         engine.forward().import_receipts(&export.holders.receipts);
         let open = self.open_gate(export.epochs.1);
-        self.routes.change(span, |map| {
-            map.update(span, |record| {
-                (record.gate, record.is_imported, record.exported_for) = (open, true, 0);
-                record.journal = journal.map(|log| Arc::clone(log) as _);
+        let arrival = Arrival {
+            span,
+            journal,
+            holders: &export.holders,
+        };
+        self.open_records(arrival, &|| {
+            self.routes.change(span, |map| {
+                map.update(span, |record| {
+                    (record.gate, record.is_imported, record.exported_for) = (open, true, 0);
+                    record.journal = journal.map(|log| Arc::clone(log) as _);
+                });
             });
         });
-        for (saved, part) in parts {
-            transactions.settle_import(saved, &part);
-        }
         for (saved, core) in joined {
             sessions.settle_import(saved, &core);
         }
         engine.forward().retry_now(span);
         self.wake_awaiting(Some(span));
+    }
+
+    fn open_records(self, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
+        match self.engine.records() {
+            Some(records) => records.open(self.engine, arrival, open_gate),
+            None => open_gate(),
+        }
     }
 
     /// Fails if this node has the export already, or knows of something later.

@@ -16,7 +16,6 @@ use scopeguard::{ScopeGuard, guard};
 use self::deferred::Deferred;
 pub(super) use self::leases::Backing;
 pub(super) use self::moves::EXPIRED;
-use super::by_id::ById;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, ENDLESS, nanos};
 use super::{Engine, after_op};
@@ -25,7 +24,7 @@ use crate::queue::{PlainRequest, SessionCore};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex};
 use crate::table::{Due, Layout};
-use crate::types::{Loss, OwnerId};
+use crate::types::{HolderId, Loss, OwnerId};
 
 /// The least number of ticks for which an `acquire_all` keeps its keys without a poll. Its future
 /// is woken three times in that time, and each needs a tick.
@@ -41,7 +40,7 @@ const SHARDS: usize = 16;
 pub(in crate::engine) struct Sessions {
     shards: [Mutex<Shard>; SHARDS],
     deferred: Deferred,
-    by_id: ById<SessionCore>,
+    by_id: [Mutex<HashMap<HolderId, Arc<SessionCore>, RandomState>>; SHARDS],
     /// The owners and numbers of those of which a lease was exported.
     exported: Mutex<BTreeSet<(u64, u64)>>,
     has_exported: AtomicBool,

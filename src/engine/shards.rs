@@ -25,11 +25,13 @@ use std::task::Waker;
 pub(crate) use self::served::Awaited;
 use self::served::Awaiting;
 use super::Engine;
+use super::journal::Log;
 use super::thread_state::ThreadState;
 use super::ticks::BadTtl;
 use crate::error::AcquireError;
+use crate::queue::Lead;
 use crate::queue::PlainRequest;
-use crate::routing::{Gate, NotServed, Router, ShardState, Span};
+use crate::routing::{Gate, NotServed, Router, ShardState};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Ordering, facade};
 use crate::table::{Ask, Layout, Refused, Table};
@@ -97,11 +99,14 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.table.router()
     }
 
-    /// The epoch of the key's shard, if that has a journal.
-    pub(super) fn journal_epoch(self, key: Key) -> Option<u64> {
+    /// The lead of the key's shard, if that has a journal.
+    pub(super) fn lead_of(self, key: Key) -> Option<Lead> {
         let routes = self.routes().filter(|_| self.table.has_journals())?;
         routes.record_of(key, |record| {
-            record.journal.as_ref().map(|_| record.gate.epoch())
+            Some(Lead {
+                epoch: record.gate.epoch(),
+                writes_format_1: Log::of(record)?.writes_format_1(),
+            })
         })?
     }
 
@@ -118,7 +123,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// The same for a grant.
     #[inline]
-    pub(super) fn check_grant(self, key: Key) -> Result<(), AcquireError> {
+    pub(crate) fn check_grant(self, key: Key) -> Result<(), AcquireError> {
         match self.check(key) {
             Err(refusal) if self.is_nameless(key, refusal) => Err(AcquireError::Unroutable),
             checked => Ok(checked?),
@@ -188,7 +193,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             return Ok(());
         };
         let _pin = self.pin(key, named);
-        match self.journal_epoch(key) {
+        match self.lead_of(key).map(|lead| lead.epoch) {
             Some(epoch) if token > routes.last_token(epoch) => Err(NotServed {
                 state: ShardState::Closed,
                 epoch,
@@ -239,11 +244,16 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             .unwrap_or(NotServed { state, epoch: 0 })
     }
 
-    /// The same for a lock at that position.
-    pub(crate) fn departure_at(self, position: Option<&[u8]>) -> NotServed {
-        let refusal = || self.routes()?.map().find(position?)?.gate.check().err();
-        let state = ShardState::Frozen;
-        refusal().unwrap_or(NotServed { state, epoch: 0 })
+    /// The error for a call at that position whose shard is not served. It may have opened just
+    /// now.
+    pub(crate) fn refusal_at(self, position: &[u8]) -> NotServed {
+        let gate = || Some(self.routes()?.map().find(position)?.gate);
+        let (state, epoch) = match gate() {
+            Some(gate) if gate.is_open() => (ShardState::Frozen, 0),
+            Some(gate) => (gate.state(), gate.epoch()),
+            None => (ShardState::Closed, 0),
+        };
+        NotServed { state, epoch }
     }
 
     /// Whether no shard at that position is open or frozen here.
@@ -329,11 +339,6 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
                 return result;
             }
         }
-    }
-
-    /// The span of the shard that is or was at that position.
-    pub(crate) fn span_at(self, position: &[u8]) -> Option<Span> {
-        Some(self.routes()?.map().find(position)?.span.clone())
     }
 
     /// Runs a grant, if the key's shard has capacity for one more lease.

@@ -6,35 +6,30 @@
 //! | this file | the registry; begin, abort and end |
 //! | `renewal.rs` | the timer that renews the locks during a wait, or automatically |
 //! | `locks.rs` | operations on one lock, of a key or of a space |
-//! | `parts.rs`, `listed.rs` | on a node: calls by id; calls for one lock of a part |
-//! | `moves.rs`, `publishers.rs` | exports and imports |
+//! | `moves.rs`, `publishers.rs` | on a node: exports and imports |
 //! | `resumed.rs` | which transaction has a lock that was resumed |
-//! | `takeover.rs` | the end of a lead takes back what the leader had not committed |
 
-mod listed;
 mod locks;
 mod moves;
-mod parts;
 mod publishers;
 mod renewal;
 mod resumed;
-mod takeover;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-pub(crate) use self::locks::Location;
-pub(crate) use self::parts::{Confirming, Expected};
+pub(crate) use self::locks::{Location, lost, moved};
 pub(super) use self::publishers::Publishers;
 use super::Engine;
-use super::by_id::ById;
-use super::call::{Answers, Call, Member, Op};
+use super::call::{Call, Member, Op};
 use super::journal::Commit;
+use super::ticks::ENDLESS;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{HolderCache, LockName, Phase, Published, TransactionCore};
-use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard};
+use crate::sync::wake::run_unless_postponed;
+use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::table::Layout;
 use crate::types::{HolderId, Key, OwnerId};
 
@@ -49,12 +44,11 @@ const ID_BITS: u32 = 48;
 #[derive(Debug)]
 pub(super) struct Transactions {
     stripes: Box<[CachePadded<Mutex<Stripe>>]>,
-    parts: ById<TransactionCore>,
-    /// Set before the first part is added.
-    has_parts: AtomicBool,
     /// Held from the check that a lock is of no other transaction until it is published. It comes
     /// before all other locks.
     resuming: Mutex<()>,
+    /// The lock of a guard on another node has ever arrived here.
+    has_far_guards: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -69,9 +63,8 @@ impl Transactions {
         let stripe = |_| CachePadded::new(Mutex::new(Stripe::default()));
         Self {
             stripes: (0..1 << STRIPE_BITS).map(stripe).collect(),
-            parts: ById::default(),
-            has_parts: AtomicBool::new(false),
             resuming: Mutex::new(()),
+            has_far_guards: AtomicBool::new(false),
         }
     }
 
@@ -148,7 +141,7 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
     }
 
     /// The handler for a forwarded call.
-    pub(in crate::engine) fn for_call(self, call: &Call) -> Self {
+    pub(crate) fn for_call(self, call: &Call) -> Self {
         let (key, node) = (call.lock.0, self.engine.node());
         // A raw key may have the same form. Its call goes to the key's own position.
         let is_own = |position: &[u8]| position == call.position;
@@ -170,7 +163,7 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         let id = stripe.begun << STRIPE_BITS | Transactions::index(owner);
         let core = Arc::new(TransactionCore {
             id,
-            calls: Mutex::new(()),
+
             owner,
             ttl,
             state: Mutex::new(Published {
@@ -185,7 +178,7 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
 
     /// The [`TransactionCore::id`] that a guard on this node would have, if it has or had that id
     /// in the cluster.
-    fn id_of_guard(self, id: HolderId) -> u64 {
+    pub(crate) fn id_of_guard(self, id: HolderId) -> u64 {
         (id.number() ^ self.engine.outbox.origin()) & ((1 << ID_BITS) - 1)
     }
 
@@ -194,27 +187,35 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         let own = self.id_of_guard(id);
         let core = self.engine.transactions.get(id.owner().0, own)?;
         let state = core.state.lock();
-        let has_guard = state.number == id.number() && state.part.is_none();
+        let has_guard = state.number == id.number() && !state.is_by_id;
         drop(state);
         has_guard.then_some(core)
     }
 
-    /// The guard's transaction or the part with that id. This does not prolong its life.
-    pub(in crate::engine) fn find_by_id(self, id: HolderId) -> Option<Arc<TransactionCore>> {
+    /// The transaction with that id, if it has published a lock on the key. Takes time in the
+    /// number of its owner's transactions, unless its guard is here.
+    pub(in crate::engine) fn find_by_id(
+        self,
+        id: HolderId,
+        key: Key,
+    ) -> Option<Arc<TransactionCore>> {
+        let is_wanted = |core: &Arc<TransactionCore>| {
+            let state = core.state.lock();
+            state.number == id.number() && state.locks.contains_key(&key)
+        };
+        let all = || self.engine.transactions.of_owner(id.owner().0);
         self.with_guard(id)
-            .or_else(|| self.engine.transactions.parts.get(id))
+            .or_else(|| all().into_iter().find(is_wanted))
     }
 
-    /// Notes for the journals of these locks that the transaction has them, or has changed.
+    /// Notes for the journals of these locks that a guard has them, or has changed.
     #[inline]
     pub(crate) fn note(self, core: &TransactionCore, locks: impl IntoIterator<Item = LockName>) {
-        if let Some(journals) = self.engine.journals() {
-            let id = HolderId::new(core.owner, core.state.lock().number);
-            // A part that has ended is known only by its id.
-            let shared = self.engine.transactions.get(core.owner, core.id);
-            if let Some(shared) = shared.or_else(|| self.engine.transactions.parts.get(id)) {
-                journals.note_transaction(&shared, locks);
-            }
+        if let Some(journals) = self.engine.journals()
+            && !core.state.lock().is_by_id
+            && let Some(shared) = self.engine.transactions.get(core.owner, core.id)
+        {
+            journals.note_transaction(&shared, locks);
         }
     }
 
@@ -246,79 +247,65 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
     }
 
-    /// Links a lock in a space to its transaction. Unless the node forwards, a part answers only
+    /// Links a lock in a space to its transaction. Unless the node forwards, one by id answers only
     /// for the pieces on this node.
     pub(crate) fn link(self, core: &TransactionCore, lock: LockName) {
         let spaces = self.engine.spaces();
         if let Some(space) = spaces.of(lock.0) {
-            let in_part = !self.engine.forward().is_on() && core.state.lock().part.is_some();
+            let in_part = !self.engine.forward().is_on() && core.state.lock().is_by_id;
             spaces.set_transaction(&space, lock, core.id, in_part);
         }
     }
 
+    /// Notes that a lock of the transaction has arrived without its guard.
+    pub(crate) fn note_far_guard(self, core: &TransactionCore) {
+        core.state.lock().has_guard_elsewhere = true;
+        (self.engine.transactions.has_far_guards).store(true, Ordering::Relaxed);
+    }
+
     /// Ends a transaction for other threads, and returns the phase that it was in. Its locks stay.
     pub(crate) fn end(self, core: &TransactionCore) -> Phase {
-        let phase = self.mark_ended(core);
+        let mut state = core.state.lock();
+        let phase = std::mem::replace(&mut state.phase, Phase::Ended);
+        let timer = state.timer.take();
+        drop(state);
+        self.stop_timer(timer);
         let mut stripe = self.engine.transactions.stripe(core.owner);
         stripe.cores.remove(&(core.owner, core.id));
         phase
     }
 
-    /// The same, but it is still found by its locks.
-    #[inline]
-    fn mark_ended(self, core: &TransactionCore) -> Phase {
-        let (phase, timer) = {
-            let mut state = core.state.lock();
-            (
-                std::mem::replace(&mut state.phase, Phase::Ended),
-                state.timer.take(),
-            )
-        };
-        self.stop_timer(timer);
-        phase
+    /// Leaves the locks of a guard to their deadlines and to its automatic renewal. For a manager
+    /// without records.
+    pub(crate) fn abandon(self, core: &Arc<TransactionCore>) {
+        let (time, core) = (&self.engine.time, Arc::clone(core));
+        let renewed = core.state.lock().renew_until;
+        let until = time.after(renewed.max(time.tick_of(time.now())) + 1, core.ttl);
+        let end = move |engine: &Engine<L>| _ = engine.transactions().end(&core);
+        self.engine.expiry().alarm(until, end);
     }
 
     /// Fails the transaction's wait, and releases its locks. It is wounded `by` an older one, or
     /// else its handle asks for it. False if it is in a phase that rules that out.
     pub(crate) fn abort(self, core: &TransactionCore, by: Option<OwnerId>) -> bool {
-        // See `resumed.rs`.
-        let has_resumed = core.state.lock().has_resumed;
-        let _call = has_resumed.then(|| self.engine.shards().begin_call());
-        self.abort_and_ask(core, by).is_some()
-    }
-
-    /// Repeats an abort that another node has decided. The transaction may have been prepared here
-    /// since, or a commit may have begun that has yet to release some locks.
-    fn abort_as(self, core: &TransactionCore, by: Option<OwnerId>) {
+        let mut call = None;
         let mut state = core.state.lock();
-        let has_locks = !state.locks.is_empty();
-        match (state.phase, &mut state.part) {
-            (phase, _) if self.spares(by, phase) => return,
-            (Phase::Prepared, _) => state.phase = Phase::Active,
-            (Phase::Ended, Some(part)) if has_locks => _ = part.aborted.get_or_insert(by),
-            _ => {}
+        // See `resumed.rs`. The call comes before the lock of the state.
+        if state.has_resumed {
+            drop(state);
+            call = self.engine.shards().begin_call();
+            state = core.state.lock();
         }
+        match (state.phase, by) {
+            (Phase::Active, _) | (Phase::Prepared, None) => state.phase = Phase::Aborted(by),
+            _ => return false,
+        }
+        let mut locks: Vec<_> = std::mem::take(&mut state.locks).into_iter().collect();
+        if state.has_resumed {
+            state.forfeited.extend(&locks);
+        }
+        let (waiter, is_by_id) = (state.waiter.upgrade(), state.is_by_id);
         drop(state);
-        self.abort_and_ask(core, by);
-    }
-
-    /// [`abort`](Self::abort), with the answers for the locks that have left.
-    fn abort_and_ask(self, core: &TransactionCore, by: Option<OwnerId>) -> Option<Arc<Answers>> {
-        let (mut locks, waiter) = {
-            let mut state = core.state.lock();
-            match (state.phase, by) {
-                (Phase::Active, _) | (Phase::Prepared, None) => state.phase = Phase::Aborted(by),
-                _ => return None,
-            }
-            let locks: Vec<_> = std::mem::take(&mut state.locks).into_iter().collect();
-            let has_resumed = state.has_resumed;
-            match &mut state.part {
-                Some(part) if by.is_some() => part.wounded.clone_from(&locks),
-                None if has_resumed => state.forfeited.extend(&locks),
-                _ => {}
-            }
-            (locks, state.waiter.upgrade())
-        };
         locks.sort_unstable();
         if let Some(waiter) = waiter
             && !self
@@ -339,26 +326,79 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
             Err(TransactionError::Moved { .. }) => true,
             released => released.is_err() && whole.has_rest((key, token)),
         });
-        // A part lists them until they are released, so that a repeated abort waits for that.
-        let mut state = core.state.lock();
-        if state.part.is_some() {
-            state.locks.extend(locks.iter().copied());
+        self.engine
+            .forward()
+            .ask(locks, Op::Abort(by), core.member());
+        drop(call);
+        if is_by_id {
+            self.follow_later(core, Op::Abort(by));
         }
-        drop(state);
-        Some(
-            self.engine
-                .forward()
-                .ask(locks, Op::Abort(by), core.member()),
-        )
+        true
+    }
+
+    /// Lets the records of a transaction by id follow, once the thread holds no lock.
+    fn follow_later(self, core: &TransactionCore, op: Op) {
+        let engine = self.engine.weak_share();
+        let (owner, id) = (core.owner, core.id);
+        run_unless_postponed(move || {
+            if let Some(engine) = engine.upgrade()
+                && let Some(core) = engine.transactions.get(owner, id)
+                && let Some(records) = engine.records()
+            {
+                records.follow(&engine, &core, op);
+            }
+        });
+    }
+
+    /// Carries out a call that another node has forwarded for one lock of a transaction. Returns
+    /// the tick until which the lock is safe.
+    pub(in crate::engine) fn receive(
+        self,
+        id: HolderId,
+        call: &Call,
+    ) -> Result<u64, TransactionError> {
+        let Some(core) = self.with_guard(id) else {
+            let records = self.engine.records().ok_or(TransactionError::Closed)?;
+            return records.receive(self.engine, call);
+        };
+        if let Op::Abort(by) = call.op {
+            self.abort(&core, by);
+            // A wound spares a transaction that is prepared.
+            if core.state.lock().phase == Phase::Prepared {
+                return Ok(ENDLESS);
+            }
+        }
+        let applied = self.apply_to_lock(call.lock, call.op, Some(&core));
+        // Afterwards: a wound may have released the lock just now.
+        let phase = core.state.lock().phase;
+        match (call.op, phase, applied) {
+            (
+                Op::Abort(_) | Op::Release { .. } | Op::Commit,
+                _,
+                Err(TransactionError::Moved { .. }),
+            ) => applied,
+            (Op::Abort(_), ..) => Ok(ENDLESS),
+            (_, Phase::Aborted(by), _) => Err(TransactionError::Aborted { by }),
+            _ => applied,
+        }
     }
 }
 
 impl TransactionCore {
+    /// Fails if it was aborted, or has ended.
+    pub(crate) fn check_running(&self) -> Result<(), TransactionError> {
+        match self.state.lock().phase {
+            Phase::Aborted(by) => Err(TransactionError::Aborted { by }),
+            Phase::Ended => Err(TransactionError::Ended),
+            Phase::Active | Phase::Prepared => Ok(()),
+        }
+    }
+
     /// The description of the transaction in a call that it forwards.
     pub(crate) fn member(&self) -> Member {
         let state = self.state.lock();
         Member::Transaction {
-            id: HolderId::new(self.owner, state.number),
+            id: self.id_in(&state),
             ttl: self.ttl,
             age: state.age,
         }

@@ -79,7 +79,7 @@ remedies!(AcquireError, NotServed:
     Fix for TtlTooShort | TtlTooLong | TokensExhausted | Permits | NotInSpace | Prepared | AcrossShards | Unroutable
         | BackwardsRange);
 remedies!(SessionError, NotServed: Retry for AuthorityLost; Over for Over | Closed);
-remedies!(TransactionError:
+remedies!(TransactionError, NotServed:
     Elsewhere for Moved;
     Retry for AuthorityLost | OutOfMemory | Moving | Stalled;
     Over for Lost | Aborted | Ended | Unknown | Closed);

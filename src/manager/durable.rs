@@ -14,7 +14,7 @@ use crate::error::{DurableError, TransactionError};
 use crate::queue::LockName;
 use crate::routing::{NotServed, ShardState, Span};
 use crate::sync::Arc;
-use crate::types::{FencingToken, Key, Timestamp};
+use crate::types::{FencingToken, Timestamp};
 
 /// Resolves when locks are durable, with the time until which they are safe whichever node fails.
 ///
@@ -74,15 +74,16 @@ impl From<CommitFailure> for DurableError {
 
 impl CommitFailure {
     /// The error of a `prepare`.
-    pub(super) fn of_transaction(self) -> TransactionError {
+    pub(crate) fn of_transaction(self) -> TransactionError {
         let named = |(key, token): LockName| (key, FencingToken::granted(token));
         match self {
             Self::Lost(lock) => {
                 let (key, token) = named(lock);
                 TransactionError::Lost { key, token }
             }
-            Self::NotServed(_, lock) => {
-                let (key, token) = named(lock.unwrap_or((Key::from_raw(0), 1)));
+            Self::NotServed(refusal, None) => refusal.into(),
+            Self::NotServed(_, Some(lock)) => {
+                let (key, token) = named(lock);
                 TransactionError::Moved { key, token }
             }
             Self::Stalled | Self::NoJournal => TransactionError::Stalled,

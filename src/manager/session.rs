@@ -11,9 +11,9 @@ use crate::manager::durable::{Durable, Losses};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
 use crate::manager::remote::{Sent, Wait, blocking};
-use crate::manager::{Acquire, LockManager};
+use crate::manager::{Acquire, Flush, LockManager};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
-use crate::routing::ShardState;
+use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, Wanted};
 use crate::types::{FencingToken, HolderId, Key, Loss, Mode, OwnerId, Timestamp, ToKey};
@@ -111,6 +111,8 @@ pub struct Session<'m> {
     /// It was found by its id, so a request may come again after the close, to the next node of its
     /// key.
     is_by_id: bool,
+    /// The shards that its calls are for.
+    span: Option<Span>,
 }
 
 impl<'m> Session<'m> {
@@ -123,6 +125,7 @@ impl<'m> Session<'m> {
             unwinding: std::thread::panicking(),
             slot: None,
             is_by_id: false,
+            span: None,
         }
     }
 
@@ -138,6 +141,36 @@ impl<'m> Session<'m> {
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
         self
+    }
+
+    /// Names the shards that a heartbeat, a wait for durability or a close of a
+    /// [session by id](crate::Node::session_by_id) is for.
+    ///
+    /// Such a call fails with `NotServed` unless the node serves all of the span, and says nothing
+    /// about leases on other nodes. The shards remember a close, also if no request of the session
+    /// has reached them yet.
+    pub fn within(mut self, span: impl Into<Span>) -> Self {
+        self.span = Some(span.into());
+        self
+    }
+
+    /// Fails unless this node can answer for the session: it has a record, or a lease that has left.
+    fn check_known(&self) -> Result<(), SessionError> {
+        let engine = self.engine.get();
+        let Some(records) = engine.records().filter(|_| self.is_by_id) else {
+            return Ok(());
+        };
+        if self.span.is_some() {
+            records.check_served(engine, self.span.as_ref())?;
+        }
+        let has_left = || self.span.is_none() && !self.core.book.lock().moved.is_empty();
+        if engine.sessions().is_served(&self.core) || has_left() {
+            return Ok(());
+        }
+        if !self.core.was_closed() {
+            records.check_served(engine, self.span.as_ref())?;
+        }
+        Err(SessionError::Over)
     }
 
     /// Returns the owner of the session and of its leases.
@@ -214,6 +247,15 @@ impl<'m> Session<'m> {
     /// left, and fails. Only for a [session by id](crate::Node::session_by_id) it answers for the
     /// others: ask each node that has a lease.
     pub fn durable(&self) -> Durable {
+        if let Err(error) = self.check_known() {
+            let error = match error {
+                SessionError::NotServed { state, epoch } => {
+                    DurableError::NotServed { state, epoch }
+                }
+                _ => DurableError::SessionOver,
+            };
+            return Durable::of(self.engine.get(), Err(error));
+        }
         let (engine, book) = (self.engine.get(), self.core.book.lock());
         let (mut leases, moved) = (book.all_leases(), book.moved.clone());
         drop(book);
@@ -229,7 +271,8 @@ impl<'m> Session<'m> {
                 .is_some()
         };
         leases.retain(|lease| !moved.contains(lease) || is_live(lease) || has_left(lease));
-        if self.is_by_id && !engine.forward().is_on() && !leases.iter().all(has_left) {
+        let skips_left = self.is_by_id && !engine.forward().is_on() && !leases.iter().all(has_left);
+        if skips_left || self.span.is_some() {
             leases.retain(|lease| !has_left(lease));
         }
         Durable::of_guard(
@@ -317,10 +360,10 @@ impl<'m> Session<'m> {
             deadline => deadline?,
         };
         let prolong = async {
-            let deadline = self
-                .core
-                .keep_alive(time.tick_of(now), deadline)
-                .ok_or(SessionError::Over)?;
+            // Also without a record: its next request may come to this node.
+            let deadline = self.core.keep_alive(time.tick_of(now), deadline);
+            self.check_known()?;
+            let deadline = deadline.ok_or(SessionError::Over)?;
             engine.sessions().note(&self.core);
             let elsewhere = self.ask_moved(Op::Renew(ttl), wait).await?;
             let has_all_left = elsewhere != ENDLESS && self.is_empty();
@@ -343,6 +386,9 @@ impl<'m> Session<'m> {
             return Ok(ENDLESS);
         }
         let answers = engine.sessions().apply_to_moved(&self.core, op);
+        if self.span.is_some() {
+            return Ok(ENDLESS);
+        }
         self.wait_for(answers, true, wait).await
     }
 
@@ -415,7 +461,7 @@ impl<'m> Session<'m> {
         let (named, key) = (key, Key::of_name(key, self.slot, &self.engine.get().seed));
         if self.is_by_id {
             let sessions = self.engine.get().sessions();
-            sessions.touch(self.id(), key, named.key_bytes());
+            sessions.record_at(&self.core, key, named.key_bytes());
         }
         PlainRequest {
             key,
@@ -506,6 +552,59 @@ impl<'m> Session<'m> {
         self
     }
 
+    /// Closes a [session by id](crate::Node::session_by_id) [`within`](Self::within) a span, and
+    /// waits until that is durable in its shards. No failover undoes the close then.
+    ///
+    /// # Errors
+    ///
+    /// [`Over`](SessionError::Over) if the session had expired; the close is durable all the same.
+    /// [`NotServed`](SessionError::NotServed) if the node does not serve the span throughout, or
+    /// its log commits nothing. Repeat the call on the node that serves the span.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`close_async`](Self::close_async).
+    pub async fn close_durably(self, span: impl Into<Span>) -> Result<(), SessionError> {
+        let span = span.into();
+        let this = self.within(span.clone()).kept_open();
+        let (engine, shards) = (this.engine.get(), this.engine.get().shards());
+        let (closed, flush) = loop {
+            // The flush has to be one of the lead that has got the close.
+            let before = shards.generation();
+            let closed = this.end(Wait::Yield).await;
+            let flush = Flush::new(engine, span.clone());
+            if shards.generation() == before {
+                break (closed, flush);
+            }
+        };
+        if matches!(closed, Ok(()) | Err(SessionError::Over)) {
+            match flush.await {
+                Ok(()) | Err(DurableError::NoJournal) => {}
+                Err(DurableError::NotServed { state, epoch }) => {
+                    return Err(SessionError::NotServed { state, epoch });
+                }
+                Err(_) => return Err(shards.refusal_at(span.start()).into()),
+            }
+        }
+        closed
+    }
+
+    /// Lets the shards of a close remember it. Fails if another node may have the session.
+    fn record_close(&self) -> Result<(), SessionError> {
+        let engine = self.engine.get();
+        let Some((records, node)) = engine.records().zip(engine.node()) else {
+            return Ok(());
+        };
+        let has_left = || !self.core.book.lock().moved.is_empty();
+        if self.span.is_none() && (engine.sessions().is_served(&self.core) || has_left()) {
+            return Ok(());
+        }
+        records.check_served(engine, self.span.as_ref())?;
+        let whole = node.routes.routing.whole();
+        (engine.sessions()).record_in(&self.core, self.span.as_ref().unwrap_or(&whole));
+        Ok(())
+    }
+
     /// Closes the session.
     pub(super) async fn end(&self, wait: Wait) -> Result<(), SessionError> {
         if self.engine.is_closed() {
@@ -519,7 +618,10 @@ impl<'m> Session<'m> {
         let has_all_left = !self.core.book.lock().moved.is_empty() && self.is_empty();
         let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
         let is_repeated = self.core.was_closed();
-        if let Some(answers) = engine.sessions().end_everywhere(&self.core, false)? {
+        let recorded = self.record_close();
+        let answers = engine.sessions().end_everywhere(&self.core, false);
+        recorded?;
+        if let Some(answers) = answers?.filter(|_| self.span.is_none()) {
             self.wait_for(answers, false, wait).await?;
         }
         confirmed
@@ -543,6 +645,7 @@ impl<'m> Session<'m> {
             unwinding: this.unwinding,
             slot: this.slot,
             is_by_id: this.is_by_id,
+            span: this.span.take(),
         }
     }
 }

@@ -3,7 +3,6 @@
 //! - this file: [`Transaction`], with its options, keep-alive, restart, prepare and commit
 //! - `keys.rs`, `space.rs`: its locks on keys, and on positions and ranges
 //! - `savepoint.rs`, `handle.rs`, `resume.rs`: savepoints; other threads; restores
-//! - `part.rs`, `part_lock.rs`: on a node, calls by id
 //! - `moved.rs`, `checks.rs`: on a node, locks that have left
 //! - `request.rs`: the state machine of one request
 //! - `state.rs`: how a lock is added, checked and released
@@ -14,8 +13,6 @@ mod handle;
 mod keys;
 mod list;
 mod moved;
-mod part;
-mod part_lock;
 mod request;
 mod resume;
 mod savepoint;
@@ -28,10 +25,11 @@ use std::time::Duration;
 
 pub use self::handle::TransactionHandle;
 pub use self::keys::TransactionLock;
+pub(crate) use self::keys::as_timeout;
 use self::list::Lock;
-pub use self::part::{Confirmation, TransactionPart};
-pub use self::part_lock::PartLock;
+pub(crate) use self::request::{InSpace, enter_request};
 pub use self::savepoint::Savepoint;
+pub(crate) use self::space::Shape;
 pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
 use super::engine_ref::EngineRef;
@@ -147,7 +145,8 @@ pub struct Transaction<'m> {
 }
 
 /// The key of a lock of any kind that a transaction may have, whose names are in that slot.
-fn key_in(engine: &Engine, slot: Option<u32>, named: &impl ToKey) -> Key {
+#[inline]
+pub(crate) fn key_in(engine: &Engine, slot: Option<u32>, named: &impl ToKey) -> Key {
     match named.to_key(&engine.seed) {
         key if named.is_key_identity() && key.space_of_lock().is_some() => key,
         _ => Key::of_name(named, slot, &engine.seed),

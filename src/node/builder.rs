@@ -1,5 +1,6 @@
 //! The options of a node.
 
+use super::holders::Holders;
 use super::{Node, Routing};
 use crate::error::BuildError;
 use crate::manager::Builder;
@@ -169,13 +170,12 @@ impl NodeBuilder {
             routes = routes.and_then(Routes::indexing_shards);
         }
         let routes = routes.ok_or(BuildError::OutOfMemory)?;
+        let terms = (self.has_term, self.has_shard_terms);
+        let locks = self.locks.build_for_node(seed, routes, terms)?;
         Ok(Node {
             fingerprint: seed.derive(&identity.concat()).get(),
-            locks: self.locks.build_for_node(
-                seed,
-                routes,
-                (self.has_term, self.has_shard_terms),
-            )?,
+            holders: Holders::attach(locks.engine(), self.routing),
+            locks,
             routing: self.routing,
             name: self.cluster.into(),
             is_managed: false,

@@ -1,10 +1,15 @@
 //! The methods of a node for transactions and sessions whose coordinator is on another machine.
 
+pub(crate) mod confirmation;
+pub(crate) mod lock;
+pub(crate) mod part;
+
 use std::time::Duration;
 
+use self::part::TransactionPart;
 use super::Node;
 use crate::error::AcquireError;
-use crate::manager::{Session, TransactionPart};
+use crate::manager::Session;
 use crate::types::HolderId;
 
 /// # Holders by id
@@ -14,7 +19,7 @@ impl Node {
     /// It costs nothing. The first lock begins the part, and sets its TTL. [`TransactionPart`] has
     /// the rules and an example.
     pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'_> {
-        TransactionPart::new(self.locks.engine(), id, ttl, None)
+        TransactionPart::new(self.locks.engine(), &self.holders, id, ttl, None)
     }
 
     /// Returns the session with that id, and opens it with `ttl` if this node does not know it.

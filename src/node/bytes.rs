@@ -15,12 +15,26 @@
 //! A *frame* is a magic of 8 bytes, the format as a `u32`, the content, and SipHash-2-4 of all that
 //! under a key of zeros, as a `u64`.
 //!
+//! # Compact frames
+//!
+//! The checksum is XXH3 with 64 bits, and these parts are shorter:
+//!
+//! | part | form |
+//! |---|---|
+//! | a `u64`, unless it is a hash | LEB128: seven bits in each byte, the lowest first |
+//! | mode | without the permits, unless it is a permit |
+//! | string | two `u8`, and a string of the bytes in between |
+//!
+//! The two say how many first and last bytes it shares with the string before.
+//!
 //! The checksum detects torn writes and corruption. It is no signature, so the content is checked
 //! as well.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use siphasher::sip::SipHasher24;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::ShardError;
 use crate::engine::ticks::nanos;
@@ -44,32 +58,70 @@ pub(super) fn index_of(mode: Mode) -> u8 {
         .count() as u8
 }
 
-fn checksum(bytes: &[u8]) -> [u8; 8] {
-    SipHasher24::new().hash(bytes).to_le_bytes()
+/// A kind of frame.
+#[derive(Clone, Copy)]
+pub(super) struct Frame {
+    pub(super) magic: [u8; 8],
+    /// The newest format.
+    pub(super) known: u32,
+    /// The first format that is compact.
+    pub(super) compact_from: u32,
 }
 
-pub(super) struct Writer(Vec<u8>);
+fn checksum(bytes: &[u8], is_compact: bool) -> [u8; 8] {
+    if is_compact {
+        xxh3_64(bytes).to_le_bytes()
+    } else {
+        SipHasher24::new().hash(bytes).to_le_bytes()
+    }
+}
+
+/// The number of equal first bytes, up to the most that a `u8` can say.
+fn shared<'b>(one: impl Iterator<Item = &'b u8>, other: impl Iterator<Item = &'b u8>) -> usize {
+    let pairs = one.zip(other).take(u8::MAX.into());
+    pairs.take_while(|(one, other)| one == other).count()
+}
+
+pub(super) struct Writer {
+    bytes: Vec<u8>,
+    pub(super) is_compact: bool,
+    /// In a compact frame: the last string.
+    last: Vec<u8>,
+}
 
 impl Writer {
     /// Begins a frame.
-    pub(super) fn new(magic: [u8; 8], format: u32, capacity: usize) -> Self {
-        let mut out = Self(Vec::with_capacity(capacity));
-        out.put(magic);
+    pub(super) fn new(frame: Frame, format: u32, capacity: usize) -> Self {
+        let mut out = Self {
+            bytes: Vec::with_capacity(capacity),
+            is_compact: format >= frame.compact_from,
+            last: vec![],
+        };
+        out.put(frame.magic);
         out.put(format.to_le_bytes());
         out
     }
 
     pub(super) fn finish(mut self) -> Vec<u8> {
-        self.put(checksum(&self.0));
-        self.0
+        self.put(checksum(&self.bytes, self.is_compact));
+        self.bytes
     }
 
+    #[inline]
     pub(super) fn put<const N: usize>(&mut self, bytes: [u8; N]) {
-        self.0.extend_from_slice(&bytes);
+        self.bytes.extend_from_slice(&bytes);
     }
 
-    pub(super) fn number(&mut self, number: u64) {
-        self.put(number.to_le_bytes());
+    #[inline]
+    pub(super) fn number(&mut self, mut number: u64) {
+        if !self.is_compact {
+            return self.put(number.to_le_bytes());
+        }
+        while number >= 0x80 {
+            self.bytes.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.bytes.push(number as u8);
     }
 
     pub(super) fn key(&mut self, key: Key) {
@@ -77,11 +129,20 @@ impl Writer {
     }
 
     pub(super) fn string(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
-        self.0.extend_from_slice(bytes);
+        let mut rest = bytes;
+        if self.is_compact {
+            let first = shared(bytes.iter(), self.last.iter());
+            let last = shared(bytes[first..].iter().rev(), self.last[first..].iter().rev());
+            rest = &bytes[first..bytes.len() - last];
+            self.put([first as u8, last as u8]);
+            self.last.clear();
+            self.last.extend_from_slice(bytes);
+        }
+        self.number(rest.len() as u64);
+        self.bytes.extend_from_slice(rest);
     }
 
-    pub(super) fn list<T>(&mut self, items: &[T], write: impl Fn(&mut Self, &T)) {
+    pub(super) fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Self, &T)) {
         self.number(items.len() as u64);
         for item in items {
             write(self, item);
@@ -123,50 +184,77 @@ impl Writer {
     /// `flags` are added to its index.
     pub(super) fn mode(&mut self, mode: Mode, flags: u8) {
         self.put([index_of(mode) + flags]);
-        self.put(match mode {
-            Mode::Permit { of } => of.to_le_bytes(),
-            _ => [0; 4],
-        });
+        match mode {
+            Mode::Permit { of } => self.put(of.to_le_bytes()),
+            _ if self.is_compact => {}
+            _ => self.put([0; 4]),
+        }
     }
 }
 
 /// Each method returns `None` if the bytes end, or are not of that form.
-pub(super) struct Reader<'b>(&'b [u8]);
+pub(super) struct Reader<'b> {
+    bytes: &'b [u8],
+    pub(super) is_compact: bool,
+    /// In a compact frame: the last string.
+    last: Vec<u8>,
+}
 
 impl<'b> Reader<'b> {
     /// Checks a frame, and returns its format and a reader of its content.
-    pub(super) fn new(
-        bytes: &'b [u8],
-        magic: [u8; 8],
-        known: u32,
-    ) -> Result<(u32, Self), ShardError> {
-        let rest = bytes.strip_prefix(&magic).ok_or(ShardError::NotAnExport)?;
+    pub(super) fn new(bytes: &'b [u8], frame: Frame) -> Result<(u32, Self), ShardError> {
+        let rest = bytes.strip_prefix(&frame.magic);
+        let rest = rest.ok_or(ShardError::NotAnExport)?;
         let (format, rest) = rest.split_first_chunk().ok_or(ShardError::Damaged)?;
         // This comes first, since a later format may have another checksum.
-        let found = u32::from_le_bytes(*format);
+        let (found, known) = (u32::from_le_bytes(*format), frame.known);
         if !(1..=known).contains(&found) {
             return Err(ShardError::Format { found, known });
         }
+        let is_compact = found >= frame.compact_from;
         let (rest, sum) = rest.split_last_chunk().ok_or(ShardError::Damaged)?;
-        if checksum(&bytes[..bytes.len() - size_of_val(sum)]) != *sum {
+        if checksum(&bytes[..bytes.len() - size_of_val(sum)], is_compact) != *sum {
             return Err(ShardError::Damaged);
         }
-        Ok((found, Self(rest)))
+        let reader = Self {
+            bytes: rest,
+            is_compact,
+            last: vec![],
+        };
+        Ok((found, reader))
     }
 
     /// The number of bytes that are left.
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
     }
 
     pub(super) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (bytes, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
+        let (bytes, rest) = self.bytes.split_first_chunk()?;
+        self.bytes = rest;
         Some(*bytes)
     }
 
-    pub(super) fn number(&mut self) -> Option<u64> {
+    /// A `u64` of eight bytes in each frame.
+    pub(super) fn hash(&mut self) -> Option<u64> {
         self.take().map(u64::from_le_bytes)
+    }
+
+    pub(super) fn number(&mut self) -> Option<u64> {
+        if !self.is_compact {
+            return self.hash();
+        }
+        let mut number = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            let [byte] = self.take()?;
+            let bits = u64::from(byte & 0x7f);
+            (bits << shift >> shift == bits).then_some(())?;
+            number |= bits << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
     }
 
     pub(super) fn small(&mut self) -> Option<u32> {
@@ -177,13 +265,25 @@ impl<'b> Reader<'b> {
         self.take().map(u128::from_le_bytes).map(Key::from_raw)
     }
 
-    pub(super) fn string(&mut self) -> Option<&'b [u8]> {
+    pub(super) fn string(&mut self) -> Option<Cow<'b, [u8]>> {
+        let shared = self.is_compact.then(|| self.take::<2>());
         let length = usize::try_from(self.number()?).ok()?;
-        self.0.split_off(..length)
+        let rest = self.bytes.split_off(..length)?;
+        let Some(shared) = shared else {
+            return Some(Cow::Borrowed(rest));
+        };
+        let [first, last] = shared?.map(usize::from);
+        let (start, end) = (self.last.get(..first)?, self.last.len().checked_sub(last)?);
+        let string = [start, rest, &self.last[end..]].concat();
+        self.last.clone_from(&string);
+        Some(Cow::Owned(string))
     }
 
     /// Does not allocate by the stored length: each item has to be there.
-    pub(super) fn list<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+    pub(super) fn list<T>(
+        &mut self,
+        mut read: impl FnMut(&mut Self) -> Option<T>,
+    ) -> Option<Vec<T>> {
         (0..self.number()?).map(|_| read(self)).collect()
     }
 
@@ -228,12 +328,17 @@ impl<'b> Reader<'b> {
     }
 
     pub(super) fn steps(&mut self) -> Option<Steps> {
-        self.list(|reader| Some((reader.number()?, reader.mode()?)))
+        let count = self.number()?;
+        let step = |_| Some((self.number()?, self.mode()?));
+        (0..count).map(step).collect()
     }
 
     /// The rest of a mode whose index was read.
     pub(super) fn mode_at(&mut self, index: u8) -> Option<Mode> {
-        match (MODES.get(usize::from(index))?, self.small()?) {
+        let mode = MODES.get(usize::from(index))?;
+        let has_permits = !self.is_compact || matches!(mode, Mode::Permit { .. });
+        let permits = if has_permits { self.small()? } else { 0 };
+        match (mode, permits) {
             (Mode::Permit { .. }, of) => Some(Mode::Permit { of }),
             (&mode, 0) => Some(mode),
             _ => None,

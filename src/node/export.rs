@@ -38,15 +38,18 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::bytes::{MODES, Reader, Writer, index_of};
+use super::bytes::{Frame, MODES, Reader, Writer, index_of};
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
-use crate::engine::{Exported, Holders, Receipt, SavedSession, SavedTransaction};
+use crate::engine::{Ends, Exported, Holders, Receipt, SavedSession, SavedTransaction};
 use crate::queue::{Numbered, Numbering, Phase};
 use crate::types::Key;
 
-const MAGIC: [u8; 8] = *b"tenureSX";
-const FORMAT: u32 = 3;
+const FRAME: Frame = Frame {
+    magic: *b"tenureSX",
+    known: 3,
+    compact_from: u32::MAX,
+};
 /// The length of an entry without options.
 const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
@@ -120,7 +123,7 @@ impl Export {
             holders,
         } = &self.shard;
         let format = self.format();
-        let mut out = Writer::new(MAGIC, format, 256 + PLAIN_BYTES * content.leases.len());
+        let mut out = Writer::new(FRAME, format, 256 + PLAIN_BYTES * content.leases.len());
         out.put(self.fingerprint.to_le_bytes());
         out.span(span);
         out.number(epochs.0);
@@ -162,7 +165,7 @@ impl Export {
     /// [`Damaged`](ShardError::Damaged) or [`Malformed`](ShardError::Malformed) if `to_bytes` did
     /// not write these bytes, or they have changed since.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ShardError> {
-        let (format, mut reader) = Reader::new(bytes, MAGIC, FORMAT)?;
+        let (format, mut reader) = Reader::new(bytes, FRAME)?;
         let export = reader.export(format);
         let export = export.filter(|export| reader.len() == 0 && export.format() == format);
         let export =
@@ -301,7 +304,11 @@ impl Writer {
         self.number(entry.owner);
         self.number(entry.token);
         self.mode(entry.mode, u8::from(was_transferred) * TRANSFERRED);
-        self.put(entry.entries.to_le_bytes());
+        if self.is_compact {
+            self.number(entry.entries.into());
+        } else {
+            self.put(entry.entries.to_le_bytes());
+        }
         self.number(entry.remaining);
         self.option(entry.terms, |out, options| {
             out.number(options.lock_delay);
@@ -367,6 +374,7 @@ impl Reader<'_> {
 
     fn holders(&mut self) -> Option<Holders> {
         Some(Holders {
+            ends: Ends::default(),
             labels: self.list(Self::name)?,
             transactions: self.list(Self::transaction)?,
             sessions: self.list(|reader| {
@@ -447,7 +455,11 @@ impl Reader<'_> {
             owner,
             token,
             mode,
-            entries: self.small()?,
+            entries: if self.is_compact {
+                self.number()?.try_into().ok()?
+            } else {
+                self.small()?
+            },
             remaining: self.number()?,
             terms: self.option(Self::options)?,
         };
@@ -456,8 +468,8 @@ impl Reader<'_> {
 
     pub(super) fn bounds(&mut self) -> Option<Bounds> {
         Some(Bounds {
-            start: self.string()?.to_vec(),
-            end: self.option(Self::string)?.map(<[u8]>::to_vec),
+            start: self.string()?.into(),
+            end: self.option(Self::string)?.map(Into::into),
         })
     }
 

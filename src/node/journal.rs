@@ -13,9 +13,10 @@ use std::time::Duration;
 pub use self::next::NextDelta;
 pub use self::raft::RaftEpochs;
 use super::{Node, NotServed, ShardError, ShardState, Span};
-use crate::engine::journal::{Delta, Edges, JournalHandler, Log};
+use crate::engine::journal::{Delta, Edges, FORMAT, JournalHandler, Log};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
+use crate::sync::Mutex;
 use crate::table::Wide;
 use crate::types::{FencingToken, ToKey};
 
@@ -71,6 +72,8 @@ pub struct Journal(Arc<Handle>);
 struct Handle {
     node: Node,
     log: Arc<Log>,
+    /// The last delta that it has cut, with its bytes. The leader need not read these again.
+    last_cut: Mutex<Option<(Vec<u8>, Delta)>>,
 }
 
 impl Drop for Handle {
@@ -109,6 +112,7 @@ impl Journal {
         Self(Arc::new(Handle {
             node: node.clone(),
             log: Log::new(TIMEOUT),
+            last_cut: Mutex::new(None),
         }))
     }
 
@@ -164,6 +168,14 @@ impl Journal {
     }
 
     fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
+        let own = self.0.last_cut.lock().take_if(|(own, _)| own == bytes);
+        if let Some((_, delta)) = own {
+            debug_assert_eq!(
+                format::read(self.0.node.fingerprint, bytes).as_ref(),
+                Ok(&delta)
+            );
+            return Ok(delta);
+        }
         let delta = format::read(self.0.node.fingerprint, bytes)?;
         for section in &delta.sections {
             self.handler().check(section)?;
@@ -214,7 +226,9 @@ impl Journal {
     #[must_use = "no further delta comes until this one is applied"]
     pub fn cut(&self) -> Option<Vec<u8>> {
         let delta = self.handler().cut(&self.0.log)?;
-        Some(format::write(self.0.node.fingerprint, &delta))
+        let bytes = format::write(self.0.node.fingerprint, &delta);
+        *self.0.last_cut.lock() = Some((bytes.clone(), delta));
+        Some(bytes)
     }
 
     /// Waits until [`cut`](Self::cut) has a delta. Await the result, or call its `wait`.
@@ -305,6 +319,35 @@ impl Journal {
         let span = span.into();
         self.0.node.handler().hand_over(&self.0.log, &span)?;
         Ok(self.0.node.flush(span))
+    }
+
+    /// Returns the format in which this journal writes deltas and snapshots.
+    ///
+    /// It reads all formats. A new log gets the newest one. Any other keeps that of its entries,
+    /// since a replica of an earlier release may have to read them.
+    #[must_use]
+    pub fn format(&self) -> u32 {
+        self.0.log.format()
+    }
+
+    /// Sets the format in which this journal writes: 1 is that of release 0.2.0, and 2 takes a
+    /// quarter of its bytes for a transaction by id.
+    ///
+    /// Raise it when all replicas run this release. The first delta in that format raises it for
+    /// all of them, and it never goes back. Ask for 1 only for a new log with a replica of 0.2.0.
+    ///
+    /// # Errors
+    ///
+    /// [`Format`](ShardError::Format) if this release has no such format.
+    pub fn set_format(&self, format: u32) -> Result<(), ShardError> {
+        if !(1..=FORMAT).contains(&format) {
+            return Err(ShardError::Format {
+                found: format,
+                known: FORMAT,
+            });
+        }
+        self.0.log.choose_format(format);
+        Ok(())
     }
 
     /// Sets after how long without a commit a wait fails with [`Stalled`](DurableError::Stalled),

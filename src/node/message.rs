@@ -15,11 +15,14 @@
 //! - or no answer yet: 4
 
 use super::ShardError;
-use super::bytes::{Reader, Writer};
+use super::bytes::{Frame, Reader, Writer};
 use crate::engine::{Call, Failure, Member, Op, Verdict};
 
-const MAGIC: [u8; 8] = *b"tenureFW";
-const FORMAT: u32 = 1;
+const FRAME: Frame = Frame {
+    magic: *b"tenureFW",
+    known: 1,
+    compact_from: u32::MAX,
+};
 
 pub(super) enum Message {
     Call(Call),
@@ -28,7 +31,7 @@ pub(super) enum Message {
 }
 
 fn begin(fingerprint: u128, origin: u64, number: u64) -> Writer {
-    let mut out = Writer::new(MAGIC, FORMAT, 160);
+    let mut out = Writer::new(FRAME, FRAME.known, 160);
     out.put(fingerprint.to_le_bytes());
     out.number(origin);
     out.number(number);
@@ -74,7 +77,7 @@ pub(super) fn write_answer(fingerprint: u128, call: &Call, verdict: &Verdict) ->
 
 pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Message, ShardError> {
     let bad = |reason| ShardError::BadMessage { reason };
-    let (_, mut reader) = Reader::new(bytes, MAGIC, FORMAT).map_err(|error| match error {
+    let (_, mut reader) = Reader::new(bytes, FRAME).map_err(|error| match error {
         ShardError::Format { .. } => bad("it is of a later version: upgrade this node"),
         ShardError::Damaged => bad("it was cut off or changed on its way"),
         _ => bad("pass only the bytes of a `Forwarded`, or those that `receive` has returned"),
@@ -148,7 +151,7 @@ impl Reader<'_> {
                     origin,
                     number,
                     lock: self.lock()?,
-                    position: self.string()?.to_vec(),
+                    position: self.string()?.into(),
                     op: self.op()?,
                     member: self.member()?,
                     steps: self.steps()?,
@@ -160,7 +163,7 @@ impl Reader<'_> {
             [4] => return Some(Message::Answer(origin, number, Verdict::Later)),
             _ => return None,
         };
-        let next = self.option(Self::string)?.map(<[u8]>::to_vec);
+        let next = self.option(Self::string)?.map(Into::into);
         let stamp = self.option(|reader| Some((reader.number()?, reader.number()?)))?;
         Some(Message::Answer(
             origin,

@@ -3,11 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::part::TransactionPart;
 use super::{Node, NotServed, Routing, Served, ShardInfo, ShardStats, Span};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
-use crate::manager::{
-    Acquire, AcquireAll, Durable, Lease, Lost, Session, Space, Transaction, TransactionPart,
-};
+use crate::manager::{Acquire, AcquireAll, Durable, Lease, Lost, Session, Space, Transaction};
 use crate::routing::SlotGate;
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -207,7 +206,7 @@ impl<'n> Shard<'n> {
     /// Like [`Node::transaction_by_id`]. Under [`Routing::Caller`], its names are those of this
     /// slot.
     pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'n> {
-        TransactionPart::new(self.node.engine(), id, ttl, self.slot())
+        TransactionPart::new(self.node.engine(), &self.node.holders, id, ttl, self.slot())
     }
 
     /// Like [`Node::session_by_id`]. Under [`Routing::Caller`], its names are those of this slot.

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
-pub(crate) use self::numbering::{Numbered, Numbering};
+pub(crate) use self::numbering::{Lead, Numbered, Numbering};
 use super::entries::{Entries, Entry};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, FIRST_ENTRY, MAX_ENTRIES, UNKNOWN_TIME};
+use crate::table::{BY_TOKEN, FIRST_ENTRY, UNKNOWN_TIME};
 use crate::types::{KINDS, Loss, Mode, are_compatible};
 
 /// From this many leases on, an index finds what is due. Fewer are searched one by one.
@@ -41,8 +41,9 @@ pub(crate) struct Holder {
     pub(crate) session: Option<Arc<SessionCore>>,
     entries: Entries,
     next_number: u64,
-    /// See [`skip_numbers`](Self::skip_numbers).
-    has_skipped: bool,
+    /// The end of the numbers that this node may give out. 0 before
+    /// [`skip_numbers`](Self::skip_numbers).
+    numbers_end: u64,
     /// The tokens of the entries that were there when another one upgraded the lease, by their
     /// numbers.
     former: BTreeMap<u64, u64>,
@@ -84,7 +85,7 @@ impl Holder {
             session: None,
             entries: Entries::One(FIRST_ENTRY, entry),
             next_number: FIRST_ENTRY + 1,
-            has_skipped: false,
+            numbers_end: 0,
             former: BTreeMap::new(),
             delayed_until: 0,
             watches: vec![],
@@ -191,9 +192,9 @@ impl Holder {
         self.entries.count(now)
     }
 
-    /// Whether the lease may be entered once more.
+    /// Whether the lease may be entered once more, after [`skip_numbers`](Self::skip_numbers).
     pub(crate) fn has_capacity(&self) -> bool {
-        self.entries.has_capacity() && self.next_number + 2 < MAX_ENTRIES
+        self.entries.has_capacity() && self.next_number + 2 < self.numbers_end
     }
 
     /// The entry with that number, if its guard is still good; see `entries.rs`.

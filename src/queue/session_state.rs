@@ -62,9 +62,13 @@ pub(crate) struct Book {
     pub(crate) moved: BTreeSet<(Key, u64)>,
     /// Its id in the cluster, together with its owner, if it has one.
     pub(crate) number: Option<u64>,
-    /// The spans that shards had when their journals read a lease of it, or took it over
-    /// (`engine/journal/notes.rs`).
-    pub(crate) journaled: BTreeSet<Span>,
+    /// It was opened by its id, and has no guard on this node.
+    pub(crate) is_by_id: bool,
+    /// The tick at which its coordinator has closed it, if it had expired before.
+    pub(crate) closed_late: Option<u64>,
+    /// The spans that shards had when it got a record there, or when their journals read a lease
+    /// of it (`engine/journal/notes.rs`).
+    pub(crate) spans: BTreeSet<Span>,
 }
 
 impl Book {

@@ -20,15 +20,20 @@
 //!   the same way, one of the two takes the waiter out.
 //! - *A commit* against *an abort*. The commit ends the transaction here before it releases a lock.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
 use std::sync::Weak;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
+use smallvec::SmallVec;
 
-use super::{LockName, Part, Waiter};
+use super::{LockName, Waiter};
 use crate::sync::{Arc, Mutex};
-use crate::types::{Key, OwnerId};
+use crate::types::{HolderId, Key, Mode, OwnerId};
+
+/// The steps at which a lock was asked for by id, each with its mode.
+pub(crate) type Steps = SmallVec<[(u64, Mode); 1]>;
 
 /// See the head of this file.
 #[derive(Debug)]
@@ -38,8 +43,6 @@ pub(crate) struct TransactionCore {
     pub(crate) owner: u64,
     pub(crate) ttl: Duration,
     pub(crate) state: Mutex<Published>,
-    /// Held throughout a call by id, an export and an import. It comes before the locks of queues.
-    pub(crate) calls: Mutex<()>,
 }
 
 /// See the head of this file.
@@ -53,6 +56,21 @@ pub(crate) enum Phase {
     Ended,
 }
 
+impl Phase {
+    /// The one that counts if two shards have the same transaction. A wound spares one that is
+    /// prepared.
+    pub(crate) fn later(self, other: Self) -> Self {
+        let rank = |phase: &Self| match phase {
+            Self::Active => 0,
+            Self::Aborted(Some(_)) => 1,
+            Self::Prepared => 2,
+            Self::Ended => 3,
+            Self::Aborted(None) => 4,
+        };
+        std::cmp::max_by_key(self, other, rank)
+    }
+}
+
 /// The state that a transaction shares with other threads.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -60,8 +78,14 @@ pub(crate) struct Published {
     pub(crate) phase: Phase,
     /// Its id in the cluster, together with its owner. A restart changes it.
     pub(crate) number: u64,
-    /// Set if it has no guard on this node.
-    pub(crate) part: Option<Box<Part>>,
+    /// It has no guard on this node, and its locks are in records (`node/holders.rs`).
+    pub(crate) is_by_id: bool,
+    /// One of its records has come with the lock of a guard.
+    pub(crate) has_guard_elsewhere: bool,
+    /// The steps that its coordinator has rolled back.
+    pub(crate) undone: Undone,
+    /// Its records are kept up to this tick, or for as long as one has a lock.
+    pub(crate) kept_until: u64,
     /// The tokens of its locks. All are here while it waits, and always if other threads may keep
     /// it alive or abort it.
     pub(crate) locks: HashMap<Key, u64, RandomState>,
@@ -96,7 +120,65 @@ pub(crate) struct Published {
     pub(crate) timer: Option<u32>,
 }
 
+/// Ranges of steps: ends by starts. No two meet.
+#[derive(Debug, Default)]
+pub(crate) struct Undone(BTreeMap<u64, u64>);
+
+impl Undone {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn contains(&self, step: u64) -> bool {
+        let before = || self.0.range(..=step).next_back();
+        !self.is_empty() && before().is_some_and(|(_, &end)| step < end)
+    }
+
+    #[inline]
+    pub(crate) fn to_vec(&self) -> Vec<Range<u64>> {
+        if self.is_empty() {
+            return vec![];
+        }
+        self.0.iter().map(|(&start, &end)| start..end).collect()
+    }
+
+    /// False if it had all of these steps.
+    pub(crate) fn insert(&mut self, mut steps: Range<u64>) -> bool {
+        let before = self.0.range(..=steps.start).next_back();
+        if steps.is_empty() || before.is_some_and(|(_, &end)| steps.end <= end) {
+            return false;
+        }
+        while let Some((&start, &end)) = self.0.range(..=steps.end).next_back()
+            && end >= steps.start
+        {
+            self.0.remove(&start);
+            steps = start.min(steps.start)..end.max(steps.end);
+        }
+        self.0.insert(steps.start, steps.end);
+        true
+    }
+}
+
+impl Published {
+    pub(crate) fn lists(&self, (key, token): LockName) -> bool {
+        self.locks.get(&key) == Some(&token)
+    }
+
+    pub(crate) fn unlist(&mut self, lock: LockName) {
+        if !self.locks.is_empty() && self.lists(lock) {
+            self.locks.remove(&lock.0);
+        }
+    }
+}
+
 impl TransactionCore {
+    /// Its id in the cluster, by its locked state.
+    pub(crate) fn id_in(&self, state: &Published) -> HolderId {
+        HolderId::new(self.owner, state.number)
+    }
+
     pub(crate) fn token_of(&self, key: Key) -> Option<u64> {
         self.state.lock().locks.get(&key).copied()
     }

@@ -55,8 +55,10 @@ impl<L: Layout> Table<L> {
             }
             (Checks::All(given), Some(routes)) => {
                 let gate = self.gate_for(routes, local, (ask.key, given), counter);
-                gate.token(counter)
-                    .or_else(|| self.pass_journal(local, (ask, gate), counter))?
+                gate.token(counter).or_else(|| match local.recorded {
+                    Some(key) if key == ask.key => gate.noting().token(counter),
+                    _ => self.pass_journal(local, (ask, gate), counter),
+                })?
             }
         };
         if token < ask.at_least {

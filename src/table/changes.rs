@@ -9,6 +9,7 @@
 //! - A release by the word of its grant (rule G) notes nothing.
 //! - Any other change notes its key in the thread's list afterwards, under a mutex that only the
 //!   collector shares. The collector keeps the note.
+//! - A call by id notes its key in the records of its shard instead (`node/holders/cut.rs`).
 //!
 //! So a lease that begins and ends between two cuts costs a few stores and one load of its bucket.
 //!
@@ -99,7 +100,7 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     fn note_change_slow(&self, local: &mut Local, key: Key) {
         // Only a shard without a journal has a fast gate that is open.
-        let routes = self.routes.as_ref();
+        let routes = self.routes.as_ref().filter(|_| local.recorded != Some(key));
         if routes.is_some_and(|routes| !routes.fast_gate(key).load().is_open()) {
             self.note_slow(local, key);
         }

@@ -321,6 +321,8 @@ pub(crate) struct Local {
     pub(super) ranges: LastIndex,
     /// The keys that it has changed in shards with a journal (rule O).
     pub(super) notes: Option<Arc<Notes>>,
+    /// The key whose change the thread notes in a record, and so not here.
+    pub(crate) recorded: Option<Key>,
     /// There are so many notes that they have to be collected now.
     pub(crate) has_many_notes: bool,
 
@@ -409,6 +411,7 @@ impl Local {
             is_limited: false,
             ranges: LastIndex::default(),
             notes: None,
+            recorded: None,
             has_many_notes: false,
 
             last: LastStamp::default(),

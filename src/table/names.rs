@@ -41,8 +41,7 @@ use super::ask::Given;
 use super::bucket::{DONE, FROZEN, UNINIT};
 use super::layout::Layout;
 use super::local::{Local, UNKNOWN_TIME};
-use super::pins::Pin;
-use super::pins::Pins;
+use super::pins::{Held, Pin, Pins};
 use super::{Checks, Table, WALK_CHECK};
 use crate::routing::{KeyNames, Router, Routes};
 use crate::types::Key;
@@ -308,12 +307,22 @@ impl<L: Layout> Table<L> {
         let names = self.names_of(key)?;
         let pin = |name: &[u8]| {
             let stays = !Labels::<L>::fits(name);
-            names.pins.pin(key, (name, stays), |key| self.has_cell(key))
+            Pin::new(
+                names
+                    .pins
+                    .pin(key, (&name, stays), |key| self.has_cell(key)),
+            )
         };
         match bytes {
             Some(bytes) => Some(pin(bytes)),
             None => self.with_name(key, pin),
         }
+    }
+
+    /// The same for a name that the caller shares.
+    pub(crate) fn hold_name(&self, key: Key, name: &Arc<[u8]>) -> Option<Held> {
+        let (pins, stays) = (&self.names_of(key)?.pins, !Labels::<L>::fits(name));
+        Some(pins.pin(key, (name, stays), |key| self.has_cell(key)))
     }
 
     fn has_cell(&self, key: Key) -> bool {

@@ -74,13 +74,18 @@ struct Name {
 #[derive(Clone, Debug)]
 pub(crate) struct Pin(Arc<Held>);
 
-struct Held {
+/// The same without clones, and without an allocation.
+pub(crate) struct Held {
     stripe: Shared,
     key: Key,
     is_collision: bool,
 }
 
 impl Pin {
+    pub(super) fn new(held: Held) -> Self {
+        Self(Arc::new(held))
+    }
+
     pub(super) fn erased(self) -> Arc<dyn Any + Send + Sync> {
         self.0
     }
@@ -126,25 +131,25 @@ impl Pins {
     pub(super) fn pin(
         &self,
         key: Key,
-        (bytes, is_long): (&[u8], bool),
+        (bytes, is_long): (&(impl AsRef<[u8]> + Clone + Into<Arc<[u8]>>), bool),
         has_cell: impl Fn(Key) -> bool,
-    ) -> Pin {
+    ) -> Held {
         let shared = self.stripe(key);
         let mut stripe = shared.lock();
         if is_long && !stripe.by_key.contains_key(&key) {
             stripe.check_long(CHECKED, has_cell);
             stripe.long.push_back(key);
         }
-        let name = stripe.name(key, bytes, is_long);
-        let is_collision = *name.bytes != *bytes;
+        let name = stripe.name(key, || bytes.clone().into(), is_long);
+        let is_collision = *name.bytes != *bytes.as_ref();
         name.pins += 1;
         name.collisions += u32::from(is_collision);
         drop(stripe);
-        Pin(Arc::new(Held {
+        Held {
             stripe: Arc::clone(shared),
             key,
             is_collision,
-        }))
+        }
     }
 
     /// Keeps the name of a lease that is being lost, in place of the oldest such name. It fits into
@@ -155,7 +160,7 @@ impl Pins {
         if stripe.lost.back() == Some(&key) {
             return;
         }
-        stripe.name(key, bytes, false).pins += 1;
+        stripe.name(key, || bytes.into(), false).pins += 1;
         if stripe.lost.len() == LOST
             && let Some(oldest) = stripe.lost.pop_front()
         {
@@ -228,9 +233,9 @@ impl Pins {
 
 impl Stripe {
     /// The key's name, which is `bytes` if it has none yet. The caller adds a reason to keep it.
-    fn name(&mut self, key: Key, bytes: &[u8], is_long: bool) -> &mut Name {
+    fn name(&mut self, key: Key, bytes: impl FnOnce() -> Arc<[u8]>, is_long: bool) -> &mut Name {
         self.by_key.entry(key).or_insert_with(|| Name {
-            bytes: bytes.into(),
+            bytes: bytes(),
             pins: 0,
             collisions: 0,
             kept_until: 0,

@@ -138,7 +138,7 @@ fn a_session_is_kept_and_closed_on_either_node_and_stays_closed() {
         session(1).try_acquire("b").unwrap().detach();
         assert_eq!(net.lens(), [0, 2, 0]);
         assert_eq!((session(at).close(), net.lens()), (Ok(()), [0; 3]));
-        assert_eq!(session(1 - at).close(), Ok(()));
+        assert_eq!(session(1).close(), Ok(()));
         net.hand_over(ALL, 1, 2);
         assert_eq!(session(2).keep_alive(), Err(SessionError::Over));
         assert!(session(2).try_acquire("a").is_err());
@@ -576,12 +576,12 @@ fn a_shard_takes_along_only_its_share_of_what_a_large_transaction_has_released()
         (0..10).flat_map(both).collect::<Vec<_>>()
     };
     let locks: Vec<_> = (0..64_u32).map(lock_shard).collect();
-    part(&net[0], 1).commit(locks.concat()).wait().unwrap();
     for shard in 0..63 {
         net[0]
             .split(shard, shard + 1..64, u64::from(shard) + 2)
             .unwrap();
     }
+    part(&net[0], 1).commit(locks.concat()).wait().unwrap();
     for (from, to, epoch) in [(0, 1, 100), (1, 2, 101)] {
         for (shard, locks) in (0..).zip(&locks) {
             net[from].freeze(shard).unwrap();

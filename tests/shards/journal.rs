@@ -34,7 +34,12 @@ impl Group {
     }
 
     fn on(net: Net, span: Span) -> Self {
+        Self::in_format(2, net, span)
+    }
+
+    fn in_format(format: u32, net: Net, span: Span) -> Self {
         let journals = [0, 1, 2].map(|at| Journal::new(&net[at]));
+        journals[0].set_format(format).unwrap();
         journals[0].lead(&span, 1).unwrap();
         let group = Self {
             net,

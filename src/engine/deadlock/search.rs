@@ -9,8 +9,11 @@
 //! | is a lock of a transaction that waits | that transaction's waiter |
 //! | any, with `deadlock_detection` | the waiters of its owner outside of transactions |
 //! | is not known as a transaction's, with `deadlock_detection` | all waiters of its owner |
+//! | has moved away from its guard, in the search for a *knot* | also the waiters of its owner's transactions |
 //!
 //! So a transaction has an identity of its own, and other acquisitions have that of their owner.
+//! But a guard is on one node. An owner that works on two has two guards, and only their owner
+//! shows that they belong together. That is a guess, so it counts only for a wait that lasts.
 //!
 //! A waiter also waits for all waiters before it in its queue. Those lead only to the holders of
 //! the same key, so the queue names these at once, and its length does not count. But an earlier
@@ -22,7 +25,7 @@ use std::collections::{HashMap, HashSet};
 use foldhash::fast::RandomState;
 
 use super::{Blocker, BlockerQuery, WaitHandler};
-use crate::queue::{HolderCache, Waiter};
+use crate::queue::{HolderCache, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
 
@@ -52,6 +55,8 @@ pub(super) struct Search<'e, L: Layout> {
     /// The numbers of the waiters in `steps`, except the first.
     seen: HashSet<u64, RandomState>,
     holders: HolderCache,
+    /// The last row of the table applies.
+    joins_guards: bool,
 }
 
 impl<'e, L: Layout> Search<'e, L> {
@@ -67,6 +72,7 @@ impl<'e, L: Layout> Search<'e, L> {
             steps: vec![first],
             seen: HashSet::default(),
             holders: HolderCache::default(),
+            joins_guards: false,
         }
     }
 
@@ -111,7 +117,10 @@ impl<'e, L: Layout> Search<'e, L> {
     /// A cycle through the first waiter among those that can never go on. A waiter is *stuck* if a
     /// lease that excludes it leads to a stuck one, or if all the permits that it waits for do.
     pub(super) fn find_knot(mut self) -> Option<Vec<Arc<Waiter>>> {
-        let first = self.steps[0].waiter.number();
+        let (start, time) = (&self.steps[0].waiter, &self.waits.engine.time);
+        let lasts = time.part(time.tick_of(start.since), start.request.plain.ttl, 3);
+        self.joins_guards = time.tick_of(time.now()) >= lasts;
+        let first = start.number();
         self.seen.insert(first);
         // By the number of a waiter: the waiters that exclude it, and those that each permit leads
         // to.
@@ -231,6 +240,14 @@ impl<'e, L: Layout> Search<'e, L> {
         if engine.detector.is_on() && !enters {
             next = engine.detector.owners.lock().of(owner);
             next.retain(|waiter| transaction.is_none() || waiter.request.work.is_none());
+        }
+        let has_left_guard = |core: &Arc<TransactionCore>| core.state.lock().has_guard_elsewhere;
+        if self.joins_guards
+            && owner != from.request.plain.owner
+            && transaction.as_ref().is_some_and(has_left_guard)
+        {
+            let others = engine.transactions.of_owner(owner);
+            next.extend(others.iter().filter_map(|core| core.waiter()));
         }
         next.extend(transaction.and_then(|core| core.waiter()));
         (behind, next)

@@ -27,7 +27,7 @@ impl<L: Layout> ForwardHandler<'_, L> {
     /// [`apply`](Self::apply), unless the call has a receipt.
     pub(super) fn apply_once(self, call: &Call) -> Option<Result<u64, Failure>> {
         match (call.op, call.member) {
-            // The part of a transaction with an id remembers its commit.
+            // The record of a transaction with an id remembers its commit.
             (Op::Release { .. }, _)
             | (Op::Commit, Member::Owner)
             | (Op::Weaken(_), Member::Guard(_)) => {}

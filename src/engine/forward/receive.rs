@@ -36,9 +36,8 @@ impl<L: Layout> ForwardHandler<'_, L> {
         };
         // It may have been upgraded by its id.
         let (key, token) = call.lock;
-        let newest = transactions
-            .known_part(id)
-            .and_then(|core| core.token_of(key));
+        let core = transactions.find_by_id(id, key);
+        let newest = core.and_then(|core| core.token_of(key));
         let _ = transactions.apply_to_lock((key, newest.unwrap_or(0).max(token)), call.op, None);
     }
 
@@ -126,9 +125,7 @@ impl<L: Layout> ForwardHandler<'_, L> {
             {
                 return None;
             }
-            Member::Transaction { id, ttl, age } => {
-                transactions.apply_to_part((id, ttl, age), call)
-            }
+            Member::Transaction { id, .. } => transactions.receive(id, call),
         };
         match result {
             Ok(until) => Some(Ok(until)),

@@ -8,34 +8,34 @@
 //! are its notes taken. So a delta never has a lock without the end of one that blocked it, or the
 //! end of a lock without the upgrade that has replaced it.
 //!
-//! A key may have got a new holder since the round took its notes. A call by id grants, *then*
-//! notes its transaction. The cut reads the keys, *then* waits for the calls under way, and looks
-//! into the inbox again. So if it has read that grant, it finds the note.
+//! The records of a shard come last (`records.rs`). They read each key again that a call by id has
+//! changed, while no such call runs. So a delta has a lock by id together with its record.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::delta::{Delta, Holder, Section, Start, Version};
+use super::delta::{Delta, FORMAT, Holder, HolderChange, Section, Start, Version};
 use super::image::{Image, of_key, range_within};
-use super::notes::{Core, Leaving};
+use super::notes::Core;
+use super::records::ShardCut;
 use super::row::{FullRow, Row};
-use super::spans::SpanMap;
-use super::{InFlight, JournalHandler, Led, Log, State};
-use crate::checkpoint::{Bounds, SavedRange};
+use super::{InFlight, JournalHandler, Led, Log, Pins, State};
+use crate::checkpoint::SavedRange;
+use crate::engine::End;
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
 use crate::queue::{LockName, SessionCore};
-use crate::routing::Span;
-use crate::sync::MODELLED;
+use crate::routing::{Span, SpanMap};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
+use crate::sync::{MODELLED, Ordering};
 use crate::table::Layout;
 use crate::types::Key;
 
 /// A cut reads no further shard, key or space once its sections take about this many bytes.
-const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
+pub(super) const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
 const HOLDER_SIZE: usize = 150;
@@ -53,17 +53,25 @@ pub(super) struct Round {
     keys: Vec<(Key, Vec<Core>)>,
     spaces: Vec<Key>,
     sessions: Vec<Arc<SessionCore>>,
-    leaving: Vec<Leaving>,
+    /// The shards whose records have notes.
+    records: Vec<Span>,
 }
 
 /// The state that a cut has read of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
-    /// Sorted, since a round reads its keys in order.
-    rows: Vec<(Key, Row)>,
-    ranges: BTreeMap<LockName, Option<SavedRange>>,
-    /// The holders that have or had one of these locks.
+    /// Sorted up to `sorted`, since a round reads its keys in order. The records add others, and
+    /// the last row of a key counts.
+    pub(super) rows: Vec<(Key, Row)>,
+    sorted: usize,
+    pub(super) ranges: BTreeMap<LockName, Option<SavedRange>>,
+    /// The sessions and the guards that have or had one of these locks.
     pub(super) holders: BTreeMap<Holder, Touched>,
+    /// The keys that the records have read, and whose other holders are not among these yet.
+    pub(super) unwatched: Vec<Key>,
+    /// Those of the records.
+    pub(super) changes: Vec<HolderChange>,
+    pub(super) ends: Vec<(u64, Arc<End>)>,
 }
 
 #[derive(Debug, Default)]
@@ -74,8 +82,8 @@ pub(super) struct Touched {
     pub(super) keys: Vec<Key>,
     /// The leases that a queue holds for a session.
     pub(super) leases: BTreeSet<LockName>,
-    /// Set if it is [leaving](Leaving).
-    pub(super) released: Option<Vec<(u64, Vec<Bounds>)>>,
+    /// The shard has a record of it.
+    pub(super) is_recorded: bool,
 }
 
 /// The readings of a cut, by shard.
@@ -90,7 +98,7 @@ impl Round {
         self.keys.is_empty()
             && self.spaces.is_empty()
             && self.sessions.is_empty()
-            && self.leaving.is_empty()
+            && self.records.is_empty()
     }
 }
 
@@ -103,25 +111,30 @@ impl Readings {
         });
         (reading, &mut self.size)
     }
-
-    fn add_leaving(&mut self, state: &State, leaving: &Leaving) {
-        for (span, _) in state.led.overlapping(&leaving.span) {
-            let (Reading { holders, .. }, size) = self.of(span.clone());
-            holders.entry(leaving.holder).or_default().released = Some(leaving.released.clone());
-            *size += HOLDER_SIZE + 16 * leaving.released.len();
-        }
-    }
 }
 
 impl Reading {
+    pub(super) fn row(&self, key: Key) -> Option<&Row> {
+        let at = self.rows[..self.sorted].binary_search_by_key(&key, |(own, _)| *own);
+        Some(&self.rows[at.ok()?].1)
+    }
+
+    fn sort(&mut self) {
+        if self.sorted < self.rows.len() {
+            self.rows.reverse();
+            self.rows.sort_by_key(|(key, _)| *key);
+            self.rows.dedup_by_key(|(key, _)| *key);
+        }
+        self.sorted = self.rows.len();
+    }
+
     /// The deadline that the cut has read for a lock. The inner `None` says that it is over.
     #[expect(clippy::option_option, reason = "three outcomes")]
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Option<u64>> {
         if let Some(range) = self.ranges.get(&lock) {
             return Some(range.as_ref().map(|range| range.remaining));
         }
-        let at = self.rows.binary_search_by_key(&key, |(own, _)| *own).ok()?;
-        Some(self.rows[at].1.deadline(token))
+        Some(self.row(key)?.deadline(token))
     }
 
     /// Whether the image has the lock once this reading is in it.
@@ -159,6 +172,9 @@ impl<L: Layout> JournalHandler<'_, L> {
         if state.in_flight.is_some() || state.takeovers > 0 {
             return None;
         }
+        // A call that finds this unset has made its change before any reading.
+        log.is_cutting.store(true, Ordering::SeqCst);
+        let _done = scopeguard::guard((), |()| log.is_cutting.store(false, Ordering::SeqCst));
         let mut sections = self.begin_epochs(state);
         let mut may_begin = true;
         while sections.is_empty() {
@@ -170,15 +186,17 @@ impl<L: Layout> JournalHandler<'_, L> {
             sections = self.read_next(log, state);
         }
         state.cuts += 1;
-        let (mut keys, mut spans) = (vec![], SpanMap::default());
-        for section in &sections {
-            keys.extend(section.rows.iter().map(|(key, _)| *key));
-            spans.insert(section.span.clone(), ());
-        }
-        keys.sort_unstable();
-
-        state.in_flight = Some(InFlight { spans, keys });
+        let rows = sections.iter().flat_map(|section| &section.rows);
+        state.in_flight = Some(InFlight {
+            spans: sections
+                .iter()
+                .map(|section| section.span.clone())
+                .collect(),
+            interrupted: SpanMap::default(),
+            keys: rows.map(|(key, _)| *key).collect(),
+        });
         Some(Delta {
+            format: state.format(),
             source: (log.origin, state.cuts),
             index: state.sequence.next(),
             sections,
@@ -220,7 +238,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             number,
             keys: inbox.take_keys(),
             spaces: inbox.spaces.keys().copied().collect(),
-            leaving: std::mem::take(&mut inbox.leaving),
+            records: std::mem::take(&mut inbox.records),
             sessions: std::mem::take(&mut inbox.sessions).into_values().collect(),
         };
         drop(inbox);
@@ -240,6 +258,18 @@ impl<L: Layout> JournalHandler<'_, L> {
         let Some(mut round) = state.round.take() else {
             return vec![];
         };
+        let mut sections = vec![];
+        let has_spaces = !round.spaces.is_empty();
+        let mut read = || sections = self.read_round(log, state, &mut round);
+        match self.engine.records().filter(|_| has_spaces) {
+            Some(records) => records.hold_ranges(&mut read),
+            None => read(),
+        }
+        state.round = Some(round);
+        sections
+    }
+
+    fn read_round(self, log: &Log, state: &mut State, round: &mut Round) -> Vec<Section> {
         let mut readings = Readings::default();
         while readings.size < SIZE {
             if let Some(core) = round.sessions.pop() {
@@ -248,25 +278,72 @@ impl<L: Layout> JournalHandler<'_, L> {
                 self.read_key(state, &mut readings, key, cores);
             } else if let Some(space) = round.spaces.pop() {
                 self.read_space(log, state, &mut readings, space);
-            } else if let Some(leaving) = round.leaving.pop() {
-                readings.add_leaving(state, &leaving);
             } else {
                 break;
             }
         }
-        state.round = Some(round);
         self.add_new_holders(log, state, &mut readings);
-        let compare = |(span, reading): (Span, Reading)| {
-            let section = self.compare(span.clone(), state.images.get(&span)?, reading);
-            (!section.is_empty()).then_some(section)
-        };
-        readings.by_span.into_iter().filter_map(compare).collect()
+        let Readings { by_span, mut size } = readings;
+        let mut sections = vec![];
+        // No shard may have two sections. Those that are left come in the next delta.
+        let mut done = foldhash::HashSet::default();
+        let mut left = vec![];
+        for (span, reading) in by_span {
+            done.insert(span.clone());
+            sections.extend(self.finish(state, span, reading, &mut size, &mut left));
+        }
+        while size < SIZE
+            && let Some(span) = round.records.pop()
+        {
+            if state.led.get(&span).is_none() {
+                // It was split or merged since, or is closed.
+                round.records.extend(state.led.spans_in(&span));
+            } else if done.insert(span.clone()) {
+                size += size_of_head(&span);
+                let reading = Reading::default();
+                sections.extend(self.finish(state, span, reading, &mut size, &mut left));
+            }
+        }
+        round.records.append(&mut left);
+        sections
+    }
+
+    /// Adds the records of a shard to its reading, and returns the differences. The span is `left`
+    /// for the next delta if they have more.
+    fn finish(
+        self,
+        state: &mut State,
+        span: Span,
+        mut reading: Reading,
+        size: &mut usize,
+        left: &mut Vec<Span>,
+    ) -> Option<Section> {
+        let has_ends = state.format() >= FORMAT;
+        let image = state.images.get(&span)?;
+        reading.sorted = reading.rows.len();
+        if let Some(records) = self.engine.records() {
+            let mut cut = ShardCut {
+                journals: self,
+                span: &span,
+                image,
+                pins: &mut state.led.get_mut(&span)?.pins,
+                reading: &mut reading,
+                size,
+                has_ends,
+                is_new: false,
+                is_unfinished: false,
+            };
+            records.cut(self.engine, &mut cut);
+            left.extend(cut.is_unfinished.then(|| span.clone()));
+        }
+        reading.sort();
+        let section = self.compare(span, image, reading);
+        (!section.is_empty()).then_some(section)
     }
 
     /// Adds the holders that were noted since the round began, for the locks that the cut has read.
     /// Their notes stay for the next round.
     fn add_new_holders(self, log: &Log, state: &State, readings: &mut Readings) {
-        self.engine.transactions().await_calls();
         for (span, reading) in &mut readings.by_span {
             let inbox = log.inbox.lock();
             if inbox.keys.is_empty() && inbox.spaces.is_empty() {
@@ -300,7 +377,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let Core::Session(session) = &core else {
             return;
         };
-        let spans = session.book.lock().journaled.clone();
+        let spans = session.book.lock().spans.clone();
         for (span, _) in spans.iter().flat_map(|span| state.led.overlapping(span)) {
             let (reading, size) = readings.of(span.clone());
             reading.holders.entry(holder).or_default().core = Some(core.clone());
@@ -308,7 +385,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
     }
 
-    fn read_key(self, state: &mut State, readings: &mut Readings, key: Key, mut cores: Vec<Core>) {
+    fn read_key(self, state: &mut State, readings: &mut Readings, key: Key, cores: Vec<Core>) {
         // Before the leases: a name is dropped only after them.
         let pin = self.engine.shards().pin(key, &key);
         // A key without a name is in no image. A grant that brings the name back leaves a note of
@@ -316,37 +393,66 @@ impl<L: Layout> JournalHandler<'_, L> {
         if pin.is_none() && self.node.routes.needs_name(key) {
             return;
         }
-        let name = self.node.routes.name_of(key);
-        let found = (self.node.routes).at(key, name.as_deref(), |at| state.led.find_mut(at));
+        let found = (self.node.routes).at(key, None, |at| state.led.find_mut(at));
         let Some((span, led)) = found.flatten() else {
             return;
         };
         let Some(image) = state.images.get(span) else {
             return;
         };
-        let (row, sessions) = self.read_row(key, name);
-        if row.is_free() && !image.has_row(key) && image.holders_of(key).next().is_none() {
-            return;
-        }
-        if let Some(pin) = pin.filter(|_| !row.is_free()) {
-            led.pins.insert(key, pin);
-        } else if led.pins.remove(&key).is_some() {
-            shrink(&mut led.pins);
-        }
         let (reading, size) = readings.of(span.clone());
+        *size += self.read_key_into(reading, image, &mut led.pins, key, cores);
+    }
+
+    /// Adds the row of a key to the reading of its shard. Returns about the number of its bytes.
+    pub(super) fn read_key_into(
+        self,
+        reading: &mut Reading,
+        image: &Image,
+        pins: &mut Pins,
+        key: Key,
+        mut cores: Vec<Core>,
+    ) -> usize {
+        let name = self.node.routes.name_of(key);
+        // Its lease may begin at any moment, with a note of its own.
+        let is_unknown = name.is_none() && self.node.routes.needs_name(key);
+        let (row, sessions) = if is_unknown {
+            (Row::Free, vec![])
+        } else {
+            self.read_row(key, name)
+        };
+        self.pin_row(pins, key, &row);
         for (token, session) in sessions {
             let (holder, core) = self.identify(Core::Session(session));
-            reading
-                .holders
-                .entry(holder)
-                .or_default()
-                .leases
-                .insert((key, token));
+            let touched = reading.holders.entry(holder).or_default();
+            touched.leases.insert((key, token));
             cores.push(core);
         }
+        if row.is_free() && !image.has_row(key) {
+            cores.clear();
+        }
         let cores = cores.into_iter().map(|core| self.identify(core)).collect();
-        *size += row.size() + HOLDER_SIZE * reading.touch(key, image, cores);
+        let size = row.size() + HOLDER_SIZE * reading.touch(key, image, cores);
         reading.rows.push((key, row));
+        size
+    }
+
+    /// Keeps the name of a key for as long as its row has a lease.
+    pub(super) fn pin_row(self, pins: &mut Pins, key: Key, row: &Row) {
+        let table = &self.engine.table;
+        if !table.needs_name(key) {
+            return;
+        }
+        if let Some(name) = row.shared_name() {
+            pins.extend(table.hold_name(key, name).map(|held| (key, held)));
+        } else if pins.remove(&key).is_some() {
+            shrink(pins);
+        }
+    }
+
+    /// Whether a row of that key has no name.
+    pub(super) fn needs_no_name(self, key: Key) -> bool {
+        !self.engine.table.needs_name(key) && !self.engine.table.labels_all()
     }
 
     /// All that a key has at one moment, and the sessions of its leases by token.
@@ -441,6 +547,8 @@ impl<L: Layout> JournalHandler<'_, L> {
             *row != *old
         });
         section.rows = reading.rows;
+        section.holders.append(&mut reading.changes);
+        section.ends = reading.ends;
         for (lock, range) in reading.ranges {
             let mut old = image.ranges.get(&lock).cloned();
             if let Some((old, &until)) = old.as_mut().zip(prolonged.get(&lock)) {

@@ -4,17 +4,23 @@
 //! and [`SavedRange`] too, which count from the moment of saving elsewhere.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
+use crate::engine::End;
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::Span;
 use crate::types::{HolderId, Key};
 
+/// The newest format. It is the first one that has ends.
+pub(crate) const FORMAT: u32 = 2;
+
 /// One entry of the log, or a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Delta {
+    pub(crate) format: u32,
     /// The journal that has cut it, and the count of its cuts. Zeros in a snapshot.
     pub(crate) source: (u64, u64),
     /// Its position in the log: see `sequence.rs`. Zero in the snapshot of a span.
@@ -49,6 +55,9 @@ pub(crate) struct Section {
     pub(crate) ranges: Vec<(LockName, Option<SavedRange>)>,
     /// They are applied after the rows and ranges.
     pub(crate) holders: Vec<HolderChange>,
+    /// Each with the time until which it is remembered. They are applied last, and take the locks
+    /// that are over out of their records.
+    pub(crate) ends: Vec<(u64, Arc<End>)>,
 }
 
 /// The state that a section is applied to.
@@ -74,7 +83,7 @@ pub(crate) struct Base {
 }
 
 /// A transaction or a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Holder {
     pub(crate) id: HolderId,
     pub(crate) is_session: bool,
@@ -130,6 +139,42 @@ pub(crate) struct HolderChange {
     pub(crate) prolonged: Option<u64>,
 }
 
+impl HolderChange {
+    /// One that changes no lock.
+    pub(crate) fn new(holder: Holder, ttl: Duration, kept_until: u64, header: Header) -> Self {
+        Self {
+            holder,
+            ttl,
+            kept_until,
+            header,
+            unlisted: vec![],
+            listed: vec![],
+            released: vec![],
+            prolonged: None,
+        }
+    }
+
+    /// An end, in format 1. That needs a TTL, which matters only for a record with live locks.
+    pub(super) fn of_end(end: &End, until: u64, ttl: Duration) -> Self {
+        let holder = Holder {
+            id: end.id,
+            is_session: false,
+        };
+        let header = Header::Transaction {
+            age: None,
+            phase: end.phase(),
+            renewed_until: 0,
+            undone: vec![],
+        };
+        let lost = end.lost().map(|lock| (lock, Listing::default()));
+        Self {
+            listed: lost.into_iter().collect(),
+            released: end.released.iter().map(|&lock| (lock, vec![])).collect(),
+            ..Self::new(holder, ttl, until, header)
+        }
+    }
+}
+
 impl Section {
     pub(crate) fn new(span: Span, version: Version, time: u64, start: Start) -> Self {
         Self {
@@ -140,11 +185,15 @@ impl Section {
             rows: vec![],
             ranges: vec![],
             holders: vec![],
+            ends: vec![],
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.ranges.is_empty() && self.holders.is_empty()
+        self.rows.is_empty()
+            && self.ranges.is_empty()
+            && self.holders.is_empty()
+            && self.ends.is_empty()
     }
 }
 
@@ -174,14 +223,6 @@ impl Header {
 
     /// Merges another shard's header of the same holder. The later phase counts.
     pub(super) fn join(&mut self, other: Self) {
-        let rank = |phase: &Phase| match phase {
-            Phase::Active => 0,
-            // See `transactions/takeover.rs`.
-            Phase::Aborted(Some(_)) => 1,
-            Phase::Prepared => 2,
-            Phase::Ended => 3,
-            Phase::Aborted(None) => 4,
-        };
         match (self, other) {
             (
                 Self::Transaction {
@@ -198,7 +239,7 @@ impl Header {
                 },
             ) => {
                 *age = age.or(other_age);
-                *phase = std::cmp::max_by_key(*phase, other_phase, rank);
+                *phase = phase.later(other_phase);
                 *renewed_until = other_until.max(*renewed_until);
                 undone.extend(other_undone);
                 undone.sort_unstable_by_key(|steps| (steps.start, steps.end));

@@ -1,13 +1,9 @@
-//! The records of transactions and sessions in a cut.
+//! Sessions and the transactions of guards in a cut. Transactions by id write their own changes
+//! (`records.rs`).
 //!
 //! A holder is read after its locks, and only for the keys that the cut has read. So its cost does
 //! not grow with its other locks. It may be ahead of those readings. Then its key is noted again,
 //! and the next cut has the rest.
-//!
-//! It is never behind them: a delta with a lock of a transaction by id also has that transaction.
-//! Otherwise the next leader would have a lock that no abort finds. A waiter's transaction is noted
-//! with its grant, and counts as the holder before its task is polled. Any other grant is noted
-//! before its call returns, and the cut waits for that (`cut.rs`).
 //!
 //! | a lock | the holder has it | has given it up |
 //! |---|---|---|
@@ -17,7 +13,7 @@
 //! A lock that another transaction has resumed is taken off the list too. Otherwise the next leader
 //! would release it at a wound or an abort of the former one (I1).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::JournalHandler;
@@ -25,9 +21,8 @@ use super::cut::{Reading, Touched};
 use super::delta::{Header, Holder, HolderChange, Listing, SessionState};
 use super::image::{Image, Record, of_key};
 use super::notes::Core;
-use crate::checkpoint::Bounds;
 use crate::engine::ticks::nanos;
-use crate::queue::{LockName, Part, Phase, SessionCore, TransactionCore, fingerprint};
+use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::Span;
 use crate::table::Layout;
 use crate::types::HolderId;
@@ -36,28 +31,7 @@ use crate::types::HolderId;
 struct Present {
     /// Nothing is listed or unlisted yet.
     change: HolderChange,
-    locks: BTreeMap<LockName, Listing>,
-    /// Those of its listed locks that it has released, with their pieces that may still be held.
-    released: BTreeMap<LockName, Vec<Bounds>>,
-}
-
-impl Present {
-    fn new(holder: Holder, ttl: std::time::Duration, kept_until: u64, header: Header) -> Self {
-        Self {
-            change: HolderChange {
-                holder,
-                ttl,
-                kept_until,
-                header,
-                unlisted: vec![],
-                listed: vec![],
-                released: vec![],
-                prolonged: None,
-            },
-            locks: BTreeMap::new(),
-            released: BTreeMap::new(),
-        }
-    }
+    locks: BTreeSet<LockName>,
 }
 
 impl<L: Layout> JournalHandler<'_, L> {
@@ -76,7 +50,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         } else {
             self.engine
                 .transactions()
-                .find_by_id(id)
+                .with_guard(id)
                 .map(Core::Transaction)
         }
     }
@@ -95,60 +69,46 @@ impl<L: Layout> JournalHandler<'_, L> {
         let old = image.records.get(&holder);
         // A note may be from an earlier lead. A takeover has replaced an expired holder since.
         let present = match self.find(holder).or_else(|| touched.core.clone()) {
-            Some(Core::Transaction(core)) => self.read_transaction(holder, &core, &touched, old),
+            Some(Core::Transaction(core)) => self.read_transaction(holder, &core, &touched),
             Some(Core::Session(core)) => {
                 Some(self.read_session_state(holder, &core, &touched, span))
             }
             None => None,
         };
         let is_known = present.is_some();
-        let mut present = present
-            .or_else(|| old.map(|old| Present::new(holder, old.ttl, 0, old.header.clone())))?;
+        let unchanged = |old: &Record| Present {
+            change: HolderChange::new(holder, old.ttl, old.kept_until, old.header.clone()),
+            locks: BTreeSet::new(),
+        };
+        let mut present = present.or_else(|| old.map(unchanged))?;
         let (change, no_locks) = (&mut present.change, BTreeMap::new());
         let listed = old.map_or(&no_locks, |old| &old.locks);
         let (mut read, mut has_lost) = (vec![], false);
         for &key in &touched.keys {
-            let own =
-                || of_key(&present.locks, key).filter(|(lock, _)| reading.is_live(**lock, image));
-            for (&lock, listing) in of_key(listed, key) {
-                let (is_live, is_own) = (
-                    reading.is_live(lock, image),
-                    present.locks.contains_key(&lock),
-                );
+            let own = present.locks.range((key, 0)..=(key, u64::MAX)).copied();
+            let own: Vec<_> = own.filter(|&lock| reading.is_live(lock, image)).collect();
+            for (&lock, _) in of_key(listed, key) {
+                let is_live = reading.is_live(lock, image);
+                let is_own = present.locks.contains(&lock);
                 let stays = if holder.is_session {
                     is_live && (is_own || !is_known)
                 } else if is_live {
-                    is_own || own().next().is_none() && !self.has_passed_on(holder, lock)
+                    is_own || own.is_empty() && !self.has_passed_on(holder, lock)
                 } else {
-                    is_own && !present.released.contains_key(&lock)
+                    is_own
                 };
-                if !stays {
-                    change.unlisted.push(lock);
-                    if let Some(rest) = present.released.remove(&lock) {
-                        change.released.push((fingerprint(lock), rest));
-                        let released = |&token| (fingerprint((key, token)), vec![]);
-                        change.released.extend(listing.earlier.iter().map(released));
-                    }
-                }
+                change.unlisted.extend((!stays).then_some(lock));
                 has_lost |= stays && !is_live && image.deadline(lock).is_some();
             }
-            for (&lock, listing) in own() {
-                if listed.get(&lock) != Some(listing) {
-                    change.listed.push((lock, listing.clone()));
-                }
-                read.push(lock);
-            }
+            let new = own.iter().filter(|lock| !listed.contains_key(lock));
+            change
+                .listed
+                .extend(new.map(|&lock| (lock, Listing::default())));
+            read.extend(own);
         }
-        let added = change
-            .listed
-            .iter()
-            .filter(|(lock, _)| !listed.contains_key(lock));
-        let count = listed.len() + added.count() - change.unlisted.len();
-        let is_leaving = touched.released.is_some();
-        change
-            .released
-            .extend(touched.released.into_iter().flatten());
-        if count == 0 && old.is_none() && !is_leaving {
+        let count = listed.len() + change.listed.len() - change.unlisted.len();
+        // The next leader has to know a session with a record, so that a late call revives nothing.
+        if count == 0 && old.is_none() && !touched.is_recorded {
             return None;
         }
         if count > 0 {
@@ -166,7 +126,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             && change.listed.is_empty()
             && change.unlisted.is_empty()
             && change.prolonged.is_none();
-        (has_lost || is_leaving || !is_same).then_some((present.change, read))
+        (has_lost || !is_same).then_some((present.change, read))
     }
 
     /// Whether another transaction of the same owner lists the lock.
@@ -184,51 +144,22 @@ impl<L: Layout> JournalHandler<'_, L> {
         holder: Holder,
         core: &TransactionCore,
         touched: &Touched,
-        old: Option<&Record>,
     ) -> Option<Present> {
-        let _call = core.calls.lock();
-        core.list_upgrade();
-        let unseen = core.unseen_grant();
         let (time, state) = (&self.engine.time, core.state.lock());
         (state.number == holder.id.number()).then_some(())?;
-        let part = state.part.as_deref();
         let header = Header::Transaction {
             age: state.age,
-            phase: part
-                .and_then(|part| part.aborted)
-                .map_or(state.phase, Phase::Aborted),
+            phase: state.phase,
             renewed_until: time.nanos_until(state.renew_until, 0),
-            undone: part.map(Part::undone).unwrap_or_default(),
+            undone: vec![],
         };
-        let kept_until = part.map_or(0, |part| time.nanos_until(part.kept_until, 0));
-        let mut present = Present::new(holder, core.ttl, kept_until, header);
         // The guard of an ended transaction releases its locks without updating this state.
-        let has_locks = part.is_some() || state.phase != Phase::Ended;
-        for &key in &touched.keys {
-            if let Some(&token) = state.locks.get(&key).filter(|_| has_locks) {
-                let listing = part.map(|part| Listing {
-                    steps: part.steps.get(&key).cloned().unwrap_or_default(),
-                    earlier: part.earlier_tokens((key, token)).to_vec(),
-                });
-                present
-                    .locks
-                    .insert((key, token), listing.unwrap_or_default());
-            }
-            for (&lock, _) in old.iter().flat_map(|old| of_key(&old.locks, key)) {
-                if let Some(part) = part.filter(|part| part.has_released(lock)) {
-                    let rest = part.rest_of(lock).iter().map(Bounds::of);
-                    present.released.insert(lock, rest.collect());
-                }
-            }
-        }
-        if let Some((lock, asking)) = unseen.zip(part.and_then(|part| part.asking)) {
-            let listing = Listing {
-                steps: vec![(asking.step, asking.mode)],
-                earlier: vec![],
-            };
-            present.locks.insert(lock, listing);
-        }
-        Some(present)
+        let keys = touched.keys.iter().filter(|_| state.phase != Phase::Ended);
+        let locks = keys.filter_map(|key| Some((*key, *state.locks.get(key)?)));
+        Some(Present {
+            change: HolderChange::new(holder, core.ttl, 0, header),
+            locks: locks.collect(),
+        })
     }
 
     fn read_session_state(
@@ -240,37 +171,28 @@ impl<L: Layout> JournalHandler<'_, L> {
     ) -> Present {
         let mut book = core.book.lock();
         // Before the deadline is read: see `notes.rs`.
-        if !touched.leases.is_empty() || touched.released.is_some() {
-            book.journaled.insert(span.clone());
+        if !touched.leases.is_empty() {
+            book.spans.insert(span.clone());
         }
         let imported = touched
             .keys
             .iter()
             .flat_map(|&key| book.moved.range((key, 0)..=(key, u64::MAX)));
-        let locks = imported
-            .chain(&touched.leases)
-            .map(|&lock| (lock, Listing::default()))
-            .collect();
-        let has_id = book.number.is_some();
+        let locks = imported.chain(&touched.leases).copied().collect();
+        let (has_id, is_closed) = (book.number.is_some(), book.closed_late.is_some());
         drop(book);
         let time = &self.engine.time;
         let state = match core.until() {
-            0 if core.was_closed() => SessionState::Closed,
+            0 if is_closed || core.was_closed() => SessionState::Closed,
             0 => SessionState::Expired,
             until => SessionState::Live(time.nanos_until(until, 0)),
         };
-        let last = time
-            .nanos_until(core.deadline(), 0)
-            .saturating_add(nanos(core.ttl));
-        let kept_until = if has_id { last } else { 0 };
+        let last = self.engine.sessions().remembered_until(core);
+        let kept_until = if has_id { time.nanos_until(last, 0) } else { 0 };
+        let header = Header::Session { has_id, state };
         Present {
+            change: HolderChange::new(holder, core.ttl, kept_until, header),
             locks,
-            ..Present::new(
-                holder,
-                core.ttl,
-                kept_until,
-                Header::Session { has_id, state },
-            )
         }
     }
 }

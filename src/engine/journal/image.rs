@@ -1,8 +1,8 @@
 //! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps,
 //! without a clock.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
+use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
@@ -12,10 +12,14 @@ use super::listed::Listed;
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::ticks::nanos;
-use crate::queue::{LockName, Phase};
+use crate::engine::{End, Ends};
+use crate::queue::LockName;
 use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
-use crate::types::{HolderId, Key};
+use crate::types::Key;
+
+/// The least time between two checks of the records, in nanoseconds for each of them.
+const PURGE_PAUSE: u64 = 20_000;
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
@@ -29,11 +33,12 @@ pub(super) struct Image {
     /// None of them is free.
     rows: HashMap<Key, Row, RandomState>,
     pub(super) ranges: BTreeMap<LockName, SavedRange>,
-    pub(super) records: BTreeMap<Holder, Record>,
+    pub(super) records: HashMap<Holder, Record, RandomState>,
+    pub(super) ends: Ends,
     /// The locks that the records list.
     listed: Listed,
-    /// The records by their `kept_until`.
-    by_time: BTreeSet<(u64, Holder)>,
+    /// When the records are next checked for those to forget, if there are any.
+    purge_at: Option<u64>,
 }
 
 /// A holder; see [`HolderChange`].
@@ -144,22 +149,6 @@ impl Image {
         self.listed.holders_of(key)
     }
 
-    /// Whether it has the abort of that transaction.
-    pub(super) fn has_aborted(&self, id: HolderId) -> bool {
-        let record = self.records.get(&Holder {
-            id,
-            is_session: false,
-        });
-        let header = record.map(|record| &record.header);
-        matches!(
-            header,
-            Some(Header::Transaction {
-                phase: Phase::Aborted(_),
-                ..
-            })
-        )
-    }
-
     /// Applies the content of a section, which may have keys of other shards.
     pub(super) fn apply(&mut self, section: Section) {
         for (key, row) in section.rows {
@@ -178,58 +167,86 @@ impl Image {
         for change in section.holders {
             self.change_holder(change);
         }
+        for (until, end) in section.ends {
+            self.end(until, end);
+        }
         self.version = section.version;
         self.purge(section.time);
     }
 
     fn change_holder(&mut self, change: HolderChange) {
         let holder = change.holder;
-        let (mut locks, mut released) = match self.records.remove(&holder) {
-            Some(old) => {
-                self.by_time.remove(&(old.kept_until, holder));
-                (old.locks, old.released)
+        self.purge_by(change.kept_until);
+        let record = match self.records.entry(holder) {
+            hash_map::Entry::Occupied(known) => {
+                let record = known.into_mut();
+                record.ttl = change.ttl;
+                record.kept_until = change.kept_until;
+                record.header = change.header;
+                record
             }
-            None => Default::default(),
+            hash_map::Entry::Vacant(vacant) => vacant.insert(Record {
+                ttl: change.ttl,
+                kept_until: change.kept_until,
+                header: change.header,
+                locks: BTreeMap::new(),
+                released: BTreeMap::new(),
+            }),
         };
         for lock @ (key, _) in change.unlisted {
-            locks.remove(&lock);
-            if of_key(&locks, key).next().is_none() {
+            record.locks.remove(&lock);
+            if of_key(&record.locks, key).next().is_none() {
                 self.listed.remove(key, holder);
             }
         }
         for (lock, listing) in change.listed {
             self.listed.insert(lock.0, holder);
-            locks.insert(lock, listing);
+            record.locks.insert(lock, listing);
         }
-        released.extend(change.released);
-        if let Some(until) = change.prolonged {
-            for &lock in locks.keys() {
-                self.prolong(lock, until);
+        for (lock, rest) in change.released {
+            record.released.insert(lock, rest);
+        }
+        let Some(until) = change.prolonged else {
+            return;
+        };
+        for lock @ &(key, token) in record.locks.keys() {
+            if let Some(row) = self.rows.get_mut(&key) {
+                row.prolong(token, until);
+            }
+            if let Some(range) = self.ranges.get_mut(lock) {
+                range.remaining = range.remaining.max(until);
             }
         }
-        self.by_time.insert((change.kept_until, holder));
-        let record = Record {
-            ttl: change.ttl,
-            kept_until: change.kept_until,
-            header: change.header,
-            locks,
-            released,
-        };
-        self.records.insert(holder, record);
     }
 
-    fn prolong(&mut self, lock @ (key, token): LockName, until: u64) {
-        if let Some(row) = self.rows.get_mut(&key) {
-            row.prolong(token, until);
+    /// The record stays if it has a live lock: shards that have merged may differ in that.
+    fn end(&mut self, until: u64, end: Arc<End>) {
+        let holder = Holder {
+            id: end.id,
+            is_session: false,
+        };
+        self.ends.push(until, end);
+        let Some(mut record) = self.records.remove(&holder) else {
+            return;
+        };
+        for (lock, listing) in std::mem::take(&mut record.locks) {
+            self.listed.remove(lock.0, holder);
+            if self.deadline(lock).is_some() {
+                record.locks.insert(lock, listing);
+            }
         }
-        if let Some(range) = self.ranges.get_mut(&lock) {
-            range.remaining = range.remaining.max(until);
+        if !record.locks.is_empty() {
+            self.add_record(holder, record);
         }
+    }
+
+    fn purge_by(&mut self, time: u64) {
+        self.purge_at = Some(self.purge_at.map_or(time, |due| due.min(time)));
     }
 
     /// When [`purge`](Self::purge) has work.
     pub(super) fn next_purge(&self) -> Option<u64> {
-        Some(self.by_time.first()?.0)
+        self.purge_at.into_iter().chain(self.ends.first_due()).min()
     }
 
     /// Forgets the holders that have no lock, and need not be remembered at that time.
@@ -237,35 +254,57 @@ impl Image {
     /// Each replica does this by its own clock. A holder with a lock always stays, also if that
     /// lock looks expired here: a heartbeat may be on its way.
     pub(super) fn purge(&mut self, now: u64) {
-        while let Some(&(time, holder)) = self.by_time.first()
-            && time <= now.min(u64::MAX - 1)
+        if self.ends.first_due().is_some_and(|due| due <= now) {
+            self.ends.take_due(now);
+        }
+        if self
+            .purge_at
+            .is_some_and(|due| due <= now.min(u64::MAX - 1))
         {
-            self.by_time.pop_first();
-            let Some(mut record) = self.records.remove(&holder) else {
-                continue;
-            };
-            let deadlines = record.locks.keys().filter_map(|&lock| self.deadline(lock));
-            if let Some(last) = deadlines.max() {
-                record.kept_until = last.max(now).saturating_add(nanos(record.ttl).max(1));
-                self.by_time.insert((record.kept_until, holder));
-                self.records.insert(holder, record);
-            } else {
-                for (key, _) in record.locks.into_keys() {
-                    self.listed.remove(key, holder);
-                }
-            }
+            self.purge_records(now);
         }
         shrink(&mut self.rows);
         // A collection that has become empty keeps some memory.
-        if self.rows.is_empty() {
+        if self.rows.is_empty() && self.ends.is_empty() {
             self.rows = HashMap::default();
         }
         if self.ranges.is_empty() {
             self.ranges = BTreeMap::new();
         }
-        if self.records.is_empty() {
-            (self.records, self.listed, self.by_time) = Default::default();
+    }
+
+    fn purge_records(&mut self, now: u64) {
+        let mut records = std::mem::take(&mut self.records);
+        records.retain(|&holder, record| {
+            if record.kept_until > now {
+                return true;
+            }
+            let deadlines = record.locks.keys().filter_map(|&lock| self.deadline(lock));
+            if let Some(last) = deadlines.max() {
+                record.kept_until = last.max(now).saturating_add(nanos(record.ttl).max(1));
+                return true;
+            }
+            for &(key, _) in record.locks.keys() {
+                self.listed.remove(key, holder);
+            }
+            false
+        });
+        let earliest = now.saturating_add(PURGE_PAUSE * records.len() as u64);
+        let first = records.values().map(|record| record.kept_until).min();
+        self.purge_at = first.map(|first| first.max(earliest));
+        if records.is_empty() {
+            self.listed = Listed::default();
+        } else {
+            shrink(&mut records);
+            self.records = records;
         }
+    }
+
+    /// In the order of their holders.
+    pub(super) fn sorted_records(&self) -> Vec<(&Holder, &Record)> {
+        let mut records: Vec<_> = self.records.iter().collect();
+        records.sort_unstable_by_key(|(holder, _)| **holder);
+        records
     }
 
     /// A copy of the part within the span.
@@ -275,6 +314,7 @@ impl Image {
             version: self.version,
             offset: self.offset,
             paused_at: self.paused_at,
+            ends: self.ends.clone(),
             ..Self::default()
         };
         let rows = self.rows.iter();
@@ -292,39 +332,27 @@ impl Image {
                 .locks
                 .retain(|&lock, _| part.deadline(lock).is_some() || self.deadline(lock).is_none());
             if !(had_locks && record.locks.is_empty() && record.released.is_empty()) {
-                for &(key, _) in record.locks.keys() {
-                    part.listed.insert(key, holder);
-                }
                 part.add_record(holder, record);
             }
         }
         part
     }
 
-    /// The caller adds its locks to `listed`.
     fn add_record(&mut self, holder: Holder, other: Record) {
-        let record = match self.records.entry(holder) {
-            Entry::Vacant(vacant) => vacant.insert(other),
-            Entry::Occupied(known) => {
+        self.purge_by(other.kept_until);
+        for &(key, _) in other.locks.keys() {
+            self.listed.insert(key, holder);
+        }
+        match self.records.entry(holder) {
+            hash_map::Entry::Vacant(vacant) => _ = vacant.insert(other),
+            hash_map::Entry::Occupied(known) => {
                 let record = known.into_mut();
-                self.by_time.remove(&(record.kept_until, holder));
                 record.kept_until = record.kept_until.max(other.kept_until);
                 record.header.join(other.header);
                 record.locks.extend(other.locks);
-                for (lock, rest) in other.released {
-                    // A piece may still be held only if both records say so.
-                    let known = record.released.entry(lock).or_insert_with(|| rest.clone());
-                    let pairs = known
-                        .iter()
-                        .flat_map(|one| rest.iter().map(move |other| (one, other)));
-                    let common =
-                        pairs.filter_map(|(one, other)| one.interval().within(&other.interval()));
-                    *known = common.map(|piece| Bounds::of(&piece)).collect();
-                }
-                record
+                record.released.extend(other.released);
             }
-        };
-        self.by_time.insert((record.kept_until, holder));
+        }
     }
 
     /// Adds the image of a neighboring span, whose times change by `shift`.
@@ -337,12 +365,12 @@ impl Image {
             std::mem::swap(&mut self.rows, &mut other.rows);
         }
         self.rows.extend(other.rows);
-        self.listed.absorb(other.listed);
+        self.ends.absorb(&other.ends, convert);
         for (lock, mut range) in other.ranges {
             range.remaining = convert(range.remaining);
             match self.ranges.entry(lock) {
-                Entry::Vacant(vacant) => _ = vacant.insert(range),
-                Entry::Occupied(known) => join_range(known.into_mut(), &range),
+                btree_map::Entry::Vacant(vacant) => _ = vacant.insert(range),
+                btree_map::Entry::Occupied(known) => join_range(known.into_mut(), &range),
             }
         }
         for (holder, mut record) in other.records {
@@ -371,7 +399,12 @@ impl Image {
             ranges: ranges
                 .map(|(lock, range)| (*lock, Some(range.clone())))
                 .collect(),
-            holders: self.records.iter().map(change).collect(),
+            holders: self.sorted_records().into_iter().map(change).collect(),
+            ends: self
+                .ends
+                .iter()
+                .map(|(until, end)| (until, Arc::clone(end)))
+                .collect(),
             ..Section::new(span, self.version, time, Start::Empty)
         }
     }

@@ -41,16 +41,6 @@ impl Listed {
         let others = later.map_while(move |&(own, holder)| (own == key).then_some(holder));
         self.first.get(&key).copied().into_iter().chain(others)
     }
-
-    /// Takes time in the size of the smaller one.
-    pub(super) fn absorb(&mut self, mut other: Self) {
-        if self.first.len() + self.others.len() < other.first.len() + other.others.len() {
-            std::mem::swap(self, &mut other);
-        }
-        for (key, holder) in other.first.into_iter().chain(other.others) {
-            self.insert(key, holder);
-        }
-    }
 }
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

@@ -15,15 +15,15 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::delta::{Base, Delta, Section, Start, Version};
+use super::delta::{Base, Delta, FORMAT, Section, Start, Version};
 use super::image::{Image, range_within};
 use super::notes::Inbox;
 use super::row::Row;
 use super::sequence::Edges;
 use super::{JournalHandler, Led, Log, State};
 use crate::routing::{NotServed, Record, Router, ShardError, Span};
-use crate::sync::Mutex;
 use crate::sync::wake::postpone;
+use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::table::Layout;
 use crate::types::Key;
 
@@ -53,6 +53,8 @@ impl Log {
             origin: RandomState::new().hash_one(0_u8).max(1),
             state: Mutex::new(State::default()),
             inbox: Mutex::new(Inbox::new(timeout)),
+            is_cutting: AtomicBool::new(false),
+            writes_format_1: AtomicBool::new(false),
         })
     }
 
@@ -82,6 +84,33 @@ impl Log {
         self.state.lock().sequence.has_read(bytes);
     }
 
+    /// Whether a cut may have read a lease, and not yet the records of its shard. Partner: the store
+    /// in [`JournalHandler::cut`], before the first reading.
+    pub(crate) fn is_cutting(&self) -> bool {
+        self.is_cutting.load(Ordering::SeqCst)
+    }
+
+    /// The format in which it writes.
+    pub(crate) fn format(&self) -> u32 {
+        self.state.lock().format()
+    }
+
+    pub(crate) fn choose_format(&self, format: u32) {
+        let mut state = self.state.lock();
+        state.chosen_format = Some(format);
+        self.note_format(&state);
+    }
+
+    /// For a caller that holds the lock of a queue, which comes after that of the state.
+    pub(crate) fn writes_format_1(&self) -> bool {
+        self.writes_format_1.load(Ordering::SeqCst)
+    }
+
+    fn note_format(&self, state: &State) {
+        self.writes_format_1
+            .store(state.format() == 1, Ordering::SeqCst);
+    }
+
     /// Whether it leads a part of the span.
     pub(in crate::engine) fn leads(&self, span: &Span) -> bool {
         self.state.lock().led.overlapping(span).next().is_some()
@@ -89,6 +118,16 @@ impl Log {
 }
 
 impl State {
+    /// A log keeps its format until the embedder raises it, since replicas of an earlier release
+    /// may read it. It never goes back.
+    pub(super) fn format(&self) -> u32 {
+        match (self.chosen_format, self.format) {
+            (Some(chosen), applied) => chosen.max(applied),
+            (None, 0) => FORMAT,
+            (None, applied) => applied,
+        }
+    }
+
     /// The parts of the images in the span. `shift` turns their times into those of this node.
     pub(super) fn bases(&self, span: &Span) -> Vec<Base> {
         let base = |(own, image): &(Span, Image)| {
@@ -319,13 +358,36 @@ impl State {
         }
         if let Some(delta) = &mut self.in_flight {
             for span in spans.iter().chain([span]) {
-                delta.spans.take(span, |(), _| ());
+                delta.interrupted.take(span, |(), _| ());
+                delta.interrupted.insert(span.clone(), ());
+            }
+            while (delta.spans.last()).is_some_and(|last| delta.interrupted.covers(last)) {
+                delta.spans.pop();
             }
         }
         // A delta that matters to no shard any more may never commit.
-        self.in_flight
-            .take_if(|delta| delta.spans.iter().next().is_none());
+        self.in_flight.take_if(|delta| delta.spans.is_empty());
         spans
+    }
+
+    /// The shards that the journal leads in a span, and that have not got the outcome of a section
+    /// that they expect. Only the section that is `awaited` may change them.
+    fn deposed_by(&self, span: &Span, outcome: Outcome, is_awaited: bool) -> Vec<Span> {
+        let awaited = self.in_flight.as_ref().filter(|_| is_awaited);
+        let is_undisturbed = awaited.is_some_and(|delta| delta.interrupted.iter().next().is_none());
+        if is_undisturbed && outcome == Outcome::Applied {
+            return vec![];
+        }
+        let expected = |own: &Span| match own.within(span).zip(awaited) {
+            Some((part, delta)) if delta.interrupted.overlapping(&part).next().is_none() => {
+                Outcome::Applied
+            }
+            _ => Outcome::Ignored,
+        };
+        let led = self.led.overlapping(span).map(|(own, _)| own);
+        led.filter(|own| expected(own) != outcome)
+            .cloned()
+            .collect()
     }
 }
 
@@ -355,6 +417,8 @@ impl<L: Layout> JournalHandler<'_, L> {
             return self.node.close_led(log, &led).and(Err(gap));
         }
         state.sequence.advance(delta.index);
+        state.format = state.format.max(delta.format);
+        log.note_format(&state);
         // A reading that lags would take time off the locks.
         let made = i128::from(self.engine.time.precise_now()) - i128::from(age);
         let is_own = delta.source.0 == log.origin;
@@ -374,18 +438,7 @@ impl<L: Layout> JournalHandler<'_, L> {
                 state.gaps.insert(span.clone(), newest);
                 result = result.and(Err(gap_at(&span, version)));
             }
-            let awaited = state.in_flight.as_ref().filter(|_| is_awaited);
-            for (own, _) in state.led.overlapping(&span) {
-                let part = own.within(&span).zip(awaited);
-                let expected = if part.is_some_and(|(part, delta)| delta.spans.covers(&part)) {
-                    Outcome::Applied
-                } else {
-                    Outcome::Ignored
-                };
-                if outcome != expected {
-                    deposed.push(own.clone());
-                }
-            }
+            deposed.extend(state.deposed_by(&span, outcome, is_awaited));
             self.purge_later(log, &mut state, Some(&span));
         }
         let deposed: Vec<_> = deposed
@@ -482,6 +535,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             Section::new(own.clone(), version, 0, Start::Forgotten)
         });
         Ok(Delta {
+            format: state.format(),
             index: state.sequence.applied(),
             sections: images.chain(forgotten).collect(),
             ..Delta::default()
@@ -501,6 +555,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             })
         };
         Ok(Delta {
+            format: state.format(),
             sections: state.images.overlapping(span).filter_map(part).collect(),
             ..Delta::default()
         })
@@ -533,6 +588,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         let led = state.stop_leading_all();
         (state.images, state.forgotten, state.gaps, state.sequence) = Default::default();
         state.sequence.advance(snapshot.index);
+        state.format = snapshot.format;
+        log.note_format(&state);
         let now = i128::from(self.engine.time.precise_now());
         for section in snapshot.sections {
             let offset = now - i128::from(section.time);
@@ -548,17 +605,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         let mut state = log.state.lock();
         state.stop_leading(span);
         let leads_others = state.led.iter().next().is_some();
-        log.inbox.lock().forget(span, leads_others);
+        log.inbox.lock().forget(leads_others);
         state.round.take_if(|_| !leads_others);
-        let is_aborted = |id| {
-            state
-                .images
-                .overlapping(span)
-                .any(|(_, image)| image.has_aborted(id))
-        };
-        self.engine
-            .transactions()
-            .take_wounds_back(span, is_aborted);
         drop(state);
         log.fail_waits_in(span, refusal);
         log.wake_cutters();
@@ -574,6 +622,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Called when these shards have replaced those in `whole`.
     pub(in crate::engine) fn reshaped(self, log: &Log, whole: &Span, spans: &[&Span], epoch: u64) {
         let mut state = log.state.lock();
+        // Under the lock, so that a cut finds the records by the spans that it leads.
+        self.node.reshape_records(whole, spans);
         let old = state.led.remove(whole);
         for (span, _) in &old {
             state.new.remove(span);
@@ -587,17 +637,17 @@ impl<L: Layout> JournalHandler<'_, L> {
             return;
         }
 
-        let pins: Vec<_> = old.into_iter().flat_map(|(_, led)| led.pins).collect();
+        let mut pins: Vec<_> = old.into_iter().flat_map(|(_, led)| led.pins).collect();
         for &span in spans {
             let is_inside = |key| {
                 self.node
                     .routes
                     .at(key, None, |position| span.has(position))
             };
-            let own = pins.iter().filter(|(key, _)| is_inside(*key) == Some(true));
+            let own = pins.extract_if(.., |(key, _)| is_inside(*key) == Some(true));
             let led = Led {
                 epoch,
-                pins: own.cloned().collect(),
+                pins: own.collect(),
             };
             state.led.insert(span.clone(), led);
             state.new.insert(span.clone());

@@ -5,7 +5,8 @@
 //! - A key's queue is noted when a thread has taken its lock, which the cut takes too. The note
 //!   takes the same way.
 //! - A lock in a space goes to the inbox at once, under the lock of the space.
-//! - A transaction goes there right after it has listed a lock, and with the grant to its waiter.
+//! - The transaction of a guard goes there right after it has published a lock.
+//! - A shard goes there with the first note in its records.
 //! - A session goes there right after its deadline has changed, for each span in its book.
 //!
 //! A cut adds its span to the book, *then* reads the deadline. A heartbeat changes the deadline,
@@ -21,13 +22,11 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use super::delta::Holder;
 use super::waits::Wait;
 use super::{JournalHandler, Log, State};
-use crate::checkpoint::Bounds;
+use crate::engine::Engine;
 use crate::engine::thread_state::ThreadState;
-use crate::engine::{Engine, Exported, Holders};
-use crate::queue::{LockName, Phase, SessionCore, TransactionCore, Waiter};
+use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{postpone, wake_all};
@@ -65,7 +64,8 @@ pub(super) struct Inbox {
     pub(super) spaces: BTreeMap<Key, BTreeMap<LockName, RangeNote>>,
     /// By the number of the session.
     pub(super) sessions: BTreeMap<u64, Arc<SessionCore>>,
-    pub(super) leaving: Vec<Leaving>,
+    /// The shards whose records have notes.
+    pub(super) records: Vec<Span>,
     /// The number of rounds that have begun.
     pub(super) rounds: u64,
     /// The oldest first.
@@ -80,15 +80,6 @@ pub(super) struct Inbox {
     /// The tasks that wait for a delta, by a number of their own.
     cutters: BTreeMap<u64, Waker>,
     next_cutter: u64,
-}
-
-/// A holder that the next leader of a shard has to know, also if it has no lock there. So a late
-/// call revives nothing.
-#[derive(Debug)]
-pub(super) struct Leaving {
-    pub(super) span: Span,
-    pub(super) holder: Holder,
-    pub(super) released: Vec<(u64, Vec<Bounds>)>,
 }
 
 #[derive(Debug)]
@@ -112,11 +103,7 @@ impl Core {
         match self {
             Self::Transaction(core) => {
                 let state = core.state.lock();
-                let asking = state.part.as_ref().and_then(|part| part.asking);
-                // The key of a range changes if the transaction has another one with the same hash.
-                let asks =
-                    asking.is_some_and(|asking| asking.key == key || key.space_of_lock().is_some());
-                state.phase != Phase::Ended && (asks || state.locks.contains_key(&key))
+                state.phase != Phase::Ended && state.locks.contains_key(&key)
             }
             Self::Session(core) => core.until() > 0,
         }
@@ -146,6 +133,9 @@ impl Inbox {
 
     /// The caller wakes them.
     pub(super) fn take_cutters(&mut self) -> Vec<Waker> {
+        if self.cutters.is_empty() {
+            return vec![];
+        }
         std::mem::take(&mut self.cutters).into_values().collect()
     }
 
@@ -161,12 +151,12 @@ impl Inbox {
 
     /// Drops the notes of a lead that has ended. If the journal leads other shards, the cut skips
     /// the keys of this one.
-    pub(super) fn forget(&mut self, span: &Span, leads_others: bool) {
-        self.leaving.retain(|leaving| !span.contains(&leaving.span));
+    pub(super) fn forget(&mut self, leads_others: bool) {
         if !leads_others {
             self.take_keys();
             self.spaces.clear();
             self.sessions.clear();
+            self.records.clear();
         }
     }
 
@@ -207,25 +197,13 @@ impl Inbox {
 }
 
 impl Log {
-    /// Notes the holders in the export of a shard that is handed over.
-    pub(in crate::engine) fn note_leaving(&self, export: Exported) {
-        let Holders {
-            transactions,
-            sessions,
-            ..
-        } = export.holders;
-        let transactions = transactions
-            .into_iter()
-            .map(|saved| (saved.id, false, saved.released));
-        let sessions = sessions.into_iter().map(|saved| (saved.id, true, vec![]));
-        let leaving = transactions
-            .chain(sessions)
-            .map(|(id, is_session, released)| Leaving {
-                span: export.span.clone(),
-                holder: Holder { id, is_session },
-                released,
-            });
-        self.inbox.lock().leaving.extend(leaving);
+    /// Notes that the records of a shard have changes. The caller has postponed wakers.
+    pub(crate) fn note_records(&self, span: &Span) {
+        let mut inbox = self.inbox.lock();
+        inbox.records.push(span.clone());
+        let cutters = inbox.take_cutters();
+        drop(inbox);
+        wake_all(cutters);
     }
 
     /// The number of items in its inbox.
@@ -290,8 +268,13 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// Notes that a session has a later deadline, or an id.
     pub(crate) fn note_session(self, core: &Arc<SessionCore>) {
-        let spans = core.book.lock().journaled.clone();
-        for log in logs_in(self.node.routes, &spans) {
+        let spans: Vec<_> = core.book.lock().spans.iter().cloned().collect();
+        self.note_session_in(core, &spans);
+    }
+
+    /// The same for the journals of these shards.
+    pub(crate) fn note_session_in(self, core: &Arc<SessionCore>, spans: &[Span]) {
+        for log in logs_in(self.node.routes, spans) {
             log.inbox.lock().sessions.insert(core.id, Arc::clone(core));
             log.wake_cutters();
         }
@@ -359,9 +342,12 @@ impl<L: Layout> JournalHandler<'_, L> {
     pub(super) fn prune(self, log: &Log, thread: &ThreadState) {
         let is_due = log.inbox.lock().needs_pruning();
         // A cut that is under way empties the inbox anyway.
-        let Some(state) = is_due.then(|| log.state.try_lock()).flatten() else {
+        let Some(mut state) = is_due.then(|| log.state.try_lock()).flatten() else {
             return;
         };
+        if let Some(delta) = &mut state.in_flight {
+            delta.keys.sort_unstable();
+        }
         let inbox = &mut *log.inbox.lock();
         let is_needed =
             |key| self.engine.table.may_have(thread, key) || self.is_shipped(&state, key);
@@ -387,20 +373,6 @@ fn collect<L: Layout>(engine: &Engine<L>) {
     let _postponed = postpone();
     if let Some(journals) = engine.journals() {
         journals.collect();
-    }
-}
-
-/// Called under the lock of the key's queue, which has granted it to a waiter. That lock's own note
-/// leads to the cut.
-#[cold]
-#[inline(never)]
-pub(in crate::engine) fn note_waiter(routes: Option<Router<'_>>, waiter: &Waiter) {
-    let key = waiter.key();
-    if let Some((core, routes)) = waiter.request.core().zip(routes)
-        && let Some(log) = routes.record_of(key, Log::of).flatten()
-    {
-        let core = Core::Transaction(Arc::clone(core));
-        core.add_to(log.inbox.lock().keys.entry(key).or_default(), key);
     }
 }
 

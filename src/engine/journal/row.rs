@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::checkpoint::{Renewal, Saved};
 use crate::queue::Numbering;
+use crate::table::Contents;
 use crate::types::{Key, Mode};
 
 /// A key's leases in their shortest form. So equal rows compare equal, and most need no memory
@@ -84,6 +85,24 @@ impl Row {
         })
     }
 
+    /// The row of a key with that lease in the table, if the lease excludes all others.
+    pub(super) fn of_exclusive(
+        lease: &Contents,
+        deadline: u64,
+        name: Option<Arc<[u8]>>,
+    ) -> Option<Self> {
+        let mode = lease.mode.get();
+        (mode == Mode::Exclusive).then(|| {
+            Self::Plain(PlainRow {
+                owner: lease.owner,
+                token: lease.token,
+                deadline,
+                mode,
+                name,
+            })
+        })
+    }
+
     pub(crate) fn to_full(&self, key: Key) -> FullRow {
         match self {
             Self::Free => FullRow::default(),
@@ -96,15 +115,27 @@ impl Row {
         }
     }
 
+    /// The token of its lease, if it has nothing but one without options.
+    pub(crate) fn only_token(&self) -> Option<u64> {
+        match self {
+            Self::Plain(row) => Some(row.token),
+            Self::Free | Self::Full(_) => None,
+        }
+    }
+
     pub(super) fn is_free(&self) -> bool {
         matches!(self, Self::Free)
     }
 
     pub(crate) fn name(&self) -> Option<&[u8]> {
+        self.shared_name().map(|name| &**name)
+    }
+
+    pub(super) fn shared_name(&self) -> Option<&Arc<[u8]>> {
         match self {
             Self::Free => None,
-            Self::Plain(row) => row.name.as_deref(),
-            Self::Full(row) => row.name.as_deref(),
+            Self::Plain(row) => row.name.as_ref(),
+            Self::Full(row) => row.name.as_ref(),
         }
     }
 

@@ -126,8 +126,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         for (key, row) in image.rows() {
             let needs_name = routes.needs_name(key);
-            let pin = needs_name.then(|| engine.table.pin(key, row.name()));
-            pins.extend(pin.flatten().map(|pin| (key, pin)));
+            self.pin_row(&mut pins, key, row);
             parts.add_row(key, row.to_full(key), needs_name);
         }
         parts.add_ranges_and_holders(image);
@@ -262,7 +261,12 @@ impl Parts {
                 None => self.over_ranges.push((range.space, lock)),
             }
         }
-        for (holder, record) in &image.records {
+        for (until, end) in image.ends.iter() {
+            if let Some(left) = self.left(until) {
+                self.holders.ends.push(left, Arc::clone(end));
+            }
+        }
+        for (holder, record) in image.sorted_records() {
             let deadlines = record.locks.keys().filter_map(|&lock| image.deadline(lock));
             // A lock that has expired is remembered as lost for a TTL.
             let last = deadlines

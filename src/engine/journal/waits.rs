@@ -14,7 +14,6 @@
 //! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and
 //! *then* fails its waits.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -23,7 +22,7 @@ use super::delta::{Header, Holder, shifted};
 use super::image::Image;
 use super::{JournalHandler, Log, State};
 use crate::engine::Op;
-use crate::queue::{LockName, Phase};
+use crate::queue::{LockName, Phase, TransactionCore};
 use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
 use crate::sync::Mutex;
 use crate::sync::wake::{discard, postpone, wake_all};
@@ -70,6 +69,21 @@ pub(super) struct Wait {
     wanted: Vec<Wanted>,
     /// Its caller may have dropped it.
     commit: Weak<Commit>,
+}
+
+/// The parts of a wait.
+#[derive(Default)]
+struct ByLog(Vec<(Arc<Log>, Vec<Wanted>)>);
+
+impl ByLog {
+    fn add(&mut self, log: &Arc<Log>, wanted: Wanted) {
+        let found = (self.0).binary_search_by_key(&Arc::as_ptr(log), |(own, _)| Arc::as_ptr(own));
+        let at = found.unwrap_or_else(|at| {
+            self.0.insert(at, (Arc::clone(log), Vec::with_capacity(16)));
+            at
+        });
+        self.0[at].1.push(wanted);
+    }
 }
 
 impl Wanted {
@@ -223,13 +237,11 @@ impl<L: Layout> JournalHandler<'_, L> {
         position: &[u8],
     ) -> bool {
         let transactions = self.engine.transactions();
-        let Some(core) = transactions.find_by_id(id) else {
-            return true;
+        let live = |core: Arc<TransactionCore>| {
+            let token = core.token_of(key)?;
+            Some((core, (key, token), transactions.deadline(key, token)?))
         };
-        let lock = core.token_of(key).map(|token| (key, token));
-        let Some((lock, deadline)) =
-            lock.and_then(|lock| Some((lock, transactions.deadline(key, lock.1)?)))
-        else {
+        let Some((core, lock, deadline)) = transactions.find_by_id(id, key).and_then(live) else {
             // It has given the lock up, unless the shard has closed since the call was carried out.
             return !self.engine.shards().is_closed_at(position);
         };
@@ -247,7 +259,7 @@ impl<L: Layout> JournalHandler<'_, L> {
                 && matches!(header, Some(&Header::Transaction { phase, .. }) if is_active || phase != Phase::Active)
         });
         if !is_durable {
-            self.note_transaction(&core, [lock]);
+            transactions.note(&core, [lock]);
         }
         is_durable
     }
@@ -268,6 +280,22 @@ impl<L: Layout> JournalHandler<'_, L> {
             log.wake_cutters();
         }
         is_durable
+    }
+
+    /// Waits for the changes that the records of these shards have noted, and for these locks.
+    /// Afterwards the caller checks that none of the shards has closed.
+    pub(crate) fn wait_for_records<'r>(
+        self,
+        wanted: impl Iterator<Item = (&'r Arc<Log>, &'r Span, Option<LockName>)>,
+    ) -> Arc<Commit> {
+        let _postponed = postpone();
+        let mut by_log = ByLog::default();
+        for (log, span, lock) in wanted {
+            by_log.add(log, Wanted::In(span.clone(), lock));
+        }
+        let (commit, logs) = self.enter(by_log, u64::MAX);
+        self.follow_waits(logs);
+        commit
     }
 
     /// Waits for all changes in a span.
@@ -320,25 +348,31 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     fn wait(self, wanted: Vec<Wanted>, until: u64, is_strict: bool) -> Arc<Commit> {
         let _postponed = postpone();
-        let (map, time) = (self.node.routes.map(), &self.engine.time);
-        let mut by_log = BTreeMap::<_, (Arc<Log>, Vec<Wanted>)>::new();
+        let (map, mut by_log) = (self.node.routes.map(), ByLog::default());
         for wanted in wanted {
-            let add = |log: Arc<Log>, part| {
-                let (_, own) = by_log.entry(Arc::as_ptr(&log)).or_insert((log, vec![]));
-                own.push(part);
-            };
+            let add = |log: Arc<Log>, part| by_log.add(&log, part);
             if let Err(why) = self.divide(&map, wanted, is_strict, add) {
                 return Commit::failed(why);
             }
         }
-        let (commit, since) = (
-            Commit::new(by_log.len(), Ok(until)),
-            time.tick_of(time.now()),
-        );
+        for (log, wanted) in &by_log.0 {
+            let keys = wanted.iter().filter_map(|wanted| Some(wanted.lock()?.0));
+            log.inbox.lock().add_keys(keys);
+        }
+        let (commit, logs) = self.enter(by_log, until);
+        drop(map);
+        self.follow_waits(logs);
+        commit
+    }
+
+    /// Puts the parts of a wait into their inboxes. Returns the journals too, each with whether its
+    /// inbox needs pruning.
+    fn enter(self, by_log: ByLog, until: u64) -> (Arc<Commit>, Vec<(Arc<Log>, bool)>) {
+        let commit = Commit::new(by_log.0.len(), Ok(until));
+        let since = self.engine.time.tick_of(self.engine.time.now());
         let mut logs = vec![];
-        for (log, wanted) in by_log.into_values() {
+        for (log, wanted) in by_log.0 {
             let mut inbox = log.inbox.lock();
-            inbox.add_keys(wanted.iter().filter_map(|wanted| Some(wanted.lock()?.0)));
             if inbox.is_stalled {
                 commit.answer(Err(CommitFailure::Stalled));
             } else {
@@ -359,15 +393,18 @@ impl<L: Layout> JournalHandler<'_, L> {
             drop(inbox);
             logs.push((log, needs_pruning));
         }
-        drop(map);
+        (commit, logs)
+    }
+
+    fn follow_waits(self, logs: Vec<(Arc<Log>, bool)>) {
+        let engine = self.engine;
         for (log, needs_pruning) in logs {
             if needs_pruning {
-                (self.engine).with(time.now(), |thread| self.prune(&log, thread));
+                engine.with(engine.time.now(), |thread| self.prune(&log, thread));
             }
             log.wake_cutters();
             self.watch_waits(&log);
         }
-        commit
     }
 
     /// Fails the waits whose time is up, and sets an alarm for the next one.
@@ -446,6 +483,9 @@ fn durable_until(state: &State, wanted: &Wanted, now: u64) -> Result<u64, Commit
         Wanted::At(position, _) => {
             let is_led = state.led.find(position).is_some();
             durable_until_in(state.images.find(position).into_iter(), is_led, lock, now)
+        }
+        Wanted::In(span, _) if state.led.get(span).is_some() => {
+            durable_until_in(state.images.overlapping(span).take(1), true, lock, now)
         }
         Wanted::In(span, _) => {
             let led = state.led.overlapping(span).map(|(own, _)| own);

@@ -199,6 +199,19 @@ impl<L: Layout> Engine<L> {
             || self.release_in_place_only(handle, key, token, now)
     }
 
+    /// The same for a caller that knows that the shard is not exported.
+    #[inline]
+    pub(crate) fn release_recorded(
+        &self,
+        now: u64,
+        handle: Handle,
+        deadline: u64,
+        token: u64,
+    ) -> bool {
+        self.release_by_word(now, (handle, None), deadline, token)
+            || self.release_in_place(handle, token, now)
+    }
+
     /// Releases the first of these live leases, as long as each is in its lane, or its bucket is as
     /// its grant left it, and no token is 0. Returns their number.
     #[inline(always)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::engine::journal::Log;
 use crate::engine::shards::NodeHandler;
+use crate::engine::{Arrival, Holders};
 use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
 use crate::table::Layout;
 
@@ -25,7 +26,14 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     pub(super) fn open_empty(self, span: &Span, epoch: u64, journal: Option<&Arc<Log>>) {
-        self.put(span, [span], (self.open_gate(epoch), 0), journal);
+        let arrival = Arrival {
+            span,
+            journal,
+            holders: &Holders::default(),
+        };
+        self.open_records(arrival, &|| {
+            self.put(span, [span], (self.open_gate(epoch), 0), journal);
+        });
         self.engine.forward().retry_now(span);
         self.wake_awaiting(Some(span));
     }
@@ -64,10 +72,17 @@ impl<L: Layout> NodeHandler<'_, L> {
         journal: Option<&Arc<Log>>,
     ) {
         // First, so that no delta of the old epoch has a token of the new one.
-        if let Some(log) = journal {
-            self.journals().reshaped(log, whole, &spans, epoch);
+        match journal {
+            Some(log) => self.journals().reshaped(log, whole, &spans, epoch),
+            None => self.reshape_records(whole, &spans),
         }
         self.put(whole, spans, (self.open_gate(epoch), 0), journal);
+    }
+
+    pub(in crate::engine) fn reshape_records(self, whole: &Span, spans: &[&Span]) {
+        if let Some(records) = self.engine.records() {
+            records.reshape(self.engine, whole, spans);
+        }
     }
 
     /// Gives the keys of `whole` to shards with these spans. They get the first term of the shards

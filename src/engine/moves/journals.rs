@@ -28,14 +28,11 @@ impl<'e, L: Layout> NodeHandler<'e, L> {
         log: &Arc<Log>,
         export: &Exported,
     ) -> Result<(), ShardError> {
-        if !export.is_empty() {
-            self.check_content(export)?;
-        }
-        self.engine.transactions().forget_uncommitted(export);
         if export.is_empty() {
             self.open_empty(&export.span, export.epochs.1, Some(log));
             return Ok(());
         }
+        self.check_content(export)?;
         self.put_export(export, Some(log))
     }
 
@@ -53,9 +50,8 @@ impl<'e, L: Layout> NodeHandler<'e, L> {
         if gate.is_open() {
             self.freeze(std::slice::from_ref(span))?;
         }
-        // Each key that it reads is noted.
-        log.note_leaving(self.read_frozen(span, gate.epoch() + 1)?);
-        Ok(())
+        // Each key and each record that it reads is noted.
+        self.read_frozen(span, gate.epoch() + 1).map(drop)
     }
 
     /// Closes the shards of the journal in these spans, as far as it no longer leads them.

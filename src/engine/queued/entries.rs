@@ -118,7 +118,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
         let (shards, key) = (self.base.shards(), self.key);
         let prepare = |holder: &mut Holder| {
-            holder.skip_numbers(|| shards.journal_epoch(key));
+            holder.skip_numbers(|| shards.lead_of(key));
             holder.has_capacity()
         };
         if self.queue.holders.change(token, prepare) == Some(false) {

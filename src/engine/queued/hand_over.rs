@@ -17,7 +17,6 @@ use super::admit::{Arrival, Obstacle};
 use super::upgrade::UpgradeOutcome;
 use super::{LockedKey, LockedQueue};
 use crate::engine::grant::Denied;
-use crate::engine::journal::note_waiter;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, LeaseOptions, Shortage, Timer, Waiter};
@@ -183,14 +182,6 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Tells the journal that a waiter's transaction holds the key from now on.
-    #[inline(always)]
-    pub(super) fn note_waiter(&self, waiter: &Waiter) {
-        if self.base.table.has_journals() {
-            note_waiter(self.base.shards().routes(), waiter);
-        }
-    }
-
     /// Gives a waiter its answer, and takes it out of the queue.
     pub(super) fn answer(
         &mut self,
@@ -206,9 +197,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let offer = |holder: &mut Holder| holder.offer(entry, waiter);
             self.queue.holders.change(acquired.token, offer);
         }
-        if answer.is_ok() {
-            self.note_waiter(waiter);
-        }
+
         // The answer comes first: a waiter that is neither in the queue nor answered would wait for
         // ever.
         self.thread.wakes.extend(waiter.answer(answer));

@@ -8,12 +8,13 @@
 use std::time::Duration;
 
 use super::admit::{Arrival, Obstacle};
+use super::upgrade::lapsed;
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::lease_times;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, KeyQueue, Request};
+use crate::queue::{Acquired, KeyQueue, Request, Shortage};
 use crate::table::{Contents, Ended, Layout, Name, RenewalFailure};
 use crate::types::{Key, Loss};
 
@@ -104,6 +105,27 @@ impl<L: Layout> QueueHandler<'_, L> {
         Ok(acquired)
     }
 
+    /// Ends the lease with that token, and grants its key to the request with a new token, in one
+    /// step. The lease has to cover the mode of the request.
+    pub(crate) fn succeed(self, token: u64, request: &Request) -> Result<Acquired, AcquireError> {
+        let (engine, plain) = (self.engine, &request.plain);
+        let (name, now) = (engine.name(plain.key, token), engine.time.now());
+        if let Err(bad) = engine.terms().deadline(plain.key, now, plain.ttl) {
+            return Err(engine.shards().refuse(plain, Some(bad)));
+        }
+        engine.shards().check_grant(plain.key)?;
+        let _intervention = engine.leases().intervene(&name);
+        let granted = engine.with(now, |thread| {
+            self.change_in_queue(thread, &name, |queued| Ok(queued.succeed(token, request)))
+        });
+        let acquired = granted.map_err(|failure| match failure {
+            RenewalFailure::NoMemory => Shortage::Memory.error(&engine.capacity),
+            _ => lapsed(token),
+        })??;
+        engine.waits().break_cycles_of(plain.owner);
+        Ok(acquired)
+    }
+
     /// Ends the key's lock-delay or minimum hold, and hands the key to the waiters. Returns the
     /// time that was left of it; `None` if there was none. The options of live leases stay as they
     /// are.
@@ -169,6 +191,27 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
+    fn succeed(&mut self, token: u64, request: &Request) -> Result<Acquired, AcquireError> {
+        let holder = self.queue.holders.get(token);
+        if !holder.is_some_and(|holder| holder.mode.covers(request.mode)) {
+            return Err(lapsed(token));
+        }
+        self.base.shards().check_replace(self.key)?;
+        // Its holder hands it on, so its own lock-delay has no reason. That of others stays.
+        let others = self.end_lock_delay();
+        self.end_holder(token, Loss::Revoked);
+        self.end_lock_delay();
+        let now = self.refresh_now();
+        let granted = self.admit(request, now, Arrival::Alone);
+        if let Some(until) = others {
+            self.delay_until(until);
+        }
+        granted.map_err(|obstacle| match obstacle {
+            Obstacle::Wants(want) => want.error(&self.base.capacity),
+            Obstacle::Denied(denied) => denied.into(),
+        })
+    }
+
     /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that
     /// it has there.
     fn change_owner(&mut self, name: &Name, owner: u64) -> Result<(), RenewalFailure> {

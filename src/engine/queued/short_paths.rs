@@ -307,8 +307,6 @@ impl<L: Layout> LockedQueue<'_, L> {
         failpoint!("handover/granted");
         let head = self.queue.head()?;
         let waited = now.saturating_sub(head.since);
-        // In the same order as in `answer`.
-        self.note_waiter(head);
         if let Some(waker) = head.answer(Ok(acquired)) {
             self.thread.wakes.push(waker);
         }

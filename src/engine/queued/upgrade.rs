@@ -27,7 +27,7 @@ pub(super) enum UpgradeOutcome {
     No,
 }
 
-fn lapsed(token: u64) -> AcquireError {
+pub(super) fn lapsed(token: u64) -> AcquireError {
     AcquireError::Lapsed {
         token: FencingToken::granted(token),
     }

@@ -1,22 +1,25 @@
 //! The sessions of a manager, by number.
 
+use std::collections::HashMap;
+use std::hash::BuildHasher;
 use std::sync::Weak;
 use std::task::Waker;
 
+use foldhash::fast::{FixedState, RandomState};
+
 use super::deferred::{Deferred, LISTS};
 use super::{SHARDS, Sessions, Shard};
-use crate::engine::by_id::ById;
 use crate::queue::SessionCore;
 use crate::sync::shrink::shrink;
-use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
-use crate::types::Loss;
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
+use crate::types::{HolderId, Loss};
 
 impl Sessions {
     pub(in crate::engine) fn new() -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::new(Shard::default())),
             deferred: Deferred::new(),
-            by_id: ById::default(),
+            by_id: std::array::from_fn(|_| Mutex::default()),
             exported: Mutex::default(),
             has_exported: AtomicBool::new(false),
             next_id: AtomicU64::new(LISTS as u64),
@@ -61,6 +64,18 @@ impl Sessions {
 
     pub(super) fn get(&self, id: u64) -> Option<Arc<SessionCore>> {
         self.shard(id).lock().get(&id).map(Arc::clone)
+    }
+
+    /// The part of the map of ids that has this one. Its lock comes before that of a session.
+    pub(super) fn ids(
+        &self,
+        id: HolderId,
+    ) -> MutexGuard<'_, HashMap<HolderId, Arc<SessionCore>, RandomState>> {
+        self.by_id[FixedState::default().hash_one(id) as usize % SHARDS].lock()
+    }
+
+    pub(super) fn with_id(&self, id: HolderId) -> Option<Arc<SessionCore>> {
+        self.ids(id).get(&id).cloned()
     }
 
     pub(super) fn remove(&self, id: u64) {

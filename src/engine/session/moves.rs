@@ -6,6 +6,7 @@
 //! session with an id in the same way.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::time::Duration;
 
 use super::SessionHandler;
@@ -16,8 +17,9 @@ use crate::engine::exported::SavedSession;
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, SessionError};
 use crate::queue::{Holder, LockName, SessionCore};
-use crate::routing::Span;
+use crate::routing::{Router, Span};
 use crate::sync::Arc;
+use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
 use crate::table::{BY_TOKEN, Ended, Layout, RenewalFailure};
 use crate::types::{HolderId, Key, Loss};
@@ -32,6 +34,11 @@ impl SessionCore {
         number.map_or(Member::Guard(BY_TOKEN), |number| {
             Member::Session(HolderId::new(self.owner, number))
         })
+    }
+
+    /// Whether it was closed, in time or after its expiry.
+    fn is_closed_by_id(&self) -> bool {
+        self.was_closed() || self.book.lock().closed_late.is_some()
     }
 
     /// Sets the signals of a session that goes on.
@@ -88,17 +95,48 @@ impl<L: Layout> SessionHandler<'_, L> {
         id: HolderId,
         ttl: Duration,
     ) -> Result<Arc<SessionCore>, AcquireError> {
-        match self.engine.sessions.by_id.get(id) {
-            Some(core) => Ok(core),
-            None => Ok(self.give_id(id, &self.open(id.owner(), ttl, false)?, |_| true)),
+        let tick = self.engine.time.tick_of(self.engine.time.now());
+        let known = self.engine.sessions.with_id(id);
+        // Its heartbeats go to the nodes that have its records. So without one, its expiry here
+        // says nothing.
+        let is_stale = |core: &SessionCore| {
+            core.is_over(tick) && !core.is_closed_by_id() && !self.is_served(core)
+        };
+        if let Some(core) = known.as_ref().filter(|core| !is_stale(core)) {
+            return Ok(Arc::clone(core));
         }
+        let new = self.open(id.owner(), ttl, false)?;
+        new.book.lock().is_by_id = true;
+        Ok(self.give_id(id, &new, known.as_ref()))
+    }
+
+    /// Whether the session has a guard here, or a record in a shard that this node serves.
+    pub(crate) fn is_served(self, core: &SessionCore) -> bool {
+        let book = core.book.lock();
+        let Some((records, number)) = self.engine.records().zip(book.number) else {
+            return true;
+        };
+        if !book.is_by_id {
+            return true;
+        }
+        let id = HolderId::new(core.owner, number);
+        let mut next = book.spans.first().cloned();
+        drop(book);
+        while let Some(span) = next {
+            if records.serves_session(id, &span) {
+                return true;
+            }
+            let later = (Bound::Excluded(span), Bound::Unbounded);
+            next = core.book.lock().spans.range(later).next().cloned();
+        }
+        false
     }
 
     /// The id of a session. It gets one now if it has none.
     pub(crate) fn id_of(self, core: &Arc<SessionCore>) -> HolderId {
         let id = self.future_id(core);
         if core.book.lock().number.is_none() {
-            self.give_id(id, core, |_| true);
+            self.give_id(id, core, None);
             self.note(core);
         }
         id
@@ -118,8 +156,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let sessions = &self.engine.sessions;
         let unnamed = || sessions.get(id.number() ^ self.engine.outbox.origin());
         sessions
-            .by_id
-            .get(id)
+            .with_id(id)
             .or_else(unnamed)
             .filter(|core| core.owner == id.owner().0)
     }
@@ -131,16 +168,25 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// Gives the id to a new session, unless its present session `stays`. Returns the session that
-    /// has it.
+    /// Gives the id to a new session, unless another one than `old` has it. Returns the session
+    /// that has it.
     fn give_id(
         self,
         id: HolderId,
         new: &Arc<SessionCore>,
-        stays: impl FnOnce(&SessionCore) -> bool,
+        old: Option<&Arc<SessionCore>>,
     ) -> Arc<SessionCore> {
         new.book.lock().number = Some(id.number());
-        let core = self.engine.sessions.by_id.insert(id, new, stays);
+        let mut ids = self.engine.sessions.ids(id);
+        let core = ids.entry(id).or_insert_with(|| Arc::clone(new));
+        if old.is_some_and(|old| Arc::ptr_eq(old, core)) {
+            // The records stay those of the id.
+            let spans = core.book.lock().spans.clone();
+            new.book.lock().spans.extend(spans);
+            *core = Arc::clone(new);
+        }
+        let core = Arc::clone(core);
+        drop(ids);
         if Arc::ptr_eq(&core, new) {
             self.forget_when_over(id, Arc::clone(&core));
         } else {
@@ -149,43 +195,58 @@ impl<L: Layout> SessionHandler<'_, L> {
         core
     }
 
-    /// An id is remembered for a TTL after the last deadline of its session.
-    fn forget_when_over(self, id: HolderId, core: Arc<SessionCore>) {
-        let (time, deadline) = (&self.engine.time, core.deadline());
-        let forget = move |engine: &Engine<L>| {
-            if core.deadline() > deadline {
-                return engine.sessions().forget_when_over(id, core);
-            }
-            engine
-                .sessions
-                .by_id
-                .remove(id, |known| Arc::ptr_eq(known, &core));
-        };
-        let ttl = self.engine.sessions.by_id.get(id).map(|core| core.ttl);
+    /// An id is remembered for a TTL after the last deadline of its session, and after its close.
+    pub(in crate::engine) fn remembered_until(self, core: &SessionCore) -> u64 {
+        let closed = core.book.lock().closed_late.unwrap_or(0);
         self.engine
-            .expiry()
-            .alarm(time.after(deadline, ttl.unwrap_or_default()), forget);
+            .time
+            .after(core.deadline().max(closed), core.ttl)
     }
 
-    /// Makes exports of the shards of its leases carry a session with an id. Called before it ends.
-    pub(super) fn touch_all(self, core: &SessionCore) {
-        if let Member::Session(id) = core.member() {
-            let keys = core.book.lock().keys();
-            for key in keys {
-                self.touch(id, key, None);
-            }
+    fn forget_when_over(self, id: HolderId, core: Arc<SessionCore>) {
+        let until = self.remembered_until(&core);
+        self.engine
+            .expiry()
+            .alarm(until, move |engine: &Engine<L>| {
+                if engine.sessions().remembered_until(&core) > until {
+                    return engine.sessions().forget_when_over(id, core);
+                }
+                let mut ids = engine.sessions.ids(id);
+                if !ids.get(&id).is_some_and(|known| Arc::ptr_eq(known, &core)) {
+                    return;
+                }
+                let spans = std::mem::take(&mut core.book.lock().spans);
+                for (records, span) in spans
+                    .iter()
+                    .filter_map(|span| Some((engine.records()?, span)))
+                {
+                    records.forget_session(id, span);
+                }
+                ids.remove(&id);
+                shrink(&mut ids);
+            });
+    }
+
+    /// Gives a session with an id a record in the shards of the span.
+    pub(crate) fn record_in(self, core: &Arc<SessionCore>, span: &Span) {
+        let (Member::Session(id), Some(records)) = (core.member(), self.engine.records()) else {
+            return;
+        };
+        let new = records.add_session(id, span);
+        if let Some(journals) = self.engine.journals().filter(|_| !new.is_empty()) {
+            core.book.lock().spans.extend(new.iter().cloned());
+            journals.note_session_in(core, &new);
+        } else {
+            core.book.lock().spans.extend(new);
         }
     }
 
     /// The same for the shard of one key, with the bytes of its name.
     #[cold]
-    pub(crate) fn touch(self, id: HolderId, key: Key, name: Option<&[u8]>) {
-        let shards = self.engine.shards();
-        let span = shards
-            .routes()
-            .and_then(|routes| routes.at(key, name, |at| shards.span_at(at)));
-        if let Some(span) = span.flatten() {
-            self.engine.sessions.by_id.touch(id, &span);
+    pub(crate) fn record_at(self, core: &Arc<SessionCore>, key: Key, name: Option<&[u8]>) {
+        let span_of = |routes: Router<'_>| routes.at(key, name, |at| routes.routing.span_at(at));
+        if let Some(span) = self.engine.shards().routes().and_then(span_of) {
+            self.record_in(core, &span);
         }
     }
 
@@ -259,7 +320,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// its leases.
     pub(in crate::engine) fn follow(self, id: HolderId, op: Op) {
         let (time, now) = (&self.engine.time, self.engine.time.now());
-        match (self.engine.sessions.by_id.get(id), op) {
+        match (self.engine.sessions.with_id(id), op) {
             (Some(core), Op::Renew(ttl)) => {
                 core.keep_alive(
                     time.tick_of(now),
@@ -282,26 +343,41 @@ impl<L: Layout> SessionHandler<'_, L> {
         core: &Arc<SessionCore>,
         unclean: bool,
     ) -> Result<Option<Arc<Answers>>, SessionError> {
-        self.touch_all(core);
+        let mut book = core.book.lock();
+        let (has_id, is_by_id) = (book.number.is_some(), book.is_by_id);
+        let keys = (has_id && !is_by_id).then(|| book.keys());
+        let tick = self.engine.time.tick_of(self.engine.time.now());
+        if is_by_id && core.is_over(tick) && !core.was_closed() {
+            book.closed_late = Some(tick);
+        }
+        drop(book);
+        // A guard has asked for its leases without records.
+        for key in keys.into_iter().flatten() {
+            self.record_at(core, key, None);
+        }
         // The close of a session by id may be repeated, or have come from another node.
-        let is_repeated = || core.was_closed() && core.book.lock().number.is_some();
-        if !self.end(core, unclean) && !is_repeated() {
+        let has_ended = self.end(core, unclean) || has_id && core.was_closed();
+        if has_id {
+            self.note(core);
+        }
+        if !has_ended {
             return Err(SessionError::Over);
         }
         let close = || self.apply_to_moved(core, Op::Close { unclean });
         Ok(self.engine.shards().has_exported().then(close))
     }
 
-    /// The records of these sessions of exported leases, and of those that have touched the shard,
-    /// if they have ids.
+    /// The records of these sessions of exported leases, if they have ids, and of those that
+    /// the shard has `recorded`.
     pub(in crate::engine) fn export(
         self,
-        span: &Span,
+        recorded: &[HolderId],
         content: &Content,
         seen: impl Iterator<Item = Arc<SessionCore>>,
     ) -> Vec<SavedSession> {
         let (time, now) = (&self.engine.time, self.engine.time.now());
-        let mut cores: BTreeMap<_, _> = self.engine.sessions.by_id.touching(span);
+        let with_core = |&id: &HolderId| Some((id, self.engine.sessions.with_id(id)?));
+        let mut cores: BTreeMap<_, _> = recorded.iter().filter_map(with_core).collect();
         for core in seen {
             self.engine.sessions.note_exported(&core);
             if let Member::Session(id) = core.member() {
@@ -311,9 +387,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         let save = |(id, core): (HolderId, Arc<SessionCore>)| {
             let remaining = time.until(core.until(), now);
             let leases = core.moved_among(content);
-            let kept_for = time.until(time.after(core.deadline(), core.ttl), now);
+            let kept_for = time.until(self.remembered_until(&core), now);
             let (ttl, remaining, leases) = match remaining {
-                Duration::ZERO if core.was_closed() => (kept_for, remaining, leases),
+                Duration::ZERO if core.is_closed_by_id() => (kept_for, remaining, leases),
                 Duration::ZERO => (kept_for, EXPIRED, vec![]),
                 _ => (core.ttl, remaining, leases),
             };
@@ -349,28 +425,32 @@ impl<L: Layout> SessionHandler<'_, L> {
         let is_only_known = saved.leases.is_empty() && !saved.remaining.is_zero();
         // A former leader has got no heartbeats, so its expiry says nothing against the journal.
         let is_overruled = |core: &SessionCore| is_takeover && !has_expired && core.is_over(tick);
-        let stays = |core: &SessionCore| {
-            is_only_known && !is_overruled(core)
-                || core.was_closed()
-                || core.keep_alive(tick, deadline).is_some()
+        let stays = |core: &&Arc<SessionCore>| {
+            core.is_closed_by_id()
+                || self.is_served(core) && is_only_known && !is_overruled(core)
+                || !has_expired && core.keep_alive(tick, deadline).is_some()
         };
-        let known = self.engine.sessions.by_id.get(saved.id);
-        let core = known.filter(|core| stays(core)).or_else(|| {
+        let known = self.engine.sessions.with_id(saved.id);
+        let core = known.as_ref().filter(stays).cloned().or_else(|| {
             let new = self
                 .open_until(saved.id.owner(), ttl, deadline, false)
                 .ok()?;
+            new.book.lock().is_by_id = true;
             if has_expired {
                 self.end(&new, true);
             }
-            Some(self.give_id(saved.id, &new, stays))
+            Some(self.give_id(saved.id, &new, known.as_ref()))
         })?;
         // Before the gate opens, or a late request would be granted.
         if saved.remaining.is_zero() && !core.was_closed() {
             // It may have expired here.
             let _ = self.end_everywhere(&core, false);
         }
-        self.engine.sessions.by_id.touch(saved.id, span);
-        core.book.lock().moved.extend(&saved.leases);
+        let mut book = core.book.lock();
+        // The image has its deadline, so it needs its heartbeats, with or without a lease.
+        book.spans.insert(span.clone());
+        book.moved.extend(&saved.leases);
+        drop(book);
         self.note(&core);
         Some(core)
     }
@@ -379,10 +459,12 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// longer here.
     pub(in crate::engine) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
         let (engine, now) = (self.engine, self.engine.time.now());
+        // Its journal has opened since the import.
+        self.note(core);
         for &(key, token) in &saved.leases {
             let name = engine.name(key, token);
             // An error says that the lease is over.
-            if core.was_closed() || saved.remaining.is_zero() {
+            if core.is_closed_by_id() || saved.remaining.is_zero() {
                 let _ = engine.leases().release_session_entries(&name, false);
             } else {
                 let _ = engine.leases().renew_by_key(&name, core.deadline(), now);

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::engine::Denied;
-use crate::engine::journal::{Core, RangeChange};
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, Remedy};
 use crate::queue::{Acquired, Entered, LockName, RangeAsk, RangeLock, Request, Waiter};
@@ -226,10 +225,6 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     pub(super) fn answer(&mut self, waiter: &Arc<Waiter>, answer: Result<Acquired, AcquireError>) {
         let was_granted = answer.is_ok();
-        if let (Ok(acquired), Some(core)) = (&answer, waiter.request.core()) {
-            let listed = || RangeChange::Listed(Core::Transaction(Arc::clone(core)));
-            self.note_present((waiter.key(), acquired.token), listed);
-        }
         self.thread.wakes.extend(waiter.answer(answer));
         self.remove_waiter(waiter, was_granted);
         let time = self.now.saturating_sub(waiter.since);

@@ -232,23 +232,23 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Releases the lock of a transaction, as far as it is here. Fails unless the transaction could
-    /// rely on it until now. If a live piece was here, it also returns the pieces that were not.
+    /// rely on it until now.
     pub(in crate::engine) fn release_owned(
         self,
         space: &SpaceCore,
         (name, in_part): (LockName, bool),
-    ) -> (Result<(), Gone>, Option<Vec<Interval>>) {
+    ) -> Result<(), Gone> {
         self.with(space, |locked| {
             let owned = locked.owned(name, in_part).map(drop);
             // The forwarded call goes through all its shards, also those here.
             if matches!(owned, Err(Gone::NotServed(_))) && self.engine.forward().is_on() {
-                return (owned, None);
+                return owned;
             }
             let own = locked.state.table.get(name);
             let Some(own) = own.filter(|lock| !lock.was_transferred) else {
-                return (owned, None);
+                return owned;
             };
-            let rest = (!own.has_left()).then(|| own.missing());
+
             // A range that has lost one piece may have others on other nodes. Their release has to
             // be routed.
             if owned.is_err()
@@ -260,7 +260,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             } else {
                 locked.end(name, Loss::Released);
             }
-            (owned, rest)
+            owned
         })
     }
 

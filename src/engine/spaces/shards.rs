@@ -147,6 +147,14 @@ impl<L: Layout> SpaceHandler<'_, L> {
         }
     }
 
+    /// The span of the shards that may have a piece of a lock on that interval.
+    pub(crate) fn extent_of(self, space: &SpaceCore, interval: &Interval) -> Option<Span> {
+        Some(match self.engine.node()?.routes.routing {
+            Routing::Ranges => span_of(interval),
+            slots => slots.slot(space.name).into(),
+        })
+    }
+
     /// Where a forwarded call for the lock begins, with the span that it has to go through if the
     /// node routes by ranges.
     pub(in crate::engine) fn route_of(
@@ -185,7 +193,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Whether this node answers for one of these pieces of a range.
-    pub(in crate::engine) fn answers_for(self, pieces: &[Interval]) -> bool {
+    fn answers_for(self, pieces: &[Interval]) -> bool {
         let node = self.engine.node();
         node.is_some_and(|node| pieces.iter().any(|piece| is_here(node.routes, piece)))
     }

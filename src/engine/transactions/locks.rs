@@ -15,7 +15,7 @@ use crate::error::TransactionError;
 use crate::queue::{LockName, TransactionCore};
 use crate::routing::{NotServed, ShardState};
 use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name, RenewalFailure, Wanted};
-use crate::types::{FencingToken, Interval, Key, Mode};
+use crate::types::{FencingToken, Key, Mode};
 
 /// Where a lock is, on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,12 +26,12 @@ pub(crate) enum Location {
     Left,
 }
 
-pub(super) fn lost(key: Key, token: u64) -> TransactionError {
+pub(crate) fn lost(key: Key, token: u64) -> TransactionError {
     let token = FencingToken::granted(token);
     TransactionError::Lost { key, token }
 }
 
-pub(super) fn moved(key: Key, token: u64) -> TransactionError {
+pub(crate) fn moved(key: Key, token: u64) -> TransactionError {
     let token = FencingToken::granted(token);
     TransactionError::Moved { key, token }
 }
@@ -205,7 +205,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     /// Also prolongs a lock whose term has lapsed, or the copy of an exported one. They may be back
     /// in time.
-    fn renew(
+    pub(crate) fn renew(
         self,
         (key, token): LockName,
         ttl: Duration,
@@ -281,22 +281,16 @@ impl<L: Layout> TransactionHandler<'_, L> {
     #[inline(never)]
     pub(crate) fn release(self, key: Key, token: u64) -> Result<(), TransactionError> {
         match self.engine.spaces().of(key) {
-            Some(space) => self.release_in(&space, (key, token)).0,
+            Some(space) => self.release_in(&space, (key, token)),
             None => self.release_lease(key, token),
         }
     }
 
-    /// The same in a space. If a live piece was here, it also returns the pieces that were not.
     #[inline(always)]
-    pub(super) fn release_in(
-        self,
-        space: &SpaceCore,
-        lock @ (key, token): LockName,
-    ) -> (Result<(), TransactionError>, Option<Vec<Interval>>) {
+    fn release_in(self, space: &SpaceCore, lock: LockName) -> Result<(), TransactionError> {
         let confirmed = self.confirm(lock, ENDLESS).map(drop);
-        let spaces = self.engine.spaces();
-        let (released, rest) = spaces.release_owned(space, (lock, self.in_part));
-        (released.map_err(gone(key, token)).and(confirmed), rest)
+        let released = (self.engine.spaces()).release_owned(space, (lock, self.in_part));
+        released.map_err(gone(lock.0, lock.1)).and(confirmed)
     }
 
     /// Whether a range that its release has found lost may have pieces on other nodes.
@@ -327,7 +321,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     /// Carries out a call for one lock of that transaction, or of one that this node does not know.
     /// Returns the tick until which the lock is safe.
-    pub(in crate::engine) fn apply_to_lock(
+    pub(crate) fn apply_to_lock(
         self,
         (key, token): LockName,
         op: Op,

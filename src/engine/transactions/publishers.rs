@@ -50,7 +50,7 @@ impl Transactions {
         all
     }
 
-    pub(super) fn of_owner(&self, owner: u64) -> Vec<Arc<TransactionCore>> {
+    pub(in crate::engine) fn of_owner(&self, owner: u64) -> Vec<Arc<TransactionCore>> {
         let stripe = self.stripe(owner);
         let own = stripe.cores.range((owner, 0)..=(owner, u64::MAX));
         own.map(|(_, core)| Arc::clone(core)).collect()

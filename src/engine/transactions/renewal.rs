@@ -18,7 +18,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter};
 use crate::routing::ShardState;
-use crate::sync::Arc;
+use crate::sync::{Arc, Ordering};
 use crate::table::{Due, Layout};
 
 /// See the head of this file.
@@ -47,7 +47,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return Err(AcquireError::Aborted { by });
         }
         state.waiter = Arc::downgrade(waiter);
-        let needs_timer = state.timer.is_none() && !state.locks.is_empty();
+        // On a node, its owner may have locks that have come from another guard.
+        let needs_timer =
+            state.timer.is_none() && (!state.locks.is_empty() || self.engine.node().is_some());
         let is_due = self.engine.time.tick_of(waiter.since) >= state.renew_at;
         let was_cut_short = state.was_cut_short;
         drop(state);
@@ -91,11 +93,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         // of the two.
         let newest = core.state.lock().waiter.upgrade();
         let unseen = newest.and_then(|waiter| Some((waiter.key(), waiter.untaken()?.token)));
-        let renewed = self.renew_all(
-            core.standing_locks().into_iter().chain(unseen),
-            ttl,
-            is_selected,
-        );
+        let renewed = self.renew_all(core.locks().into_iter().chain(unseen), ttl, is_selected);
         let state = core.state.lock();
         let (phase, kept) = (state.phase, state.check_forfeits());
         drop(state);
@@ -121,7 +119,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let until = time.after(time.tick_of(time.now()) + 1, max_hold);
         let mut state = core.state.lock();
         state.renew_until = until;
-        state.forwards_renewals = !state.locks.is_empty();
+        state.forwards_renewals = !state.locks.is_empty() || state.is_by_id;
         drop(state);
         self.note_all(core);
         self.maintain(core);
@@ -135,13 +133,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     /// Schedules the renewal of locks that an import has brought. They may have less than a third
     /// of the TTL left.
-    pub(super) fn renew_arrived(self, core: &TransactionCore, locks: Vec<LockName>) {
+    pub(crate) fn renew_arrived(self, core: &TransactionCore, locks: Vec<LockName>) {
         let waiter = core.waiter();
         let mut state = core.state.lock();
         let waits = waiter.is_some() || state.confirming.strong_count() > 0;
         let ttl = self.renewal_ttl(core, &state, waits, self.engine.time.now());
         let is_timed = state.timer.is_some();
-        if ttl.is_none() && !locks.is_empty() && state.part.is_some() {
+        if ttl.is_none() && !locks.is_empty() && state.is_by_id {
             state.renew_at = 0;
         }
         state.was_cut_short |= ttl.is_some_and(|ttl| ttl < core.ttl);
@@ -214,7 +212,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         let is_due = tick >= state.renew_at || waits && state.was_cut_short;
         // The next node of a lock renews it by itself, but does not know of a wait here.
-        let (has_permit, forwards) = (state.has_permit, state.forwards_renewals || waits);
+        let forwards = state.forwards_renewals || waits;
+        let has_far_guards = &self.engine.transactions.has_far_guards;
+        let may_be_in_knot = state.has_permit || has_far_guards.load(Ordering::Relaxed);
+        let is_by_id = state.is_by_id;
         if is_due {
             state.renew_at = time.part(tick, core.ttl, 3);
             state.was_cut_short = ttl < core.ttl;
@@ -223,6 +224,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self.set_timer(core);
         if !is_due {
             return;
+        }
+        if forwards && is_by_id {
+            self.follow_later(core, Op::Renew(ttl));
         }
         let renewed = self.keep_alive(core, ttl, forwards);
         let known = renewed.and_then(|(_, answers)| {
@@ -239,10 +243,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let lost = match known {
             Err(TransactionError::Lost { token, .. }) => Some(AcquireError::Lapsed { token }),
             Err(TransactionError::Aborted { by }) => Some(AcquireError::Aborted { by }),
-            // A part's locks that have left are up to its coordinator.
-            Err(TransactionError::Moved { key, token })
-                if has_left(key) && core.state.lock().part.is_none() =>
-            {
+            // By id, the locks that have left are up to the coordinator.
+            Err(TransactionError::Moved { key, token }) if has_left(key) && !is_by_id => {
                 Some(AcquireError::Moved { token })
             }
             // The authority may be back in time.
@@ -250,7 +252,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         match (waiter, lost) {
             (Some(waiter), Some(error)) => _ = self.engine.waits().fail(waiter, error),
-            (Some(waiter), None) if !self.engine.waits().refuse_slot(waiter) && has_permit => {
+            (Some(waiter), None) if !self.engine.waits().refuse_slot(waiter) && may_be_in_knot => {
                 self.engine.waits().break_knot(waiter);
             }
             _ => {}

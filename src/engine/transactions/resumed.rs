@@ -1,13 +1,9 @@
 //! A lock that was resumed has had two transactions. Only one may release it (I1).
 //!
-//! Both may have it in memory. The former one still lists it on a node that the shard has left. And
-//! the guard may have resumed it under a lead that has ended before that was committed. So the
-//! record that arrives with the shard decides:
-//!
-//! | a record has the lock, and here it is listed by | effect |
-//! |---|---|
-//! | another part | the part forgets it |
-//! | another guard that has resumed locks | the guard has *forfeited* it, and fails with `Lost` |
+//! A record by id goes with its shard, and so lists only what is true. But a guard may have resumed
+//! the lock under a lead that has ended before that was committed. So the record that arrives with
+//! the shard decides. If it is of another transaction, the guard has *forfeited* the lock, and
+//! fails with `Lost`.
 //!
 //! A record says nothing about the pieces of a range that are here already. A transaction that has
 //! resumed one of these keeps it, and gets those that arrive.
@@ -20,7 +16,7 @@
 //! for the calls under way, and only then adds the leases. So the guard finds its forfeit, or finds
 //! that the lock is elsewhere.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
@@ -29,7 +25,6 @@ use super::locks::lost;
 use crate::engine::Exported;
 use crate::error::TransactionError;
 use crate::queue::{LockName, Phase, Published, TransactionCore};
-use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::HolderId;
 
@@ -68,10 +63,6 @@ impl Published {
         for &lock in &locks {
             self.unlist(lock);
         }
-        if let Some(part) = &mut self.part {
-            part.wounded.retain(|lock| !is_of_another(lock));
-            return;
-        }
         if matches!(self.phase, Phase::Aborted(_)) {
             // Its abort may not have committed. Then the guard releases them again.
             let is_own = |lock: &LockName| recorded.get(lock) == Some(&number);
@@ -91,7 +82,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     /// Whether the lock is there, and a transaction other than that one lists it. Takes time in the
     /// number of its owner's transactions.
-    pub(super) fn is_of_another(self, core: Option<&TransactionCore>, lock: LockName) -> bool {
+    pub(crate) fn is_of_another(self, core: Option<&TransactionCore>, lock: LockName) -> bool {
         if core.is_some_and(|core| core.state.lock().lists(lock)) {
             return false;
         }
@@ -100,24 +91,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         other.is_some_and(|other| other.state.lock().lists(lock))
     }
 
-    /// Lets a resumption find a part that gets locks after its end. Otherwise the part would keep
-    /// them, and release them at a repeat of that end.
-    pub(super) fn register_if_ended(self, id: HolderId, core: &Arc<TransactionCore>) {
-        let all = &self.engine.transactions;
-        if core.state.lock().phase != Phase::Ended {
-            return;
-        }
-        let name = (core.owner, core.id);
-        all.stripe(core.owner).cores.insert(name, Arc::clone(core));
-        // A part is forgotten, *then* unregistered.
-        if !all.parts.get(id).is_some_and(|own| Arc::ptr_eq(&own, core)) {
-            self.end(core);
-        }
-    }
-
     /// Whether an arriving piece of a range goes to another transaction, which has resumed a piece
     /// here.
-    pub(super) fn joins_resumed(self, core: &TransactionCore, lock: LockName) -> bool {
+    pub(crate) fn joins_resumed(self, core: &TransactionCore, lock: LockName) -> bool {
         let is_range = self.engine.spaces().of(lock.0).is_some();
         let other = is_range.then(|| self.publisher(core.owner, lock)).flatten();
         other.is_some_and(|other| {
@@ -142,31 +118,21 @@ impl<L: Layout> TransactionHandler<'_, L> {
         recorded
     }
 
-    /// Takes the locks in the records of an export from other transactions here. Called before its
+    /// Takes the locks in the records of an export from other guards here. Called before its
     /// leases are added.
     pub(in crate::engine) fn yield_to_records(self, export: &Exported) {
         let (all, interventions) = (&self.engine.transactions, &self.engine.interventions);
-        let mut by_owner = BTreeMap::<u64, Vec<_>>::new();
         let records = export.holders.transactions.iter();
         let mut owners: Vec<_> = records.map(|saved| saved.id.owner().0).collect();
-        if owners.is_empty() {
-            return;
-        }
-        for core in all.parts.touching(&export.span).into_values() {
-            by_owner.entry(core.owner).or_default().push(core);
-        }
         owners.dedup();
         owners.retain(|&owner| interventions.resumptions(owner) > 0);
         for &owner in &owners {
-            let mut cores = all.of_owner(owner);
-            cores.retain(|core| core.state.lock().has_resumed);
-            by_owner.entry(owner).or_default().extend(cores);
-        }
-        for (owner, cores) in by_owner {
             let recorded = self.recorded(export, owner);
-            for core in cores {
-                let _call = core.calls.lock();
-                core.state.lock().yield_to(&recorded);
+            for core in all.of_owner(owner) {
+                let mut state = core.state.lock();
+                if state.has_resumed && !state.is_by_id {
+                    state.yield_to(&recorded);
+                }
             }
         }
         if let Some(node) = self.engine.node().filter(|_| !owners.is_empty()) {

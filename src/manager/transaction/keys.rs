@@ -173,7 +173,7 @@ impl TransactionLock<'_, '_> {
 }
 
 /// The error of a wait that had no time.
-pub(super) fn as_timeout(refusal: AcquireError) -> AcquireError {
+pub(crate) fn as_timeout(refusal: AcquireError) -> AcquireError {
     match refusal {
         AcquireError::Held { .. } | AcquireError::Delayed { .. } => AcquireError::TimedOut,
         other => other,

@@ -1,27 +1,22 @@
-//! The methods of a transaction's [`State`] on a node: for locks that have left, and as one request
-//! of a part.
+//! The methods of a transaction's [`State`] on a node: for locks that have left, and for a
+//! transaction that goes on by id.
 //!
 //! A lock that has left stays in the list. If the node forwards, the check after a grant records it
 //! as *remote*, and the request then asks its next node before it answers. Otherwise the check
 //! fails with `Moved`.
 
-use std::iter::successors;
-
 use scopeguard::ScopeGuard;
 
+use super::Transaction;
 use super::list::Lock;
 use super::state::State;
 use crate::engine::{Engine, Member, Op, Outcome};
 use crate::error::TransactionError;
-use crate::manager::remote::{self, Sent, Wait};
-use crate::queue::{Acquired, LockName, Part, Phase, TransactionCore};
+use crate::manager::remote::{self, Sent, Wait, blocking};
+use crate::queue::{Acquired, LockName, Phase, Steps};
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle};
 use crate::types::{HolderId, Key, Mode};
-
-/// A request in a space gets the names of so many locks of its part. With more, the space searches
-/// for them.
-const FEW_LOCKS: usize = 16;
 
 /// The calls for the locks that are remote.
 #[derive(Debug)]
@@ -182,109 +177,85 @@ impl State {
         Lock::new(key, mode, &acquired)
     }
 
-    /// The state for one request of a part. It has the part's lock on that key first. For a lock in
-    /// a space, it has the part's other locks too if they are few, and else those whose keys a
-    /// collision could give it.
-    pub(super) fn of_part(
-        engine: &Engine,
-        core: &Arc<TransactionCore>,
-        key: Key,
-        is_in_space: bool,
-    ) -> Self {
-        let mut state = Self::default();
-        state.begin(engine, core.owner, core.ttl);
-        let published = core.state.lock();
-        let listed = |key| Some((key, *published.locks.get(&key)?));
-        let (age, phase, count) = (published.age, published.phase, published.locks.len());
-        let next = |lock: &LockName| listed(lock.0.next_range()).filter(|_| is_in_space);
-        let own: Vec<LockName> = successors(listed(key), next).collect();
-        let mut others = vec![];
-        if is_in_space && count <= FEW_LOCKS {
-            others.extend(published.locks.iter().map(|(&key, &token)| (key, token)));
-            others.retain(|lock| !own.contains(lock));
-        }
-        drop(published);
-        let has_own = !own.is_empty();
-        let mode_of = |(key, token)| ((key, token), engine.transactions().mode_of(key, token));
-        // The space needs only the names of the others.
-        let others = others.into_iter().map(|lock| (lock, None));
-        for ((key, token), mode) in own.into_iter().map(mode_of).chain(others) {
-            let mut lock = Self::adopted(key, token, mode.unwrap_or_default());
-            lock.set_ranges(u32::MAX);
-            state.push(lock, 0);
-        }
-        let others = count - state.locks.len().min(count);
-        state.become_request(Arc::clone(core), (others, has_own));
-        state.rare().age.given = age;
-        if phase == Phase::Prepared {
-            state.set_prepared();
-        }
-        state
-    }
-
-    /// The token that the part had for the key of its request.
-    pub(super) fn first_token(&self) -> Option<u64> {
-        self.rare.as_ref()?.request?.token
-    }
-
-    /// Ends the state of a request, and leaves its locks to the part.
-    pub(super) fn leave_part(&mut self, engine: &Engine) {
-        self.core = None;
-        self.locks.truncate(0);
-        // It has nothing to release.
-        let _ = self.end(engine, Wait::Skip);
-    }
-
-    /// Leaves the locks to a part, and returns its id once the nodes of those that have left know
-    /// it.
-    pub(super) async fn detach(&mut self, engine: &Engine, wait: Wait) -> HolderId {
-        // A caller that is cancelled does not learn the id.
-        let abort = scopeguard::guard(self.share(engine), |core| {
-            _ = engine.transactions().abort_part(&core);
-        });
+    /// Leaves the locks to records, and returns their id once the nodes of those that have left
+    /// know it.
+    async fn detach(&mut self, engine: &Engine, wait: Wait) -> HolderId {
         let (id, sent) = self.begin_detach(engine);
+        // A caller that is cancelled does not learn the id.
+        let abort = scopeguard::guard(id, |id| {
+            engine
+                .records()
+                .inspect(|records| records.abort(engine, id));
+        });
         // Calls by id find a lock that is lost.
         sent.outcome(engine, wait).await;
-        ScopeGuard::into_inner(abort);
-        id
+        ScopeGuard::into_inner(abort)
     }
 
     fn begin_detach(&mut self, engine: &Engine) -> (HolderId, Sent) {
         let core = self.share(engine);
         let mut steps = self.steps();
-        let mut part = Part::of_guard(&steps);
-        for lock in self.locks.from(0) {
-            let positions = engine.forward().positions_of(lock.name());
-            part.keys_by_position.insert(positions.as_ref(), lock.key);
-        }
         let rare = self.rare();
         let (age, is_prepared) = (rare.age.given, rare.is_prepared);
         let mut published = core.state.lock();
-        (published.part, published.age) = (Some(Box::new(part)), age);
+        published.age = age;
         if is_prepared && published.phase == Phase::Active {
             published.phase = Phase::Prepared;
         }
-        let id = HolderId::new(core.owner, published.number);
+        let id = core.id_in(&published);
+        // A forfeit that is no abort's is the lock of another transaction.
+        let is_aborted = matches!(published.phase, Phase::Aborted(_));
+        let is_own = |lock: &&Lock| is_aborted || !published.forfeited.contains(&lock.name());
+        let with_steps = |lock: &Lock| (lock.name(), steps.remove(&lock.key).unwrap_or_default());
+        let mut locks: Vec<(LockName, Steps)> =
+            self.locks.from(0).filter(is_own).map(with_steps).collect();
         drop(published);
-        let transactions = engine.transactions();
-        transactions.add_part(id, &core, core.ttl);
-        transactions.note_all(&core);
-        for lock in self.locks.from(0) {
-            transactions.touch_lock(id, lock.name());
+        match engine.records() {
+            Some(records) => records.detach(engine, &core, &locks),
+            None => engine.transactions().abandon(&core),
         }
-        let has_left = |lock: &LockName| transactions.is_exported(*lock);
-        let remote = self.locks.from(0).map(Lock::name).filter(has_left);
-        let remote = remote.map(|lock| (lock, steps.remove(&lock.0).unwrap_or_default()));
+        locks.retain(|(lock, _)| engine.transactions().is_exported(*lock));
         let answers = engine
             .forward()
-            .ask_with_steps(remote, Op::Detach, core.member());
-        self.leave_part(engine);
-        (
-            id,
-            Sent {
-                answers,
-                lock: None,
-            },
-        )
+            .ask_with_steps(locks, Op::Detach, core.member());
+        self.core = None;
+        self.locks.truncate(0);
+        // It has nothing to release.
+        let _ = self.end(engine, Wait::Skip);
+        let sent = Sent {
+            answers,
+            lock: None,
+        };
+        (id, sent)
+    }
+}
+
+impl Transaction<'_> {
+    /// Gives up the guard and keeps the locks, and returns the id by which the transaction
+    /// continues: see [`Node::transaction_by_id`](crate::Node::transaction_by_id).
+    ///
+    /// It keeps its age, its renewal and its prepared state. Its locks count as taken at the
+    /// [steps](TransactionPart::at_step) that its savepoints give: 0 before the first one, and
+    /// [`Savepoint::step`] after each. Their tokens from before earlier upgrades are no longer
+    /// known. Without further calls, they end at their deadlines.
+    ///
+    /// If some have [moved](crate::Node::forward_with), it blocks until their next nodes know the
+    /// id. A node that has not answered in time learns it later, or from the locks that `prepare`
+    /// and `commit` name.
+    ///
+    /// [`Savepoint::step`]: super::Savepoint::step
+    #[must_use = "only the id can release the locks"]
+    pub fn detach(mut self) -> HolderId {
+        blocking(self.state.detach(self.engine.get(), Wait::Block))
+    }
+
+    /// Like [`detach`](Self::detach), but awaits the answers for locks that have
+    /// [moved](crate::Node::forward_with).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping it releases the locks, since no caller has the id.
+    pub async fn detach_async(mut self) -> HolderId {
+        self.state.detach(self.engine.get(), Wait::Yield).await
     }
 }

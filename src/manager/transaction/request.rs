@@ -14,16 +14,16 @@
 use std::fmt;
 use std::mem::ManuallyDrop;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use super::list::Lock;
 use super::moved::Asked;
 use super::state::{RELEASE, State};
-use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Op, SpaceCore, SpaceRequest};
 use crate::error::{AcquireError, TransactionError};
 use crate::manager::remote::{Wait, blocking};
-use crate::queue::{Acquired, Entered, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work};
+use crate::queue::{
+    Acquired, Entered, LockName, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work,
+};
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
 use crate::table::{FIRST_ENTRY, Given, Pin, table_can_hold};
@@ -45,13 +45,63 @@ pub(super) enum Target {
 }
 
 #[derive(Debug)]
-pub(super) struct InSpace {
-    pub(super) space: Arc<SpaceCore>,
-    pub(super) interval: Interval,
+pub(crate) struct InSpace {
+    pub(crate) space: Arc<SpaceCore>,
+    pub(crate) interval: Interval,
     pub(super) is_numeric: bool,
     pub(super) is_range: bool,
     /// The request fails.
     pub(super) is_backwards: bool,
+}
+
+impl InSpace {
+    /// Fails unless that engine can grant such a lock.
+    pub(crate) fn check(&self, engine: &Engine, mode: Mode) -> Result<(), AcquireError> {
+        if self.space.engine != engine.id || matches!(mode, Mode::Permit { .. }) {
+            return Err(AcquireError::NotInSpace);
+        }
+        if self.is_backwards {
+            return Err(AcquireError::BackwardsRange);
+        }
+        Ok(())
+    }
+}
+
+/// Takes a transaction's request to the queue of its key, or to its `place` in a space. A space
+/// searches for the transaction's `own` locks if they are not given.
+#[inline(always)]
+pub(crate) fn enter_request(
+    engine: &Engine,
+    request: Request,
+    place: Option<&InSpace>,
+    own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
+    may_wait: bool,
+) -> Result<Entered, AcquireError> {
+    if let Some(place) = place {
+        let ask = RangeAsk {
+            interval: place.interval.clone(),
+            is_numeric: place.is_numeric,
+            mode: request.mode,
+            transaction: request.core().map_or(0, |core| core.id),
+            passes: false,
+        };
+        let asked = SpaceRequest {
+            request,
+            ask,
+            may_wait,
+        };
+        return engine.spaces().enter(&place.space, &asked, own);
+    }
+    let queues = engine.queues();
+    Ok(match (request.upgrade, may_wait) {
+        (None, true) => queues.enter(&request, true)?,
+        (None, false) => Entered::Granted(queues.enter_now(&request)?),
+        (Some(_), true) => queues.enter_upgrade(&request)?,
+        (Some(_), false) => Entered::Granted(match engine.leases().upgrade_in_table(&request) {
+            Some(acquired) => acquired,
+            None => queues.upgrade_now(&request)?,
+        }),
+    })
 }
 
 #[derive(Debug)]
@@ -69,55 +119,6 @@ struct Confirming {
     token: FencingToken,
     /// The length of the list, with its holes, before the grant.
     old_len: usize,
-}
-
-/// A request between two polls, apart from its transaction. It has to be resumed, if only to be
-/// dropped.
-pub(super) struct Paused {
-    key: Key,
-    mode: Mode,
-    target: Option<Target>,
-    step: Step,
-}
-
-impl Paused {
-    pub(super) fn new(key: Key, mode: Mode, target: Option<Target>) -> Self {
-        let step = Step::New;
-        Self {
-            key,
-            mode,
-            target,
-            step,
-        }
-    }
-
-    pub(super) fn key(&self) -> Key {
-        self.key
-    }
-
-    pub(super) fn waiter(&self) -> Option<&Arc<Waiter>> {
-        match &self.step {
-            Step::Waiting(waiter) => Some(waiter),
-            _ => None,
-        }
-    }
-
-    pub(super) fn resume<'t>(self, engine: &'t Engine, state: &'t mut State) -> LockRequest<'t> {
-        let mut request = LockRequest::new((engine, state), self.key, self.mode, self.target);
-        *request.step = self.step;
-        request
-    }
-}
-
-/// The error for a TTL that is out of range.
-pub(super) fn refused(ttl: Duration, bad: BadTtl) -> AcquireError {
-    let plain = PlainRequest {
-        key: Key::from_raw(0),
-        owner: 0,
-        ttl,
-        at_least: 0,
-    };
-    plain.refused(Some(bad))
 }
 
 /// See the head of this file. Dropping it gives up the wait.
@@ -392,15 +393,6 @@ impl<'t> LockRequest<'t> {
         Ok(confirmed?)
     }
 
-    pub(super) fn pause(mut self) -> Paused {
-        Paused {
-            key: self.key,
-            mode: self.mode,
-            target: self.target.take(),
-            step: std::mem::replace(&mut *self.step, Step::Done),
-        }
-    }
-
     /// The answer, if the lock needs no wait and no request.
     #[inline(never)]
     pub(super) fn answer_plain(&mut self) -> Option<Answer> {
@@ -462,7 +454,7 @@ impl<'t> LockRequest<'t> {
             *self.step = Step::Done;
             match answer {
                 // Nothing was done under it, and the transaction has nothing else to lose.
-                Ok(late) if self.state.count() == 0 && self.has_expired(&late) => {
+                Ok(late) if self.state.locks.len() == 0 && self.has_expired(&late) => {
                     *self.step = Step::New;
                 }
                 Ok(acquired) => return Poll::Ready(self.take(&acquired)),
@@ -557,12 +549,7 @@ impl<'t> LockRequest<'t> {
                 index => Ok(index),
             };
         };
-        if asked.space.engine != engine.id || matches!(self.mode, Mode::Permit { .. }) {
-            return Err(AcquireError::NotInSpace);
-        }
-        if asked.is_backwards {
-            return Err(AcquireError::BackwardsRange);
-        }
+        asked.check(engine, self.mode)?;
         while let Some(index) = locks.index_of(self.key) {
             // Its key may be that of another range, or of one that has left in part.
             let name = locks.with_holes()[index].name();
@@ -596,7 +583,7 @@ impl<'t> LockRequest<'t> {
         let (engine, state, key) = (self.engine, &mut *self.state, self.key);
         let mut request = Request::in_mode(state.plain(key), self.mode);
         let (locks, is_in_space) = (
-            state.count(),
+            state.locks.len(),
             matches!(*self.target, Some(Target::InSpace(_))),
         );
         if locks > 0 {
@@ -604,6 +591,9 @@ impl<'t> LockRequest<'t> {
             if may_wait {
                 state.publish(engine)?;
             }
+        } else if may_wait && engine.node().is_some() {
+            // Its owner may have locks here by a guard on another node (`deadlock/search.rs`).
+            state.core(engine);
         }
         if let Some(lock) = own.map(|at| *state.locks.at(at)) {
             (request.upgrade, request.entry) = (Some(lock.token), FIRST_ENTRY);
@@ -631,38 +621,12 @@ impl<'t> LockRequest<'t> {
     }
 
     fn enter(&self, request: Request, may_wait: bool) -> Result<Entered, AcquireError> {
-        let (engine, queues) = (self.engine, self.engine.queues());
-        if let Some(Target::InSpace(asked)) = &*self.target {
-            let ask = RangeAsk {
-                interval: asked.interval.clone(),
-                is_numeric: asked.is_numeric,
-                mode: request.mode,
-                transaction: request.core().map_or(0, |core| core.id),
-                passes: false,
-            };
-            let own = self.state.locks.with_holes().iter().map(Lock::name);
-            let lists_all = self.state.count() == self.state.locks.len();
-            return engine.spaces().enter(
-                &asked.space,
-                &SpaceRequest {
-                    request,
-                    ask,
-                    may_wait,
-                },
-                lists_all.then_some(&own),
-            );
-        }
-        Ok(match (request.upgrade, may_wait) {
-            (None, true) => queues.enter(&request, true)?,
-            (None, false) => Entered::Granted(queues.enter_now(&request)?),
-            (Some(_), true) => queues.enter_upgrade(&request)?,
-            (Some(_), false) => {
-                Entered::Granted(match engine.leases().upgrade_in_table(&request) {
-                    Some(acquired) => acquired,
-                    None => queues.upgrade_now(&request)?,
-                })
-            }
-        })
+        let place = match &*self.target {
+            Some(Target::InSpace(place)) => Some(&**place),
+            _ => None,
+        };
+        let own = self.state.locks.with_holes().iter().map(Lock::name);
+        enter_request(self.engine, request, place, Some(&own), may_wait)
     }
 
     /// Makes a grant a lock of the transaction.

@@ -177,11 +177,10 @@ impl State {
                 None => {}
             }
             let mut lock = Self::adopted(key, token.get(), seen.mode);
-            match transactions
-                .publisher(self.owner, lock.name())
-                .filter(|other| other.id != core.id)
-            {
-                Some(part) if part.state.lock().part.is_some() => parts.push((part, lock.name())),
+            let recorded = || engine.records()?.holder_of(engine, self.owner, lock.name());
+            let former = transactions.publisher(self.owner, lock.name());
+            match former.or_else(recorded).filter(|other| other.id != core.id) {
+                Some(former) if former.state.lock().is_by_id => parts.push((former, lock.name())),
                 Some(_) => return Err(TransactionError::Lost { key, token }),
                 None => {}
             }
@@ -206,12 +205,16 @@ impl State {
             transactions.link(&core, lock.name());
             self.push(*lock, first);
         }
-        // So that no other transaction resumes them. Before the parts give them up, so that a
+        // So that no other transaction resumes them. Before the records give them up, so that a
         // waiter always finds their age. A cut reads the guard only after that, or a delta could
         // list a lock for both (I1).
         self.publish_and(engine, || {
             for (part, lock) in parts {
-                part.state.lock().unlist(lock);
+                let records = engine.records();
+                if !records.is_some_and(|records| records.pass_on(engine, &part, lock)) {
+                    // Its coordinator may have released it just now.
+                    drop(engine.interventions.begin(core.owner, lock.0));
+                }
             }
         })?;
         if is_renewed_longer {

@@ -50,7 +50,7 @@ impl State {
             } else {
                 step_of(&|mark| mark.locks <= at)
             };
-            (lock.key, vec![(step, lock.mode())])
+            (lock.key, Steps::from_elem((step, lock.mode()), 1))
         };
         let mut all: HashMap<_, _, _> = locks.map(first).collect();
         for (at, (key, before)) in rare

@@ -172,7 +172,7 @@ fn bytes(range: &impl ByteRange) -> Interval {
 }
 
 /// The position or range of a request.
-pub(super) enum Shape {
+pub(crate) enum Shape {
     Number(u64),
     Numbers(Interval),
     String(Interval),
@@ -182,14 +182,14 @@ pub(super) enum Shape {
 }
 
 impl Shape {
-    pub(super) fn numbers(range: &impl RangeBounds<u64>) -> Self {
+    pub(crate) fn numbers(range: &impl RangeBounds<u64>) -> Self {
         if is_backwards(range.start_bound(), range.end_bound()) {
             return Self::Backwards;
         }
         Self::Numbers(numbers(range))
     }
 
-    pub(super) fn strings(range: &impl ByteRange) -> Self {
+    pub(crate) fn strings(range: &impl ByteRange) -> Self {
         let (start, end) = range.bounds();
         if is_backwards(start, end) || matches!(end, Bound::Excluded([])) {
             return Self::Backwards;
@@ -204,7 +204,7 @@ impl Shape {
 
 impl Space {
     /// The key of a lock in this space, and the rest of its request.
-    pub(super) fn target(&self, shape: Shape) -> (Key, Box<InSpace>) {
+    pub(crate) fn target(&self, shape: Shape) -> (Key, Box<InSpace>) {
         let is_backwards = matches!(shape, Shape::Backwards);
         let (interval, is_numeric, is_range) = match shape {
             Shape::Number(position) => (Interval::of_position(position), true, false),

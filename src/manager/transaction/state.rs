@@ -78,24 +78,11 @@ pub(super) struct Rare {
     pub(super) remote: RemoteLocks,
     /// See [`State::unlocking`].
     pub(super) unlocking: Vec<Sent>,
-    /// There if the state is that of one request of a part.
-    pub(super) request: Option<OfPart>,
     /// The key and the number of the wait that it has given up, until it waits again or gets that
     /// key.
     pub(super) given_up: Option<(Key, u64)>,
     /// The number of ranges that it has locked. It may wrap.
     pub(super) ranges: u32,
-}
-
-/// The state of a part, as far as one request needs it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct OfPart {
-    /// The number of its locks that the request does not list.
-    pub(super) others: usize,
-    /// The token that it had for the request's key.
-    pub(super) token: Option<u64>,
-    /// The number of locks that the request listed at its start.
-    listed: usize,
 }
 
 impl State {
@@ -170,32 +157,6 @@ impl State {
         // The next call finds an abort again.
         let _ = self.publish(engine);
         Arc::clone(self.core(engine))
-    }
-
-    /// Makes this the state of one request of a part, whose locks it lists already. The first is
-    /// that of the request's key, if the part has one.
-    pub(super) fn become_request(
-        &mut self,
-        core: Arc<TransactionCore>,
-        (others, has_own): (usize, bool),
-    ) {
-        let token = has_own.then(|| self.locks.with_holes()[0].token);
-        (self.core, self.published, self.is_plain) = (Some(core), self.locks.len(), false);
-        let (listed, rare) = (self.published, self.rare());
-        (rare.is_shared, rare.request) = (
-            true,
-            Some(OfPart {
-                others,
-                token,
-                listed,
-            }),
-        );
-    }
-
-    /// The number of the transaction's locks on this manager.
-    pub(super) fn count(&self) -> usize {
-        let request = self.rare.as_ref().and_then(|rare| rare.request);
-        self.locks.len() + request.map_or(0, |request| request.others)
     }
 
     /// Publishes the locks that are new, unless the transaction was aborted.
@@ -290,17 +251,6 @@ impl State {
             return Err(TransactionError::Closed);
         }
         let (owner, forwards) = (self.owner, engine.forward().is_on());
-        if let Some(request) = self.rare.as_ref().and_then(|rare| rare.request) {
-            // Only the lock of its own key: the one that it has had, or has just got.
-            let own = request.token.map_or(request.listed, |_| 0);
-            let lock = self.locks.with_holes().get(own);
-            return match lock.map(|lock| engine.transactions().owned_until(lock.key, lock.token)) {
-                // An export that has begun since the grant waits for this call, and will have the
-                // lock with its part.
-                Some(Err(TransactionError::Moved { .. })) if request.token.is_none() => Ok(()),
-                checked => checked.transpose().map(drop),
-            };
-        }
         if self.locks.len() > UNWATCHED {
             let watch = &mut self.rare().watch;
             watch.get_or_insert_with(|| engine.interventions.watch(owner));

@@ -1,4 +1,4 @@
-//! The bytes of deltas and snapshots: format 1.
+//! The bytes of deltas and snapshots: formats 1 and 2.
 //!
 //! `node/bytes.rs` has the frame, whose magic is `tenureJD`, and the forms. `node/export.rs` has
 //! those of a span, an entry, a lock of a space, a phase and the numbers of entries. Times are
@@ -23,19 +23,68 @@
 //!   - header: 0 for a transaction, option of age `u64`, phase, end of automatic renewal, list of
 //!     steps that were rolled back (two `u64` each); or 1 for a session (2 if it has an id), and
 //!     then 0 if it has expired, 1 and its deadline, or 2 if it was closed
+//!
+//! Format 2 is a compact frame, and differs in these parts:
+//!
+//! - A section ends with a list of ends: the time until which it is remembered, and the end.
+//!   - an end: id; 0 committed, 1 and the lock that its commit has found lost, or 2 aborted and an
+//!     option of the owner that did it; list of the fingerprints of its locks `u64`
+//! - An end is *shared*, and so is the head of a holder: all up to its header, and its heartbeat. A
+//!   shared part is 0 and its bytes, or the number of an earlier one of its kind, from 1. A head
+//!   with steps that were rolled back gets no number.
+//! - A new lock of a holder is the number of its row in the section from 1, if that has nothing but
+//!   this lease; or else 0 and the lock.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use foldhash::fast::RandomState;
 
 use crate::engine::journal::{
-    Base, Delta, FullRow, Header, Holder, HolderChange, Listing, Row, Section, SessionState, Start,
-    Version,
+    Base, Delta, FORMAT, FullRow, Header, Holder, HolderChange, Listing, Row, Section,
+    SessionState, Start, Version,
 };
+use crate::engine::{End, Ending};
 use crate::node::ShardError;
-use crate::node::bytes::{Reader, Writer};
+use crate::node::bytes::{Frame, Reader, Writer};
+use crate::queue::LockName;
 use crate::types::Key;
 
-const MAGIC: [u8; 8] = *b"tenureJD";
-const FORMAT: u32 = 1;
+const FRAME: Frame = Frame {
+    magic: *b"tenureJD",
+    known: FORMAT,
+    compact_from: 2,
+};
 /// The bytes before the sections. No two deltas have the same.
 pub(super) const HEAD: usize = 52;
+
+/// The shared parts that were written, each with its number.
+#[derive(Default)]
+struct Written<'d> {
+    /// The last head of each holder.
+    heads: HashMap<Holder, (u64, &'d HolderChange), RandomState>,
+    head_count: u64,
+    ends: HashMap<*const End, u64, RandomState>,
+}
+
+/// Those that were read. The heads have no locks.
+#[derive(Default)]
+struct Known {
+    heads: Vec<HolderChange>,
+    ends: Vec<Arc<End>>,
+}
+
+/// A head with such steps is not shared: a few bytes could stand for any amount of memory.
+fn has_undone(header: &Header) -> bool {
+    matches!(header, Header::Transaction { undone, .. } if !undone.is_empty())
+}
+
+fn has_same_head(one: &HolderChange, other: &HolderChange) -> bool {
+    one.ttl == other.ttl
+        && one.kept_until == other.kept_until
+        && one.header == other.header
+        && one.prolonged == other.prolonged
+}
 
 pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
     let rows: usize = delta
@@ -43,18 +92,22 @@ pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
         .iter()
         .map(|section| section.rows.len())
         .sum();
-    let mut out = Writer::new(MAGIC, FORMAT, 256 + 52 * rows);
+    let mut out = Writer::new(FRAME, delta.format, 256 + 80 * rows);
     out.put(fingerprint.to_le_bytes());
-    out.number(delta.source.0);
-    out.number(delta.source.1);
-    out.number(delta.index);
-    out.list(&delta.sections, Writer::section);
+    for number in [delta.source.0, delta.source.1, delta.index] {
+        out.put(number.to_le_bytes());
+    }
+    let mut written = Written::default();
+    out.number(delta.sections.len() as u64);
+    for section in &delta.sections {
+        out.section(section, &mut written);
+    }
     out.finish()
 }
 
 /// Time and memory are linear in the number of bytes.
 pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Delta, ShardError> {
-    let (_, mut reader) = Reader::new(bytes, MAGIC, FORMAT).map_err(|error| match error {
+    let (format, mut reader) = Reader::new(bytes, FRAME).map_err(|error| match error {
         ShardError::NotAnExport if has_damaged_magic(fingerprint, bytes) => ShardError::Damaged,
         ShardError::NotAnExport => ShardError::NotADelta,
         other => other,
@@ -65,17 +118,17 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Delta, ShardError>
     {
         return Err(ShardError::ForeignExport);
     }
-    let delta = reader.delta().filter(|_| reader.len() == 0);
+    let delta = reader.delta(format).filter(|_| reader.len() == 0);
     delta.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))
 }
 
 /// Whether these bytes are a delta but for their magic. Unlike an entry of another kind, the
 /// journal must not continue without it.
 fn has_damaged_magic(fingerprint: u128, bytes: &[u8]) -> bool {
-    let rest = bytes.get(MAGIC.len()..).unwrap_or_default();
+    let rest = bytes.get(FRAME.magic.len()..).unwrap_or_default();
     let content = rest.get(size_of_val(&FORMAT)..).unwrap_or_default();
     content.starts_with(&fingerprint.to_le_bytes())
-        && Reader::new(&[&MAGIC, rest].concat(), MAGIC, FORMAT).is_ok()
+        && Reader::new(&[&FRAME.magic, rest].concat(), FRAME).is_ok()
 }
 
 impl Writer {
@@ -84,7 +137,7 @@ impl Writer {
         self.number(version.number);
     }
 
-    fn section(&mut self, section: &Section) {
+    fn section<'d>(&mut self, section: &'d Section, written: &mut Written<'d>) {
         self.span(&section.span);
         self.version(section.version);
         self.number(section.time);
@@ -108,7 +161,39 @@ impl Writer {
                 out.lock(*lock);
             }
         });
-        self.list(&section.holders, Self::holder);
+        self.number(section.holders.len() as u64);
+        for change in &section.holders {
+            self.holder(change, &section.rows, written);
+        }
+        debug_assert!(self.is_compact || section.ends.is_empty());
+        if self.is_compact {
+            self.list(&section.ends, |out, (until, end)| {
+                out.number(*until);
+                out.end(end, written);
+            });
+        }
+    }
+
+    fn end(&mut self, end: &Arc<End>, written: &mut Written<'_>) {
+        let next = written.ends.len() as u64 + 1;
+        let number = *written.ends.entry(Arc::as_ptr(end)).or_insert(next);
+        if number < next {
+            return self.number(number);
+        }
+        self.put([0]);
+        self.id(end.id);
+        match &end.ending {
+            Ending::Committed => self.put([0]),
+            Ending::Lost(lock) => {
+                self.put([1]);
+                self.lock(**lock);
+            }
+            Ending::Aborted(by) => {
+                self.put([2]);
+                self.owner(*by);
+            }
+        }
+        self.list(&end.released, |out, lock| out.put(lock.to_le_bytes()));
     }
 
     fn row(&mut self, (key, row): &(Key, Row)) {
@@ -137,22 +222,58 @@ impl Writer {
         });
     }
 
-    fn holder(&mut self, change: &HolderChange) {
+    fn head<'d>(&mut self, change: &'d HolderChange, written: &mut Written<'d>) {
+        if self.is_compact {
+            let known = written.heads.get(&change.holder);
+            if let Some((number, _)) = known.filter(|(_, own)| has_same_head(own, change)) {
+                return self.number(*number);
+            }
+            self.put([0]);
+            if !has_undone(&change.header) {
+                written.head_count += 1;
+                (written.heads).insert(change.holder, (written.head_count, change));
+            }
+        }
         self.id(change.holder.id);
         self.time(change.ttl);
         self.number(change.kept_until);
         self.header(&change.header);
+        if self.is_compact {
+            self.option(change.prolonged, Self::number);
+        }
+    }
+
+    fn holder<'d>(
+        &mut self,
+        change: &'d HolderChange,
+        rows: &[(Key, Row)],
+        written: &mut Written<'d>,
+    ) {
+        self.head(change, written);
         self.list(&change.unlisted, |out, lock| out.lock(*lock));
         self.list(&change.listed, |out, (lock, listing)| {
-            out.lock(*lock);
+            out.listed(*lock, rows);
             out.steps(&listing.steps);
             out.list(&listing.earlier, |out, token| out.number(*token));
         });
         self.list(&change.released, |out, (lock, rest)| {
-            out.number(*lock);
+            out.put(lock.to_le_bytes());
             out.list(rest, Self::bounds);
         });
-        self.option(change.prolonged, Self::number);
+        if !self.is_compact {
+            self.option(change.prolonged, Self::number);
+        }
+    }
+
+    fn listed(&mut self, lock @ (key, token): LockName, rows: &[(Key, Row)]) {
+        if self.is_compact {
+            let at = rows.binary_search_by_key(&key, |(own, _)| *own).ok();
+            if let Some(at) = at.filter(|&at| rows[at].1.only_token() == Some(token)) {
+                return self.number(at as u64 + 1);
+            }
+            self.put([0]);
+        }
+        self.lock(lock);
     }
 
     fn header(&mut self, header: &Header) {
@@ -188,11 +309,13 @@ impl Writer {
 }
 
 impl Reader<'_> {
-    fn delta(&mut self) -> Option<Delta> {
+    fn delta(&mut self, format: u32) -> Option<Delta> {
+        let mut known = Known::default();
         Some(Delta {
-            source: (self.number()?, self.number()?),
-            index: self.number()?,
-            sections: self.list(Self::section)?,
+            format,
+            source: (self.hash()?, self.hash()?),
+            index: self.hash()?,
+            sections: self.list(|reader| reader.section(&mut known))?,
         })
     }
 
@@ -210,12 +333,12 @@ impl Reader<'_> {
         })
     }
 
-    fn section(&mut self) -> Option<Section> {
+    fn section(&mut self, known: &mut Known) -> Option<Section> {
         let range = |reader: &mut Self| match reader.option(Self::range)? {
             Some(range) => Some((range.name(), Some(range))),
             None => Some((reader.lock()?, None)),
         };
-        Some(Section {
+        let mut section = Section {
             span: self.span()?,
             version: self.version()?,
             time: self.number()?,
@@ -228,8 +351,39 @@ impl Reader<'_> {
             },
             rows: self.list(Self::row)?,
             ranges: self.list(range)?,
-            holders: self.list(Self::holder)?,
-        })
+            holders: vec![],
+            ends: vec![],
+        };
+        section.holders = self.list(|reader| reader.holder(&section.rows, known))?;
+        if self.is_compact {
+            section.ends = self.list(|reader| Some((reader.number()?, reader.end(known)?)))?;
+        }
+        Some(section)
+    }
+
+    /// The index of an earlier part or of a row. The inner `None` says that the bytes follow.
+    #[expect(clippy::option_option, reason = "the outer one is the error")]
+    fn reference(&mut self) -> Option<Option<usize>> {
+        if !self.is_compact {
+            return Some(None);
+        }
+        Some(usize::try_from(self.number()?).ok()?.checked_sub(1))
+    }
+
+    fn end(&mut self, known: &mut Known) -> Option<Arc<End>> {
+        if let Some(at) = self.reference()? {
+            return known.ends.get(at).cloned();
+        }
+        let id = self.id()?;
+        let ending = match self.take()? {
+            [0] => Ending::Committed,
+            [1] => Ending::Lost(Box::new(self.lock()?)),
+            [2] => Ending::Aborted(self.owner()?),
+            _ => return None,
+        };
+        let end = Arc::new(End::new(id, ending, self.list(Self::hash)?.into()));
+        known.ends.push(Arc::clone(&end));
+        Some(end)
     }
 
     fn row(&mut self) -> Option<(Key, Row)> {
@@ -264,20 +418,40 @@ impl Reader<'_> {
         is_valid.then(|| (key, row.into()))
     }
 
-    fn holder(&mut self) -> Option<HolderChange> {
-        let (id, ttl, kept_until, header) =
-            (self.id()?, self.time()?, self.number()?, self.header()?);
+    fn head(&mut self, known: &mut Known) -> Option<HolderChange> {
+        if let Some(at) = self.reference()? {
+            return known.heads.get(at).cloned();
+        }
+        let (id, ttl, kept_until) = (self.id()?, self.time()?, self.number()?);
+        let header = self.header()?;
         let is_session = matches!(header, Header::Session { .. });
-        Some(HolderChange {
-            holder: Holder { id, is_session },
-            ttl,
-            kept_until,
-            header,
-            unlisted: self.list(Self::lock)?,
-            listed: self.list(|reader| Some((reader.lock()?, reader.listing()?)))?,
-            released: self.list(|reader| Some((reader.number()?, reader.list(Self::bounds)?)))?,
-            prolonged: self.option(Self::number)?,
-        })
+        let mut head = HolderChange::new(Holder { id, is_session }, ttl, kept_until, header);
+        if self.is_compact {
+            head.prolonged = self.option(Self::number)?;
+            if !has_undone(&head.header) {
+                known.heads.push(head.clone());
+            }
+        }
+        Some(head)
+    }
+
+    fn holder(&mut self, rows: &[(Key, Row)], known: &mut Known) -> Option<HolderChange> {
+        let mut change = self.head(known)?;
+        change.unlisted = self.list(Self::lock)?;
+        change.listed = self.list(|reader| Some((reader.listed(rows)?, reader.listing()?)))?;
+        change.released = self.list(|reader| Some((reader.hash()?, reader.list(Self::bounds)?)))?;
+        if !self.is_compact {
+            change.prolonged = self.option(Self::number)?;
+        }
+        Some(change)
+    }
+
+    fn listed(&mut self, rows: &[(Key, Row)]) -> Option<LockName> {
+        let Some(at) = self.reference()? else {
+            return self.lock();
+        };
+        let (key, row) = rows.get(at)?;
+        Some((*key, row.only_token()?))
     }
 
     fn listing(&mut self) -> Option<Listing> {

@@ -6,11 +6,28 @@ use crate::queue::entries::{Entries, Entry};
 use crate::table::{FIRST_ENTRY, MAX_ENTRIES};
 use crate::types::Mode;
 
-/// Each epoch begins its numbers in a window of this size.
-const WINDOW: u64 = 1 << 16;
-/// After this many epochs, the same window is used again. A prime, so that no usual step between
-/// epochs is a multiple of it.
-const WINDOWS: u64 = 4093;
+/// Each epoch has so many numbers of its own. With the highest epoch, they end below
+/// [`MAX_ENTRIES`].
+const PER_EPOCH: u64 = 1 << 39;
+
+/// Release 0.2.0 reads no number from this one on.
+const END_IN_FORMAT_1: u64 = 1 << 36;
+
+/// The node that leads the shard of a lease for a journal.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lead {
+    pub(crate) epoch: u64,
+    pub(crate) writes_format_1: bool,
+}
+
+/// The first number of an epoch as release 0.2.0 chooses it. Epochs share 4,093 windows there.
+fn first_in_format_1(next: u64, epoch: u64) -> u64 {
+    const WINDOW: u64 = 1 << 16;
+    const WINDOWS: u64 = 4093;
+    let first = next / WINDOW + 2;
+    let window = first + (epoch % WINDOWS + WINDOWS - first % WINDOWS) % WINDOWS;
+    window * WINDOW
+}
 
 /// The numbering of a lease's entries, as an export stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,20 +81,30 @@ impl Holder {
         })
     }
 
-    /// Moves on to the numbers of this node's `epoch`, before the first entry that the node adds in
-    /// a shard with a journal.
+    /// Moves on to the numbers of this node's epoch, before it adds an entry in a shard with a
+    /// journal.
     ///
-    /// A takeover loses the entries that had not committed, but their guards live on. Their numbers
-    /// follow `next_number`, or lie in the window of an earlier epoch. If a new entry had one of
-    /// them, the drop of such a guard would end it.
-    pub(crate) fn skip_numbers(&mut self, epoch: impl FnOnce() -> Option<u64>) {
-        if !std::mem::replace(&mut self.has_skipped, true)
-            && let Some(epoch) = epoch()
-        {
-            let first = self.next_number / WINDOW + 2;
-            let window = first + (epoch % WINDOWS + WINDOWS - first % WINDOWS) % WINDOWS;
-            self.next_number = (window * WINDOW).min(MAX_ENTRIES - 1);
+    /// A takeover loses the entries that had not committed, but their guards live on. If a new
+    /// entry had the number of one, the drop of its guard would end the new entry (I1).
+    pub(crate) fn skip_numbers(&mut self, lead: impl FnOnce() -> Option<Lead>) {
+        if self.numbers_end > END_IN_FORMAT_1 {
+            return;
         }
+        let is_first = self.numbers_end == 0;
+        self.numbers_end = match lead() {
+            None => MAX_ENTRIES,
+            Some(lead) if lead.writes_format_1 => {
+                if is_first && self.next_number < END_IN_FORMAT_1 {
+                    let first = first_in_format_1(self.next_number, lead.epoch);
+                    self.next_number = first.min(END_IN_FORMAT_1 - 1);
+                }
+                END_IN_FORMAT_1
+            }
+            Some(lead) => {
+                self.next_number = self.next_number.max(lead.epoch * PER_EPOCH);
+                (lead.epoch + 1) * PER_EPOCH
+            }
+        };
     }
 
     /// Restores the numbering of a lease that has just been imported with the entries that last.

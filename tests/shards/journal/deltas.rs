@@ -243,7 +243,8 @@ fn a_leader_that_has_missed_a_delta_closes_all_its_shards() {
 fn a_delta_with_a_lock_outside_of_its_shard_or_without_a_valid_token_is_refused() {
     const NAME: &[u8] = b"a name that is too long for a key";
     for (of_space, is_moved) in [(false, false), (false, true), (true, false), (true, true)] {
-        let group = Group::new(Routing::Ranges, Span::keys("", "m"));
+        let net = Net::closed(Routing::Ranges, |locks| locks);
+        let group = Group::in_format(1, net, Span::keys("", "m"));
         let part = group[0].transaction_by_id(HolderId::new(1, 1), TTL);
         let token = if of_space {
             part.try_lock_byte_range(&group[0].space("index"), NAME..=NAME, Mode::Shared)

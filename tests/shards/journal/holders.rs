@@ -274,6 +274,8 @@ fn a_set_is_in_the_journal_once_it_has_all_its_keys() {
 #[test]
 fn ended_holders_are_forgotten_without_a_delta() {
     let group = Group::new(HASHED, ALL);
+    // From now on, a time takes the same number of bytes.
+    group.net.pass(40, || ());
     let empty = group.journals[1].snapshot().unwrap().len();
     let token = part(&group[0]).try_lock("a", Mode::Exclusive).unwrap();
     group.commit(0);

@@ -86,7 +86,6 @@ fn a_planned_move_keeps_the_end_of_a_transaction_that_no_delta_has_had() {
     let part = |at: usize| group[at].transaction_by_id(HolderId::new(1, 1), TTL);
     let lock = ("a", part(0).try_lock("a", Mode::Exclusive).unwrap());
     part(0).commit([lock]).wait().unwrap();
-    assert_eq!(group.journals[0].cut(), None);
     drop(group.journals[0].hand_over(ALL).unwrap());
     group.commit(0);
     group.take_over(1, 2);

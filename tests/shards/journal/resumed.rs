@@ -224,7 +224,8 @@ fn a_former_transaction_that_has_ended_before_its_lock_arrived_does_not_release_
     let (net, subject) = (Net::new(HASHED, ALL), Subject::Range);
     let token = subject.lock(&net[0], 1, 1, Mode::Exclusive).granted();
     let named = [(subject.key(&net[0]), token)];
-    part(&net[1], 1).commit(NONE).wait().unwrap();
+    let early = part(&net[1], 1).commit(NONE).wait();
+    assert_eq!(early.unwrap_err().remedy(), tenure::Remedy::Elsewhere);
     net.hand_over(ALL, 0, 1);
     let mut guard = net[1].transaction(1, TTL);
     guard.resume(named).unwrap();

@@ -10,19 +10,12 @@ fn it_behaves_as_a_set_of_pairs() {
             id: HolderId::new(random.u64(..3), 0),
             is_session: random.bool(),
         };
-        match random.u8(..4) {
-            0 => {
+        match random.bool() {
+            true => {
                 listed.insert(key, holder);
                 model.insert((key, holder));
             }
-            1 => {
-                let mut other = Listed::default();
-                other.insert(key, holder);
-                other.absorb(listed);
-                listed = other;
-                model.insert((key, holder));
-            }
-            _ => {
+            false => {
                 listed.remove(key, holder);
                 model.remove(&(key, holder));
             }

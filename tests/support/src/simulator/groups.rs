@@ -240,19 +240,23 @@ impl World {
         Some(acquire)
     }
 
-    /// Calls a session by its id on all nodes.
+    /// Calls a session by its id on all nodes. Only those have to know it that serve a key for which
+    /// it has asked.
     fn call_session(
         &self,
+        at: usize,
         id: HolderId,
         length: u64,
         call: impl Fn(Session<'_>) -> Answer,
     ) -> Answer {
-        let sessions = (0..self.cluster.hosts.len())
-            .map(|node| self.cluster.node(node).session_by_id(id, ttl(length)));
-        worst(
-            sessions
-                .map(|session| session.map_or_else(|error| Answer::of_grant(Err(error)), &call)),
-        )
+        let client = self.clients[at].as_ref().expect("the slot is in use");
+        let answers = (0..self.cluster.hosts.len()).filter_map(|node| {
+            let session = self.cluster.node(node).session_by_id(id, ttl(length));
+            let answer = session.map_or_else(|error| Answer::of_grant(Err(error)), &call);
+            let was_asked = |&target: &Target| self.node_of(target) == node;
+            client.targets.iter().any(was_asked).then_some(answer)
+        });
+        worst(answers)
     }
 
     pub(crate) fn call_group(&mut self, at: usize, call: GroupCall) -> Option<()> {
@@ -300,7 +304,7 @@ impl World {
             // A node may not know of a loss on another one, and would open the session anew.
             Handle::Id(_) if is_live == Some(false) => return self.finish_group(at, true),
             &Handle::Id(id) if kind == Kind::Session => {
-                self.call_session(id, length, |session| Answer::of(session.keep_alive()))
+                self.call_session(at, id, length, |session| Answer::of(session.keep_alive()))
             }
             Handle::Id(_) => self.call_parts(at, true, |part, _| part.keep_alive()),
         };
@@ -379,7 +383,7 @@ impl World {
         let releases = kind == Kind::Transaction || until > self.spec.now;
         let by_id = match self.client(at).id() {
             Some(id) if kind == Kind::Session => {
-                Some(self.call_session(id, length, |session| Answer::of(session.close())))
+                Some(self.call_session(at, id, length, |session| Answer::of(session.close())))
             }
             Some(_) => Some(self.end_parts(at, asks)),
             None => None,

@@ -11,7 +11,7 @@
 //! | `plan.rs` | the options and faults of a run |
 //! | `wire.rs`, `network.rs` | requests and replies, and their way |
 //! | `callers.rs`, `client.rs` | the callers, and how they repeat a request |
-//! | `checker.rs`, `known.rs` | the rules, and the failures that they excuse |
+//! | `checker.rs` | the rules |
 //! | `host.rs`, `server.rs`, `member.rs` | a process: its handlers, and its replica of each log |
 //! | `log.rs`, `arbiter.rs` | the interface of a log, and the simulator's own one |
 //!
@@ -22,7 +22,6 @@ mod callers;
 mod checker;
 mod client;
 mod host;
-mod known;
 mod log;
 mod member;
 mod network;
@@ -41,7 +40,6 @@ pub use self::arbiter::Arbiter;
 use self::checker::Checker;
 use self::client::{Client, Shared};
 use self::host::Host;
-pub use self::known::KNOWN_FAILURES;
 pub use self::log::{Committed, Links, Log};
 use self::member::{Entry, Purpose};
 use self::network::{Message, Network};

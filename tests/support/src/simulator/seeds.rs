@@ -247,11 +247,7 @@ pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> V
 
 /// Runs the remote callers of each seed on that kind of log.
 pub fn simulate_remote_callers<L: Log + 'static>() {
-    let mut events = remote::EVENTS.to_vec();
-    if seed_count() >= 1_000 {
-        events.extend(remote::KNOWN_FAILURES);
-    }
-    simulate(100, &events, |seed| vec![Remote::<L>::of_seed(seed)]);
+    simulate(100, remote::EVENTS, |seed| vec![Remote::<L>::of_seed(seed)]);
 }
 
 /// Checks that some seeds give the same messages and tokens in each run.

@@ -10,7 +10,7 @@ use super::cluster::{Shard, Stage, Term};
 use super::layout::{LOGS, NODES, Target, UNITS};
 use super::script::{Change, Failover, Handing, Link, Step, Terms};
 use super::sets::GATHERER;
-use super::spec::{Delay, Lock, State};
+use super::spec::{Delay, Kind, Lock, State};
 use super::waits::Request;
 use super::world::World;
 use crate::setup::ms;
@@ -383,13 +383,16 @@ impl World {
             .clients
             .iter()
             .flatten()
-            .filter(|client| client.id().is_some() && !client.savepoints.is_empty())
+            .filter(|client| client.id().is_some())
         {
             let mut asked = client
                 .targets
                 .iter()
                 .flat_map(|target| target.units(routing));
-            self.spec.group(client.group).may_be_over |= asked.any(|unit| units.contains(&unit));
+            let group = self.spec.group(client.group);
+            // A node does not know a session whose only records are lost.
+            let may_notice = group.kind == Kind::Session || !client.savepoints.is_empty();
+            group.may_be_over |= may_notice && asked.any(|unit| units.contains(&unit));
         }
     }
 

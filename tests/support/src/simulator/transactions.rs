@@ -6,7 +6,8 @@ use std::rc::Rc;
 
 use tenure::node::Routing;
 use tenure::{
-    Confirmation, FencingToken, HolderId, Key, Mode, Node, Savepoint, Space, TransactionPart,
+    Confirmation, FencingToken, HolderId, Key, Mode, Node, Savepoint, Space, TransactionError,
+    TransactionPart,
 };
 
 use super::Subject;
@@ -438,8 +439,21 @@ impl World {
                 })
                 .collect();
             let ask = || {
-                let confirmation = call(part.on(self.cluster.node(node)), locks.clone());
-                confirmation.now().map_or(Answer::Unconfirmed, Answer::of)
+                let part = part.on(self.cluster.node(node));
+                let mut result = call(part, locks.clone()).now();
+                // A node without a record answers only for a span.
+                if let Some(Err(TransactionError::NotServed { .. })) = result {
+                    let routing = self.spec.setting.routing;
+                    let mut units = client
+                        .targets
+                        .iter()
+                        .flat_map(|target| target.units(routing));
+                    if let Some(unit) = units.find(|&unit| self.spec.units[unit].node == node) {
+                        let span = self.cluster.layout.span(&(unit..unit + 1));
+                        result = call(part.within(&span), locks.clone()).now();
+                    }
+                }
+                result.map_or(Answer::Unconfirmed, Answer::of)
             };
             let answer = ask();
             if client.group % 3 == 0 && answer == Answer::Done {
@@ -493,8 +507,13 @@ impl World {
                         prepared
                     }),
                 });
+                let is_by_id = guard.is_none();
                 drop(guard);
                 self.judge(answer, is_live, reach);
+                for member in members.iter().filter(|_| is_by_id) {
+                    let length = self.spec.groups[&id].ttl;
+                    self.renew(None, (member.id, None), length, answer);
+                }
                 self.spec.group(id).is_prepared = answer == Answer::Done;
                 self.note_if(answer == Answer::Done, "prepare");
                 if answer == Answer::Done && self.spec.setting.has_journals {

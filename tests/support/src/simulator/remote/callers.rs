@@ -17,7 +17,7 @@ const FOREVER: Tick = Tick::MAX;
 /// A holder's lock on one target.
 #[derive(Clone, Default)]
 struct Held {
-    /// Of the first grant, and of its upgrade.
+    /// Of the first grant, and of its upgrade. One that has named the first token replaces it.
     tokens: Vec<FencingToken>,
     is_exclusive: bool,
     /// An upgrade was asked for, and the holder does not count on it.
@@ -106,6 +106,9 @@ impl<'c> Attempt<'c> {
             Some(Answer::Granted(token, until)) => {
                 let mut held = self.held.borrow_mut();
                 let held = held.entry(lock.target).or_default();
+                if lock.upgrades.is_some() {
+                    held.tokens.clear();
+                }
                 held.tokens.push(token);
                 held.is_exclusive = lock.mode == Mode::Exclusive;
                 held.may_have_new_token = false;
@@ -138,6 +141,9 @@ impl<'c> Attempt<'c> {
             },
             step,
             waits: client.chance(75),
+            upgrades: (held.get(&target))
+                .and_then(|held| held.tokens.last().copied())
+                .filter(|_| is_transaction && client.setting.names_spans),
             is_durable: !is_transaction || client.chance(60),
         }
     }
@@ -169,7 +175,7 @@ impl<'c> Attempt<'c> {
         let positions = self.client.setting.positions_of(lock.target);
         let rollbacks =
             positions.map(|at| self.call(Call::Rollback(lock, at), self.client.setting.ttl));
-        let is_done = |answer: &Option<Answer>| matches!(answer, Some(Answer::Ended { .. }));
+        let is_done = |answer: &Option<Answer>| matches!(answer, Some(Answer::Ended(_)));
         join_all(rollbacks).await.iter().all(is_done).then_some(())
     }
 
@@ -220,10 +226,16 @@ impl<'c> Attempt<'c> {
             }
         };
         let positions = self.asked.take();
+        // Without a span, no node can answer for a position that no request has reached.
+        let patience = if setting.names_spans {
+            FOREVER
+        } else {
+            setting.ttl
+        };
         join_all(
             positions
                 .into_iter()
-                .map(|position| self.call(call_at(position), FOREVER)),
+                .map(|position| self.call(call_at(position), patience)),
         )
         .await;
     }
@@ -342,12 +354,13 @@ impl Client {
                 mode: Mode::Exclusive,
                 step: 1,
                 waits: true,
+                upgrades: None,
                 is_durable: false,
             };
             self.send_once(self.pick(&leaders), holder, Call::Lock(lock));
             self.sleep(3).await;
-            join_all(positions.map(|position| self.call(holder, Call::Abort(position), FOREVER)))
-                .await;
+            let abort = |position| self.call(holder, Call::Abort(position), self.setting.ttl);
+            join_all(positions.map(abort)).await;
             self.sleep(10).await;
         }
     }
@@ -376,6 +389,7 @@ impl Client {
                         mode: Mode::Exclusive,
                         step,
                         waits: true,
+                        upgrades: None,
                         is_durable: false,
                     };
                     attempt.lock_and_read(lock, FOREVER, true).await?;

@@ -20,16 +20,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tenure::{FencingToken, Prevention};
 
-use super::known;
 use super::plan::Setting;
 use super::wire::{
-    Answer, Call, Error, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick,
+    Answer, Call, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick,
 };
 use crate::lock_modes::{covers, may_be_beside};
 use crate::simulator::Notes;
-
-/// The default number of a token's bits below its epoch.
-const COUNTER_BITS: u32 = 43;
 
 /// A request for a lock, with its fate.
 #[derive(Debug)]
@@ -42,8 +38,8 @@ struct Ask {
     claim: Option<Claim>,
     /// When the holder has first sent a request that takes it back.
     given_up: Option<Tick>,
-    /// By position.
-    ends: [Option<End>; POSITIONS],
+    /// By position: when its end was acknowledged.
+    ends: [Option<Tick>; POSITIONS],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,21 +53,13 @@ struct Claim {
     is_prepared: bool,
 }
 
-/// The acknowledgement of an end.
-#[derive(Clone, Copy, Debug)]
-struct End {
-    at: Tick,
-    /// The leader of that epoch remembers it. 0 if none does.
-    epoch: u64,
-}
-
 /// All that one holder has asked for, and was told.
 #[derive(Debug)]
 struct Record {
     holder: Holder,
     asks: Vec<Ask>,
     /// By position: the end of the whole holder.
-    closes: [Option<End>; POSITIONS],
+    closes: [Option<Tick>; POSITIONS],
 }
 
 enum Event {
@@ -237,21 +225,17 @@ impl Checker {
         match (&reply.answer, &request.call) {
             (&Answer::Granted(token, until), _) => self.granted(request, token, until, reply.sent),
             (&Answer::InForce(until), call) => self.in_force(owner, call, until, reply.began),
-            (Answer::Ended { epoch, error }, call) => {
+            (Answer::Ended(error), call) => {
                 if let (Some(error), Call::Commit(..)) = (error, call) {
                     self.check_commit(request, error, reply);
                 }
-                // The close of a session that has expired leaves no record.
-                let has_expired =
-                    matches!((error, call), (Some(Error::Session(_)), Call::Abort(_)));
-                let epoch = if has_expired { 0 } else { *epoch };
-                self.ended(owner, call, End { at: now, epoch });
+                self.ended(owner, call, now);
             }
             (Answer::Holders(listed), &Call::Holders(target)) => {
                 self.listed(target, listed, asked, reply);
             }
             (Answer::Refused(error), _) => self.check_refusal(request, error, asked, reply),
-            (Answer::OkWithoutShard, _) => _ = self.notes.insert(known::OK_WITHOUT_SHARD),
+
             _ => {}
         }
     }
@@ -322,7 +306,7 @@ impl Checker {
         self.check_claims(owner);
     }
 
-    fn ended(&mut self, owner: u64, call: &Call, end: End) {
+    fn ended(&mut self, owner: u64, call: &Call, end: Tick) {
         let position = call.positions(self.setting).start;
         let record = self.holders.get_mut(&owner).expect("it has sent a request");
         for ask in record.asks.iter_mut().filter(|ask| takes_back(call, ask)) {
@@ -439,17 +423,12 @@ impl Checker {
                 (_, None) => record.closes[position],
             }));
         }
-        if !ends.iter().all(|end| end.is_some_and(|end| end.at < asked)) {
-            return;
-        }
-        let first_epoch = ends.iter().flatten().map(|end| end.epoch).min();
-        if first_epoch.is_none_or(|first| found.token.get() >> COUNTER_BITS <= first) {
+        if ends.iter().all(|end| end.is_some_and(|end| end < asked)) {
             let fault = format!(
                 "a lock outlasts its end: {found:?} of {target:?} is found after tick {asked}"
             );
             self.fail(&[found.owner], &fault);
         }
-        self.notes.insert(known::LATE_GRANT);
     }
 
     fn listed(&mut self, target: Target, listed: &[Listed], asked: Tick, reply: &Reply) {

@@ -154,7 +154,7 @@ impl Client {
                 .borrow_mut()
                 .replied(&request, asked, &reply, shared.now());
             match reply.answer {
-                Answer::Unconfirmed | Answer::OkWithoutShard => self.reroute(&positions),
+                Answer::Unconfirmed => self.reroute(&positions),
                 Answer::Refused(error)
                     if matches!(error.remedy(), Remedy::Retry | Remedy::Elsewhere) =>
                 {

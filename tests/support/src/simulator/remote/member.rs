@@ -118,12 +118,14 @@ impl State {
 impl Member {
     pub(super) fn new(setting: Setting, group: usize, at: usize, node: &Node) -> Self {
         let share = group * POSITIONS / setting.groups..(group + 1) * POSITIONS / setting.groups;
+        let journal = Journal::new(node);
+        journal.set_format(setting.format).unwrap();
         Self {
             setting,
             group,
             at,
             node: node.clone(),
-            journal: Journal::new(node),
+            journal,
             state: State {
                 shards: vec![share],
                 arrivals: vec![0; setting.groups],

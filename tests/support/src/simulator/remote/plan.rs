@@ -44,6 +44,11 @@ pub struct Setting {
     pub sloth: u8,
     /// The percentage of requests that go to any node.
     pub misroutes: u8,
+    /// Each call by id names its shards, and an upgrade its token, as the manual teaches. Otherwise
+    /// the callers are those of release 0.2.0.
+    pub names_spans: bool,
+    /// Of the journals.
+    pub format: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -110,8 +115,9 @@ impl Decoder<'_> {
             slots: POSITIONS as u32,
         };
         let wounds = Some(Prevention::WoundWait);
+        let seed = (0..8).fold(0, |seed, _| seed << 8 | self.below(256) as u64);
         Setting {
-            seed: (0..8).fold(0, |seed, _| seed << 8 | self.below(256) as u64),
+            seed,
             nodes: self.pick(&[3, 3, 5]),
             groups: self.pick(&[1, 2, 2, 3]),
             routing: self.pick(&[Routing::Ranges, Routing::Ranges, hashed]),
@@ -124,6 +130,8 @@ impl Decoder<'_> {
             ranges: self.pick(&[0, 0, 40, 100]),
             sloth: self.pick(&[0, 30, 70]),
             misroutes: self.pick(&[0, 2, 10]),
+            names_spans: seed % 3 > 0,
+            format: 1 + u32::from(seed % 5 > 0),
         }
     }
 

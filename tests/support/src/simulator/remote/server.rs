@@ -1,18 +1,19 @@
 //! The handler of a remote caller's request on a node: the calls that the manual teaches.
 //!
-//! A grant, a `prepare` and a time until which a lock is durable are replied as they are. All other
-//! answers may be those of a deposed leader. So the handler *confirms* them as a database confirms
-//! a read: it flushes the shards, and waits for a barrier in each log that the node leads.
+//! A grant, a `prepare`, a time until which a lock is durable, and a durable end in a span are
+//! replied as they are. All other answers may be those of a deposed leader. So the handler *confirms*
+//! them as a database confirms a read: it flushes the shards, and waits for a barrier in each log
+//! that the node leads.
 
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::ops::{Bound, Range};
 use std::task::Poll;
 
-use tenure::node::Routing;
+use tenure::node::{Routing, Span};
 use tenure::{
-    FencingToken, HolderId, Key, Node, Remedy, SessionError, ShardState, Space, Timestamp,
-    TransactionError, TransactionPart,
+    AcquireError, Confirmation, FencingToken, HolderId, Key, Node, PartLock, Remedy, SessionError,
+    ShardState, Space, Timestamp, TransactionError, TransactionPart,
 };
 
 use super::plan::{Setting, TICK, duration};
@@ -45,20 +46,23 @@ struct Standing {
     epochs: Option<[u64; POSITIONS]>,
 }
 
-/// Some calls also report locks that have left the node. The coordinator asks their next nodes
+/// Calls without a span also report locks that have left the node. The coordinator asks their next nodes
 /// itself.
-fn unless_left(result: Result<(), TransactionError>) -> Result<(), Error> {
+fn unless_left(result: Result<(), TransactionError>) -> Result<(), TransactionError> {
     match result {
         Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) => Ok(()),
-        other => Ok(other?),
+        other => other,
     }
 }
 
-/// The same for a session.
-fn unless_not_served(result: Result<(), SessionError>) -> Result<(), Error> {
-    match result {
-        Ok(()) | Err(SessionError::NotServed { .. }) => Ok(()),
-        Err(error) => Err(error.into()),
+async fn ask(mut request: PartLock<'_>, lock: Lock) -> Result<FencingToken, AcquireError> {
+    if let Some(token) = lock.upgrades {
+        request = request.upgrading(token);
+    }
+    if lock.waits {
+        request.await
+    } else {
+        request.try_now()
     }
 }
 
@@ -98,13 +102,11 @@ impl Server {
         let before = self.standing(&positions);
         let reach = call.reach(self.setting);
         let reach_before = self.standing(&reach);
-        let has_no_shard = !self.setting.forwards && self.node.shards().is_empty();
+        let is_final = self.setting.names_spans && !matches!(call, Call::Release(..));
         let answer = match self.carry_out(holder, call).await {
             Ok(answer @ Answer::Granted(..)) => return answer,
             Ok(answer) if matches!(call, Call::Prepare(..)) => return answer,
-            Ok(Answer::InForce(_) | Answer::Ended { error: None, .. }) if has_no_shard => {
-                return Answer::OkWithoutShard;
-            }
+            Ok(answer @ Answer::Ended(None)) if is_final => return answer,
             Ok(answer) => answer,
             // A `prepare` or a commit covers the transaction's other locks on this node too.
             Err(Error::Transaction(TransactionError::Moved { key, .. }))
@@ -112,6 +114,11 @@ impl Server {
             {
                 return Answer::Unconfirmed;
             }
+            // Without a span, it stands for any shard that the node lacks.
+            Err(
+                Error::Transaction(TransactionError::NotServed { .. })
+                | Error::Session(SessionError::NotServed { .. }),
+            ) if !self.setting.names_spans => return Answer::Unconfirmed,
             Err(error) => Answer::Refused(error),
         };
         let confirmation = match answer {
@@ -130,11 +137,7 @@ impl Server {
 
     /// The lock that an answer calls lost, if it has its key.
     pub(super) fn named_in(&self, answer: &Answer) -> Option<Target> {
-        let (Answer::Refused(error)
-        | Answer::Ended {
-            error: Some(error), ..
-        }) = answer
-        else {
+        let (Answer::Refused(error) | Answer::Ended(Some(error))) = answer else {
             return None;
         };
         let Error::Transaction(TransactionError::Lost { key, .. }) = error else {
@@ -190,14 +193,30 @@ impl Server {
     }
 
     async fn carry_out(&self, holder: Holder, call: &Call) -> Result<Answer, Error> {
-        let epoch = self.epoch_at(call.positions(self.setting).start);
+        let span = self.setting.span(&call.positions(self.setting));
+        let span = Some(&span).filter(|_| self.setting.names_spans);
+        let part = span.map_or(self.part(holder), |span| self.part(holder).within(span));
+        let end = async |confirmation: Confirmation| match span {
+            Some(_) => confirmation.durable().await,
+            None => unless_left(confirmation.await),
+        };
         let error = match *call {
             Call::Lock(lock) => return self.lock(holder, lock).await,
-            Call::Heartbeat(target, token) => return self.heartbeat(holder, target, token).await,
-            Call::Prepare(target, ref tokens) => return self.prepare(holder, target, tokens).await,
+            Call::Heartbeat(target, token) => {
+                self.heartbeat(holder, target, token, span).await?;
+                return Ok(Answer::InForce(match token {
+                    Some(token) => Some(self.durable(target, token).await?),
+                    None => None,
+                }));
+            }
+            Call::Prepare(target, ref tokens) => {
+                let named = tokens.iter().map(|&token| (self.key(target), token));
+                let until = part.prepare(named).safe_until().await?;
+                return Ok(Answer::InForce(until.map(|until| self.tick_of(until))));
+            }
             Call::Holders(target) => return Ok(Answer::Holders(self.holders(target)?)),
             Call::Rollback(Lock { step, .. }, _) => {
-                unless_left(self.part(holder).rollback(step..step + 1).await)?;
+                end(part.rollback(step..step + 1)).await?;
                 None
             }
             Call::Release(Target::Row(row), token) => self
@@ -210,26 +229,28 @@ impl Server {
                 let named = locks
                     .iter()
                     .map(|&(target, token)| (self.key(target), token));
-                match self.part(holder).commit(named).await {
-                    committed if locks.is_empty() => unless_left(committed).err(),
-                    committed => committed.err().map(Error::from),
-                }
+                let committed = match part.commit(named) {
+                    commit if span.is_none() && !locks.is_empty() => commit.await,
+                    commit => end(commit).await,
+                };
+                committed.err().map(Error::from)
             }
             Call::Abort(_) if holder.kind == Kind::Transaction => {
-                unless_left(self.part(holder).abort().await).err()
+                end(part.abort()).await.err().map(Error::from)
             }
-            Call::Abort(_) => unless_not_served(self.session(holder)?.close_async().await).err(),
+            Call::Abort(_) => {
+                let session = self.session(holder)?;
+                let closed = match span {
+                    Some(span) => session.close_durably(span).await,
+                    None => session.close_async().await,
+                };
+                closed.err().map(Error::from)
+            }
         };
         match error {
             Some(error) if error.remedy() != Remedy::Over => Err(error),
-            error => Ok(Answer::Ended { epoch, error }),
+            error => Ok(Answer::Ended(error)),
         }
-    }
-
-    fn epoch_at(&self, position: usize) -> u64 {
-        self.node
-            .route(&self.rows[position])
-            .map_or(0, |shard| shard.epoch)
     }
 
     fn key(&self, target: Target) -> Key {
@@ -266,16 +287,15 @@ impl Server {
         } = lock;
         let part = self.part(holder).at_step(lock.step);
         let token = match (holder.kind, target) {
-            (Kind::Transaction, Target::Row(row)) if waits => {
-                part.lock(&self.rows[row], mode).await?
-            }
-            (Kind::Transaction, Target::Row(row)) => part.try_lock(&self.rows[row], mode)?,
-            (_, Target::Range(first, end)) if waits => {
-                part.lock_byte_range(&self.index, bounds(first, end), mode)
-                    .await?
+            (Kind::Transaction, Target::Row(row)) => {
+                ask(part.lock(&self.rows[row], mode), lock).await?
             }
             (_, Target::Range(first, end)) => {
-                part.try_lock_byte_range(&self.index, bounds(first, end), mode)?
+                ask(
+                    part.lock_byte_range(&self.index, bounds(first, end), mode),
+                    lock,
+                )
+                .await?
             }
             (kind, Target::Row(row)) => {
                 let name = &self.rows[row];
@@ -307,40 +327,24 @@ impl Server {
         holder: Holder,
         target: Target,
         token: Option<FencingToken>,
-    ) -> Result<Answer, Error> {
-        match (holder.kind, target, token) {
-            (Kind::Lease, Target::Row(row), Some(token)) => {
+        span: Option<&Span>,
+    ) -> Result<(), Error> {
+        match (holder.kind, target, token, span) {
+            (Kind::Lease, Target::Row(row), Some(token), _) => {
                 self.node
                     .renew(&self.rows[row], token, duration(self.setting.ttl))?;
             }
-            (Kind::Session, ..) => {
-                unless_not_served(self.session(holder)?.keep_alive_async().await.map(drop))?;
+            (Kind::Session, .., Some(span)) => {
+                self.session(holder)?
+                    .within(span)
+                    .keep_alive_async()
+                    .await?;
             }
+            (Kind::Session, ..) => _ = self.session(holder)?.keep_alive_async().await?,
+            (.., Some(span)) => self.part(holder).within(span).keep_alive().await?,
             _ => unless_left(self.part(holder).keep_alive().await)?,
         }
-        Ok(Answer::InForce(match token {
-            Some(token) => Some(self.durable(target, token).await?),
-            None => None,
-        }))
-    }
-
-    async fn prepare(
-        &self,
-        holder: Holder,
-        target: Target,
-        tokens: &[FencingToken],
-    ) -> Result<Answer, Error> {
-        let key = self.key(target);
-        self.part(holder)
-            .prepare(tokens.iter().map(|&token| (key, token)))
-            .await?;
-        // An upgrade that was rolled back has left the lock a token that the caller may not know.
-        let holders = self.holders(target).unwrap_or_default();
-        let own = holders.iter().find(|listed| listed.owner == holder.owner);
-        Ok(Answer::InForce(match own {
-            Some(own) => self.durable(target, own.token).await.ok(),
-            None => None,
-        }))
+        Ok(())
     }
 
     fn holders(&self, target: Target) -> Result<Vec<Listed>, Error> {

@@ -61,6 +61,8 @@ pub(super) struct Lock {
     pub(super) mode: Mode,
     pub(super) step: u64,
     pub(super) waits: bool,
+    /// The token under which the transaction holds the target already.
+    pub(super) upgrades: Option<FencingToken>,
     /// The node replies only when the lock is durable.
     pub(super) is_durable: bool,
 }
@@ -111,15 +113,11 @@ pub(super) enum Answer {
     /// A heartbeat or `prepare` has succeeded. The time is as for a grant.
     InForce(Option<Tick>),
     /// A rollback, release or end is durable. A commit may report an error all the same.
-    Ended {
-        epoch: u64,
-        error: Option<Error>,
-    },
+    Ended(Option<Error>),
     Holders(Vec<Listed>),
     /// The error of a node that has served the locks throughout, and has confirmed its lead since.
     Refused(Error),
-    /// A node without any shard has said `Ok`.
-    OkWithoutShard,
+
     /// The node does not serve the locks, or could not confirm that.
     Unconfirmed,
 }

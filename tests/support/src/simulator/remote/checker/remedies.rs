@@ -15,7 +15,7 @@ use tenure::{
     TransactionError,
 };
 
-use super::{Ask, Checker, known};
+use super::{Ask, Checker};
 use crate::simulator::remote::wire::{
     Call, Error, Holder, Kind, Listed, Lock, POSITIONS, Reply, Request, Target, Tick,
 };
@@ -153,13 +153,17 @@ impl Checker {
                     .filter(|ask| ask.token() == Some(token))
                     .filter(|ask| target.is_none_or(|target| target == ask.lock.target))
                     .collect();
-                // The request is for the locks at its positions. Others have requests of their own.
-                let counts = |ask: &&Ask| is_wanted(ask) && is_here(ask);
+                // A request for a span is for the locks there. Without one, it is for all locks
+                // on the node.
+                let is_named =
+                    |ask: &Ask| named.iter().any(|own| own.lock.target == ask.lock.target);
+                let counts = |ask: &Ask| is_named(ask) && is_wanted(ask) && is_here(ask);
                 if matches!(error, Error::Transaction(_) | Error::Acquire(_))
-                    && !named.iter().any(counts)
+                    && self.setting.names_spans
+                    && !named.is_empty()
+                    && !asks.iter().any(counts)
                 {
-                    self.notes.insert(known::STALE_LOSS);
-                    return true;
+                    return false;
                 }
                 let is_true = named.is_empty() || named.iter().any(|ask| !is_safe(ask));
                 self.notes.insert("holder told of a loss");

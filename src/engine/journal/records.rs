@@ -1,0 +1,187 @@
+//! The part of a cut that the records of a shard see (`node/holders/cut.rs`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::cut::{Reading, SIZE};
+use super::delta::{Holder, HolderChange};
+use super::image::{Image, Record, of_key};
+use super::row::Row;
+use super::{JournalHandler, Pins};
+use crate::engine::End;
+use crate::queue::LockName;
+use crate::routing::Span;
+use crate::table::{Handle, Layout};
+use crate::types::{HolderId, Key};
+
+/// About the bytes of a change or an end, without its locks.
+const CHANGE_SIZE: usize = 150;
+
+/// The cut of one shard, after it has read the keys and spaces that were noted in the inbox.
+pub(crate) struct ShardCut<'c, L: Layout> {
+    pub(super) journals: JournalHandler<'c, L>,
+    pub(crate) span: &'c Span,
+    pub(super) image: &'c Image,
+    pub(super) pins: &'c mut Pins,
+    pub(super) reading: &'c mut Reading,
+    /// About the bytes of the delta so far.
+    pub(super) size: &'c mut usize,
+    /// The format of the delta has ends.
+    pub(crate) has_ends: bool,
+    /// Set by the records if they may have notes of other shards.
+    pub(crate) is_new: bool,
+    /// Set by the records if they have changes for a further delta.
+    pub(crate) is_unfinished: bool,
+}
+
+/// A lease that is likely to be the only one of its key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Likely<'l> {
+    pub(crate) token: u64,
+    pub(crate) handle: Handle,
+    pub(crate) name: Option<&'l Arc<[u8]>>,
+}
+
+fn transaction(id: HolderId) -> Holder {
+    Holder {
+        id,
+        is_session: false,
+    }
+}
+
+impl<L: Layout> ShardCut<'_, L> {
+    pub(crate) fn is_full(&self) -> bool {
+        *self.size >= SIZE
+    }
+
+    /// Whether not even ends fit any more. They are small beside the keys that they follow.
+    pub(crate) fn is_overfull(&self) -> bool {
+        *self.size >= SIZE + SIZE / 8
+    }
+
+    /// The keys that were read before, of leases and of ranges.
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        let rows = self.reading.rows.iter().map(|(key, _)| *key);
+        let ranges = self.reading.ranges.keys().map(|(key, _)| *key);
+        rows.chain(ranges).collect()
+    }
+
+    /// The owners and tokens of the locks that were read last on that key.
+    pub(crate) fn locks_on(&self, key: Key) -> Vec<(u64, u64)> {
+        let last = self.reading.rows.last().filter(|(own, _)| *own == key);
+        let row = last.map(|(_, row)| row).or_else(|| self.reading.row(key));
+        let leases = row.into_iter().flat_map(|row| row.to_full(key).leases);
+        let ranges = of_key(&self.reading.ranges, key).filter_map(|(_, range)| range.as_ref());
+        let leases = leases.map(|lease| (lease.owner, lease.token));
+        leases
+            .chain(ranges.map(|range| (range.owner, range.token)))
+            .collect()
+    }
+
+    /// Reads the leases of a key as they are now, in place of an earlier reading.
+    pub(crate) fn read(&mut self, key: Key, likely: Option<Likely<'_>>) {
+        let (engine, routes) = (self.journals.engine, self.journals.node.routes);
+        // After a split, both halves have all notes.
+        let name = likely.and_then(|likely| likely.name).map(|name| &**name);
+        let is_foreign = || routes.at(key, name, |at| !self.span.has(at)) == Some(true);
+        if self.is_new && is_foreign() {
+            return;
+        }
+        let alone = |likely: Likely<'_>| {
+            let lease = (engine.table).unchanged_lease(likely.handle, key, likely.token)?;
+            let is_named = likely.name.is_some() || self.journals.needs_no_name(key);
+            let deadline = engine.time.nanos_until(lease.deadline, 0);
+            is_named.then(|| Row::of_exclusive(&lease, deadline, likely.name.cloned()))?
+        };
+        let is_free = || engine.with_fast(|thread| Some(!engine.table.may_have(thread, key)));
+        let row = match likely.and_then(alone) {
+            Some(row) => row,
+            None if is_free() == Some(true) => Row::Free,
+            None => {
+                let (journals, image) = (self.journals, self.image);
+                *self.size += journals.read_key_into(self.reading, image, self.pins, key, vec![]);
+                return;
+            }
+        };
+        self.journals.pin_row(self.pins, key, &row);
+        *self.size += row.size();
+        self.reading.unwatched.push(key);
+        self.reading.rows.push((key, row));
+    }
+
+    /// Whether the image has the lock of a space once this cut is in it.
+    pub(crate) fn has_range(&self, lock: LockName) -> bool {
+        match self.reading.ranges.get(&lock) {
+            Some(range) => range.is_some(),
+            None => self.image.ranges.contains_key(&lock),
+        }
+    }
+
+    /// Whether the image lists a lock of a space with that key for the transaction.
+    pub(crate) fn lists_range(&self, id: HolderId, key: Key) -> bool {
+        let mut listed = self.listed(id, key);
+        listed.any(|(lock, _)| self.image.ranges.contains_key(&lock))
+    }
+
+    fn record(&self, id: HolderId) -> Option<&Record> {
+        self.image.records.get(&transaction(id))
+    }
+
+    /// The locks on that key that the image lists for the transaction, each with its tokens from
+    /// before upgrades.
+    pub(crate) fn listed(
+        &self,
+        id: HolderId,
+        key: Key,
+    ) -> impl Iterator<Item = (LockName, &[u64])> {
+        let record = self.record(id).into_iter();
+        let locks = record.flat_map(move |record| of_key(&record.locks, key));
+        locks.map(|(&lock, listing)| (lock, &listing.earlier[..]))
+    }
+
+    /// A change that leaves the image's record as it is. `None` if there is none.
+    pub(crate) fn no_change(&self, id: HolderId) -> Option<HolderChange> {
+        let record = self.record(id)?;
+        let header = record.header.clone();
+        Some(HolderChange::new(
+            transaction(id),
+            record.ttl,
+            record.kept_until,
+            header,
+        ))
+    }
+
+    /// Leaves these transactions to the records. The cut treats all others as those of guards.
+    pub(crate) fn claim(&mut self, is_by_id: impl Fn(Holder) -> bool) {
+        for key in std::mem::take(&mut self.reading.unwatched) {
+            for holder in self.image.holders_of(key) {
+                if holder.is_session || !is_by_id(holder) {
+                    let touched = self.reading.holders.entry(holder).or_default();
+                    touched.keys.push(key);
+                }
+            }
+        }
+        self.reading.holders.retain(|&holder, touched| {
+            touched.is_recorded = is_by_id(holder);
+            holder.is_session || !touched.is_recorded
+        });
+    }
+
+    pub(crate) fn add_change(&mut self, change: HolderChange) {
+        *self.size += CHANGE_SIZE + 60 * (change.listed.len() + change.unlisted.len());
+        self.reading.changes.push(change);
+    }
+
+    /// Adds an end that is remembered until that time.
+    pub(crate) fn add_end(&mut self, until: u64, end: Arc<End>) {
+        *self.size += CHANGE_SIZE + 16 * end.released.len();
+        if self.has_ends {
+            self.reading.ends.push((until, end));
+        } else {
+            let left = until.saturating_sub(self.journals.engine.time.now());
+            let ttl = self.record(end.id).map(|record| record.ttl);
+            let ttl = ttl.unwrap_or(Duration::from_nanos(left));
+            (self.reading.changes).push(HolderChange::of_end(&end, until, ttl));
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The result of a call by id, which may have to wait for other nodes and for journals.
+
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use crate::engine::block_on::block_on;
+use crate::engine::journal::{Commit, CommitFailure};
+use crate::engine::ticks::ENDLESS;
+use crate::engine::{self, Answers, Engine};
+use crate::error::TransactionError;
+use crate::node::holders::Outcome;
+use crate::routing::ShardState;
+use crate::sync::Arc;
+use crate::types::Timestamp;
+
+type SafeUntil = Result<Option<Timestamp>, TransactionError>;
+
+/// The result of a call of a [`TransactionPart`](crate::TransactionPart): `.await` it, or block
+/// with [`wait`](Self::wait).
+///
+/// The call has been made already. The result is pending while a `prepare` waits for a journal, and
+/// while other nodes have yet to answer for locks that have left. After five minutes without an
+/// answer from them it is [`Moved`](TransactionError::Moved).
+///
+/// # Cancel safety
+///
+/// May be dropped at any time. The call continues.
+#[must_use = "it says whether the locks were in force"]
+pub struct Confirmation {
+    engine: Arc<Engine>,
+    outcome: Result<Outcome, TransactionError>,
+    /// The call has given up locks.
+    is_end: bool,
+}
+
+impl Confirmation {
+    #[inline]
+    pub(super) fn new(
+        engine: &Engine,
+        outcome: Result<Outcome, TransactionError>,
+        is_end: bool,
+    ) -> Self {
+        Self {
+            engine: engine.share(),
+            outcome,
+            is_end,
+        }
+    }
+
+    /// Makes the result wait until the call is durable in each shard with a
+    /// [journal](crate::node::Journal). No failover undoes it then. A `prepare` waits for that
+    /// anyway.
+    ///
+    /// Only the node that serves a lock can say that its end is durable. So a commit, an abort or a
+    /// rollback that had to be forwarded fails with [`NotServed`](TransactionError::NotServed), as
+    /// does one whose shard closes first. Repeat it on the node that serves the shard.
+    /// [`Stalled`](TransactionError::Stalled) says that the log commits nothing.
+    pub fn durable(mut self) -> Self {
+        let Ok(outcome) = &mut self.outcome else {
+            return self;
+        };
+        let shards = std::mem::take(&mut outcome.shards);
+        if let Some(journals) = self.engine.journals().filter(|_| !shards.is_empty()) {
+            let logged = shards.iter().filter_map(|shard| shard.logged());
+            let wanted = logged.map(|(log, span)| (log, span, None));
+            outcome.commit = Some(journals.wait_for_records(wanted));
+        }
+        let is_forwarded = outcome.answers.is_some() && self.engine.journals().is_some();
+        // A shard that closes later fails the wait.
+        if is_forwarded && self.is_end || shards.iter().any(|shard| shard.has_left()) {
+            self.outcome = Err(TransactionError::NotServed {
+                state: ShardState::Closed,
+                epoch: 0,
+            });
+        }
+        self
+    }
+
+    /// Waits until a `prepare` or a heartbeat is [durable](Self::durable), and returns the time
+    /// until which all its locks are safe. `None` if it has no lock, and for the other calls.
+    ///
+    /// That time is on the node's clock: tell the coordinator its distance from
+    /// [`now`](crate::LockManager::now). It is never beyond the end of a term. Of a heartbeat that
+    /// was forwarded, it does not say that the next node has it in its journal.
+    ///
+    /// # Errors
+    ///
+    /// Those of the call.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. The call continues.
+    pub fn safe_until(self) -> impl Future<Output = SafeUntil> + Send + Unpin {
+        let durable = self.durable();
+        poll_fn(move |context| durable.poll_ref(context))
+    }
+
+    /// Like [`safe_until`](Self::safe_until), but blocks the thread.
+    ///
+    /// # Errors
+    ///
+    /// Those of the call.
+    pub fn wait_safe_until(self) -> SafeUntil {
+        let answer = self.durable().block(None);
+        answer.unwrap_or(Err(TransactionError::Closed))
+    }
+
+    /// Returns the result, if it is there.
+    #[must_use]
+    pub fn now(&self) -> Option<Result<(), TransactionError>> {
+        Some(self.peek()?.map(drop))
+    }
+
+    /// Blocks the thread until the result is there.
+    ///
+    /// # Errors
+    ///
+    /// Those of the call.
+    pub fn wait(self) -> Result<(), TransactionError> {
+        let answer = self.block(None);
+        answer.unwrap_or(Err(TransactionError::Closed)).map(drop)
+    }
+
+    /// Blocks the thread for `timeout` of real time at most, and returns the result if it is there.
+    #[must_use]
+    pub fn wait_timeout(&self, timeout: Duration) -> Option<Result<(), TransactionError>> {
+        Some(self.block(Instant::now().checked_add(timeout))?.map(drop))
+    }
+
+    fn block(&self, deadline: Option<Instant>) -> Option<SafeUntil> {
+        let answer = poll_fn(|context| self.poll_ref(context));
+        self.peek()
+            .or_else(|| block_on(answer, deadline, Some(&self.engine)))
+    }
+
+    fn peek(&self) -> Option<SafeUntil> {
+        let answer = self.answer(
+            |answers| answers.outcome().map_or(Poll::Pending, Poll::Ready),
+            |commit| commit.now().map_or(Poll::Pending, Poll::Ready),
+        );
+        match answer {
+            Poll::Ready(answer) => Some(answer),
+            Poll::Pending => None,
+        }
+    }
+
+    fn poll_ref(&self, context: &Context<'_>) -> Poll<SafeUntil> {
+        self.answer(
+            |answers| answers.poll(context),
+            |commit| commit.poll(context),
+        )
+    }
+
+    fn answer(
+        &self,
+        elsewhere: impl FnOnce(&Answers) -> Poll<engine::Outcome>,
+        logged: impl FnOnce(&Commit) -> Poll<Result<u64, CommitFailure>>,
+    ) -> Poll<SafeUntil> {
+        let outcome = self.outcome.as_ref().map_err(|error| *error)?;
+        let mut tick = outcome.until.unwrap_or(ENDLESS);
+        if let Some(answers) = &outcome.answers {
+            tick = tick.min(self.engine.forward().judge(&ready!(elsewhere(answers)))?);
+        }
+        let mut nanos = u64::MAX;
+        if let Some(commit) = &outcome.commit {
+            nanos = ready!(logged(commit)).map_err(CommitFailure::of_transaction)?;
+        }
+        let has_locks = tick != ENDLESS && !self.is_end;
+        let until = has_locks.then(|| self.engine.time.start_of(tick));
+        Poll::Ready(Ok(
+            until.map(|until| until.min(Timestamp::from_nanos(nanos)))
+        ))
+    }
+}
+
+impl Future for Confirmation {
+    type Output = Result<(), TransactionError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_ref(context).map_ok(drop)
+    }
+}
+
+impl fmt::Debug for Confirmation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Confirmation").field(&self.now()).finish()
+    }
+}

@@ -1,0 +1,326 @@
+//! A transaction by its id, for a coordinator on another machine. `node/holders.rs` has the rules.
+
+use std::fmt;
+use std::ops::{Range, RangeBounds};
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::confirmation::Confirmation;
+use crate::engine::{Engine, Op};
+use crate::error::{AcquireError, TransactionError};
+use crate::manager::{ByteRange, Space, key_in};
+use crate::node::holders::{Address, Holders, Named, Outcome};
+use crate::queue::LockName;
+use crate::routing::{ShardState, Span};
+use crate::types::{FencingToken, HolderId, Mode, ToKey};
+
+/// The part of a transaction that is on one node, made by
+/// [`Node::transaction_by_id`](crate::Node::transaction_by_id).
+///
+/// It is only a name: the node keeps the transaction, and dropping this value changes nothing. So
+/// make one for each request of the coordinator. The transaction moves with its locks: their age,
+/// prepared state, steps and renewal move too.
+///
+/// - **Send each call to the node that serves its keys**, and name these by
+///   [`within`](Self::within). Without that, a call is for all locks on the node, and the node
+///   [forwards](crate::Node::forward_with) it for those that have left.
+/// - **Repeating a call is harmless**, on one node or on two. A late call revives nothing: each
+///   shard remembers the end of a transaction for its TTL.
+/// - **Prepare all parts, then write, then commit them.** Unlike that of a
+///   [`Transaction`](crate::Transaction), a lock does not check the other locks. Only
+///   [`keep_alive`](Self::keep_alive), [`prepare`](Self::prepare) and [`commit`](Self::commit) do.
+/// - After an error that [`needs_restart`](AcquireError::needs_restart), [`abort`](Self::abort) in
+///   each shard that was sent a request. Then begin with a new id and the same age.
+///
+/// # Cost
+///
+/// A call takes a mutex for its transaction, and one for each of its shards in turn. After the end,
+/// a node keeps some 100 bytes for a TTL, and 20 more for each lock.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::{Node, Routing};
+/// use tenure::{HolderId, Mode};
+///
+/// let routing = Routing::Hashed { slots: 16 };
+/// let (a, b) = (Node::new("bank", routing)?, Node::new("bank", routing)?);
+/// a.open(0..16, 1)?;
+/// let (id, ttl) = (HolderId::new(7, 1), Duration::from_secs(30));
+/// let alice = a.transaction_by_id(id, ttl).at_step(1).lock("alice", Mode::Exclusive).wait()?;
+/// a.transaction_by_id(id, ttl).at_step(2).lock("bob", Mode::Exclusive).wait()?;
+///
+/// a.freeze(0..16)?;
+/// b.import(&a.export(0..16, 2)?, 2)?;
+/// a.close(0..16)?;
+///
+/// let part = b.transaction_by_id(id, ttl);
+/// part.rollback(2..3).wait()?; // frees bob
+/// part.prepare([("alice", alice)]).wait()?;
+/// part.commit([("alice", alice)]).wait()?;
+/// assert!(b.is_empty());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Copy)]
+#[must_use = "it is only a name: call one of its methods"]
+pub struct TransactionPart<'n> {
+    pub(super) address: Address<'n>,
+    pub(super) age: Option<u64>,
+    pub(super) max_hold: Option<Duration>,
+    pub(super) step: u64,
+    /// The slot of its names, on a node whose callers route them.
+    pub(super) slot: Option<u32>,
+}
+
+impl<'n> TransactionPart<'n> {
+    #[inline]
+    pub(crate) fn new(
+        engine: &'n Engine,
+        holders: &'n Holders,
+        id: HolderId,
+        ttl: Duration,
+        slot: Option<u32>,
+    ) -> Self {
+        let address = Address {
+            engine,
+            holders,
+            id,
+            ttl,
+            span: None,
+        };
+        Self {
+            address,
+            age: None,
+            max_hold: None,
+            step: 0,
+            slot,
+        }
+    }
+
+    /// Gives the transaction an age, like [`Transaction::with_age`](crate::Transaction::with_age). The first lock with one sets
+    /// it.
+    pub fn with_age(mut self, age: u64) -> Self {
+        self.age = Some(age);
+        self
+    }
+
+    /// Makes the node keep the transaction alive, like [`Transaction::auto_renew`](crate::Transaction::auto_renew). The first lock
+    /// with it starts that.
+    pub fn auto_renew(mut self, max_hold: Duration) -> Self {
+        self.max_hold = Some(max_hold);
+        self
+    }
+
+    /// Numbers the next locks, for a [`rollback`](Self::rollback). Default: 0.
+    ///
+    /// The coordinator counts the steps of the whole transaction, and never goes back. A savepoint
+    /// is the number of the next step.
+    pub fn at_step(mut self, step: u64) -> Self {
+        self.step = step;
+        self
+    }
+
+    /// Names the shards that the next heartbeat, rollback, `prepare` or end is for, such as
+    /// [`span_of`](crate::Node::span_of) a key.
+    ///
+    /// The call fails with [`NotServed`](TransactionError::NotServed) unless the node serves all of
+    /// the span. Otherwise its answer is final for these shards, and says nothing about others.
+    /// They remember a rollback or an end, also if no request of the transaction has reached them
+    /// yet. An abort or a rollback frees the transaction's other locks on this node too.
+    ///
+    /// Without a span, a node that has no record of the transaction can't know whether another one
+    /// has. It says `NotServed`, unless it serves all keys.
+    pub fn within(mut self, span: &'n Span) -> Self {
+        self.address.span = Some(span);
+        self
+    }
+
+    /// Locks `key` now, or returns why that is not possible. Never waits.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Self::lock) and of [`Transaction::try_lock`](crate::Transaction::try_lock).
+    /// [`TimedOut`](AcquireError::TimedOut) if another request of the part is under way.
+    pub fn try_lock(&self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
+        self.lock(key, mode).try_now()
+    }
+
+    /// Like [`try_lock`](Self::try_lock), for a range of a space.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method and of [`Transaction::try_lock_range`](crate::Transaction::try_lock_range).
+    pub fn try_lock_range(
+        &self,
+        space: &Space,
+        range: impl RangeBounds<u64>,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.lock_range(space, range, mode).try_now()
+    }
+
+    /// Like [`try_lock_range`](Self::try_lock_range), for byte strings.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn try_lock_byte_range(
+        &self,
+        space: &Space,
+        range: impl ByteRange,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.lock_byte_range(space, range, mode).try_now()
+    }
+
+    /// Makes each lock of the part last for the TTL from now. Call it about three times in a TTL.
+    ///
+    /// If another node has not answered after a third of the TTL, the result is `Moving` or
+    /// `Moved`. The other locks were kept alive all the same.
+    ///
+    /// It knows nothing of locks that a crash has lost, or that had ended a TTL before the part's
+    /// latest lock. Only [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Transaction::keep_alive`](crate::Transaction::keep_alive), [`Ended`](TransactionError::Ended),
+    /// [`Unknown`](TransactionError::Unknown) and [`NotServed`](TransactionError::NotServed).
+    pub fn keep_alive(&self) -> Confirmation {
+        Confirmation::new(self.address.engine, self.address.keep_alive(), false)
+    }
+
+    /// Undoes these steps: a lock is released, or gets the mode that its other steps have asked
+    /// for. A permit that was made exclusive stays exclusive.
+    ///
+    /// To return to a savepoint, pass the steps from there up to the next one that you will use.
+    /// Later requests at these steps fail, and a late rollback leaves later steps alone. Send it to
+    /// each shard that was asked at these steps.
+    ///
+    /// # Errors
+    ///
+    /// [`Aborted`](TransactionError::Aborted), [`Ended`](TransactionError::Ended),
+    /// [`NotServed`](TransactionError::NotServed) and [`Moved`](TransactionError::Moved).
+    pub fn rollback(&self, steps: Range<u64>) -> Confirmation {
+        Confirmation::new(self.address.engine, self.address.rollback(&steps), true)
+    }
+
+    /// Makes a call with the locks on which the coordinator counts.
+    #[inline]
+    fn naming<K: ToKey>(
+        &self,
+        locks: impl IntoIterator<Item = (K, FencingToken)>,
+        call: fn(Address<'n>, Named<'_>) -> Result<Outcome, TransactionError>,
+    ) -> Result<Outcome, TransactionError> {
+        let engine = self.address.engine;
+        let mut keys = SmallVec::<[K; 16]>::new();
+        let mut names = SmallVec::<[LockName; 16]>::new();
+        for (key, token) in locks {
+            names.push((key_in(engine, self.slot, &key), token.get()));
+            keys.push(key);
+        }
+        let named = Named {
+            locks: &names,
+            locate: &|at| locate(engine, &keys[at], names[at]),
+        };
+        call(self.address, named)
+    }
+
+    /// Checks that all locks of the part are in force, and makes them last for the TTL from now.
+    /// It ends the time in which the transaction takes locks or can be wounded.
+    ///
+    /// In shards with a [journal](crate::node::Journal) it waits until the locks are durable.
+    /// [`safe_until`](Confirmation::safe_until) of the result says until when they last.
+    ///
+    /// Pass the `locks` that this node should have, with their tokens: those that it has granted,
+    /// or those whose keys it serves now. Only then can it notice that a crash has lost one. If an
+    /// upgrade has not named its [earlier token](crate::PartLock::upgrading), pass that too.
+    /// The key of a range is that of [`Space::key`].
+    ///
+    /// It may take effect although it fails. So from the first call on, ask no node for a further
+    /// lock.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Transaction::prepare`](crate::Transaction::prepare). [`Lost`](TransactionError::Lost) also if the node does
+    /// not know one of the `locks`, and [`Moved`](TransactionError::Moved) if it has neither that
+    /// lock nor its key.
+    pub fn prepare<K: ToKey>(
+        &self,
+        locks: impl IntoIterator<Item = (K, FencingToken)>,
+    ) -> Confirmation {
+        Confirmation::new(
+            self.address.engine,
+            self.naming(locks, Address::prepare),
+            false,
+        )
+    }
+
+    /// Releases all locks of the part, and reports whether each was in force until now. The `locks`
+    /// are as for [`prepare`](Self::prepare).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method. After [`AuthorityLost`](TransactionError::AuthorityLost),
+    /// [`Moving`](TransactionError::Moving) and [`Moved`](TransactionError::Moved), repeat the
+    /// call.
+    pub fn commit<K: ToKey>(
+        &self,
+        locks: impl IntoIterator<Item = (K, FencingToken)>,
+    ) -> Confirmation {
+        Confirmation::new(
+            self.address.engine,
+            self.naming(locks, Address::commit),
+            true,
+        )
+    }
+
+    /// Releases all locks of the part, and fails its wait and its later calls with `Aborted`.
+    ///
+    /// # Errors
+    ///
+    /// [`Ended`](TransactionError::Ended) if it was committed,
+    /// [`NotServed`](TransactionError::NotServed) and [`Moved`](TransactionError::Moved).
+    pub fn abort(&self) -> Confirmation {
+        Confirmation::new(self.address.engine, self.address.abort(), true)
+    }
+}
+
+/// The position of a lock, if it is known, and whether this node would have that lock.
+#[cold]
+fn locate(
+    engine: &Engine,
+    named: &impl ToKey,
+    lock @ (key, token): LockName,
+) -> (Option<Vec<u8>>, bool) {
+    let shards = engine.shards();
+    let _pin = shards.pin(key, named);
+    let is_in_space = key.space_of_lock().is_some();
+    let route = (!is_in_space || engine.spaces().of(key).is_some())
+        .then(|| engine.forward().route_of(lock, Op::Check));
+    let position = route.flatten().map(|(position, _)| position);
+    let is_elsewhere = if is_in_space {
+        position
+            .as_ref()
+            .is_some_and(|own| shards.is_closed_at(own))
+            || shards.check_token(token).is_err()
+    } else {
+        shards
+            .refusal(key)
+            .is_some_and(|own| own.state == ShardState::Closed)
+            || shards.is_exported(key)
+            || shards.check_leader(named, key, token).is_err()
+    };
+    (position, !is_elsewhere)
+}
+
+impl fmt::Debug for TransactionPart<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TransactionPart")
+            .field("id", &self.address.id)
+            .field("ttl", &self.address.ttl)
+            .field("step", &self.step)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,234 @@
+//! The records of transactions and sessions by id: one for each holder and shard.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the indexes of the node; the sweep |
+//! | `record.rs` | one record: its locks, their steps, and its request that waits |
+//! | `book.rs` | the records of one shard, and how they split and merge |
+//! | `ended.rs` | the index of the transactions that have ended |
+//! | `call.rs` | a call for one transaction, and the operations on one of its locks |
+//! | `request.rs` | a request for a lock |
+//! | `orders.rs` | heartbeat, rollback, prepare, commit and abort |
+//! | `receive.rs` | calls that another node has forwarded |
+//! | `moves.rs` | export and import; locks that come from a guard, or go to one |
+//! | `cut.rs` | the changes for a journal |
+//! | `seam.rs` | the calls of the engine |
+//!
+//! # Invariants
+//!
+//! 1. *A record has only what its shard has decided*: grants, losses and wounds. It goes when the
+//!    shard closes. An import builds it from its bytes alone. So a deposed leader keeps no opinion.
+//! 2. *The node keeps only what a coordinator has said*: age, TTL, automatic renewal, `prepare`,
+//!    rollbacks and ends. These are true whichever node leads, and any late copy of the call would
+//!    say the same. They are in the transaction's [`TransactionCore`], which its records share.
+//! 3. *A lease by id and its record change together*, under the lock of the shard's book. So an
+//!    export or a cut finds both or neither. Only a hand-over and a wound come from other threads:
+//!    each reader of a record first lets it [catch up](book::Book::catch_up) with those.
+//! 4. *A record that has left is only an address.* Calls are forwarded to it, and the next node
+//!    answers from its own record.
+//! 5. Each record is in a shard that the transaction's [`Holder`] leads to.
+//!
+//! # Locks
+//!
+//! In their order: the stripe of a holder; `ranges`; the directory; the book of a shard; then the
+//! locks of the engine, or a stripe of the ends. The cut of a journal takes `ranges` and books
+//! under its own state, and no stripe of holders. A thread holds one book at a time, but for a
+//! split or merge. Wakers are postponed throughout.
+
+mod book;
+mod call;
+mod cut;
+mod ended;
+mod moves;
+mod orders;
+mod receive;
+mod record;
+mod request;
+mod seam;
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::sync::PoisonError;
+use std::task::Waker;
+use std::time::Duration;
+
+use crossbeam_utils::CachePadded;
+use foldhash::fast::{FixedState, RandomState};
+
+pub(super) use self::book::Shard;
+use self::book::State;
+use self::ended::Ended;
+pub(super) use self::orders::{Address, Named, Outcome};
+pub(super) use self::request::{Asked, Pending, Progress, Target};
+use crate::engine::Engine;
+use crate::queue::TransactionCore;
+use crate::routing::{NotServed, Routing, ShardState, ShardedLock, Span, SpanMap};
+use crate::sync::shrink::shrink;
+use crate::sync::{Arc, AtomicU64, MODELLED, Mutex, MutexGuard, Ordering};
+use crate::types::HolderId;
+
+const STRIPES: usize = if MODELLED { 1 } else { 64 };
+
+/// The least time between two sweeps, for each holder and shard that the last one has visited.
+const SWEEP_PAUSE: Duration = Duration::from_micros(20);
+
+type Stripe = HashMap<HolderId, Holder, RandomState>;
+
+/// See the head of this file.
+#[derive(Debug)]
+pub(crate) struct Holders {
+    routing: Routing,
+    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    /// The shards that are open or frozen.
+    directory: ShardedLock<SpanMap<Arc<Shard>>>,
+    /// Rises after each change of the directory.
+    generation: AtomicU64,
+    /// Read by each call that may change a range. A range may have records in several shards, so
+    /// the lock of one book does not keep a cut out.
+    ranges: ShardedLock<()>,
+    ended: Ended,
+    /// The tick of the alarm for the next sweep, or `u64::MAX`.
+    next_sweep: AtomicU64,
+}
+
+/// A transaction in the index of the node.
+#[derive(Debug)]
+struct Holder {
+    core: Arc<TransactionCore>,
+    /// Those with its records, or those that they have replaced.
+    shards: Vec<Arc<Shard>>,
+    /// The [`Holders::generation`] at which `shards` was brought up to date.
+    generation: u64,
+    /// Its locks are in its core, where waiters and timers find them. Most transactions never wait.
+    is_published: bool,
+    has_ranges: bool,
+    /// One request at a time asks for a lock. While one waits, these wait for their turn.
+    turn: Option<Vec<Waker>>,
+}
+
+fn stripe_of(id: HolderId) -> usize {
+    FixedState::default().hash_one(id) as usize % STRIPES
+}
+
+impl Holders {
+    /// Gives a node's engine its records.
+    pub(crate) fn attach(engine: &Engine, routing: Routing) -> Arc<Self> {
+        let holders = Arc::new(Self {
+            routing,
+            stripes: (0..STRIPES).map(|_| CachePadded::default()).collect(),
+            directory: ShardedLock::default(),
+            generation: AtomicU64::new(0),
+            ranges: ShardedLock::default(),
+            ended: Ended::new(),
+            next_sweep: AtomicU64::new(u64::MAX),
+        });
+        engine.set_records(Arc::clone(&holders) as _);
+        holders
+    }
+
+    #[inline]
+    fn stripe(&self, id: HolderId) -> MutexGuard<'_, Stripe> {
+        self.stripes[stripe_of(id)].lock()
+    }
+
+    #[inline]
+    fn directory(&self) -> impl std::ops::Deref<Target = SpanMap<Arc<Shard>>> {
+        (self.directory.read()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change_directory<R>(&self, change: impl FnOnce(&mut SpanMap<Arc<Shard>>) -> R) -> R {
+        let mut directory = (self.directory.write()).unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut directory);
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        result
+    }
+
+    #[inline]
+    fn shard_at(&self, position: &[u8]) -> Option<Arc<Shard>> {
+        Some(Arc::clone(&self.directory().find(position)?.1))
+    }
+
+    fn shards_in(&self, span: &Span) -> Vec<Arc<Shard>> {
+        let directory = self.directory();
+        let shards = directory.overlapping(span);
+        shards.map(|(_, shard)| Arc::clone(shard)).collect()
+    }
+
+    /// The shards of a span, if this node answers for all of it.
+    fn serving(&self, engine: &Engine, span: &Span) -> Result<Vec<Arc<Shard>>, NotServed> {
+        let refusal = |state| {
+            let node = engine.node();
+            let epoch = node.map_or(0, |node| node.routes.map().epoch_of(span));
+            NotServed { state, epoch }
+        };
+        if self.routing.check(span).is_err() {
+            return Err(refusal(ShardState::Unrouted));
+        }
+        let shards = self.shards_in(span);
+        let spans = shards.iter().map(|shard| &shard.span);
+        if !span.without_all(spans).is_empty() {
+            return Err(refusal(ShardState::Closed));
+        }
+        let is_leaving = |shard: &Arc<Shard>| matches!(shard.lock().state, State::Exported);
+        if shards.iter().any(is_leaving) {
+            return Err(refusal(ShardState::Frozen));
+        }
+        Ok(shards)
+    }
+
+    /// Makes sure that a sweep runs at that tick.
+    #[inline]
+    fn sweep_at(&self, engine: &Engine, tick: u64) {
+        if tick < self.next_sweep.load(Ordering::SeqCst)
+            && tick < self.next_sweep.fetch_min(tick, Ordering::SeqCst)
+        {
+            engine.expiry().alarm(tick, |engine| {
+                engine.records().inspect(|records| records.sweep(engine));
+            });
+        }
+    }
+
+    /// The same for the generation of ends with that time.
+    fn sweep_after(&self, engine: &Engine, nanos: u64) {
+        self.sweep_at(engine, engine.time.tick_of(nanos).saturating_add(1));
+    }
+
+    /// Forgets what is due. It resets `next_sweep`, *then* reads the holders and books. A call
+    /// changes one of those, *then* reads `next_sweep`. So one of the two sets the next alarm.
+    fn sweep_now(&self, engine: &Engine) {
+        let (time, now) = (&engine.time, engine.time.precise_now());
+        let tick = time.tick_of(now);
+        // An earlier alarm has replaced this one.
+        if self.next_sweep.load(Ordering::SeqCst) > tick {
+            return;
+        }
+        self.next_sweep.store(u64::MAX, Ordering::SeqCst);
+        let (mut next, mut visited) = (u64::MAX, 0);
+        for stripe in &self.stripes {
+            let _postponed = crate::sync::wake::postpone();
+            let mut stripe = stripe.lock();
+            visited += stripe.len();
+            stripe.retain(|&id, holder| {
+                let due = call::Call::new(engine, self, id, holder).forget_if_idle(tick);
+                next = next.min(due.unwrap_or(u64::MAX));
+                due.is_some()
+            });
+            shrink(&mut stripe);
+        }
+        let shards = self.shards_in(&self.routing.whole());
+        visited += shards.len();
+        let mut first_end = self.ended.sweep_strays(now);
+        for shard in shards {
+            shard.visit(|_, book| {
+                let due = book.sweep(&self.ended, now);
+                first_end = first_end.into_iter().chain(due).min();
+            });
+        }
+        let first_end = first_end.map(|nanos| time.tick_of(nanos).saturating_add(1));
+        let next = next.min(first_end.unwrap_or(u64::MAX));
+        if next < time.last_tick() {
+            let pause = SWEEP_PAUSE.saturating_mul(u32::try_from(visited).unwrap_or(u32::MAX));
+            self.sweep_at(engine, next.max(time.after(tick, pause)).max(tick + 1));
+        }
+    }
+}

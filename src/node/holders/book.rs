@@ -1,0 +1,408 @@
+//! The *book* of a shard: its records, its ends, and the notes for its journal.
+//!
+//! | state | calls for its records | becomes |
+//! |---|---|---|
+//! | arriving | are forwarded, and so wait for the import | serving |
+//! | serving: the shard is open or frozen | are carried out | exported, replaced, left |
+//! | exported | are forwarded; a heartbeat also prolongs the copies | serving, left |
+//! | replaced by a split or merge | go to the books that have replaced it | |
+//! | left | are forwarded. No directory has the book: it lives as long as a holder lists it | |
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use foldhash::fast::RandomState;
+use smallvec::{SmallVec, smallvec};
+
+use super::ended::Ended;
+use super::record::{Lock, Record, Waiting};
+use crate::engine::journal::Log;
+use crate::engine::{End, Ending, Ends, Engine};
+use crate::error::TransactionError;
+use crate::queue::{Acquired, Phase};
+use crate::routing::Span;
+use crate::sync::shrink::shrink;
+use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
+use crate::types::{HolderId, Key, Mode};
+
+/// A shard, from its opening or its last split or merge to the next one.
+#[derive(Debug)]
+pub(in crate::node) struct Shard {
+    pub(super) span: Span,
+    pub(super) journal: Option<Arc<Log>>,
+    /// Set when it no longer serves its records under this span.
+    is_gone: AtomicBool,
+    book: Mutex<Book>,
+}
+
+/// See the head of this file.
+#[derive(Clone, Debug, Default)]
+pub(super) enum State {
+    #[default]
+    Arriving,
+    Serving,
+    Exported,
+    Replaced(Vec<Arc<Shard>>),
+    Left,
+}
+
+/// See the head of this file.
+#[derive(Debug, Default)]
+pub(super) struct Book {
+    pub(super) state: State,
+    pub(super) records: HashMap<HolderId, Record, RandomState>,
+    pub(super) sessions: HashSet<HolderId, RandomState>,
+    pub(super) ends: Ends,
+    /// The requests that wait.
+    pub(super) waiting: BTreeSet<(Key, HolderId)>,
+    /// `None` without a journal.
+    pub(super) notes: Option<Box<Notes>>,
+}
+
+/// The changes that the journal has yet to read (`cut.rs`).
+#[derive(Debug)]
+pub(super) struct Notes {
+    journal: Arc<Log>,
+    span: Span,
+    /// The journal knows that there are some.
+    pub(super) is_queued: bool,
+    /// Some were made before a split, and may be of the other half.
+    pub(super) has_foreign: bool,
+    /// The transactions whose lock on a key has begun, changed or ended. One may come twice.
+    pub(super) keys: HashMap<Key, SmallVec<[HolderId; 1]>, RandomState>,
+    /// Those whose record [is changed](Record::is_changed), and some that have ended.
+    pub(super) changed: Vec<HolderId>,
+    pub(super) ends: Vec<(u64, Arc<End>)>,
+}
+
+impl Notes {
+    #[inline]
+    pub(super) fn queue(&mut self) {
+        if !std::mem::replace(&mut self.is_queued, true) {
+            self.journal.note_records(&self.span);
+        }
+    }
+}
+
+impl Shard {
+    pub(super) fn new(span: Span, journal: Option<Arc<Log>>) -> Arc<Self> {
+        let notes = journal.clone().map(|journal| Notes {
+            journal,
+            span: span.clone(),
+            is_queued: false,
+            has_foreign: false,
+            keys: HashMap::default(),
+            changed: vec![],
+            ends: vec![],
+        });
+        let book = Book {
+            notes: notes.map(Box::new),
+            ..Book::default()
+        };
+        Arc::new(Self {
+            span,
+            journal,
+            is_gone: AtomicBool::new(false),
+            book: Mutex::new(book),
+        })
+    }
+
+    #[inline]
+    pub(super) fn lock(&self) -> MutexGuard<'_, Book> {
+        self.book.lock()
+    }
+
+    /// Runs `f` on its book, or on each of those that have replaced it.
+    #[inline]
+    pub(super) fn visit(self: &Arc<Self>, mut f: impl FnMut(&Arc<Self>, &mut Book)) {
+        let mut book = self.lock();
+        let State::Replaced(successors) = &book.state else {
+            return f(self, &mut book);
+        };
+        let successors = successors.clone();
+        drop(book);
+        Self::visit_successors(successors, &mut f);
+    }
+
+    #[cold]
+    fn visit_successors(mut left: Vec<Arc<Self>>, f: &mut dyn FnMut(&Arc<Self>, &mut Book)) {
+        let mut seen = HashSet::<_, RandomState>::default();
+        while let Some(shard) = left.pop() {
+            if !seen.insert(Arc::as_ptr(&shard)) {
+                continue;
+            }
+            let mut book = shard.lock();
+            match &book.state {
+                State::Replaced(successors) => left.extend(successors.iter().cloned()),
+                _ => f(&shard, &mut book),
+            }
+        }
+    }
+
+    /// Called under the lock of its book, when that is replaced or has left.
+    pub(super) fn set_gone(&self) {
+        self.is_gone.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether the lead of its records has ended. A close sets this, *then* a later lead may begin.
+    pub(in crate::node) fn has_left(self: &Arc<Self>) -> bool {
+        let mut has_left = false;
+        if self.is_gone.load(Ordering::SeqCst) {
+            self.visit(|_, book| has_left |= matches!(book.state, State::Left));
+        }
+        has_left
+    }
+
+    /// Its journal, if it has one, and its span.
+    pub(in crate::node) fn logged(&self) -> Option<(&Arc<Log>, &Span)> {
+        Some((self.journal.as_ref()?, &self.span))
+    }
+}
+
+impl Book {
+    #[inline]
+    pub(super) fn is_serving(&self) -> bool {
+        matches!(self.state, State::Serving)
+    }
+
+    /// Notes that the transaction's lock on that key has begun, changed or ended.
+    #[inline]
+    pub(super) fn note(&mut self, id: HolderId, key: Key) {
+        if let Some(notes) = &mut self.notes {
+            let holders = notes.keys.entry(key).or_default();
+            if holders.last() != Some(&id) {
+                holders.push(id);
+            }
+            notes.queue();
+        }
+    }
+
+    /// Notes that the record has a heartbeat, or that its core has changed.
+    #[inline]
+    pub(super) fn note_changed(&mut self, id: HolderId) {
+        let (Some(notes), Some(record)) = (&mut self.notes, self.records.get_mut(&id)) else {
+            return;
+        };
+        if std::mem::replace(&mut record.is_changed, true) {
+            return;
+        }
+        if notes.changed.len() > 2 * self.records.len() + 16 {
+            notes.changed.retain(|id| self.records.contains_key(id));
+        }
+        notes.changed.push(id);
+        notes.queue();
+    }
+
+    /// Takes back the note of a lock that no cut has read. Called after its release.
+    fn unnote(&mut self, id: HolderId, key: Key) {
+        let Some(notes) = &mut self.notes else {
+            return;
+        };
+        if let Some(holders) = notes
+            .keys
+            .get_mut(&key)
+            .filter(|_| !notes.journal.is_cutting())
+        {
+            if let Some(at) = holders.iter().rposition(|own| *own == id) {
+                holders.swap_remove(at);
+            }
+            if holders.is_empty() {
+                notes.keys.remove(&key);
+            }
+        }
+    }
+
+    /// Makes a grant a lock of the record. It may be an upgrade.
+    pub(super) fn enter(
+        &mut self,
+        id: HolderId,
+        key: Key,
+        granted: &Acquired,
+        step: (u64, Mode),
+        extent: Option<&Span>,
+    ) {
+        let Some(record) = self.records.get_mut(&id) else {
+            return debug_assert!(false, "a request makes its record first");
+        };
+        match record.get_mut(key) {
+            Some(lock) if lock.token >= granted.token => {}
+            Some(lock) => {
+                let token = std::mem::replace(&mut lock.token, granted.token);
+                lock.rare().earlier.push(token);
+                (lock.handle, lock.deadline) = (granted.handle, granted.deadline);
+            }
+            None => {
+                let mut lock = Lock::new(key, granted, smallvec![]);
+                if let Some(extent) = extent {
+                    lock.rare().extent = Some(extent.clone());
+                }
+                record.insert(lock);
+            }
+        }
+        record.add_step(key, step);
+        let mut state = record.core.state.lock();
+        state.upgrading.take_if(|own| *own == key);
+        // After a wound, the record releases it.
+        if !matches!(state.phase, Phase::Aborted(_)) {
+            state.locks.insert(key, granted.token);
+            state.has_permit |= matches!(step.1, Mode::Permit { .. });
+        }
+        drop(state);
+        self.note(id, key);
+    }
+
+    /// Lets a record take the answer that its request has got from another thread. A wound is
+    /// taken by [`Call`](super::call::Call).
+    #[inline]
+    pub(super) fn catch_up(&mut self, id: HolderId) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let waiting = self.records.get(&id).and_then(Record::waiting).cloned();
+        if let Some(waiting) = waiting.filter(|waiting| waiting.waiter.is_answered()) {
+            self.stop_waiting(id, &waiting);
+        }
+    }
+
+    /// The waiter has left its queue, with or without a grant.
+    pub(super) fn stop_waiting(&mut self, id: HolderId, waiting: &Waiting) {
+        let (waiter, Some(record)) = (&waiting.waiter, self.records.get_mut(&id)) else {
+            return;
+        };
+        record.set_waiting(None);
+        self.waiting.remove(&(waiter.key(), id));
+        match waiter.untaken() {
+            Some(granted) => {
+                let extent = waiter.request.is_in_space().then_some(&waiting.span);
+                self.enter(id, waiter.key(), &granted, waiting.step, extent);
+            }
+            None => record.core.state.lock().upgrading = None,
+        }
+    }
+
+    /// Releases a lock that the caller takes out of its record. `Moved` says that another piece of
+    /// its range is exported: then it stays.
+    #[inline]
+    pub(super) fn release(
+        &mut self,
+        engine: &Engine,
+        id: HolderId,
+        lock: &Lock,
+        now: u64,
+    ) -> Result<(), TransactionError> {
+        let release = || {
+            let is_in_table = lock.handle.queued_code().is_none();
+            if is_in_table && engine.release_recorded(now, lock.handle, lock.deadline, lock.token) {
+                return Ok(());
+            }
+            release_slow(engine, lock)
+        };
+        if self.notes.is_none() {
+            return release();
+        }
+        if lock.is_shipped {
+            self.note(id, lock.key);
+            return engine.recording(lock.key, release);
+        }
+        let released = release();
+        if !matches!(released, Err(TransactionError::Moved { .. })) {
+            self.unnote(id, lock.key);
+        }
+        released
+    }
+
+    /// Lists an end for which the index has counted this book.
+    #[inline]
+    pub(super) fn add_end(&mut self, until: u64, end: &Arc<End>) {
+        self.ends.push(until, Arc::clone(end));
+        if let Some(notes) = &mut self.notes {
+            notes.ends.push((until, Arc::clone(end)));
+            notes.queue();
+        }
+    }
+
+    /// The same for an end that the index has yet to count.
+    pub(super) fn list_end(&mut self, ended: &Ended, until: u64, id: HolderId, ending: Ending) {
+        let end = Arc::new(End::new(id, ending, Box::default()));
+        self.add_end(until, &ended.list(&end, 1));
+    }
+
+    /// Whether the last end that it has listed is of that transaction.
+    pub(super) fn has_just_ended(&self, id: HolderId) -> bool {
+        self.ends.last().is_some_and(|end| end.id == id)
+    }
+
+    /// Drops the ends whose time is up, and returns when the next ones are.
+    pub(super) fn sweep(&mut self, ended: &Ended, now: u64) -> Option<u64> {
+        for (_, end) in self.ends.take_due(now).iter() {
+            ended.unlist(end);
+        }
+        if let Some(notes) = &mut self.notes {
+            notes.ends.retain(|(until, _)| *until > now);
+        }
+        shrink(&mut self.records);
+        if self.records.is_empty() {
+            self.records = HashMap::default();
+        }
+        self.ends.first_due()
+    }
+
+    /// Adds the part of an old book that is in the span of this new one.
+    pub(super) fn absorb(&mut self, engine: &Engine, ended: &Ended, old: &Self, span: &Span) {
+        for (&id, record) in &old.records {
+            let mut part = Record::new(Arc::clone(&record.core));
+            part.absorb(engine, record, span);
+            let is_idle = |record: &Record| record.locks().is_empty() && record.waiting().is_none();
+            if is_idle(&part) && !is_idle(record) && part.released().next().is_none() {
+                continue;
+            }
+            // Its heartbeat was for these locks only.
+            for lock in part.locks().iter().filter(|_| record.prolonged > 0) {
+                self.note(id, lock.key);
+            }
+            let waited_for = part.waiting().map(|waiting| (waiting.waiter.key(), id));
+            self.waiting.extend(waited_for);
+            let is_changed = std::mem::take(&mut part.is_changed);
+            match self.records.get_mut(&id) {
+                Some(known) => known.absorb(engine, &part, span),
+                None => _ = self.records.insert(id, part),
+            }
+            if is_changed {
+                self.note_changed(id);
+            }
+        }
+        self.sessions.extend(&old.sessions);
+        for (_, end) in old.ends.iter() {
+            ended.list(end, 1);
+        }
+        for repeated in self.ends.absorb(&old.ends, |until| until) {
+            ended.unlist(&repeated);
+        }
+        let (Some(notes), Some(old)) = (&mut self.notes, &old.notes) else {
+            return;
+        };
+        notes.has_foreign = true;
+        for (&key, holders) in &old.keys {
+            notes
+                .keys
+                .entry(key)
+                .or_default()
+                .extend_from_slice(holders);
+        }
+        notes.ends.extend_from_slice(&old.ends);
+        notes.queue();
+    }
+}
+
+#[inline(never)]
+fn release_slow(engine: &Engine, lock: &Lock) -> Result<(), TransactionError> {
+    let transactions = engine.transactions().in_part();
+    if lock.extent().is_some() && transactions.is_exported(lock.id()) {
+        return Err(crate::engine::moved(lock.key, lock.token));
+    }
+    match transactions.release(lock.key, lock.token) {
+        // The key of a lost range routes to any shard.
+        Err(TransactionError::Moved { .. }) => Err(crate::engine::lost(lock.key, lock.token)),
+        Err(TransactionError::AuthorityLost) => Ok(()),
+        released => released,
+    }
+}

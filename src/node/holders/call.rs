@@ -1,0 +1,716 @@
+//! A call for one transaction. It holds the stripe of its holder, and takes the books one by one.
+
+use std::collections::hash_map::Entry;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use super::book::{Book, Shard, State};
+use super::record::{Lock, Record};
+use super::{Holder, Holders};
+use crate::engine::{Answers, End, Ending, Ends, Engine, Op, Route, fingerprint, lost};
+use crate::error::{AcquireError, TransactionError};
+use crate::queue::{LockName, Phase, Steps, TransactionCore};
+use crate::routing::Span;
+use crate::sync::wake::postpone;
+use crate::sync::{Arc, Ordering};
+use crate::types::{HolderId, Key, Mode, OwnerId};
+
+/// A lock in a shard that is exported or has left.
+#[derive(Clone, Debug)]
+pub(super) struct Away {
+    pub(super) lock: LockName,
+    pub(super) route: Route,
+    /// Its first request, unless the coordinator has named its token. If a failover has lost its
+    /// grant, the lock that a repeat of that request has got takes its place.
+    pub(super) request: Steps,
+}
+
+impl Away {
+    /// One that only this token can answer for.
+    pub(super) fn exactly(lock: LockName, route: Route) -> Self {
+        Self {
+            lock,
+            route,
+            request: Steps::new(),
+        }
+    }
+}
+
+/// See the head of this file.
+pub(super) struct Call<'c> {
+    pub(super) engine: &'c Engine,
+    pub(super) holders: &'c Holders,
+    pub(super) id: HolderId,
+    pub(super) holder: &'c mut Holder,
+    /// A reading of the clock.
+    pub(super) now: u64,
+    /// The ends of the transaction that the node knows.
+    pub(super) ends: Vec<Arc<End>>,
+    pub(super) is_prepared: bool,
+    /// The locks for which the call has to be forwarded.
+    pub(super) away: Vec<Away>,
+    /// The ranges that it has released, of which other records may have pieces.
+    divided: Vec<LockName>,
+}
+
+/// Makes the core of a transaction that begins at that reading of the clock.
+pub(super) fn register(
+    engine: &Engine,
+    id: HolderId,
+    ttl: Duration,
+    now: u64,
+) -> Arc<TransactionCore> {
+    let core = engine.transactions().register(id.owner().0, ttl, now);
+    let mut state = core.state.lock();
+    (state.number, state.is_by_id) = (id.number(), true);
+    drop(state);
+    core
+}
+
+impl Holders {
+    /// Runs a call for a transaction. It begins with that TTL if the node does not know it.
+    #[inline]
+    pub(super) fn call<R>(
+        &self,
+        engine: &Engine,
+        id: HolderId,
+        ttl: Duration,
+        f: impl FnOnce(&mut Call<'_>) -> R,
+    ) -> R {
+        let new = |now| register(engine, id, ttl, now);
+        self.call_with(engine, id, new, None, f)
+    }
+
+    /// The same with the core of a new holder. It is kept for that time, or else for its TTL.
+    #[inline]
+    pub(super) fn call_with<R>(
+        &self,
+        engine: &Engine,
+        id: HolderId,
+        new: impl FnOnce(u64) -> Arc<TransactionCore>,
+        kept_for: Option<Duration>,
+        f: impl FnOnce(&mut Call<'_>) -> R,
+    ) -> R {
+        let _postponed = postpone();
+        let now = engine.time.now();
+        let mut stripe = self.stripe(id);
+        let mut entry = match stripe.entry(id) {
+            Entry::Occupied(known) => known,
+            Entry::Vacant(vacant) => vacant.insert_entry(Holder {
+                core: new(now),
+                shards: Vec::with_capacity(16),
+                generation: self.generation.load(Ordering::SeqCst),
+                is_published: false,
+                has_ranges: false,
+                turn: None,
+            }),
+        };
+        let has_ranges = entry.get().has_ranges;
+        let ranges = has_ranges.then(|| self.hold_cuts());
+        let mut call = Call::new(engine, self, id, entry.get_mut());
+        let kept_until = call.begin(now, kept_for);
+        let result = f(&mut call);
+        call.finish();
+        let is_needed = call.is_needed();
+        drop(ranges);
+        if is_needed {
+            self.sweep_at(engine, kept_until);
+        } else {
+            engine.transactions().end(&entry.remove().core);
+        }
+        result
+    }
+
+    /// Keeps out the cuts that read spaces.
+    pub(super) fn hold_cuts(&self) -> impl Sized {
+        self.ranges.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<'c> Call<'c> {
+    #[inline]
+    pub(super) fn new(
+        engine: &'c Engine,
+        holders: &'c Holders,
+        id: HolderId,
+        holder: &'c mut Holder,
+    ) -> Self {
+        Self {
+            engine,
+            holders,
+            id,
+            holder,
+            now: 0,
+            ends: vec![],
+            is_prepared: false,
+            away: vec![],
+            divided: vec![],
+        }
+    }
+
+    /// Reads the state of the transaction, and returns the tick until which it is kept.
+    #[inline]
+    fn begin(&mut self, now: u64, kept_for: Option<Duration>) -> u64 {
+        self.now = now;
+        let (time, core) = (&self.engine.time, &self.holder.core);
+        let until = time.after(time.tick_of(now) + 1, kept_for.unwrap_or(core.ttl));
+        let mut state = core.state.lock();
+        state.kept_until = state.kept_until.max(until);
+        let (phase, kept_until) = (state.phase, state.kept_until);
+        drop(state);
+        self.ends = self.holders.ended.of(self.id);
+        self.is_prepared = phase == Phase::Prepared;
+        if let Phase::Aborted(by) = phase {
+            self.take_abort(by);
+        }
+        kept_until
+    }
+
+    /// Ends the records after the engine has aborted the transaction. From then on only their ends
+    /// say so, and a wound goes with its shards.
+    #[cold]
+    pub(super) fn take_abort(&mut self, by: Option<OwnerId>) {
+        self.abort_records(by, &[]);
+        self.forward(Op::Abort(by));
+        self.holder.core.state.lock().phase = Phase::Active;
+    }
+
+    /// The same if that has happened during this call.
+    pub(super) fn take_any_abort(&mut self) {
+        let phase = self.holder.core.state.lock().phase;
+        if let Phase::Aborted(by) = phase {
+            self.take_abort(by);
+        }
+    }
+
+    /// Takes the ranges that the call has released out of the other records.
+    #[inline]
+    fn finish(&mut self) {
+        if self.divided.is_empty() {
+            return;
+        }
+        let (id, divided) = (self.id, std::mem::take(&mut self.divided));
+        self.each_record(None, |_, _, book| {
+            for &lock in &divided {
+                let is_serving = book.is_serving();
+                let record = book.records.get_mut(&id).filter(|_| is_serving);
+                if let Some(record) = record.filter(|record| record.find(lock).is_some())
+                    && let Some(piece) = record.remove(lock.0)
+                {
+                    record.add_released(piece.names().map(fingerprint));
+                    book.note(id, lock.0);
+                }
+            }
+        });
+    }
+
+    #[inline]
+    fn is_needed(&self) -> bool {
+        !self.holder.shards.is_empty()
+            || self.holder.turn.is_some()
+            || self.ends.is_empty() && self.has_own_facts()
+    }
+
+    /// Whether the node knows something that no record says.
+    fn has_own_facts(&self) -> bool {
+        let state = self.holder.core.state.lock();
+        !state.undone.is_empty() || !state.forfeited.is_empty()
+    }
+
+    /// Fails if the coordinator has aborted the transaction, or a wound before it was prepared.
+    #[inline]
+    pub(super) fn check_not_aborted(&self) -> Result<(), TransactionError> {
+        if self.ends.is_empty() {
+            return Ok(());
+        }
+        let is_given_up = self.is_aborted_by_coordinator();
+        match self.wounder() {
+            by if is_given_up => Err(TransactionError::Aborted { by }),
+            by @ Some(_) if !self.is_prepared && !self.has_committed() => {
+                Err(TransactionError::Aborted { by })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn is_aborted_by_coordinator(&self) -> bool {
+        (self.ends.iter()).any(|end| end.ending == Ending::Aborted(None))
+    }
+
+    pub(super) fn wounder(&self) -> Option<OwnerId> {
+        let by = |end: &Arc<End>| match end.ending {
+            Ending::Aborted(by) => by,
+            Ending::Committed | Ending::Lost(_) => None,
+        };
+        self.ends.iter().filter_map(by).min()
+    }
+
+    pub(super) fn has_committed(&self) -> bool {
+        self.ends.iter().any(|end| end.phase() == Phase::Ended)
+    }
+
+    /// The error for a lock that no record has.
+    pub(super) fn missing(&self, (key, token): LockName) -> TransactionError {
+        let wounded = |by| TransactionError::Aborted { by: Some(by) };
+        self.wounder().map_or(lost(key, token), wounded)
+    }
+
+    /// Ends the time in which it takes locks or can be wounded. Fails if a wound has come first.
+    #[inline]
+    pub(super) fn set_prepared(&mut self) -> Result<(), TransactionError> {
+        let mut state = self.holder.core.state.lock();
+        if state.phase == Phase::Active {
+            state.phase = Phase::Prepared;
+        }
+        let (phase, kept) = (state.phase, state.check_forfeits());
+        drop(state);
+        if let Phase::Aborted(by) = phase {
+            self.take_abort(by);
+            return Err(TransactionError::Aborted { by });
+        }
+        self.is_prepared = true;
+        kept
+    }
+
+    /// Its record in that book, which is made if there is none.
+    #[inline]
+    pub(super) fn record_in<'b>(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &'b mut Book,
+    ) -> &'b mut Record {
+        book.records.entry(self.id).or_insert_with(|| {
+            self.holder.shards.push(Arc::clone(shard));
+            Record::new(Arc::clone(&self.holder.core))
+        })
+    }
+
+    /// Runs `f` on each book with a record of the transaction that overlaps the span. A book whose
+    /// record it removes is taken off the holder's list.
+    #[inline]
+    pub(super) fn each_record(
+        &mut self,
+        span: Option<&Span>,
+        mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
+    ) {
+        if self.holder.generation != self.holders.generation.load(Ordering::SeqCst) {
+            self.refresh();
+        }
+        let mut shards = std::mem::take(&mut self.holder.shards);
+        shards.retain(|listed| {
+            let mut is_needed = false;
+            listed.visit(|shard, book| {
+                if span.is_some_and(|span| !span.overlaps(&shard.span)) {
+                    is_needed = true;
+                } else if book.records.contains_key(&self.id) {
+                    book.catch_up(self.id);
+                    let before = book.records.len();
+                    f(self, shard, book);
+                    is_needed |= book.records.len() == before;
+                }
+            });
+            is_needed
+        });
+        debug_assert!(self.holder.shards.is_empty(), "`f` makes no record");
+        self.holder.shards = shards;
+    }
+
+    /// Lists each book with a record once, and drops the addresses of locks that have come back.
+    #[cold]
+    fn refresh(&mut self) {
+        self.holder.generation = self.holders.generation.load(Ordering::SeqCst);
+        let (id, mut shards, mut left) = (self.id, vec![], vec![]);
+        for listed in std::mem::take(&mut self.holder.shards) {
+            listed.visit(|shard, book| match book.state {
+                _ if !book.records.contains_key(&id) => {}
+                State::Left => left.push(Arc::clone(shard)),
+                _ => shards.push(Arc::clone(shard)),
+            });
+        }
+        // A later address of a lock replaces an earlier one.
+        let mut seen = foldhash::HashSet::default();
+        for shard in left.into_iter().rev() {
+            // The directory comes before a book.
+            let here: Vec<_> = (self.holders.shards_in(&shard.span).iter())
+                .map(|own| own.span.clone())
+                .collect();
+            let mut book = shard.lock();
+            let Some(record) = book.records.get_mut(&id) else {
+                continue;
+            };
+            let is_stale = |lock: &&Lock| {
+                let span = lock
+                    .span(self.engine)
+                    .and_then(|own| own.within(&shard.span));
+                let span = span.unwrap_or_else(|| shard.span.clone());
+                span.without_all(&here).is_empty() || !seen.insert((lock.key, span))
+            };
+            let stale: Vec<_> = record
+                .locks()
+                .iter()
+                .filter(is_stale)
+                .map(Lock::id)
+                .collect();
+            for (key, _) in stale {
+                record.remove(key);
+            }
+            if record.locks().is_empty() {
+                book.records.remove(&id);
+            } else {
+                shards.push(Arc::clone(&shard));
+            }
+        }
+        shards.sort_by(|one, other| one.span.cmp(&other.span));
+        let mut seen = foldhash::HashSet::default();
+        shards.retain(|shard| seen.insert(Arc::as_ptr(shard)));
+        self.holder.shards = shards;
+    }
+
+    /// Lets waiters and timers find its locks from now on.
+    pub(super) fn publish(&mut self) {
+        if std::mem::replace(&mut self.holder.is_published, true) {
+            return;
+        }
+        self.each_record(None, |call, _, book| {
+            let record = &book.records[&call.id];
+            let mut state = record.core.state.lock();
+            if !matches!(book.state, State::Left) {
+                state.locks.extend(record.locks().iter().map(Lock::id));
+            }
+        });
+    }
+
+    /// Notes that the call has to be forwarded for this lock of a book.
+    pub(super) fn note_away(&mut self, shard: &Shard, lock: &Lock) {
+        let span = lock
+            .span(self.engine)
+            .and_then(|own| own.within(&shard.span));
+        let position = span.as_ref().unwrap_or(&shard.span).start().to_vec();
+        let range = span.filter(|span| lock.extent().is_some() && span.as_keys().is_some());
+        // The next node knows a lock by its first token, whether an upgrade has survived or not.
+        let first = lock.names().next().unwrap_or(lock.id());
+        self.away.push(Away {
+            lock: first,
+            route: (position, range),
+            request: lock.steps.first().copied().into_iter().collect(),
+        });
+    }
+
+    /// The same for the locks of a record that are not rolled back.
+    pub(super) fn note_all_away(&mut self, shard: &Shard, record: &Record, op: Op) {
+        for lock in record.locks() {
+            let is_given_up = lock.is_rolled_back(&record.core.state.lock().undone);
+            if !is_given_up || matches!(op, Op::Commit | Op::Abort(_)) {
+                self.note_away(shard, lock);
+            }
+        }
+    }
+
+    /// The same for the pieces of a range that no record here knows, if the node forwards.
+    #[inline]
+    pub(super) fn note_other_pieces(&mut self, shard: &Shard, lock: &Lock) {
+        let Some(extent) = lock.extent().filter(|extent| is_divided(shard, extent)) else {
+            return;
+        };
+        for piece in extent.without(&shard.span) {
+            if self.engine.forward().is_on() {
+                let route = (piece.start().to_vec(), Some(piece));
+                self.away.push(Away::exactly(lock.id(), route));
+            }
+        }
+    }
+
+    /// Forwards the call for the locks that are away, if there are any.
+    #[inline]
+    pub(super) fn forward(&mut self, op: Op) -> Option<Arc<Answers>> {
+        (!self.away.is_empty()).then(|| self.forward_slow(op))
+    }
+
+    #[cold]
+    fn forward_slow(&mut self, op: Op) -> Arc<Answers> {
+        let mut away = std::mem::take(&mut self.away);
+        // Of two calls for a lock, the exact one stays.
+        away.sort_by(|one, other| {
+            let order = (one.lock, &one.route).cmp(&(other.lock, &other.route));
+            order.then(one.request.len().cmp(&other.request.len()))
+        });
+        away.dedup_by(|one, other| (one.lock, &one.route) == (other.lock, &other.route));
+        let routed = |away: Away| (away.lock, Some(away.route), away.request);
+        let member = self.holder.core.member();
+        (self.engine.forward()).ask_routed(away.into_iter().map(routed), op, member)
+    }
+
+    /// The tick until which a lock of a serving book lasts.
+    #[inline]
+    pub(super) fn check(&self, lock: &Lock) -> Result<u64, TransactionError> {
+        let engine = self.engine;
+        if lock.handle.queued_code().is_none()
+            && engine.time.is_before(self.now, lock.deadline)
+            && engine.is_unchanged(lock.handle, lock.key, lock.token, lock.deadline)
+        {
+            return Ok(lock.deadline);
+        }
+        let checked = engine
+            .transactions()
+            .in_part()
+            .owned_until(lock.key, lock.token);
+        checked.map_err(|error| of_serving(lock, error))
+    }
+
+    /// Makes a lock last for `ttl` from now, and returns its deadline.
+    #[inline]
+    pub(super) fn renew(&self, lock: &mut Lock, ttl: Duration) -> Result<u64, TransactionError> {
+        let engine = self.engine;
+        if lock.handle.queued_code().is_none()
+            && !engine.observers.is_on()
+            && let Ok(wanted) = engine.time.renewal(self.now, ttl)
+            && let name = engine.name(lock.key, lock.token)
+            && let Some(renewed) = engine.renew_fast(lock.handle, &name, &wanted)
+        {
+            (lock.deadline, lock.handle) = renewed;
+            return Ok(lock.deadline);
+        }
+        // A journal gets the heartbeat from the record.
+        let renew = || (engine.transactions().in_part()).renew(lock.id(), ttl, self.now);
+        let renewed = engine.recording(lock.key, renew);
+        renewed.map_err(|error| of_serving(lock, error))
+    }
+
+    /// Releases a lock that its record no longer has. Fails unless it was in force.
+    #[inline]
+    pub(super) fn release(
+        &mut self,
+        shard: &Shard,
+        book: &mut Book,
+        lock: &Lock,
+    ) -> Result<(), TransactionError> {
+        if self.holder.is_published {
+            self.holder.core.state.lock().unlist(lock.id());
+        }
+        let released = book.release(self.engine, self.id, lock, self.now);
+        if lock
+            .extent()
+            .is_some_and(|extent| is_divided(shard, extent))
+        {
+            match released {
+                Ok(()) => self.divided.push(lock.id()),
+                Err(_) if self.divided.contains(&lock.id()) => return Ok(()),
+                Err(_) => {}
+            }
+        }
+        released
+    }
+
+    /// Releases a lock of a serving book, and takes it out of its record. Fails unless it was in
+    /// force. After `Moved` it stays, and is away.
+    pub(super) fn give_up(
+        &mut self,
+        shard: &Shard,
+        book: &mut Book,
+        key: Key,
+    ) -> Result<(), TransactionError> {
+        let Some(lock) = (book.records.get_mut(&self.id)).and_then(|record| record.remove(key))
+        else {
+            return Ok(());
+        };
+        let released = self.release(shard, book, &lock);
+        if let Some(record) = book.records.get_mut(&self.id) {
+            if let Err(TransactionError::Moved { .. }) = released {
+                self.note_away(shard, &lock);
+                record.insert(lock);
+            } else {
+                // A lost lock too: it is no loss any more.
+                record.add_released(lock.names().map(fingerprint));
+            }
+        }
+        released
+    }
+
+    /// Gives a lock the mode of its steps that were not rolled back, or releases it. A permit that
+    /// was made exclusive stays exclusive.
+    pub(super) fn settle(&mut self, shard: &Shard, book: &mut Book, key: Key) {
+        let Some(lock) = book
+            .records
+            .get(&self.id)
+            .and_then(|record| record.get(key))
+        else {
+            return;
+        };
+        let state = self.holder.core.state.lock();
+        let is_affected = lock.steps.iter().any(|step| state.undone.contains(step.0));
+        let mode = lock.standing_mode(&state.undone);
+        drop(state);
+        // A range may have to be settled again, if one of its pieces is exported.
+        let (token, is_range) = (lock.token, lock.extent().is_some());
+        if is_affected
+            && mode.is_some()
+            && !is_range
+            && let Some(record) = book.records.get_mut(&self.id)
+        {
+            // A lock that is entered and left all the time does not grow.
+            record.drop_steps(key, &self.holder.core.state.lock().undone);
+            book.note(self.id, key);
+        }
+        match mode {
+            _ if !is_affected => {}
+            Some(Mode::Permit { .. }) => {}
+            Some(mode) => {
+                let transactions = self.engine.transactions().in_part();
+                let weakened = transactions.weaken(key, token, mode);
+                if let Err(TransactionError::Moved { .. }) = weakened
+                    && let Some(lock) = book.records[&self.id].get(key)
+                {
+                    self.note_away(shard, lock);
+                }
+            }
+            // The coordinator has given up the work under it, in force or not.
+            None => _ = self.give_up(shard, book, key),
+        }
+    }
+
+    /// Fails the request that waits in this book, if its step `is_refused`. A grant that has come
+    /// first enters the record.
+    #[inline]
+    pub(super) fn refuse_waiting(&self, book: &mut Book, is_refused: impl Fn(u64) -> bool) {
+        if book.waiting.is_empty() {
+            return;
+        }
+        let waiting = book
+            .records
+            .get(&self.id)
+            .and_then(Record::waiting)
+            .cloned();
+        if let Some(waiting) = waiting.filter(|waiting| is_refused(waiting.step.0)) {
+            let aborted = AcquireError::Aborted { by: None };
+            self.engine.waits().leave(&waiting.waiter, Some(aborted));
+            book.stop_waiting(self.id, &waiting);
+        }
+    }
+
+    /// Releases the locks of a serving book, and drops its record.
+    #[inline]
+    pub(super) fn end_record(&mut self, shard: &Shard, book: &mut Book) {
+        self.refuse_waiting(book, |_| true);
+        let Some(record) = book.records.remove(&self.id) else {
+            return;
+        };
+        for lock in record.locks() {
+            if let Err(TransactionError::Moved { .. }) = self.release(shard, book, lock) {
+                self.note_away(shard, lock);
+                let rest = book.records.entry(self.id);
+                (rest.or_insert_with(|| Record::new(Arc::clone(&record.core))))
+                    .insert(lock.clone());
+            }
+        }
+    }
+
+    /// The time until which an end is remembered.
+    pub(super) fn generation_of_end(&self) -> u64 {
+        let until = Ends::generation(self.now, self.holder.core.ttl);
+        self.holders.sweep_after(self.engine, until);
+        until
+    }
+
+    /// Ends all records that are served, and lists that end in the `further` shards too. The other
+    /// locks are away. Returns the shards that have got the end.
+    pub(super) fn abort_records(
+        &mut self,
+        by: Option<OwnerId>,
+        further: &[Arc<Shard>],
+    ) -> Vec<Arc<Shard>> {
+        self.record_in_all(further);
+        let (until, mut shards) = (self.generation_of_end(), vec![]);
+        let new = Arc::new(End::new(self.id, Ending::Aborted(by), Box::default()));
+        self.each_record(None, |call, shard, book| {
+            if !book.is_serving() {
+                call.refuse_waiting(book, |_| true);
+                return call.note_all_away(shard, &book.records[&call.id], Op::Abort(by));
+            }
+            for lock in book.records[&call.id].locks() {
+                call.note_other_pieces(shard, lock);
+            }
+            call.end_record(shard, book);
+            book.add_end(until, &call.holders.ended.list(&new, 1));
+            shards.push(Arc::clone(shard));
+        });
+        if shards.is_empty() && !self.is_aborted_by_coordinator() {
+            self.holders.ended.add_stray(self.id, &new.ending, until);
+        }
+        if by.is_none() {
+            self.holder.core.state.lock().renew_until = 0;
+        }
+        self.ends = self.holders.ended.of(self.id);
+        shards
+    }
+
+    /// Makes sure that it has a record in each of these shards.
+    pub(super) fn record_in_all(&mut self, shards: &[Arc<Shard>]) {
+        for shard in shards {
+            shard.visit(|shard, book| {
+                if book.is_serving() {
+                    self.record_in(shard, book);
+                }
+            });
+        }
+    }
+
+    /// Returns the tick of its next check, or `None` if it has dropped all records.
+    ///
+    /// A transaction is kept for a TTL after its last call. With a lock, it is kept for a TTL after
+    /// that lock's end, so that a late call finds the loss.
+    pub(super) fn forget_if_idle(&mut self, tick: u64) -> Option<u64> {
+        let (time, core) = (&self.engine.time, Arc::clone(&self.holder.core));
+        let state = core.state.lock();
+        let (mut kept, renew_until) = (state.kept_until, state.renew_until);
+        drop(state);
+        if kept > tick {
+            return Some(kept);
+        }
+        if self.holder.turn.is_some() {
+            return Some(time.after(tick + 1, core.ttl));
+        }
+        let mut has_locks = false;
+        self.each_record(None, |call, _, book| {
+            let record = &book.records[&call.id];
+            for lock in record.locks() {
+                let deadline = call.engine.transactions().deadline(lock.key, lock.token);
+                kept = kept.max(deadline.map_or(0, |deadline| deadline + 1));
+                has_locks = true;
+            }
+            if has_locks || record.released().next().is_some() {
+                kept = kept.max(renew_until.min(time.after(tick + 1, core.ttl)));
+            }
+        });
+        core.state.lock().kept_until = kept;
+        let last = if has_locks {
+            time.after(kept, core.ttl)
+        } else {
+            kept
+        };
+        if last > tick {
+            return Some(if kept > tick { kept } else { last });
+        }
+        self.each_record(None, |call, _, book| {
+            let record = book.records.remove(&call.id);
+            for lock in record.iter().flat_map(Record::locks) {
+                book.note(call.id, lock.key);
+            }
+        });
+        self.engine.transactions().end(&core);
+        None
+    }
+}
+
+/// Whether a lock in a space has pieces outside of the shard.
+fn is_divided(shard: &Shard, extent: &Span) -> bool {
+    !extent.is_empty() && !shard.span.contains(extent)
+}
+
+/// Only a range can be elsewhere while its record is served. The key of a lost one routes to any
+/// shard.
+fn of_serving(lock: &Lock, error: TransactionError) -> TransactionError {
+    match error {
+        TransactionError::Moved { .. } if lock.extent().is_none() => lost(lock.key, lock.token),
+        other => other,
+    }
+}

@@ -1,0 +1,283 @@
+//! The changes of a shard's records, for a cut of its journal.
+//!
+//! A call notes each key whose lock it changes, in the book. The cut reads such a key under the lock
+//! of the book, and writes the lock from its record. So a delta has a lease by id together with its
+//! record, and its release together with its end. The record has the name and the cell of the
+//! lease, so this needs no routing, and mostly no lock of a queue.
+//!
+//! A delta that is full takes no further key. The ends follow when no key is left.
+//!
+//! A range is read with its space, before the book. Its note waits until the delta has the range as
+//! the record has it.
+
+use super::book::Book;
+use super::record::Lock;
+use crate::engine::journal::{Header, Holder, HolderChange, Likely, Listing, ShardCut};
+use crate::engine::{Engine, fingerprint};
+use crate::queue::{LockName, Phase};
+use crate::table::Wide;
+use crate::types::{HolderId, Key};
+
+/// A transaction whose record has changed, with a key if that is the change.
+type Changed = Vec<(HolderId, Option<Key>)>;
+
+impl Book {
+    pub(super) fn cut(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
+        let mut changed = Changed::new();
+        cut.is_new = self.notes.as_ref().is_some_and(|notes| notes.has_foreign);
+        // The cut has read these without the book. A call may have changed them since.
+        for key in cut.keys() {
+            self.enter_hand_overs(cut, key);
+            if let Some(ids) = self
+                .notes
+                .as_mut()
+                .and_then(|notes| notes.keys.remove(&key))
+            {
+                self.read_key(engine, cut, key, &ids, &mut changed);
+            }
+        }
+        let is_done = self.read_notes(engine, cut, &mut changed);
+        let Some(notes) = &mut self.notes else {
+            return;
+        };
+        (notes.is_queued, cut.is_unfinished) = (!is_done, !is_done);
+        let mut ends = vec![];
+        if is_done {
+            notes.has_foreign = false;
+            changed.extend(notes.changed.drain(..).map(|id| (id, None)));
+            ends = std::mem::take(&mut notes.ends);
+            ends.sort_by_key(|(_, end)| end.id);
+        }
+        changed.sort_unstable();
+        changed.dedup();
+        for own in changed.chunk_by(|one, next| one.0 == next.0) {
+            let id = own[0].0;
+            let has_end = ends.binary_search_by_key(&id, |(_, end)| end.id).is_ok();
+            // An end takes the locks that are over out of the image's record.
+            if !(has_end && cut.has_ends) || self.records.contains_key(&id) {
+                let keys = own.iter().filter_map(|(_, key)| *key);
+                self.write_change(engine, cut, id, keys, has_end);
+            }
+        }
+        cut.claim(|Holder { id, is_session }| match is_session {
+            true => self.sessions.contains(&id),
+            false => {
+                self.records.contains_key(&id)
+                    || changed.binary_search_by_key(&id, |own| own.0).is_ok()
+                    || ends.binary_search_by_key(&id, |(_, end)| end.id).is_ok()
+            }
+        });
+        let mut ends = ends.into_iter();
+        for (until, end) in ends.by_ref() {
+            cut.add_end(until, end);
+            if cut.is_overfull() {
+                break;
+            }
+        }
+        if let Some(notes) = self.notes.as_mut().filter(|_| ends.len() > 0) {
+            notes.ends.extend(ends);
+            (notes.is_queued, cut.is_unfinished) = (true, true);
+        }
+    }
+
+    /// Reads the noted keys until the delta is full, and at least one. True if none is left.
+    fn read_notes(
+        &mut self,
+        engine: &Engine,
+        cut: &mut ShardCut<'_, Wide>,
+        changed: &mut Changed,
+    ) -> bool {
+        let Some(notes) = &mut self.notes else {
+            return true;
+        };
+        // The notes that this adds are read in the next round.
+        let mut keys = std::mem::take(&mut notes.keys);
+        changed.reserve(keys.len());
+        for (key, ids) in keys.extract_if(|_, _| true) {
+            if self.read_key(engine, cut, key, &ids, changed) && cut.is_full() {
+                break;
+            }
+        }
+        let is_done = keys.is_empty();
+        crate::sync::shrink::shrink(&mut keys);
+        if let Some(notes) = &mut self.notes {
+            for (key, ids) in std::mem::replace(&mut notes.keys, keys) {
+                notes.keys.entry(key).or_default().extend(ids);
+            }
+        }
+        is_done
+    }
+
+    /// Lets the records take the grants that the cut has read on that key.
+    #[inline]
+    fn enter_hand_overs(&mut self, cut: &ShardCut<'_, Wide>, key: Key) {
+        let of_key = (key, HolderId::new(0, 0))..=(key, HolderId::new(u64::MAX, u64::MAX));
+        if self.waiting.is_empty() || self.waiting.range(of_key).next().is_none() {
+            return;
+        }
+        for (owner, token) in cut.locks_on(key) {
+            let own = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
+            let is_granted = |id: &HolderId| {
+                let waiting = self.records.get(id).and_then(|record| record.waiting());
+                let granted = waiting.and_then(|waiting| waiting.waiter.untaken());
+                granted.is_some_and(|granted| granted.token == token)
+            };
+            let ids = self.waiting.range(own).map(|(_, id)| *id);
+            if let Some(id) = ids.into_iter().find(is_granted) {
+                self.catch_up(id);
+            }
+        }
+    }
+
+    /// Reads a key on which these transactions have changed their locks. False if it has read no
+    /// row.
+    #[inline]
+    fn read_key(
+        &mut self,
+        engine: &Engine,
+        cut: &mut ShardCut<'_, Wide>,
+        key: Key,
+        ids: &[HolderId],
+        changed: &mut Changed,
+    ) -> bool {
+        let lock_of = |id| self.records.get(id).and_then(|record| record.get(key));
+        let is_in_space = key.space_of_lock().is_some()
+            && (engine.spaces().of(key).is_some()
+                || ids.iter().any(|&id| cut.lists_range(id, key)));
+        if is_in_space {
+            let (now, later): (Vec<_>, Vec<_>) = ids
+                .iter()
+                .partition(|id| has_range_as(engine, cut, **id, key, lock_of(id)));
+            changed.extend(now.into_iter().map(|id| (id, Some(key))));
+            if let Some(notes) = self.notes.as_mut().filter(|_| !later.is_empty()) {
+                notes.keys.entry(key).or_default().extend(later);
+            }
+            return false;
+        }
+        let lock = ids.last().and_then(lock_of);
+        let likely = lock.filter(|lock| lock.handle.queued_code().is_none());
+        cut.read(
+            key,
+            likely.map(|lock| Likely {
+                token: lock.token,
+                handle: lock.handle,
+                name: lock.name.as_ref(),
+            }),
+        );
+        changed.extend(ids.iter().map(|&id| (id, Some(key))));
+        if !self.waiting.is_empty() {
+            self.enter_hand_overs(cut, key);
+            let entered = self
+                .notes
+                .as_mut()
+                .and_then(|notes| notes.keys.remove(&key));
+            changed.extend(entered.into_iter().flatten().map(|id| (id, Some(key))));
+        }
+        true
+    }
+
+    /// Makes the image's record agree with this one, for these keys.
+    #[inline]
+    fn write_change(
+        &mut self,
+        engine: &Engine,
+        cut: &mut ShardCut<'_, Wide>,
+        id: HolderId,
+        keys: impl Iterator<Item = Key>,
+        has_end: bool,
+    ) {
+        let Some(record) = self.records.get_mut(&id) else {
+            return self.write_ended(cut, id, keys, has_end);
+        };
+        let (time, state) = (&engine.time, record.core.state.lock());
+        let header = Header::Transaction {
+            age: state.age,
+            // Its end follows, if a wound has taken it.
+            phase: match state.phase {
+                Phase::Prepared => Phase::Prepared,
+                _ => Phase::Active,
+            },
+            renewed_until: time.nanos_until(state.renew_until, 0),
+            undone: state.undone.to_vec(),
+        };
+        let kept_until = time.nanos_until(state.kept_until, 0);
+        drop(state);
+        let holder = Holder {
+            id,
+            is_session: false,
+        };
+        let mut change = HolderChange::new(holder, record.core.ttl, kept_until, header);
+        if !cut.is_unfinished {
+            record.is_changed = false;
+            let prolonged = std::mem::take(&mut record.prolonged);
+            change.prolonged = (prolonged > 0).then(|| time.nanos_until(prolonged, 0));
+        }
+        for key in keys {
+            let token = record.get(key).map(|lock| lock.token);
+            for (old, earlier) in cut.listed(id, key).filter(|(old, _)| Some(old.1) != token) {
+                change.unlisted.push(old);
+                let tokens = earlier.iter().chain([&old.1]);
+                let released = tokens.map(|&token| (key, token));
+                let released = released.filter(|&lock| record.has_released(lock));
+                (change.released).extend(released.map(|lock| (fingerprint(lock), vec![])));
+            }
+            if let Some(lock) = record.get_mut(key) {
+                lock.is_shipped = true;
+                let listing = Listing {
+                    steps: lock.steps.clone(),
+                    earlier: lock.earlier().to_vec(),
+                };
+                change.listed.push((lock.id(), listing));
+            }
+        }
+        cut.add_change(change);
+    }
+
+    /// The same for a transaction that has ended or is forgotten, if its end does not do that. Its
+    /// locks count as released if the end is still to come, and says so.
+    #[cold]
+    fn write_ended(
+        &self,
+        cut: &mut ShardCut<'_, Wide>,
+        id: HolderId,
+        keys: impl Iterator<Item = Key>,
+        has_end: bool,
+    ) {
+        let Some(mut change) = cut.no_change(id) else {
+            return;
+        };
+        let pending = self.notes.iter().flat_map(|notes| &notes.ends);
+        let pending = pending.filter(|(_, end)| !has_end && end.id == id);
+        let released: foldhash::HashSet<_> = pending.flat_map(|(_, end)| &end.released).collect();
+        for key in keys {
+            for (old, earlier) in cut.listed(id, key) {
+                change.unlisted.push(old);
+                let tokens = earlier.iter().chain([&old.1]);
+                let locks = tokens.map(|&token| fingerprint((key, token)));
+                let locks = locks.filter(|lock| released.contains(lock));
+                change.released.extend(locks.map(|lock| (lock, vec![])));
+            }
+        }
+        if !change.unlisted.is_empty() {
+            cut.add_change(change);
+        }
+    }
+}
+
+/// Whether the delta has the transaction's lock of a space as its record has it.
+fn has_range_as(
+    engine: &Engine,
+    cut: &ShardCut<'_, Wide>,
+    id: HolderId,
+    key: Key,
+    lock: Option<&Lock>,
+) -> bool {
+    let mut listed = cut.listed(id, key).map(|(own, _)| own);
+    match lock.map(Lock::id) {
+        Some(lock) => cut.has_range(lock) || listed.any(|own| own == lock),
+        // One that a guard has resumed stays in its space.
+        None => !listed.any(|own: LockName| {
+            cut.has_range(own) && engine.transactions().deadline(own.0, own.1).is_none()
+        }),
+    }
+}

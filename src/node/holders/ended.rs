@@ -1,0 +1,101 @@
+//! The index of the transactions that have ended. It has each [`End`] that a shard of this node
+//! lists, and the *strays*: ends that the coordinator has asked for, and that are in no shard here.
+
+use std::hash::BuildHasher;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crossbeam_utils::CachePadded;
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
+
+use super::{STRIPES, stripe_of};
+use crate::engine::{End, Ending, Ends};
+use crate::sync::shrink::shrinks;
+use crate::sync::{Arc, Mutex};
+use crate::types::HolderId;
+
+/// See the head of this file. The lock of the strays comes before that of a stripe.
+#[derive(Debug)]
+pub(super) struct Ended {
+    /// An id has one end for each journal, and may have further ones.
+    stripes: Box<[CachePadded<Mutex<HashTable<Arc<End>>>>]>,
+    hasher: RandomState,
+    strays: Mutex<Ends>,
+}
+
+impl Ended {
+    pub(super) fn new() -> Self {
+        Self {
+            stripes: (0..STRIPES).map(|_| CachePadded::default()).collect(),
+            hasher: RandomState::default(),
+            strays: Mutex::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn of(&self, id: HolderId) -> Vec<Arc<End>> {
+        let stripe = self.stripes[stripe_of(id)].lock();
+        let mut ends = vec![];
+        for end in stripe.iter_hash(self.hasher.hash_one(id)) {
+            if end.id == id {
+                ends.push(Arc::clone(end));
+            }
+        }
+        ends
+    }
+
+    /// Counts so many more lists that have the end. Returns the one for these lists: an equal one
+    /// may be here already.
+    pub(super) fn list(&self, end: &Arc<End>, lists: u32) -> Arc<End> {
+        let mut stripe = self.stripes[stripe_of(end.id)].lock();
+        let hash = self.hasher.hash_one(end.id);
+        let entry = stripe.entry(hash, |own| own == end, |own| self.hasher.hash_one(own.id));
+        let listed = entry.or_insert_with(|| Arc::clone(end)).into_mut();
+        listed.listings.fetch_add(lists, Relaxed);
+        Arc::clone(listed)
+    }
+
+    /// Counts one list less. True if that was the last.
+    pub(super) fn unlist(&self, end: &Arc<End>) -> bool {
+        let mut stripe = self.stripes[stripe_of(end.id)].lock();
+        let listings = end.listings.fetch_sub(1, Relaxed);
+        debug_assert!(listings > 0, "it was listed");
+        if listings > 1 {
+            return false;
+        }
+        let hash = self.hasher.hash_one(end.id);
+        let entry = stripe.find_entry(hash, |own| Arc::ptr_eq(own, end));
+        debug_assert!(entry.is_ok(), "the index has each end that is listed");
+        let _removed = entry.map(hashbrown::hash_table::OccupiedEntry::remove);
+        if let Some(capacity) = shrinks(stripe.len(), stripe.capacity()) {
+            stripe.shrink_to(capacity, |own| self.hasher.hash_one(own.id));
+        }
+        true
+    }
+
+    /// Remembers that the coordinator has committed or aborted, until that time.
+    pub(super) fn add_stray(&self, id: HolderId, ending: &Ending, until: u64) {
+        let ending = match ending {
+            Ending::Committed | Ending::Lost(_) => Ending::Committed,
+            Ending::Aborted(None) => Ending::Aborted(None),
+            // A wound is no word of the coordinator's.
+            Ending::Aborted(Some(_)) => return,
+        };
+        let end = Arc::new(End {
+            is_stray: true,
+            ..End::new(id, ending, Box::default())
+        });
+        self.strays.lock().push(until, self.list(&end, 1));
+    }
+
+    /// Drops the strays whose time is up, and returns when the next ones are.
+    pub(super) fn sweep_strays(&self, now: u64) -> Option<u64> {
+        let mut strays = self.strays.lock();
+        let (due, next) = (strays.take_due(now), strays.first_due());
+        drop(strays);
+        for (_, end) in due.iter() {
+            self.unlist(end);
+        }
+        next
+    }
+}

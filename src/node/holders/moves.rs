@@ -1,0 +1,467 @@
+//! Records move with their shards. Locks also pass from a guard to records, and back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Holders;
+use super::book::{Book, Shard, State};
+use super::call::Call;
+use super::record::{Lock, Record};
+use crate::engine::ticks::nanos;
+use crate::engine::{Arrival, Departure, End, Ending, Engine, Leaving, Op, SavedTransaction};
+use crate::queue::{LockName, Phase, Steps, TransactionCore};
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::types::{HolderId, Mode};
+
+impl Holders {
+    /// Builds the book of a shard from its bytes.
+    pub(super) fn open_shard(&self, engine: &Engine, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
+        let shard = Shard::new(arrival.span.clone(), arrival.journal.cloned());
+        let (transactions, now) = (engine.transactions(), engine.time.now());
+        let mut book = shard.lock();
+        let sessions = arrival.holders.sessions.iter();
+        book.sessions.extend(sessions.map(|saved| saved.id));
+        let mut aborted = vec![];
+        for (left, end) in arrival.holders.ends.iter() {
+            book.ends
+                .push(now.saturating_add(left), self.ended.list(end, 1));
+            aborted.extend(matches!(end.ending, Ending::Aborted(_)).then_some(end.id));
+        }
+        drop(book);
+        let (mut guards, mut arrived) = (vec![], vec![]);
+        for saved in &arrival.holders.transactions {
+            if let Some(core) = transactions.with_guard(saved.id) {
+                guards.push((transactions.return_to_guard(&core, saved), core));
+            } else {
+                let locks = self.import(engine, &shard, saved);
+                arrived.push((saved, locks));
+            }
+        }
+        open_gate();
+        let mut book = shard.lock();
+        book.state = State::Serving;
+        let first_due = book.ends.first_due();
+        drop(book);
+        self.change_directory(|directory| directory.insert(shard.span.clone(), Arc::clone(&shard)));
+        if let Some(due) = first_due {
+            self.sweep_after(engine, due);
+        }
+        for (locks, core) in guards {
+            transactions.renew_arrived(&core, locks);
+        }
+        for (saved, locks) in arrived {
+            self.call_if_known(engine, saved.id, |call| {
+                call.settle_import(&shard, saved, locks)
+            });
+        }
+        for id in aborted {
+            self.call_if_known(engine, id, |call| call.spread_abort());
+        }
+    }
+
+    /// Runs a call that does not keep the transaction any longer.
+    pub(super) fn call_if_known(
+        &self,
+        engine: &Engine,
+        id: HolderId,
+        f: impl FnOnce(&mut Call<'_>),
+    ) {
+        let known = self.stripe(id).get(&id).map(|holder| holder.core.ttl);
+        if let Some(ttl) = known {
+            let new = |now| super::call::register(engine, id, ttl, now);
+            self.call_with(engine, id, new, Some(Duration::ZERO), f);
+        }
+    }
+
+    /// Adds a record or an end to a book that arrives. Returns the locks of the record.
+    fn import(
+        &self,
+        engine: &Engine,
+        shard: &Arc<Shard>,
+        saved: &SavedTransaction,
+    ) -> Vec<LockName> {
+        let (transactions, id) = (engine.transactions(), saved.id);
+        let is_live = |&(key, token): &LockName| transactions.deadline(key, token).is_some();
+        let mut locks: Vec<_> = saved.locks.iter().collect();
+        let released = || saved.released.iter().map(|(lock, _)| *lock);
+        let ending = match saved.phase {
+            Phase::Active | Phase::Prepared => None,
+            Phase::Aborted(by) => Some(Ending::Aborted(by)),
+            Phase::Ended => {
+                let lost = locks
+                    .iter()
+                    .map(|(lock, _)| *lock)
+                    .find(|lock| !is_live(lock));
+                Some(lost.map_or(Ending::Committed, |lock| Ending::Lost(Box::new(lock))))
+            }
+        };
+        if let Some(ending) = ending {
+            let until = engine.time.now().saturating_add(nanos(saved.kept_for));
+            let end = Arc::new(End::new(id, ending, released().collect()));
+            shard.lock().ends.push(until, self.ended.list(&end, 1));
+            locks.retain(|(lock, _)| is_live(lock));
+            if locks.is_empty() {
+                return vec![];
+            }
+        }
+        let new = |now| super::call::register(engine, id, saved.ttl, now);
+        self.call_with(engine, id, new, Some(saved.kept_for), |call| {
+            call.publish();
+            call.join(saved);
+            let core = Arc::clone(&call.holder.core);
+            locks.retain(|(lock, _)| !transactions.joins_resumed(&core, *lock));
+            if locks.iter().any(|(_, steps)| steps.is_empty()) {
+                transactions.note_far_guard(&core);
+            }
+            let mut book = shard.lock();
+            call.record_in(shard, &mut book).add_released(released());
+            for (name, steps) in &locks {
+                let mut lock = Lock::adopted(engine, *name, steps.clone());
+                lock.is_shipped = true;
+                if let Ok(at) = saved.earlier.binary_search_by_key(name, |(own, _)| *own) {
+                    lock.rare().earlier.clone_from(&saved.earlier[at].1);
+                }
+                // No cut reads this shard yet.
+                call.holder.has_ranges |= lock.extent().is_some();
+                call.add_lock(shard, &mut book, lock);
+            }
+            locks.iter().map(|(lock, _)| *lock).collect()
+        })
+    }
+
+    /// Replaces the books in `whole` by books for these spans.
+    pub(super) fn reshape_books(&self, engine: &Engine, whole: &Span, spans: &[&Span]) {
+        self.change_directory(|directory| {
+            if let [span] = spans
+                && let Some(same) = directory.get(span)
+            {
+                return debug_assert!(!matches!(same.lock().state, State::Replaced(_)));
+            }
+            let old = directory.remove(whole);
+            let journal = old.first().and_then(|(_, shard)| shard.journal.clone());
+            let new = spans
+                .iter()
+                .map(|&span| Shard::new(span.clone(), journal.clone()));
+            let new: Vec<_> = new.collect();
+            let mut books: Vec<_> = new.iter().map(|shard| shard.lock()).collect();
+            for (_, shard) in &old {
+                let mut book = shard.lock();
+                for lock in book.records.values_mut().flat_map(Record::locks_mut) {
+                    lock.keep_name(engine);
+                }
+                for (part, span) in books.iter_mut().zip(spans) {
+                    part.absorb(engine, &self.ended, &book, span);
+                }
+                for (_, end) in book.ends.iter() {
+                    self.ended.unlist(end);
+                }
+                *book = Book {
+                    state: State::Replaced(new.clone()),
+                    ..Book::default()
+                };
+                shard.set_gone();
+            }
+            for (book, shard) in books.iter_mut().zip(&new) {
+                book.state = State::Serving;
+                directory.insert(shard.span.clone(), Arc::clone(shard));
+            }
+        });
+    }
+
+    pub(super) fn export_book(
+        &self,
+        engine: &Engine,
+        span: &Span,
+        departure: Departure,
+    ) -> Leaving {
+        let Some(shard) = self.directory().get(span).cloned() else {
+            return Leaving::default();
+        };
+        // The records take their wounds first.
+        let is_wounded = |record: &Record| record.core.check_running().is_err();
+        let book = shard.lock();
+        let wounded = book.records.iter().filter(|(_, record)| is_wounded(record));
+        let mut wounded: Vec<_> = wounded.map(|(&id, _)| id).collect();
+        drop(book);
+        wounded.sort_unstable();
+        for id in wounded {
+            self.call_if_known(engine, id, |_| ());
+        }
+        let (now, mut book) = (engine.time.now(), shard.lock());
+        book.state = State::Exported;
+        let (mut ids, mut saved) = (
+            Vec::from_iter(book.records.keys().copied()),
+            BTreeMap::new(),
+        );
+        ids.sort_unstable();
+        for id in ids {
+            book.catch_up(id);
+            // The next leader has to know it also without a lock, so that it refuses late steps.
+            book.note_changed(id);
+            if let Some(record) = book.records.get_mut(&id) {
+                saved.insert(id, save(engine, id, record, now));
+            }
+        }
+        // No caller reads the export of a deposed leader.
+        for (until, end) in book.ends.iter().filter(|_| departure == Departure::Planned) {
+            let left = Duration::from_nanos(until.saturating_sub(now));
+            if !left.is_zero() {
+                let new = || SavedTransaction::new(end.id, left, left);
+                saved.entry(end.id).or_insert_with(new).add_end(end, left);
+            }
+        }
+        Leaving {
+            transactions: saved.into_values().collect(),
+            sessions: book.sessions.iter().copied().collect(),
+        }
+    }
+
+    /// Keeps the addresses of the locks that may live on, and drops all else.
+    pub(super) fn close_book(&self, engine: &Engine, span: &Span) {
+        for (_, shard) in self.change_directory(|directory| directory.remove(span)) {
+            let mut book = shard.lock();
+            let old = std::mem::take(&mut *book);
+            book.state = State::Left;
+            shard.set_gone();
+            for (until, end) in old.ends.iter() {
+                if self.ended.unlist(end) {
+                    self.ended.add_stray(end.id, &end.ending, until);
+                }
+            }
+            for (id, record) in old.records {
+                let mut address = Record::new(Arc::clone(&record.core));
+                for lock in record.locks() {
+                    if !engine.spaces().has_piece_of(lock.id()) {
+                        record.core.state.lock().unlist(lock.id());
+                    }
+                    // A guard keeps track of its locks by itself.
+                    if matches!(old.state, State::Exported) && !lock.steps.is_empty() {
+                        address.insert(lock.clone());
+                    }
+                }
+                if !address.locks().is_empty() {
+                    book.records.insert(id, address);
+                }
+            }
+        }
+    }
+
+    /// Gives the locks of a guard to records. Those that have left get an address.
+    pub(super) fn detach_guard(
+        &self,
+        engine: &Engine,
+        core: &Arc<TransactionCore>,
+        locks: &[(LockName, Steps)],
+    ) {
+        let id = core.id_in(&core.state.lock());
+        let left = Shard::new(self.routing.whole(), None);
+        left.lock().state = State::Left;
+        let detach = |call: &mut Call<'_>| {
+            call.holder.is_published = true;
+            for (name, steps) in locks {
+                let mut lock = Lock::adopted(engine, *name, steps.clone());
+                lock.is_shipped = true;
+                lock.keep_name(engine);
+                let _ranges = call.note_range(&lock);
+                // A lock whose position is forgotten is lost. Any shard may have had it.
+                let span = lock.span(engine);
+                let mut shards = self.shards_in(span.as_ref().unwrap_or(&left.span));
+                let here = shards.iter().map(|shard| &shard.span);
+                let is_here = span
+                    .as_ref()
+                    .map_or(!shards.is_empty(), |own| own.without_all(here).is_empty());
+                if shards.is_empty() {
+                    core.state.lock().unlist(*name);
+                }
+                shards.extend((!is_here).then(|| Arc::clone(&left)));
+                for shard in shards {
+                    shard.visit(|shard, book| {
+                        let record = call.record_in(shard, book);
+                        record.remove(name.0);
+                        record.insert(lock.clone());
+                        book.note(id, name.0);
+                    });
+                }
+            }
+            // From now on, a cut leaves it to its records.
+            core.state.lock().is_by_id = true;
+        };
+        // An abort is taken afterwards, when the records are there.
+        let phase = std::mem::replace(&mut core.state.lock().phase, Phase::Prepared);
+        self.call_with(
+            engine,
+            id,
+            |_| Arc::clone(core),
+            None,
+            |call| {
+                detach(call);
+                let mut state = core.state.lock();
+                if state.phase == Phase::Prepared {
+                    state.phase = phase;
+                }
+                drop(state);
+                call.take_any_abort();
+            },
+        );
+    }
+
+    /// The transaction of that owner whose record has the lock. Takes time in the number of the
+    /// shard's records.
+    pub(super) fn find_holder(
+        &self,
+        engine: &Engine,
+        owner: u64,
+        lock: LockName,
+    ) -> Option<Arc<TransactionCore>> {
+        let mut found = None;
+        for shard in self.shards_in(&engine.forward().span_of(lock)?) {
+            shard.visit(|_, book| {
+                let mut own = book
+                    .records
+                    .values()
+                    .filter(|record| record.core.owner == owner);
+                let record =
+                    own.find(|record| record.get(lock.0).is_some_and(|own| own.id() == lock));
+                found = found
+                    .take()
+                    .or(record.map(|record| Arc::clone(&record.core)));
+            });
+        }
+        found
+    }
+}
+
+fn save(engine: &Engine, id: HolderId, record: &mut Record, now: u64) -> SavedTransaction {
+    for lock in record.locks_mut() {
+        lock.keep_name(engine);
+    }
+    let mut locks: Vec<_> = record.locks().iter().collect();
+    locks.sort_unstable_by_key(|lock| lock.key);
+    let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
+    let (time, core) = (&engine.time, &record.core);
+    let state = core.state.lock();
+    let kept_for = time.until(state.kept_until.saturating_sub(1), now);
+    let kept_for = if locks.is_empty() {
+        kept_for
+    } else {
+        kept_for.max(core.ttl)
+    };
+    SavedTransaction {
+        age: state.age,
+        phase: state.phase,
+        renewed_for: time.until(state.renew_until, now),
+        locks: locks
+            .iter()
+            .map(|lock| (lock.id(), lock.steps.clone()))
+            .collect(),
+        undone: state.undone.to_vec(),
+        released: record.released().map(|lock| (lock, vec![])).collect(),
+        earlier: upgraded
+            .map(|lock| (lock.id(), lock.earlier().to_vec()))
+            .collect(),
+        ..SavedTransaction::new(id, core.ttl, kept_for)
+    }
+}
+
+impl<'c> Call<'c> {
+    /// Adds what the coordinator has told another node.
+    fn join(&mut self, saved: &SavedTransaction) {
+        let time = &self.engine.time;
+        let mut state = self.holder.core.state.lock();
+        state.age = state.age.or(saved.age);
+        if !saved.renewed_for.is_zero() {
+            let until = time.resumed(self.now, nanos(saved.renewed_for));
+            state.renew_until = state.renew_until.max(until.unwrap_or(time.last_tick()));
+        }
+        if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
+            state.phase = Phase::Prepared;
+        }
+    }
+
+    /// Keeps out the cuts that read spaces, if this is the transaction's first lock in one.
+    pub(super) fn note_range(&mut self, lock: &Lock) -> Option<impl Sized + use<'c>> {
+        let is_first = lock.extent().is_some() && !self.holder.has_ranges;
+        self.holder.has_ranges |= is_first;
+        let holders = self.holders;
+        is_first.then(|| holders.hold_cuts())
+    }
+
+    /// Adds a lock that was granted elsewhere, and publishes it.
+    pub(super) fn add_lock(&mut self, shard: &Arc<Shard>, book: &mut Book, lock: Lock) {
+        let (transactions, name) = (self.engine.transactions(), lock.id());
+        let record = self.record_in(shard, book);
+        if record.get(lock.key).is_some() {
+            return;
+        }
+        record.insert(lock);
+        transactions.link(&record.core, name);
+        let mode = transactions.mode_of(name.0, name.1);
+        let mut state = record.core.state.lock();
+        // The same key may be that of a lost range in another shard.
+        if mode.is_some() || !state.locks.contains_key(&name.0) {
+            state.locks.insert(name.0, name.1);
+        }
+        state.has_permit |= matches!(mode, Some(Mode::Permit { .. }));
+    }
+
+    /// Runs once the shard is served. The coordinator may have told this node more than the last
+    /// one, or less.
+    ///
+    /// The transaction may have locks in thousands of shards. So this handles only those that have
+    /// arrived, or that the record rolls back.
+    fn settle_import(
+        &mut self,
+        shard: &Arc<Shard>,
+        saved: &SavedTransaction,
+        locks: Vec<LockName>,
+    ) {
+        self.spread_abort();
+        for steps in &saved.undone {
+            if self.holder.core.state.lock().undone.insert(steps.clone()) {
+                self.undo(steps);
+                self.forward(Op::Rollback(steps.start, steps.end));
+            }
+        }
+        if !self.holder.core.state.lock().undone.is_empty() {
+            shard.visit(|shard, book| {
+                for &(key, _) in &locks {
+                    self.settle(shard, book, key);
+                }
+                book.note_changed(self.id);
+            });
+        }
+        let core = &self.holder.core;
+        let mut locks = locks;
+        locks.retain(|&lock| core.state.lock().lists(lock));
+        self.engine.transactions().renew_arrived(core, locks);
+    }
+
+    /// Ends all records if one shard has an abort. A late copy of it would do the same.
+    fn spread_abort(&mut self) {
+        let by = self.wounder().filter(|_| !self.is_aborted_by_coordinator());
+        if self.check_not_aborted().is_err() && !self.holder.shards.is_empty() {
+            self.abort_records(by, &[]);
+            self.forward(Op::Abort(by));
+        }
+    }
+
+    /// Takes a lock out of the records without a release. False if none has it.
+    pub(super) fn pass_on(&mut self, lock: LockName) -> bool {
+        let (span, mut had_it) = (self.engine.forward().span_of(lock), false);
+        self.holder.core.state.lock().unlist(lock);
+        self.each_record(
+            span.as_ref().filter(|span| !span.is_empty()),
+            |call, _, book| {
+                if let Some(record) = book.records.get_mut(&call.id)
+                    && record.get(lock.0).is_some_and(|own| own.id() == lock)
+                {
+                    record.remove(lock.0);
+                    book.note(call.id, lock.0);
+                    had_it = true;
+                }
+            },
+        );
+        had_it
+    }
+}

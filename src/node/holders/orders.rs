@@ -1,0 +1,745 @@
+//! The calls of a coordinator for its whole transaction, or for its part in a span.
+//!
+//! | the transaction | a lock | heartbeat, prepare, rollback | commit | abort |
+//! |---|---|---|---|---|
+//! | has records | as its phase allows | done | ends those in the span | ends all |
+//! | is wounded | `Aborted` | `Aborted` | `Aborted` | done |
+//! | was committed | `Aborted` | `Ended` | the same answer | `Ended` |
+//! | was aborted | `Aborted` | `Aborted` | `Aborted` | done |
+//! | is unknown | begins it | `Unknown` for a heartbeat | checks the named locks | done |
+//!
+//! The last row holds only if the call names a span, or the node serves all keys. Otherwise another
+//! node may have the transaction, and the answer is `NotServed`.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::Holders;
+use super::book::{Book, Shard, State};
+use super::call::{Away, Call};
+use super::record::Lock;
+use crate::engine::journal::Commit;
+use crate::engine::ticks::ENDLESS;
+use crate::engine::{Answers, End, Ending, Engine, Op, fingerprint, lost, moved};
+use crate::error::TransactionError;
+use crate::queue::LockName;
+use crate::routing::{NotServed, Routing, ShardState, Span};
+use crate::sync::Arc;
+use crate::types::HolderId;
+
+/// An end has so many fingerprints at most, unless one record has more. Each export has only the
+/// ends of its shard, so those of a large transaction stay small.
+const SHARED_LOCKS: usize = 32;
+
+type Names = SmallVec<[LockName; 16]>;
+
+/// The locks on which a coordinator counts.
+#[derive(Clone, Copy)]
+pub(in crate::node) struct Named<'n> {
+    pub(in crate::node) locks: &'n [LockName],
+    /// The position of the lock with that index, if it is known, and whether this node would have
+    /// that lock.
+    pub(in crate::node) locate: &'n dyn Fn(usize) -> (Option<Vec<u8>>, bool),
+}
+
+/// The result of a call, as far as this node knows it.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Outcome {
+    /// The first tick at which one of the locks here may end, if the call says that.
+    pub(in crate::node) until: Option<u64>,
+    /// For the locks that have left.
+    pub(in crate::node) answers: Option<Arc<Answers>>,
+    /// The shards with a journal whose changes the call relies on.
+    pub(in crate::node) shards: Vec<Arc<Shard>>,
+    /// The wait for these.
+    pub(in crate::node) commit: Option<Arc<Commit>>,
+}
+
+type Answer = Result<Outcome, TransactionError>;
+
+/// The locks that a call has found in the records that are served.
+#[derive(Default)]
+struct Survey {
+    has_record: bool,
+    /// Under each token that they have had.
+    locks: Names,
+    /// A loss comes before other errors.
+    error: Option<TransactionError>,
+    /// A lock of each shard with a journal, or none, for the wait.
+    logged: Vec<(Arc<Shard>, Option<LockName>)>,
+}
+
+impl Survey {
+    fn fail(&mut self, error: TransactionError) {
+        if !matches!(self.error, Some(TransactionError::Lost { .. })) {
+            self.error = Some(error);
+        }
+    }
+
+    fn shards(&self) -> Vec<Arc<Shard>> {
+        let mut shards: Vec<_> = self.logged.iter().map(|own| Arc::clone(&own.0)).collect();
+        shards.dedup_by_key(|shard| Arc::as_ptr(shard));
+        shards
+    }
+}
+
+/// The end of some records, before it is listed.
+struct Share {
+    shards: SmallVec<[Arc<Shard>; 16]>,
+    released: Vec<u64>,
+    lost: Option<LockName>,
+}
+
+/// A transaction, and the span that a call is for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Address<'a> {
+    pub(in crate::node) engine: &'a Engine,
+    pub(in crate::node) holders: &'a Holders,
+    pub(in crate::node) id: HolderId,
+    pub(in crate::node) ttl: Duration,
+    pub(in crate::node) span: Option<&'a Span>,
+}
+
+impl Address<'_> {
+    /// Runs a call with the shards of the span.
+    #[inline]
+    fn call(self, f: impl FnOnce(&mut Call<'_>, Scope<'_>) -> Answer) -> Answer {
+        if self.engine.is_closed() {
+            return Err(TransactionError::Closed);
+        }
+        let shards = self
+            .span
+            .map(|span| self.holders.serving(self.engine, span));
+        let shards = shards.transpose()?.unwrap_or_default();
+        let scope = Scope {
+            span: self.span,
+            shards: &shards,
+        };
+        (self.holders).call(self.engine, self.id, self.ttl, |call| f(call, scope))
+    }
+
+    pub(in crate::node) fn keep_alive(self) -> Answer {
+        self.call(|call, scope| call.keep_alive(scope))
+    }
+
+    pub(in crate::node) fn rollback(self, steps: &Range<u64>) -> Answer {
+        self.call(|call, scope| call.rollback(scope, steps))
+    }
+
+    pub(in crate::node) fn prepare(self, named: Named<'_>) -> Answer {
+        self.call(|call, scope| call.prepare(scope, named))
+    }
+
+    pub(in crate::node) fn commit(self, named: Named<'_>) -> Answer {
+        self.call(|call, scope| call.commit(scope, named))
+    }
+
+    pub(in crate::node) fn abort(self) -> Answer {
+        self.call(|call, scope| call.abort(scope))
+    }
+}
+
+/// The span of a call, if it has one, and the shards there.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Scope<'s> {
+    pub(super) span: Option<&'s Span>,
+    pub(super) shards: &'s [Arc<Shard>],
+}
+
+impl Call<'_> {
+    /// For a call that has found no record: the shards that remember it, one for each journal.
+    /// Fails if another node may have a record.
+    fn shards_for_unknown(&self, scope: Scope<'_>) -> Result<Vec<Arc<Shard>>, NotServed> {
+        if scope.span.is_some() {
+            return Ok(scope.shards.to_vec());
+        }
+        let whole = self.holders.routing.whole();
+        let mut shards = self.holders.serving(self.engine, &whole)?;
+        let mut seen = foldhash::HashSet::default();
+        shards.retain(|shard| seen.insert(shard.journal.as_ref().map(Arc::as_ptr)));
+        Ok(shards)
+    }
+
+    /// Forwards the call, unless it is for a span. The caller sends one for each of the others.
+    fn forward_in(&mut self, scope: Scope<'_>, op: Op) -> Option<Arc<Answers>> {
+        if let Some(span) = scope.span {
+            self.away.retain(|away| span.has(&away.route.0));
+        }
+        self.forward(op)
+    }
+
+    /// Fails if the transaction has ended, and has no record in the span.
+    fn check_running(&self, survey: &Survey) -> Result<(), TransactionError> {
+        if self.has_committed() && !survey.has_record {
+            return Err(TransactionError::Ended);
+        }
+        Ok(())
+    }
+
+    /// Renews the locks in the scope. Returns their first deadline.
+    #[inline]
+    fn renew_all(&mut self, scope: Scope<'_>, op: Op, survey: &mut Survey) -> Option<u64> {
+        let mut first = None;
+        self.each_record(scope.span, |call, shard, book| {
+            if !book.is_serving() {
+                return call.renew_copies(shard, book, op);
+            }
+            let before = survey.locks.len();
+            let mut renewed = call.renew_record(shard, book, survey);
+            // A hand-over may have upgraded a lock just now.
+            if renewed.is_err() && !book.waiting.is_empty() {
+                book.catch_up(call.id);
+                survey.locks.truncate(before);
+                renewed = call.renew_record(shard, book, survey);
+            }
+            match renewed {
+                Ok(until) => first = first.into_iter().chain(until).min(),
+                Err(error) => survey.fail(error),
+            }
+            survey.has_record = true;
+            book.note_changed(call.id);
+        });
+        first
+    }
+
+    #[inline]
+    fn renew_record(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &mut Book,
+        survey: &mut Survey,
+    ) -> Result<Option<u64>, TransactionError> {
+        let Some(record) = book.records.get_mut(&self.id) else {
+            return Ok(None);
+        };
+        let (ttl, mut first, mut kept) = (record.core.ttl, ENDLESS, Ok(()));
+        for lock in record.locks_mut() {
+            survey.locks.extend(lock.names());
+            match self.renew(lock, ttl) {
+                Ok(deadline) => first = first.min(deadline),
+                Err(TransactionError::Moved { .. }) => self.note_away(shard, lock),
+                Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
+                Err(error) => kept = Err(error),
+            }
+            self.note_other_pieces(shard, lock);
+            if shard.journal.is_some() {
+                survey.logged.push((Arc::clone(shard), Some(lock.id())));
+            }
+        }
+        let Some(any) = record.locks().first().map(Lock::id) else {
+            let logged = shard.journal.as_ref().map(|_| (Arc::clone(shard), None));
+            survey.logged.extend(logged);
+            return Ok(None);
+        };
+        if shard.journal.is_some() {
+            // A lock that another owner has got by a transfer is not prolonged.
+            let keys = record.locks().iter().map(|lock| lock.key);
+            let keys: Vec<_> = keys.filter(|_| kept.is_err()).collect();
+            if kept.is_ok() && first != ENDLESS {
+                record.prolonged = record.prolonged.max(first);
+            }
+            for key in keys {
+                book.note(self.id, key);
+            }
+        }
+        kept?;
+        // All locks of a shard have one term.
+        let until = self.engine.authority().confirm(any, first);
+        let until = until.filter(|_| self.engine.time.has_authority(self.now));
+        until.map(Some).ok_or(TransactionError::AuthorityLost)
+    }
+
+    /// Prolongs the locks of a shard that may thaw. All of the record are away.
+    #[cold]
+    fn renew_copies(&mut self, shard: &Shard, book: &Book, op: Op) {
+        let record = &book.records[&self.id];
+        for lock in record.locks() {
+            if !matches!(book.state, State::Left) {
+                // Only its next node can confirm it.
+                let _ = (self.engine.transactions()).renew(lock.id(), record.core.ttl, self.now);
+            }
+        }
+        self.note_all_away(shard, record, op);
+    }
+
+    pub(super) fn keep_alive(&mut self, scope: Scope<'_>) -> Answer {
+        self.check_not_aborted()?;
+        let (op, mut survey) = (Op::Renew(self.holder.core.ttl), Survey::default());
+        let until = self.renew_all(scope, op, &mut survey);
+        self.check_running(&survey)?;
+        let answers = self.forward_in(scope, op);
+        if let Some(error) = survey.error {
+            return Err(self.explain(error));
+        }
+        self.holder.core.state.lock().check_forfeits()?;
+        if !survey.has_record && answers.is_none() {
+            self.shards_for_unknown(scope)?;
+            return Err(TransactionError::Unknown);
+        }
+        Ok(Outcome {
+            until,
+            answers,
+            shards: survey.shards(),
+            commit: None,
+        })
+    }
+
+    /// A wound may have released the lock just now.
+    pub(super) fn explain(&mut self, error: TransactionError) -> TransactionError {
+        self.take_any_abort();
+        self.check_not_aborted().err().unwrap_or(error)
+    }
+
+    pub(super) fn prepare(&mut self, scope: Scope<'_>, named: Named<'_>) -> Answer {
+        self.check_not_aborted()?;
+        self.set_prepared()?;
+        self.adopt_named(named);
+        let mut survey = Survey::default();
+        let until = self.renew_all(scope, Op::Prepare, &mut survey);
+        self.check_running(&survey)?;
+        self.check_named(scope, named, &mut survey.locks, Op::Prepare)?;
+        let has_answer = survey.has_record || !self.away.is_empty();
+        if !self.away.is_empty() {
+            // So that they last as long as those here.
+            let away = self.away.clone();
+            self.forward_in(scope, Op::Renew(self.holder.core.ttl));
+            self.away = away;
+        }
+        let answers = self.forward_in(scope, Op::Prepare);
+        survey.error.map_or(Ok(()), Err)?;
+        if !has_answer {
+            self.shards_for_unknown(scope)?;
+        }
+        let wanted = survey.logged.iter().filter_map(|(shard, lock)| {
+            let (log, span) = shard.logged()?;
+            Some((log, span, *lock))
+        });
+        let journals = self.engine.journals().filter(|_| !survey.logged.is_empty());
+        let commit = journals.map(|journals| journals.wait_for_records(wanted));
+        // A shard that closes later fails the wait.
+        let left = survey.logged.iter().find(|(shard, _)| shard.has_left());
+        if let Some((_, lock)) = left {
+            let closed = TransactionError::NotServed {
+                state: ShardState::Closed,
+                epoch: 0,
+            };
+            return Err(lock.map_or(closed, |(key, token)| moved(key, token)));
+        }
+        Ok(Outcome {
+            until,
+            answers,
+            shards: vec![],
+            commit,
+        })
+    }
+
+    /// Fails if the coordinator names a lock that is not among those `found`, and that no other
+    /// node is asked for.
+    #[inline]
+    fn check_named(
+        &mut self,
+        scope: Scope<'_>,
+        named: Named<'_>,
+        found: &mut Names,
+        op: Op,
+    ) -> Result<(), TransactionError> {
+        if self.away.is_empty() && named.locks == &found[..] {
+            return Ok(());
+        }
+        found.sort_unstable();
+        self.check_named_slow(scope, named, found, op)
+    }
+
+    fn check_named_slow(
+        &mut self,
+        scope: Scope<'_>,
+        named: Named<'_>,
+        found: &[LockName],
+        op: Op,
+    ) -> Result<(), TransactionError> {
+        let forwards = !self.away.is_empty() && self.engine.forward().is_on();
+        if !self.away.is_empty() && !named.locks.is_empty() && !forwards {
+            // Without a courier, the coordinator asks the next nodes for the others.
+            let keys: foldhash::HashSet<_> = named.locks.iter().map(|lock| lock.0).collect();
+            let is_here = |position: &[u8]| self.holders.shard_at(position).is_some();
+            (self.away).retain(|away| keys.contains(&away.lock.0) || is_here(&away.route.0));
+        }
+        self.away.sort_by_key(|away| away.lock);
+        let has_had_locks = !self.holder.shards.is_empty() || !self.ends.is_empty();
+        let (mut released, mut elsewhere, known) = (None, None, self.away.len());
+        for (at, &lock @ (key, token)) in named.locks.iter().enumerate() {
+            if found.binary_search(&lock).is_ok() {
+                continue;
+            }
+            let away = &self.away[..known];
+            let first = away.partition_point(|own| own.lock.0 < key);
+            let routes = away[first..].iter().take_while(|own| own.lock.0 == key);
+            let routes: Vec<_> = routes
+                .map(|own| Away::exactly(lock, own.route.clone()))
+                .collect();
+            let later = found.partition_point(|own| *own < lock);
+            let is_upgraded = found.get(later).is_some_and(|own| own.0 == key);
+            let released = released.get_or_insert_with(|| self.released(scope, op));
+            let is_released = released.contains(&fingerprint(lock))
+                && (op != Op::Commit || self.has_released_in(scope, lock));
+            let is_lost = self
+                .ends
+                .iter()
+                .any(|end| end.lost().is_some_and(|own| own.0 == key));
+            if !routes.is_empty() {
+                self.away.extend(routes);
+            } else if is_lost || !is_released || op != Op::Commit && !is_upgraded {
+                let (position, is_here) = (named.locate)(at);
+                let is_outside =
+                    |position: &Vec<u8>| scope.span.is_some_and(|span| !span.has(position));
+                match position {
+                    _ if is_here && !position.as_ref().is_some_and(is_outside) => {
+                        return Err(self.missing(lock));
+                    }
+                    Some(position)
+                        if scope.span.is_none()
+                            && has_had_locks
+                            && self.has_exported(&position) =>
+                    {
+                        self.away.push(Away::exactly(lock, (position, None)));
+                    }
+                    _ => _ = elsewhere.get_or_insert(moved(key, token)),
+                }
+            }
+        }
+        elsewhere.map_or(Ok(()), Err)
+    }
+
+    /// Whether the node forwards, and the shard at that position has left it.
+    fn has_exported(&self, position: &[u8]) -> bool {
+        let node = self.engine.node().filter(|_| self.engine.forward().is_on());
+        node.is_some_and(|node| {
+            let map = node.routes.map();
+            map.find(position)
+                .is_some_and(|shard| shard.exported_for > 0)
+        })
+    }
+
+    /// A commit in one shard says nothing about the pieces of a range in another. For a range, this
+    /// takes time in the number of the scope's ends.
+    fn has_released_in(&self, scope: Scope<'_>, lock: LockName) -> bool {
+        let is_range = self.holders.routing == Routing::Ranges && lock.0.space_of_lock().is_some();
+        let mut is_released = !is_range || scope.span.is_none();
+        let has_it = |end: &End| end.id == self.id && end.released.contains(&fingerprint(lock));
+        for shard in scope.shards.iter().filter(|_| is_range) {
+            shard.visit(|_, book| {
+                let record = book.records.get(&self.id);
+                is_released = is_released
+                    || record.is_some_and(|record| record.has_released(lock))
+                    || book.ends.iter().any(|(_, end)| has_it(end));
+            });
+        }
+        is_released
+    }
+
+    /// The fingerprints of the locks that were given up in force.
+    fn released(&mut self, scope: Scope<'_>, op: Op) -> foldhash::HashSet<u64> {
+        let ends = self.ends.iter().filter(|_| op == Op::Commit);
+        let mut released: foldhash::HashSet<_> =
+            ends.flat_map(|end| end.released.iter().copied()).collect();
+        self.each_record(scope.span, |call, _, book| {
+            if book.is_serving() {
+                released.extend(book.records[&call.id].released());
+            }
+        });
+        released
+    }
+
+    pub(super) fn commit(&mut self, scope: Scope<'_>, named: Named<'_>) -> Answer {
+        self.check_not_aborted()?;
+        let kept = self.set_prepared();
+        if let Err(aborted @ TransactionError::Aborted { .. }) = kept {
+            return Err(aborted);
+        }
+        self.adopt_named(named);
+        let (mut survey, mut shares) = (Survey::default(), SmallVec::<[Share; 1]>::new());
+        self.each_record(scope.span, |call, shard, book| {
+            call.refuse_waiting(book, |_| true);
+            if book.is_serving() {
+                call.survey_for_commit(shard, book, &mut survey, &mut shares);
+            } else {
+                call.note_all_away(shard, &book.records[&call.id], Op::Commit);
+            }
+        });
+        let checked = self.check_named(scope, named, &mut survey.locks, Op::Commit);
+        // These two errors change nothing, so that the call can be repeated.
+        if let Err(elsewhere @ TransactionError::Moved { .. }) = checked {
+            return Err(elsewhere);
+        }
+        if survey.error == Some(TransactionError::AuthorityLost) {
+            return Err(TransactionError::AuthorityLost);
+        }
+        let earlier = self.ends.iter().filter(|_| scope.span.is_none());
+        let earlier = earlier.filter_map(|end| end.lost()).min();
+        let is_new = !self.ends.iter().any(|end| !end.is_stray);
+        let mut shards = self.end_committed(scope, shares);
+        let answers = self.forward_in(scope, Op::Commit);
+        let unknown = (!survey.has_record || scope.span.is_some()).then(|| {
+            let has_answer = answers.is_some() || !is_new || checked.is_err();
+            self.commit_unknown(scope, &mut shards, has_answer)
+        });
+        survey.error.map_or(Ok(()), Err)?;
+        earlier.map_or(Ok(()), |(key, token)| Err(lost(key, token)))?;
+        kept.and(checked).and(unknown.unwrap_or(Ok(())))?;
+        Ok(Outcome {
+            answers,
+            shards,
+            ..Outcome::default()
+        })
+    }
+
+    /// Checks the locks of a record, and adds them to the end that it shares.
+    #[inline]
+    fn survey_for_commit(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &Book,
+        survey: &mut Survey,
+        shares: &mut SmallVec<[Share; 1]>,
+    ) {
+        let record = &book.records[&self.id];
+        let journal = |shard: &Shard| shard.journal.as_ref().map(Arc::as_ptr);
+        let fits = |share: &Share| {
+            journal(&share.shards[0]) == journal(shard)
+                && share.released.len() + record.locks().len() <= SHARED_LOCKS
+        };
+        let recent = shares.iter().enumerate().rev().take(SHARED_LOCKS);
+        let at = recent
+            .into_iter()
+            .find(|(_, share)| fits(share))
+            .map(|(at, _)| at);
+        let at = at.unwrap_or_else(|| {
+            shares.push(Share {
+                shards: SmallVec::new(),
+                released: Vec::with_capacity(SHARED_LOCKS),
+                lost: None,
+            });
+            shares.len() - 1
+        });
+        let share = &mut shares[at];
+        share.shards.push(Arc::clone(shard));
+        share.released.extend(record.released());
+        survey.has_record = true;
+        for lock in record.locks() {
+            survey.locks.extend(lock.names());
+            self.note_other_pieces(shard, lock);
+            match self.check(lock) {
+                Ok(_) => share.released.extend(lock.names().map(fingerprint)),
+                // It stays in its record.
+                Err(TransactionError::Moved { .. }) => {}
+                Err(TransactionError::Lost { .. }) if self.is_rest_of_commit(lock) => {
+                    share.released.extend(lock.names().map(fingerprint));
+                }
+                Err(error @ TransactionError::Lost { .. }) => {
+                    share.lost.get_or_insert(lock.id());
+                    survey.fail(error);
+                }
+                Err(error) => survey.fail(error),
+            }
+        }
+        if let Some(any) = record.locks().first()
+            && !self.engine.time.vouches_for_all(self.now)
+            && self.engine.authority().confirm(any.id(), 0).is_none()
+        {
+            survey.error = Some(TransactionError::AuthorityLost);
+        }
+    }
+
+    /// Whether the lock is a piece of a range that has arrived after the commit of its other pieces.
+    #[cold]
+    fn is_rest_of_commit(&self, lock: &Lock) -> bool {
+        let is_released = |end: &Arc<End>| end.released.contains(&fingerprint(lock.id()));
+        self.ends.iter().any(is_released) && self.engine.spaces().has_piece_of(lock.id())
+    }
+
+    /// Releases the locks that were surveyed, and lists their ends. Returns the shards with a
+    /// journal among them.
+    #[inline]
+    fn end_committed(&mut self, scope: Scope<'_>, shares: SmallVec<[Share; 1]>) -> Vec<Arc<Shard>> {
+        let (until, ended) = (self.generation_of_end(), &self.holders.ended);
+        let (mut logged, mut has_rest) = (vec![], scope.span.is_some() || !self.away.is_empty());
+        for share in shares {
+            let ending = share.lost.map(|lock| Ending::Lost(Box::new(lock)));
+            let ending = ending.unwrap_or(Ending::Committed);
+            let new = Arc::new(End::new(self.id, ending, share.released[..].into()));
+            // Counted in advance, and once more for as long as this call lists it.
+            let mut counted = share.shards.len() as u32;
+            let end = ended.list(&new, counted + 1);
+            for listed in &share.shards {
+                listed.visit(|shard, book| {
+                    if !book.is_serving() {
+                        // It was exported since the survey.
+                        if let Some(record) = book.records.get(&self.id) {
+                            self.note_all_away(shard, record, Op::Commit);
+                        }
+                        has_rest = true;
+                        return;
+                    }
+                    self.end_record(shard, book);
+                    match counted.checked_sub(1) {
+                        Some(left) => counted = left,
+                        None => _ = ended.list(&end, 1),
+                    }
+                    book.add_end(until, &end);
+                });
+            }
+            for _ in 0..=counted {
+                ended.unlist(&end);
+            }
+            if share.shards[0].journal.is_some() {
+                logged.extend(share.shards);
+            }
+        }
+        if has_rest || !self.away.is_empty() {
+            // Takes the books without a record off the list.
+            self.each_record(scope.span, |_, _, _| {});
+        } else {
+            self.holder.shards.clear();
+        }
+        logged
+    }
+
+    /// Lets the shards of a commit remember it, where it has found no record. `shards` has those
+    /// with a journal where it has.
+    fn commit_unknown(
+        &mut self,
+        scope: Scope<'_>,
+        shards: &mut Vec<Arc<Shard>>,
+        has_answer: bool,
+    ) -> Result<(), TransactionError> {
+        let until = self.generation_of_end();
+        let found = self.shards_for_unknown(scope);
+        // A repeat adds nothing, unless it names a span.
+        let is_new = scope.span.is_some() || !self.ends.iter().any(|end| !end.is_stray);
+        for listed in found.iter().flatten().filter(|_| is_new) {
+            listed.visit(|_, book| {
+                if book.is_serving() && !book.has_just_ended(self.id) {
+                    book.list_end(&self.holders.ended, until, self.id, Ending::Committed);
+                }
+            });
+        }
+        if found.is_err() && self.ends.is_empty() {
+            (self.holders.ended).add_stray(self.id, &Ending::Committed, until);
+        }
+        self.ends = self.holders.ended.of(self.id);
+        *shards = self.logged_shards(scope);
+        if !has_answer {
+            found?;
+        }
+        Ok(())
+    }
+
+    /// All shards with a journal in which an earlier call may have left an end.
+    fn logged_shards(&self, scope: Scope<'_>) -> Vec<Arc<Shard>> {
+        let mut shards = match scope.span {
+            _ if self.engine.journals().is_none() => vec![],
+            Some(_) => scope.shards.to_vec(),
+            None => self.holders.shards_in(&self.holders.routing.whole()),
+        };
+        shards.retain(|shard| shard.journal.is_some());
+        shards
+    }
+
+    pub(super) fn abort(&mut self, scope: Scope<'_>) -> Answer {
+        let mut has_record = false;
+        self.each_record(None, |_, _, book| has_record |= book.is_serving());
+        if self.has_committed() && !self.is_aborted_by_coordinator() {
+            return Err(TransactionError::Ended);
+        }
+        let is_known = has_record || self.ends.iter().any(|end| !end.is_stray);
+        let further = match scope.span {
+            None if is_known => Ok(vec![]),
+            _ => self.shards_for_unknown(scope),
+        };
+        let mut shards = self.abort_records(None, further.as_deref().unwrap_or_default());
+        let answers = self.forward_in(scope, Op::Abort(None));
+        if answers.is_none() {
+            further?;
+        }
+        shards.retain(|shard| shard.journal.is_some());
+        if !has_record || scope.span.is_some() {
+            shards = self.logged_shards(scope);
+        }
+        Ok(Outcome {
+            answers,
+            shards,
+            ..Outcome::default()
+        })
+    }
+
+    pub(super) fn rollback(&mut self, scope: Scope<'_>, steps: &Range<u64>) -> Answer {
+        self.check_not_aborted()?;
+        if self.has_committed() {
+            return Err(TransactionError::Ended);
+        }
+        self.record_in_all(scope.shards);
+        let mut shards = self.undo(steps);
+        let mut further = Ok(());
+        if shards.is_empty() {
+            further = self.shards_for_unknown(scope).map(|found| {
+                self.record_in_all(&found);
+                shards = self.undo(steps);
+            });
+        }
+        if further.is_err() && self.away.is_empty() {
+            // The next nodes may have locks of these steps that this one never had.
+            self.each_record(None, |call, shard, book| {
+                if let Some(lock) = book.records[&call.id].locks().first() {
+                    call.note_away(shard, lock);
+                }
+            });
+        }
+        let answers = self.forward_in(scope, Op::Rollback(steps.start, steps.end));
+        if answers.is_none() {
+            further?;
+        }
+        let is_wanted =
+            |shard: &Arc<Shard>| scope.span.is_none_or(|span| span.overlaps(&shard.span));
+        shards.retain(|shard| shard.journal.is_some() && is_wanted(shard));
+        Ok(Outcome {
+            answers,
+            shards,
+            ..Outcome::default()
+        })
+    }
+
+    /// Rolls these steps back in the records that are served, and returns their shards. The other
+    /// locks of these steps are away.
+    pub(super) fn undo(&mut self, steps: &Range<u64>) -> Vec<Arc<Shard>> {
+        let (time, core) = (&self.engine.time, &self.holder.core);
+        // A node that has had the lock may still ask for it: it may grant another lock a TTL later,
+        // and be asked for both after a further one.
+        let until = time.after(time.tick_of(self.now) + 1, core.ttl.saturating_mul(3));
+        let mut state = core.state.lock();
+        state.undone.insert(steps.clone());
+        state.kept_until = state.kept_until.max(until);
+        drop(state);
+        let mut shards = vec![];
+        self.each_record(None, |call, shard, book| {
+            call.refuse_waiting(book, |step| steps.contains(&step));
+            for key in book.records[&call.id].keys_at(steps) {
+                let lock = book.records[&call.id].get(key);
+                match lock {
+                    Some(lock) if !book.is_serving() => call.note_away(shard, lock),
+                    Some(lock) => {
+                        call.note_other_pieces(shard, lock);
+                        call.settle(shard, book, key);
+                    }
+                    None => {}
+                }
+            }
+            if book.is_serving() {
+                book.note_changed(call.id);
+                shards.push(Arc::clone(shard));
+            }
+        });
+        shards
+    }
+}

@@ -1,0 +1,256 @@
+//! A call that another node has forwarded for one lock of a transaction. The sender is its guard,
+//! or a node that has had its record. The answer comes from the record here.
+
+use std::slice;
+
+use super::Holders;
+use super::book::{Book, Shard};
+use super::call::Call;
+use super::orders::{Named, Scope};
+use super::record::Lock;
+use crate::engine::ticks::ENDLESS;
+use crate::engine::{self, Engine, Member, Op, fingerprint, lost, moved};
+use crate::error::TransactionError;
+use crate::queue::{LockName, Steps};
+use crate::sync::Arc;
+use crate::types::Mode;
+
+type Until = Result<u64, TransactionError>;
+
+impl Holders {
+    /// Returns the tick until which the lock is safe.
+    pub(super) fn receive_call(&self, engine: &Engine, forwarded: &engine::Call) -> Until {
+        let (key, token) = forwarded.lock;
+        let Member::Transaction { id, ttl, age } = forwarded.member else {
+            return Err(lost(key, token));
+        };
+        let shard = self.shard_at(&forwarded.position);
+        let shard = shard.filter(|shard| shard.lock().is_serving());
+        let shard = shard.ok_or(moved(key, token))?;
+        self.call(engine, id, ttl, |call| {
+            let mut state = call.holder.core.state.lock();
+            state.age = state.age.or(age);
+            drop(state);
+            call.publish();
+            let repeated = call.with_repeated_grant(&shard, forwarded);
+            let answer = call.receive(&shard, repeated.as_ref().unwrap_or(forwarded));
+            // The pieces in other shards get calls of their own.
+            call.away.clear();
+            answer
+        })
+    }
+}
+
+impl Call<'_> {
+    /// The same call for the lock that has answered its request here, if that is another one.
+    fn with_repeated_grant(&self, shard: &Shard, forwarded: &engine::Call) -> Option<engine::Call> {
+        let request = forwarded
+            .steps
+            .first()
+            .filter(|_| forwarded.op != Op::Detach)?;
+        let (book, key) = (shard.lock(), forwarded.lock.0);
+        let record = book.records.get(&self.id)?;
+        let is_other = record.find(forwarded.lock).is_none() && record.has_step(key, *request);
+        let lock = record.get(key).filter(|_| is_other)?.id();
+        Some(engine::Call {
+            lock,
+            ..forwarded.clone()
+        })
+    }
+
+    fn receive(&mut self, shard: &Arc<Shard>, forwarded: &engine::Call) -> Until {
+        let (lock, op) = (forwarded.lock, forwarded.op);
+        let was_running = self.ends.is_empty();
+        self.adopt(shard, lock, op == Op::Detach && was_running);
+        let scope = Scope {
+            span: Some(&shard.span),
+            shards: slice::from_ref(shard),
+        };
+        let answer = match op {
+            Op::Abort(None) if was_running => {
+                self.abort_records(None, scope.shards);
+                self.forward(op);
+                Ok(ENDLESS)
+            }
+            Op::Abort(by) => {
+                if was_running && self.engine.transactions().abort(&self.holder.core, by) {
+                    self.record_in_all(scope.shards);
+                    self.take_abort(by);
+                }
+                Ok(ENDLESS)
+            }
+            Op::Commit => {
+                let named = Named {
+                    locks: &[lock],
+                    locate: &|_| (None, true),
+                };
+                let outcome = self.commit(scope, named);
+                let is_pending = outcome.as_ref().is_ok_and(|own| own.answers.is_some());
+                outcome.and(
+                    (!is_pending)
+                        .then_some(ENDLESS)
+                        .ok_or(moved(lock.0, lock.1)),
+                )
+            }
+            Op::Rollback(first, end) if was_running => {
+                self.record_in_all(scope.shards);
+                self.undo(&(first..end));
+                Ok(ENDLESS)
+            }
+            _ => {
+                let prepared = (op == Op::Prepare && self.check_not_aborted().is_ok())
+                    .then(|| self.set_prepared());
+                let mut answer = Err(moved(lock.0, lock.1));
+                shard.visit(|shard, book| {
+                    if shard.span.has(&forwarded.position) && book.is_serving() {
+                        answer = self.apply(shard, book, forwarded);
+                    }
+                });
+                prepared.unwrap_or(Ok(())).and(answer)
+            }
+        };
+        self.take_any_abort();
+        // A lock that has come without its transaction, after the end.
+        let is_over = self.check_not_aborted().is_err()
+            || self.has_committed() && matches!(op, Op::Detach | Op::Abort(None));
+        if is_over {
+            self.each_record(scope.span, |call, shard, book| {
+                if book.is_serving() {
+                    call.end_record(shard, book);
+                }
+            });
+        }
+        match (op, answer) {
+            (_, Err(TransactionError::Moved { .. })) | (Op::Abort(_), _) => answer,
+            _ => self.check_not_aborted().and(answer),
+        }
+    }
+
+    /// Lists a lock that has come without its transaction, because its guard had not published it.
+    /// A lock that is lost is listed only for a `detach`, so that calls by id find the loss (I1).
+    fn adopt(&mut self, shard: &Arc<Shard>, lock @ (key, token): LockName, even_if_lost: bool) {
+        let (transactions, core) = (self.engine.transactions(), Arc::clone(&self.holder.core));
+        let is_known = |book: &Book| {
+            let record = book.records.get(&self.id);
+            record.is_some_and(|record| record.get(key).is_some() || record.has_released(lock))
+        };
+        if is_known(&shard.lock()) {
+            return;
+        }
+        // A range still names the guard that has given it up by a restart.
+        let own = [core.id, transactions.id_of_guard(self.id)];
+        let other = || transactions.publisher(core.owner, lock);
+        let is_adopted = match transactions.find_own(key, token, core.owner) {
+            Ok(_) => other().is_none_or(|other| own.contains(&other.id)),
+            Err(error) => even_if_lost && matches!(error, TransactionError::Lost { .. }),
+        };
+        if !is_adopted {
+            return;
+        }
+        let adopted = Lock::adopted(self.engine, lock, Steps::new());
+        let span = adopted.span(self.engine);
+        let _ranges = self.note_range(&adopted);
+        shard.visit(|shard, book| {
+            let is_there = span.as_ref().is_none_or(|span| span.overlaps(&shard.span));
+            if is_there && book.is_serving() {
+                self.add_lock(shard, book, adopted.clone());
+                book.note(self.id, key);
+            }
+        });
+        core.state.lock().renew_at = 0;
+    }
+
+    /// Lists the live locks that a coordinator names before the `detach` of their guard has
+    /// arrived.
+    #[inline]
+    pub(super) fn adopt_named(&mut self, named: Named<'_>) {
+        // Without a record, or with one that an import has made.
+        let may_lack = self.holder.shards.is_empty() || self.holder.is_published;
+        if !may_lack || !self.ends.is_empty() || !self.engine.shards().has_exported() {
+            return;
+        }
+        for (at, &lock) in named.locks.iter().enumerate() {
+            if self.holder.core.token_of(lock.0).is_none()
+                && let (Some(position), true) = (named.locate)(at)
+                && let Some(shard) = self.holders.shard_at(&position)
+            {
+                self.publish();
+                self.adopt(&shard, lock, false);
+            }
+        }
+    }
+
+    /// A check, a renewal, or a change of one lock by a guard.
+    fn apply(&mut self, shard: &Arc<Shard>, book: &mut Book, forwarded: &engine::Call) -> Until {
+        let (named @ (key, token), op) = (forwarded.lock, forwarded.op);
+        let (id, transactions) = (self.id, self.engine.transactions().for_call(forwarded));
+        book.catch_up(id);
+        if op == Op::Prepare {
+            book.note_changed(id);
+        }
+        let record = book.records.get(&id);
+        let Some(lock) = record.and_then(|record| record.find(named)) else {
+            let is_released = record.is_some_and(|record| record.has_released(named));
+            let has_released = |end: &Arc<engine::End>| end.released.contains(&fingerprint(named));
+            return match op {
+                // The answer has to hold for the locks that were taken since.
+                Op::Renew(ttl) if is_released => {
+                    let time = &self.engine.time;
+                    Ok(time.after(time.tick_of(self.now), ttl))
+                }
+                _ if is_released || self.ends.iter().any(has_released) => Ok(ENDLESS),
+                // The guard has shared the key anew while this release was on its way.
+                Op::Release { .. } if record.is_some_and(|record| record.get(key).is_some()) => {
+                    transactions.apply_to_lock(named, op, None)
+                }
+                _ => Err(self.missing(named)),
+            };
+        };
+        let own = lock.id();
+        // A guard's rollback may come after its `detach`, and after a request by id that has got
+        // this very lock (I1).
+        let needed = lock.standing_mode(&self.holder.core.state.lock().undone);
+        let weaken = |mode: Mode| transactions.weaken(key, token, mode).map(drop);
+        match op {
+            Op::Renew(ttl) => return transactions.renew(own, ttl, self.now),
+            // A guard's change means that token alone.
+            Op::Release { .. } | Op::Weaken(_) if own != named => return Ok(ENDLESS),
+            Op::Release { .. } if needed.is_none() => {
+                // A lost lock stays, so that a repeat and the guard's commit find the loss.
+                if let Err(lost @ TransactionError::Lost { .. }) = self.check(lock) {
+                    return Err(lost);
+                }
+                return self.give_up(shard, book, key).map(|()| ENDLESS);
+            }
+            Op::Weaken(mode) => weaken(needed.map_or(mode, |needed| needed.join(mode)))?,
+            Op::Detach => return self.take_steps(shard, book, forwarded),
+            _ => {}
+        }
+        transactions.owned_until(own.0, own.1)
+    }
+
+    /// Gives a lock the steps that its guard's savepoints have given it.
+    fn take_steps(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &mut Book,
+        forwarded: &engine::Call,
+    ) -> Until {
+        let key = forwarded.lock.0;
+        let record = self.record_in(shard, book);
+        for &step in &forwarded.steps {
+            record.add_step(key, step);
+        }
+        // A request by id has overtaken the call, and would wait for its own transaction.
+        let waiter = record.waiting().map(|waiting| &waiting.waiter);
+        if let Some(waiter) = waiter.filter(|own| own.key() == key && own.request.upgrade.is_none())
+        {
+            let refusal = self.engine.shards().refusal_at(&forwarded.position);
+            self.engine.waits().leave(waiter, Some(refusal.into()));
+        }
+        book.note(self.id, key);
+        // A rollback may have come before the steps.
+        self.settle(shard, book, key);
+        Ok(ENDLESS)
+    }
+}

@@ -1,0 +1,366 @@
+//! The record of one transaction in one shard.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ops::Range;
+
+use foldhash::fast::RandomState;
+use smallvec::SmallVec;
+
+use crate::engine::{Engine, fingerprint};
+use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::table::{FIRST_ENTRY, Handle};
+use crate::types::{Key, Mode};
+
+/// A record with more locks has an index.
+const FEW: usize = 16;
+
+/// A lock that was granted, and that the transaction has not given up. It may be lost.
+#[derive(Clone, Debug)]
+pub(super) struct Lock {
+    pub(super) key: Key,
+    pub(super) token: u64,
+    /// Where the lease was last seen.
+    pub(super) handle: Handle,
+    /// It lasts until that tick, unless its cell has changed.
+    pub(super) deadline: u64,
+    /// The identities of the requests that it has answered. A lock of a guard has none.
+    pub(super) steps: Steps,
+    /// The bytes of a key that needs them to be routed. Without a journal, they are read from the
+    /// table when its shard splits or leaves.
+    pub(super) name: Option<Arc<[u8]>>,
+    /// The journal's image may list it.
+    pub(super) is_shipped: bool,
+    pub(super) rare: Option<Box<RareLock>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct RareLock {
+    /// Its tokens from before upgrades, in their order.
+    pub(super) earlier: Vec<u64>,
+    /// For a lock in a space: the span of the shards that may have a piece of it.
+    pub(super) extent: Option<Span>,
+}
+
+impl Lock {
+    #[inline]
+    pub(super) fn new(key: Key, granted: &Acquired, steps: Steps) -> Self {
+        Self {
+            key,
+            token: granted.token,
+            handle: granted.handle,
+            deadline: granted.deadline,
+            steps,
+            name: None,
+            is_shipped: false,
+            rare: None,
+        }
+    }
+
+    /// One that was granted elsewhere. It is found by its token.
+    pub(super) fn adopted(engine: &Engine, (key, token): LockName, steps: Steps) -> Self {
+        let granted = Acquired {
+            handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
+            token,
+            deadline: 0,
+        };
+        let mut lock = Self::new(key, &granted, steps);
+        if engine.spaces().of(key).is_some() {
+            lock.rare().extent = engine.forward().span_of((key, token));
+        }
+        lock
+    }
+
+    #[inline]
+    pub(super) fn id(&self) -> LockName {
+        (self.key, self.token)
+    }
+
+    pub(super) fn rare(&mut self) -> &mut RareLock {
+        self.rare.get_or_insert_default()
+    }
+
+    #[inline]
+    pub(super) fn earlier(&self) -> &[u64] {
+        self.rare.as_ref().map_or(&[], |rare| &rare.earlier)
+    }
+
+    #[inline]
+    pub(super) fn extent(&self) -> Option<&Span> {
+        self.rare.as_ref()?.extent.as_ref()
+    }
+
+    /// Its name under each token that it has had, from the first.
+    #[inline]
+    pub(super) fn names(&self) -> impl Iterator<Item = LockName> {
+        let tokens = self.earlier().iter().chain([&self.token]);
+        tokens.map(|&token| (self.key, token))
+    }
+
+    /// The mode that the steps need which were not rolled back.
+    pub(super) fn standing_mode(&self, undone: &Undone) -> Option<Mode> {
+        let standing = self
+            .steps
+            .iter()
+            .filter(|(step, _)| !undone.contains(*step));
+        standing.map(|(_, mode)| *mode).reduce(Mode::join)
+    }
+
+    pub(super) fn is_rolled_back(&self, undone: &Undone) -> bool {
+        !self.steps.is_empty() && self.standing_mode(undone).is_none()
+    }
+
+    /// Copies its name from the table, which drops it with the lease.
+    pub(super) fn keep_name(&mut self, engine: &Engine) {
+        if self.name.is_none() && self.extent().is_none() {
+            let node = engine.node();
+            self.name = node.and_then(|node| node.routes.name_of(self.key));
+        }
+    }
+
+    /// The smallest span that has all of it. `None` if it is lost, and its position forgotten.
+    pub(super) fn span(&self, engine: &Engine) -> Option<Span> {
+        let routes = engine.node()?.routes;
+        match self.extent() {
+            Some(extent) if extent.is_empty() => Some(routes.routing.span_at(extent.start())),
+            Some(extent) => Some(extent.clone()),
+            None if self.key.space_of_lock().is_some() && self.deadline == 0 => None,
+            None => routes.at(self.key, self.name.as_deref(), |at| {
+                routes.routing.span_at(at)
+            }),
+        }
+    }
+}
+
+/// A request that waits. It is not exported or shipped.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) waiter: Arc<Waiter>,
+    pub(super) step: (u64, Mode),
+    /// The smallest span that has the lock.
+    pub(super) span: Span,
+}
+
+/// See the head of `holders.rs`.
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) core: Arc<TransactionCore>,
+    locks: SmallVec<[Lock; 1]>,
+    /// The journal has yet to get a heartbeat that has made all locks last until this tick, or 0.
+    pub(super) prolonged: u64,
+    /// The journal has yet to get that, or a change of the core.
+    pub(super) is_changed: bool,
+    rare: Option<Box<Rare>>,
+}
+
+#[derive(Debug, Default)]
+struct Rare {
+    index: Option<Index>,
+    /// The fingerprints of the locks that it has given up while they were in force.
+    released: HashSet<u64, RandomState>,
+    waiting: Option<Arc<Waiting>>,
+}
+
+#[derive(Debug, Default)]
+struct Index {
+    by_key: HashMap<Key, usize, RandomState>,
+    /// Some of the keys may have been given up.
+    by_step: BTreeSet<(u64, Key)>,
+}
+
+impl Index {
+    fn add(&mut self, at: usize, lock: &Lock) {
+        self.by_key.insert(lock.key, at);
+        let steps = lock.steps.iter();
+        self.by_step.extend(steps.map(|step| (step.0, lock.key)));
+    }
+}
+
+impl Record {
+    #[inline]
+    pub(super) fn new(core: Arc<TransactionCore>) -> Self {
+        Self {
+            core,
+            locks: SmallVec::new(),
+            prolonged: 0,
+            is_changed: false,
+            rare: None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn locks(&self) -> &[Lock] {
+        &self.locks
+    }
+
+    /// For changes of anything but keys and steps.
+    #[inline]
+    pub(super) fn locks_mut(&mut self) -> &mut [Lock] {
+        &mut self.locks
+    }
+
+    #[inline]
+    fn index(&mut self) -> Option<&mut Index> {
+        self.rare.as_mut()?.index.as_mut()
+    }
+
+    #[inline]
+    fn position(&self, key: Key) -> Option<usize> {
+        match self.rare.as_ref().and_then(|rare| rare.index.as_ref()) {
+            Some(index) => index.by_key.get(&key).copied(),
+            None => self.locks.iter().position(|lock| lock.key == key),
+        }
+    }
+
+    #[inline]
+    pub(super) fn get(&self, key: Key) -> Option<&Lock> {
+        Some(&self.locks[self.position(key)?])
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Lock> {
+        let at = self.position(key)?;
+        Some(&mut self.locks[at])
+    }
+
+    /// Adds a lock on a key that has none.
+    #[inline]
+    pub(super) fn insert(&mut self, lock: Lock) {
+        debug_assert!(self.get(lock.key).is_none(), "one lock for each key");
+        let at = self.locks.len();
+        if let Some(index) = self.index() {
+            index.add(at, &lock);
+        }
+        if at == 1 {
+            self.locks.reserve(FEW / 2);
+        }
+        self.locks.push(lock);
+        if at == FEW && self.index().is_none() {
+            let mut index = Index::default();
+            for (at, lock) in self.locks.iter().enumerate() {
+                index.add(at, lock);
+            }
+            self.rare.get_or_insert_default().index = Some(index);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: Key) -> Option<Lock> {
+        let at = self.position(key)?;
+        let lock = self.locks.swap_remove(at);
+        let moved = self.locks.get(at).map(|moved| (moved.key, at));
+        if let Some(index) = self.index() {
+            index.by_key.remove(&key);
+            index.by_key.extend(moved);
+            for &(step, _) in &lock.steps {
+                index.by_step.remove(&(step, key));
+            }
+        }
+        Some(lock)
+    }
+
+    /// Notes that the lock has answered this request. False if it had before.
+    pub(super) fn add_step(&mut self, key: Key, step: (u64, Mode)) -> bool {
+        if self.has_step(key, step) {
+            return false;
+        }
+        if let Some(lock) = self.get_mut(key) {
+            lock.steps.push(step);
+        }
+        if let Some(index) = self.index() {
+            index.by_step.insert((step.0, key));
+        }
+        true
+    }
+
+    /// Forgets the steps of a lock that were rolled back. Their late requests are refused anyway.
+    pub(super) fn drop_steps(&mut self, key: Key, undone: &Undone) {
+        let Some(lock) = self.get_mut(key) else {
+            return;
+        };
+        let steps = std::mem::take(&mut lock.steps).into_iter();
+        let (dropped, standing): (Steps, Steps) = steps.partition(|step| undone.contains(step.0));
+        lock.steps = standing;
+        if let Some(index) = self.index() {
+            for (step, _) in dropped {
+                index.by_step.remove(&(step, key));
+            }
+        }
+    }
+
+    /// Takes little time for a step above all others, and for a recent one.
+    pub(super) fn has_step(&self, key: Key, step: (u64, Mode)) -> bool {
+        let steps = self.get(key).map_or(&[][..], |lock| &lock.steps);
+        steps.iter().rev().any(|known| *known == step)
+    }
+
+    /// The keys that were asked for at these steps, in the order of their tokens.
+    pub(super) fn keys_at(&self, steps: &Range<u64>) -> Vec<Key> {
+        let has_step = |lock: &&Lock| lock.steps.iter().any(|step| steps.contains(&step.0));
+        let mut locks: Vec<_> = match self.rare.as_ref().and_then(|rare| rare.index.as_ref()) {
+            Some(index) => {
+                let later = index.by_step.range((steps.start, Key::from_raw(0))..);
+                let asked = later.take_while(|asked| asked.0 < steps.end);
+                asked.filter_map(|asked| self.get(asked.1)).collect()
+            }
+            None => self.locks.iter().filter(has_step).collect(),
+        };
+        locks.sort_unstable_by_key(|lock| (lock.token, lock.key));
+        locks.dedup_by_key(|lock| lock.key);
+        locks.into_iter().map(|lock| lock.key).collect()
+    }
+
+    pub(super) fn released(&self) -> impl Iterator<Item = u64> {
+        self.rare.iter().flat_map(|rare| &rare.released).copied()
+    }
+
+    pub(super) fn has_released(&self, lock: LockName) -> bool {
+        let rare = self.rare.as_ref();
+        rare.is_some_and(|rare| rare.released.contains(&fingerprint(lock)))
+    }
+
+    pub(super) fn add_released(&mut self, locks: impl IntoIterator<Item = u64>) {
+        for lock in locks {
+            self.rare.get_or_insert_default().released.insert(lock);
+        }
+    }
+
+    /// Its lock with that token, or the upgrade of it. An export has the earlier tokens among the
+    /// released ones.
+    pub(super) fn find(&self, named @ (key, token): LockName) -> Option<&Lock> {
+        self.get(key).filter(|lock| {
+            lock.names().any(|own| own == named) || lock.token > token && self.has_released(named)
+        })
+    }
+
+    #[inline]
+    pub(super) fn waiting(&self) -> Option<&Arc<Waiting>> {
+        self.rare.as_ref()?.waiting.as_ref()
+    }
+
+    pub(super) fn set_waiting(&mut self, waiting: Option<Arc<Waiting>>) {
+        if waiting.is_some() || self.rare.is_some() {
+            self.rare.get_or_insert_default().waiting = waiting;
+        }
+    }
+
+    /// Adds the part of the same transaction's record that is in the span. A lock whose position is
+    /// forgotten is lost, and counts for each part.
+    pub(super) fn absorb(&mut self, engine: &Engine, other: &Self, span: &Span) {
+        for lock in &other.locks {
+            if lock.span(engine).is_some_and(|own| !own.overlaps(span)) {
+                continue;
+            }
+            // Two shards have the same range, or the same lost lock.
+            if self.get(lock.key).is_none_or(|own| own.token < lock.token) {
+                self.remove(lock.key);
+                self.insert(lock.clone());
+            }
+        }
+        self.add_released(other.released());
+        if let Some(waiting) = other.waiting().filter(|own| own.span.overlaps(span)) {
+            self.set_waiting(Some(Arc::clone(waiting)));
+        }
+        self.is_changed |= other.is_changed;
+    }
+}

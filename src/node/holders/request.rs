@@ -1,0 +1,543 @@
+//! A request for a lock. Its identity is its key, step and mode: the record keeps these with the
+//! lock, and a repeat gets that lock's token.
+//!
+//! 1. It waits for its turn, until the request before it has ended. Then it asks the table, in one
+//!    call. A grant enters the record at once.
+//! 2. Otherwise the record notes its waiter. A grant enters the record when any thread next reads
+//!    that, whether the request's task has run or not.
+//! 3. The task takes its answer from the record, in a further call.
+
+use std::task::Waker;
+use std::time::Duration;
+
+use smallvec::{SmallVec, smallvec};
+
+use super::book::{Book, Shard, State};
+use super::call::Call;
+use super::orders::Address;
+use super::record::{Lock, Waiting};
+use crate::engine::ticks::BadTtl;
+use crate::error::{AcquireError, TransactionError};
+use crate::manager::{InSpace, enter_request};
+use crate::queue::{Age, Entered, PlainRequest, Request, WaitPolicy, Waiter, Work};
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::sync::wake::wake_all;
+use crate::table::{FIRST_ENTRY, Given, table_can_hold};
+use crate::types::{FencingToken, Key, Mode};
+
+/// A request in a space gets the names of so many locks of its transaction. With more, the space
+/// searches for them.
+const FEW_LOCKS: usize = 16;
+
+/// The part of a request besides its key.
+#[derive(Debug)]
+pub(in crate::node) enum Target {
+    Nameless,
+    /// The name of the key, on a node that keeps it.
+    Named(SmallVec<[u8; 48]>),
+    InSpace(Box<InSpace>),
+}
+
+/// The arguments of a request.
+#[derive(Debug)]
+pub(in crate::node) struct Asked {
+    pub(in crate::node) key: Key,
+    pub(in crate::node) target: Target,
+    pub(in crate::node) mode: Mode,
+    pub(in crate::node) step: u64,
+    pub(in crate::node) age: Option<u64>,
+    pub(in crate::node) max_hold: Option<Duration>,
+    /// The token under which the coordinator holds the lock already.
+    pub(in crate::node) upgrades: Option<u64>,
+    /// The token of another holder's lease, whose place the lock takes.
+    pub(in crate::node) succeeds: Option<u64>,
+}
+
+/// A request that has the turn of its transaction, and waits.
+#[derive(Debug)]
+pub(in crate::node) struct Pending {
+    waiting: Arc<Waiting>,
+    shard: Arc<Shard>,
+}
+
+/// The result of an attempt.
+#[derive(Debug)]
+pub(in crate::node) enum Progress {
+    Granted(FencingToken),
+    Waits(Pending),
+    /// Another request has the turn.
+    Behind,
+    /// Its grant was over before its task has seen it. Nothing was done under it.
+    Again,
+}
+
+type Attempt = Result<Progress, AcquireError>;
+
+impl Pending {
+    pub(in crate::node) fn waiter(&self) -> &Arc<Waiter> {
+        &self.waiting.waiter
+    }
+}
+
+impl Asked {
+    #[inline]
+    fn name(&self) -> Option<&[u8]> {
+        match &self.target {
+            Target::Named(name) => Some(name),
+            Target::Nameless | Target::InSpace(_) => None,
+        }
+    }
+}
+
+impl Address<'_> {
+    /// Asks for a lock. If it is not its turn, the `waker` is woken when it may be.
+    #[inline]
+    pub(in crate::node) fn ask(
+        self,
+        asked: &Asked,
+        may_wait: bool,
+        waker: Option<&Waker>,
+    ) -> Attempt {
+        let engine = self.engine;
+        // Before the holder is made, which would keep that TTL.
+        let bad = |bad: BadTtl| self.plain(asked.key).refused(Some(bad));
+        engine
+            .time
+            .deadline_of(engine.time.now(), self.ttl)
+            .map_err(bad)?;
+        if engine.is_closed() {
+            return Err(AcquireError::Closed);
+        }
+        let attempt =
+            (self.holders).call(engine, self.id, self.ttl, |call| call.ask(asked, may_wait));
+        match (attempt, waker) {
+            (Ok(Progress::Behind), Some(waker)) => self.await_turn(waker.clone()),
+            (attempt, _) => attempt,
+        }
+    }
+
+    fn plain(self, key: Key) -> PlainRequest {
+        PlainRequest {
+            key,
+            owner: self.id.owner().0,
+            ttl: self.ttl,
+            at_least: 0,
+        }
+    }
+
+    #[cold]
+    fn await_turn(self, waker: Waker) -> Attempt {
+        // A waker that is not needed is dropped outside of the call.
+        let mut waker = Some(waker);
+        self.holders.call(self.engine, self.id, self.ttl, |call| {
+            if let Some(next) = &mut call.holder.turn {
+                next.extend(waker.take());
+            }
+        });
+        Ok(waker.map_or(Progress::Behind, |_| Progress::Again))
+    }
+
+    /// Takes the answer of a request that has waited, or gives it up if it `is_cancelled`.
+    pub(in crate::node) fn finish(self, pending: &Pending, is_cancelled: bool) -> Attempt {
+        self.holders.call(self.engine, self.id, self.ttl, |call| {
+            wake_all(call.holder.turn.take().unwrap_or_default());
+            call.finish_request(pending, is_cancelled)
+        })
+    }
+}
+
+impl Call<'_> {
+    /// Fails unless the transaction may be granted a lock at that step.
+    #[inline]
+    fn check_request(&self, step: u64) -> Result<(), AcquireError> {
+        self.check_not_aborted()?;
+        if self.has_committed() || self.holder.core.state.lock().undone.contains(step) {
+            return Err(AcquireError::Aborted { by: None });
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn ask(&mut self, asked: &Asked, may_wait: bool) -> Attempt {
+        self.check_request(asked.step)?;
+        if self.holder.turn.is_some() {
+            return Ok(Progress::Behind);
+        }
+        if asked.age.is_some() || asked.max_hold.is_some() {
+            self.take_options(asked);
+        }
+        let is_new_in_space = matches!(asked.target, Target::InSpace(_)) && !self.holder.has_ranges;
+        let _ranges = is_new_in_space.then(|| self.holders.hold_cuts());
+        self.holder.has_ranges |= is_new_in_space;
+        loop {
+            let shard = self.shard_for(asked)?;
+            let mut book = shard.lock();
+            match book.state {
+                State::Serving => {}
+                State::Replaced(_) => continue,
+                _ => return Err(self.refusal(asked)),
+            }
+            let token = match self.ask_fast(&shard, &mut book, asked) {
+                Some(token) => token,
+                None if !self.holder.is_published => {
+                    drop(book);
+                    self.publish();
+                    continue;
+                }
+                None => match self.ask_slow(&shard, &mut book, asked, may_wait) {
+                    Ok(Progress::Granted(token)) => token.get(),
+                    other => {
+                        drop(book);
+                        return other.map_err(|error| self.explain_refusal(error, asked.step));
+                    }
+                },
+            };
+            drop(book);
+            return self.answer(asked.key, token, asked.step);
+        }
+    }
+
+    /// The first request with an age or an automatic renewal sets it.
+    fn take_options(&mut self, asked: &Asked) {
+        let core = Arc::clone(&self.holder.core);
+        let mut state = core.state.lock();
+        let max_hold = asked.max_hold.filter(|_| state.renew_until == 0);
+        if max_hold.is_none() && (asked.age.is_none() || state.age.is_some()) {
+            return;
+        }
+        state.age = state.age.or(asked.age);
+        drop(state);
+        if max_hold.is_some() || self.engine.detector.prevents() {
+            self.publish();
+        }
+        if let Some(max_hold) = max_hold {
+            self.engine.transactions().renew_for(&core, max_hold);
+        }
+        self.each_record(None, |call, _, book| book.note_changed(call.id));
+    }
+
+    #[inline]
+    fn with_position<R>(&self, asked: &Asked, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        if let Target::InSpace(place) = &asked.target {
+            let spaces = self.engine.spaces();
+            return Some(f(&spaces.position_of(&place.space, &place.interval)));
+        }
+        self.engine.node()?.routes.at(asked.key, asked.name(), f)
+    }
+
+    #[inline]
+    fn shard_for(&self, asked: &Asked) -> Result<Arc<Shard>, AcquireError> {
+        let shard = self.with_position(asked, |position| self.holders.shard_at(position));
+        shard.flatten().ok_or_else(|| self.refusal(asked))
+    }
+
+    #[cold]
+    fn refusal(&self, asked: &Asked) -> AcquireError {
+        let shards = self.engine.shards();
+        let refusal = match &asked.target {
+            Target::InSpace(place) => match place.check(self.engine, asked.mode) {
+                Ok(()) => None,
+                Err(error) => return error,
+            },
+            _ => {
+                let given = asked.name().map_or(Given::Pinned, Given::Bytes);
+                let _pin = shards.pin_given(asked.key, given);
+                shards.check_grant(asked.key).err()
+            }
+        };
+        let at = |position: &[u8]| shards.refusal_at(position).into();
+        let refusal = refusal.or_else(|| self.with_position(asked, at));
+        refusal.unwrap_or(AcquireError::Unroutable)
+    }
+
+    /// Grants a new lock on a key, if the table can by itself.
+    #[inline]
+    fn ask_fast(&mut self, shard: &Arc<Shard>, book: &mut Book, asked: &Asked) -> Option<u64> {
+        let (engine, key, mode) = (self.engine, asked.key, asked.mode);
+        let record = self.record_in(shard, book);
+        let names_token = asked.upgrades.is_some() || asked.succeeds.is_some();
+        let is_special = self.is_prepared || names_token || !table_can_hold(mode);
+        if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
+            return None;
+        }
+        let plain = PlainRequest {
+            key,
+            owner: record.core.owner,
+            ttl: record.core.ttl,
+            at_least: 0,
+        };
+        let given = asked.name().map_or(Given::Pinned, Given::Bytes);
+        let grant = || engine.queues().grant_plain(&plain, mode, given).ok();
+        let granted = match shard.journal {
+            Some(_) => engine.recording(key, grant)?,
+            None => grant()?,
+        };
+        if self.holder.is_published {
+            book.enter(self.id, key, &granted, (asked.step, mode), None);
+        } else {
+            record.insert(Lock::new(key, &granted, smallvec![(asked.step, mode)]));
+            if matches!(mode, Mode::Permit { .. }) {
+                record.core.state.lock().has_permit = true;
+            }
+            book.note(self.id, key);
+        }
+        if let Some(name) = asked.name().filter(|_| shard.journal.is_some())
+            && engine
+                .shards()
+                .routes()
+                .is_some_and(|routes| routes.needs_name(key))
+            && let Some(lock) = book.records.get_mut(&self.id)?.get_mut(key)
+        {
+            lock.name = Some(name.into());
+        }
+        Some(granted.token)
+    }
+
+    /// The key of the lock. A range gets another one if the transaction has other bounds under the
+    /// same hash, or has a range there that has left in part.
+    fn key_for(&self, asked: &Asked) -> Result<Key, AcquireError> {
+        let (spaces, core, mut key) = (self.engine.spaces(), &self.holder.core, asked.key);
+        let Target::InSpace(place) = &asked.target else {
+            let is_in_space = core.token_of(key).is_some() && spaces.of(key).is_some();
+            return (!is_in_space)
+                .then_some(key)
+                .ok_or(AcquireError::NotInSpace);
+        };
+        place.check(self.engine, asked.mode)?;
+        while let Some(token) = core.token_of(key)
+            && !spaces.has_bounds(&place.space, (key, token), &place.interval)
+        {
+            key = key.next_range();
+        }
+        Ok(key)
+    }
+
+    /// A repeat, an upgrade, a range, or a key that is in use.
+    fn ask_slow(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &mut Book,
+        asked: &Asked,
+        may_wait: bool,
+    ) -> Attempt {
+        let (engine, step) = (self.engine, (asked.step, asked.mode));
+        // A range that a split has divided is found by the key of its bounds.
+        let is_repeat = book.records[&self.id].has_step(asked.key, step);
+        let key = if is_repeat {
+            asked.key
+        } else {
+            self.key_for(asked)?
+        };
+        let record = self.record_in(shard, book);
+        if let Some(token) = asked
+            .upgrades
+            .filter(|&token| record.find((key, token)).is_none())
+        {
+            return Err(self.missing((key, token)).into());
+        }
+        let mut request = Request::in_mode(self.plain(key), asked.mode);
+        if let Some(lock) = record.get(key) {
+            let token = lock.token;
+            let until = self.check(lock).map_err(|error| match error {
+                TransactionError::Moved { .. } => self.refusal(asked),
+                other => other.into(),
+            })?;
+            if asked.succeeds.is_some() && !is_repeat {
+                return Err(AcquireError::Held {
+                    owner: self.id.owner(),
+                    token: FencingToken::granted(token),
+                    remaining: engine.time.until(until, self.now),
+                });
+            }
+            let held = engine
+                .transactions()
+                .mode_of(key, token)
+                .unwrap_or_default();
+            // A range gets a token above those of the transaction's other locks there.
+            let is_newest =
+                !matches!(asked.target, Target::InSpace(_)) || record.has_step(key, step);
+            // A record of release 0.2.0 may have the step of an upgrade that was still waiting.
+            if is_newest && held.covers(asked.mode) {
+                self.add_step(book, key, step, held);
+                return Ok(Progress::Granted(FencingToken::granted(token)));
+            }
+            (request.upgrade, request.entry) = (Some(token), FIRST_ENTRY);
+            request.mode = held.join(asked.mode);
+        }
+        if self.is_prepared {
+            return Err(AcquireError::Prepared);
+        }
+        let held = request
+            .upgrade
+            .and_then(|token| engine.transactions().mode_of(key, token));
+        let entered = self.enter(request, asked, may_wait)?;
+        if let Some(held) = held {
+            self.keep_guarded_mode(book, key, held);
+        }
+        let span = self.span_of(asked).unwrap_or_else(|| shard.span.clone());
+        match entered {
+            Entered::Granted(granted) => {
+                let extent = matches!(asked.target, Target::InSpace(_)).then_some(&span);
+                book.enter(self.id, key, &granted, step, extent);
+                Ok(Progress::Granted(FencingToken::granted(granted.token)))
+            }
+            Entered::Waiting(waiter) => {
+                let waiting = Arc::new(Waiting { waiter, step, span });
+                self.record_in(shard, book)
+                    .set_waiting(Some(Arc::clone(&waiting)));
+                book.waiting.insert((key, self.id));
+                self.holder.turn = Some(vec![]);
+                let shard = Arc::clone(shard);
+                Ok(Progress::Waits(Pending { waiting, shard }))
+            }
+        }
+    }
+
+    fn plain(&self, key: Key) -> PlainRequest {
+        PlainRequest {
+            key,
+            owner: self.holder.core.owner,
+            ttl: self.holder.core.ttl,
+            at_least: 0,
+        }
+    }
+
+    /// The smallest span that has the lock.
+    fn span_of(&self, asked: &Asked) -> Option<Span> {
+        match &asked.target {
+            Target::InSpace(place) => self
+                .engine
+                .spaces()
+                .extent_of(&place.space, &place.interval),
+            _ => self.with_position(asked, |position| self.holders.routing.span_at(position)),
+        }
+    }
+
+    /// Lets a lock that is held in that mode answer a further step.
+    fn add_step(&self, book: &mut Book, key: Key, step: (u64, Mode), held: Mode) {
+        self.keep_guarded_mode(book, key, held);
+        let record = book.records.get_mut(&self.id);
+        if record.is_some_and(|record| record.add_step(key, step)) {
+            book.note(self.id, key);
+        }
+    }
+
+    /// A guard has taken its locks before all steps.
+    fn keep_guarded_mode(&self, book: &mut Book, key: Key, held: Mode) {
+        if let Some(record) = book.records.get_mut(&self.id)
+            && record.get(key).is_some_and(|lock| lock.steps.is_empty())
+        {
+            record.add_step(key, (0, held));
+        }
+    }
+
+    /// Asks the queue of the key, or the space.
+    fn enter(
+        &self,
+        mut request: Request,
+        asked: &Asked,
+        may_wait: bool,
+    ) -> Result<Entered, AcquireError> {
+        let (core, key) = (&self.holder.core, request.plain.key);
+        let place = match &asked.target {
+            Target::InSpace(place) => Some(&**place),
+            _ => None,
+        };
+        let mut state = core.state.lock();
+        state.upgrading = request.upgrade.map(|_| key);
+        let (given, locks) = (state.age, state.locks.len());
+        let own = state.locks.iter().map(|(&key, &token)| (key, token));
+        let own: Option<Vec<_>> = (place.is_some() && locks <= FEW_LOCKS).then(|| own.collect());
+        drop(state);
+        if locks > 0 {
+            request.waits = WaitPolicy::ForNoSlot;
+        }
+        if place.is_none() {
+            let given = asked.name().map_or(Given::Pinned, Given::Bytes);
+            request.name = self.engine.shards().pin_given(key, given);
+        }
+        if let Some(token) = asked.succeeds {
+            return Ok(Entered::Granted(
+                self.engine.queues().succeed(token, &request)?,
+            ));
+        }
+        request.work = Some(Work {
+            core: Some(Arc::clone(core)),
+            age: Age {
+                given,
+                ..Age::default()
+            },
+            locks,
+            position: None,
+            is_in_space: place.is_some(),
+        });
+        let own = own.as_ref().map(|own| own.iter().copied());
+        let entered = enter_request(self.engine, request, place, own.as_ref(), may_wait);
+        entered.inspect_err(|_| core.state.lock().upgrading = None)
+    }
+
+    /// A wound or an end may be the cause of any refusal.
+    fn explain_refusal(&mut self, error: AcquireError, step: u64) -> AcquireError {
+        self.take_any_abort();
+        self.check_request(step).err().unwrap_or(error)
+    }
+
+    /// Applies wait-die or wound-wait to the waiters of a new lock, which may wound this one.
+    #[inline]
+    fn answer(&mut self, key: Key, token: u64, step: u64) -> Attempt {
+        if self.holder.is_published {
+            let core = &self.holder.core;
+            if let Some(rank) = core.rank() {
+                self.engine
+                    .waits()
+                    .prevent_waits_for(core, rank, (key, token));
+            }
+            self.take_any_abort();
+            self.check_request(step)?;
+        }
+        Ok(Progress::Granted(FencingToken::granted(token)))
+    }
+
+    fn finish_request(&mut self, pending: &Pending, is_cancelled: bool) -> Attempt {
+        let (waiting, waiter) = (&pending.waiting, pending.waiter());
+        if is_cancelled && !self.engine.is_closed() {
+            self.engine.waits().leave(waiter, None);
+        }
+        let granted = waiter.untaken().map(|granted| granted.token);
+        let (id, key, mut answer) = (self.id, waiter.key(), None);
+        pending.shard.visit(|shard, book| {
+            let own = book.records.get(&id).and_then(|record| record.waiting());
+            if own.is_some_and(|own| Arc::ptr_eq(own, waiting)) {
+                book.stop_waiting(id, waiting);
+            }
+            let record = book.records.get(&id).filter(|_| book.is_serving());
+            let lock = record.and_then(|record| record.get(key));
+            let Some(lock) = lock.filter(|lock| Some(lock.token) == granted) else {
+                return;
+            };
+            let checked = self.check(lock).map(|_| lock.token);
+            let is_over = matches!(checked, Err(TransactionError::Lost { .. }));
+            // No caller has its token. An upgrade stays.
+            if (is_cancelled || is_over) && waiter.request.upgrade.is_none() {
+                let _ = self.give_up(shard, book, key);
+                answer = Some(Ok(None));
+            } else if answer.is_none() {
+                answer = Some(checked.map(Some));
+            }
+        });
+        // The record has it now, or has given it up.
+        let refusal = waiter.take().and_then(Result::err);
+        let error = match (answer, refusal) {
+            (Some(Ok(Some(token))), _) => return self.answer(key, token, waiting.step.0),
+            (Some(Ok(None)), _) => return Ok(Progress::Again),
+            (Some(Err(error)), _) if !matches!(error, TransactionError::Moved { .. }) => {
+                error.into()
+            }
+            (_, Some(refusal)) => refusal,
+            // The shard has left with the grant, and the repeat of this request finds it there.
+            _ => self.engine.shards().refusal_at(waiting.span.start()).into(),
+        };
+        Err(self.explain_refusal(error, waiting.step.0))
+    }
+}

@@ -1,0 +1,164 @@
+//! A map from spans that do not overlap.
+
+use std::collections::VecDeque;
+
+use super::Span;
+use crate::sync::shrink::shrinks;
+
+/// In the order of the spans. A search takes logarithmic time. An insertion or a removal moves the
+/// entries up to the nearer end, 32 bytes each.
+#[derive(Debug)]
+pub(crate) struct SpanMap<T>(VecDeque<Entry<T>>);
+
+#[derive(Debug)]
+struct Entry<T> {
+    /// The [`abbreviation`] of the span's start.
+    start: u128,
+    pair: Box<(Span, T)>,
+}
+
+/// The first 16 bytes of a position, which decide most comparisons without a call.
+#[inline]
+fn abbreviation(position: &[u8]) -> u128 {
+    if let Some(first) = position.first_chunk() {
+        return u128::from_be_bytes(*first);
+    }
+    if let Ok(slot) = position.try_into() {
+        return u128::from(u32::from_be_bytes(slot)) << 96;
+    }
+    let mut padded = [0; 16];
+    padded[..position.len()].copy_from_slice(position);
+    u128::from_be_bytes(padded)
+}
+
+impl<T> Default for SpanMap<T> {
+    fn default() -> Self {
+        Self(VecDeque::new())
+    }
+}
+
+impl<T> SpanMap<T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(Span, T)> {
+        self.0.iter().map(|entry| &*entry.pair)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut().map(|entry| &mut entry.pair.1)
+    }
+
+    /// The number of spans that start at that position or before it.
+    #[inline]
+    fn rank(&self, position: &[u8]) -> usize {
+        let own = abbreviation(position);
+        let rank = self.0.partition_point(|entry| entry.start <= own);
+        let is_passed = |entry: &Entry<T>| entry.start < own || entry.pair.0.start() <= position;
+        if rank == 0 || is_passed(&self.0[rank - 1]) {
+            return rank;
+        }
+        self.0
+            .partition_point(|entry| entry.start <= own && is_passed(entry))
+    }
+
+    #[inline]
+    fn index_at(&self, position: &[u8]) -> Option<usize> {
+        let at = self.rank(position).checked_sub(1)?;
+        let end = self.0[at].pair.0.end();
+        (end.is_empty() || position < end).then_some(at)
+    }
+
+    fn index_of(&self, span: &Span) -> Option<usize> {
+        let at = self.rank(span.start()).checked_sub(1)?;
+        (self.0[at].pair.0 == *span).then_some(at)
+    }
+
+    /// The entry with that position in its span.
+    #[inline]
+    pub(crate) fn find(&self, position: &[u8]) -> Option<&(Span, T)> {
+        Some(&self.0[self.index_at(position)?].pair)
+    }
+
+    pub(crate) fn find_mut(&mut self, position: &[u8]) -> Option<(&Span, &mut T)> {
+        let at = self.index_at(position)?;
+        let (span, value) = &mut *self.0[at].pair;
+        Some((span, value))
+    }
+
+    /// The value of exactly that span.
+    pub(crate) fn get(&self, span: &Span) -> Option<&T> {
+        Some(&self.0[self.index_of(span)?].pair.1)
+    }
+
+    pub(crate) fn get_mut(&mut self, span: &Span) -> Option<&mut T> {
+        let at = self.index_of(span)?;
+        Some(&mut self.0[at].pair.1)
+    }
+
+    /// In the order of their spans.
+    pub(crate) fn overlapping<'m>(&'m self, span: &'m Span) -> impl Iterator<Item = &'m (Span, T)> {
+        let rank = self.rank(span.start());
+        let first = rank.checked_sub(1).map(|at| &*self.0[at].pair);
+        let first = first.filter(|(own, _)| own.has(span.start()));
+        let later = self.0.range(rank..).map(|entry| &*entry.pair);
+        let later = later.take_while(|(own, _)| span.has(own.start()));
+        first.into_iter().chain(later)
+    }
+
+    /// Whether its spans together have all of this one.
+    pub(crate) fn covers(&self, span: &Span) -> bool {
+        let own = self.overlapping(span).map(|(own, _)| own);
+        span.without_all(own).is_empty()
+    }
+
+    pub(crate) fn spans_in(&self, span: &Span) -> Vec<Span> {
+        let overlapping = self.overlapping(span);
+        overlapping.map(|(other, _)| other.clone()).collect()
+    }
+
+    /// Changes the value of each entry that overlaps the span.
+    pub(crate) fn change_in(&mut self, span: &Span, change: impl Fn(&mut T)) {
+        for own in self.spans_in(span) {
+            self.get_mut(&own).into_iter().for_each(&change);
+        }
+    }
+
+    /// Adds an entry that overlaps no other.
+    pub(crate) fn insert(&mut self, span: Span, value: T) {
+        debug_assert!(self.overlapping(&span).next().is_none());
+        let at = self.rank(span.start());
+        let entry = Entry {
+            start: abbreviation(span.start()),
+            pair: Box::new((span, value)),
+        };
+        self.0.insert(at, entry);
+    }
+
+    /// Removes the entries that overlap the span, each as a whole.
+    pub(crate) fn remove(&mut self, span: &Span) -> Vec<(Span, T)> {
+        let count = self.overlapping(span).count();
+        let first = self.index_at(span.start());
+        let first = first.unwrap_or_else(|| self.rank(span.start()));
+        let removed = self.0.drain(first..first + count);
+        let removed = removed.map(|entry| *entry.pair).collect();
+        if let Some(capacity) = shrinks(self.0.len(), self.0.capacity()) {
+            self.0.shrink_to(capacity);
+        }
+        removed
+    }
+
+    /// Removes the parts of entries that lie within the span. `part` makes the value of a part of
+    /// an entry.
+    pub(crate) fn take(&mut self, span: &Span, part: impl Fn(&T, &Span) -> T) -> Vec<(Span, T)> {
+        let mut taken = self.remove(span);
+        for (own, value) in &mut taken {
+            for rest in own.without(span) {
+                let value = part(value, &rest);
+                self.insert(rest, value);
+            }
+            if let Some(within) = own.within(span).filter(|within| within != own) {
+                *value = part(value, &within);
+                *own = within;
+            }
+        }
+        taken
+    }
+}
