@@ -1,5 +1,6 @@
 //! The content of an export: the locks of a shard that moves, and the records of their holders.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,8 @@ pub(crate) struct Holders {
     pub(crate) receipts: Vec<(Receipt, Duration)>,
     /// Only at a takeover, with times from now. An export has them among its transactions.
     pub(crate) ends: Ends,
+    /// Only at a takeover: the smallest spans that had the locks that are lost.
+    pub(crate) homes: BTreeMap<LockName, Span>,
 }
 
 /// A session with an id, in an export.

@@ -299,6 +299,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                     sessions.into_values(),
                 ),
                 ends: Ends::default(),
+                homes: BTreeMap::new(),
                 entries,
                 receipts: engine.forward().export_receipts(span),
             },

@@ -35,6 +35,7 @@
 //! - format 3: receipts of forwarded releases, sorted: list of: position as a string, the caller's
 //!   node and the number of its call (two `u64`), remaining
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -375,6 +376,7 @@ impl Reader<'_> {
     fn holders(&mut self) -> Option<Holders> {
         Some(Holders {
             ends: Ends::default(),
+            homes: BTreeMap::new(),
             labels: self.list(Self::name)?,
             transactions: self.list(Self::transaction)?,
             sessions: self.list(|reader| {

@@ -66,6 +66,9 @@ pub(crate) struct Book {
     pub(crate) is_by_id: bool,
     /// The tick at which its coordinator has closed it, if it had expired before.
     pub(crate) closed_late: Option<u64>,
+    /// The TTL that its coordinator has named, if that is longer than its own. One that has arrived
+    /// after its expiry has only the time for which it is remembered.
+    pub(crate) asked_ttl: Duration,
     /// The spans that shards had when it got a record there, or when their journals read a lease
     /// of it (`engine/journal/notes.rs`).
     pub(crate) spans: BTreeSet<Span>,

@@ -119,7 +119,9 @@ impl<'e, L: Layout> Search<'e, L> {
     pub(super) fn find_knot(mut self) -> Option<Vec<Arc<Waiter>>> {
         let (start, time) = (&self.steps[0].waiter, &self.waits.engine.time);
         let lasts = time.part(time.tick_of(start.since), start.request.plain.ttl, 3);
-        self.joins_guards = time.tick_of(time.now()) >= lasts;
+        // Ages rule out such a cycle.
+        let is_prevented = self.waits.engine.detector.prevents();
+        self.joins_guards = !is_prevented && time.tick_of(time.now()) >= lasts;
         let first = start.number();
         self.seen.insert(first);
         // By the number of a waiter: the waiters that exclude it, and those that each permit leads

@@ -120,6 +120,9 @@ pub(crate) struct Listing {
     pub(crate) steps: Steps,
     /// Its tokens from before upgrades, in their order.
     pub(crate) earlier: Vec<u64>,
+    /// The smallest span that had the lock, if it is lost. Its key may not say that, and a split has
+    /// to give the loss to the right half.
+    pub(crate) home: Option<Box<Span>>,
 }
 
 /// The changes of one holder in one shard.

@@ -11,10 +11,11 @@ use super::delta::{Header, Holder, HolderChange, Listing, Section, Start, Versio
 use super::listed::Listed;
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
+use crate::engine::spaces::span_of;
 use crate::engine::ticks::nanos;
 use crate::engine::{End, Ends};
 use crate::queue::LockName;
-use crate::routing::{Router, Span};
+use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
 use crate::types::Key;
 
@@ -79,6 +80,14 @@ pub(super) fn range_within(
         parts: parts.iter().map(Bounds::of).collect(),
         ..range.clone()
     })
+}
+
+/// The span of the shards that may have a piece of a lock in a space.
+fn extent_of(range: &SavedRange, routing: Routing) -> Span {
+    match routing {
+        Routing::Ranges => span_of(&range.bounds.interval()),
+        slots => slots.slot(range.space).into(),
+    }
 }
 
 /// Adds the part of the same lock that a neighboring shard has. Its holder was promised the
@@ -150,19 +159,20 @@ impl Image {
     }
 
     /// Applies the content of a section, which may have keys of other shards.
-    pub(super) fn apply(&mut self, section: Section) {
+    pub(super) fn apply(&mut self, section: Section, routing: Routing) {
+        let (mut freed, mut ended) = (vec![], vec![]);
         for (key, row) in section.rows {
-            if row.is_free() {
-                self.rows.remove(&key);
-            } else {
+            if !row.is_free() {
                 self.rows.insert(key, row);
+            } else if let Some(old) = self.rows.remove(&key).filter(|old| old.name().is_some()) {
+                freed.push((key, old));
             }
         }
         for (lock, range) in section.ranges {
             match range {
-                Some(range) => self.ranges.insert(lock, range),
-                None => self.ranges.remove(&lock),
-            };
+                Some(range) => _ = self.ranges.insert(lock, range),
+                None => ended.extend(self.ranges.remove(&lock)),
+            }
         }
         for change in section.holders {
             self.change_holder(change);
@@ -170,8 +180,45 @@ impl Image {
         for (until, end) in section.ends {
             self.end(until, end);
         }
+        for (key, row) in freed.iter().filter(|_| routing == Routing::Ranges) {
+            self.keep_home(*key, || routing.span_at(row.name().unwrap_or_default()));
+        }
+        for range in ended {
+            self.keep_home(range.name().0, || extent_of(&range, routing));
+        }
         self.version = section.version;
         self.purge(section.time);
+    }
+
+    /// Notes the position of a key that is free now, for the records that still list it.
+    fn keep_home(&mut self, key: Key, home: impl Fn() -> Span) {
+        for holder in self.listed.holders_of(key) {
+            let record = self.records.get_mut(&holder).into_iter();
+            let locks =
+                record.flat_map(|record| record.locks.range_mut((key, 0)..=(key, u64::MAX)));
+            for (_, listing) in locks {
+                listing.home = Some(Box::new(home()));
+            }
+        }
+    }
+
+    /// The smallest span that has or had a listed lock, if that is known.
+    pub(super) fn home_of(
+        &self,
+        (lock @ &(key, _), listing): (&LockName, &Listing),
+        routes: Router<'_>,
+    ) -> Option<Span> {
+        if let Some(range) = self.ranges.get(lock) {
+            return Some(extent_of(range, routes.routing));
+        }
+        let name = self.row(key).name();
+        let is_routed = name.is_some() || !routes.needs_name(key) && key.space_of_lock().is_none();
+        let of_key = || {
+            routes
+                .at(key, name, |at| routes.routing.span_at(at))
+                .filter(|_| is_routed)
+        };
+        listing.home.as_deref().cloned().or_else(of_key)
     }
 
     fn change_holder(&mut self, change: HolderChange) {
@@ -327,10 +374,14 @@ impl Image {
         for (&holder, record) in &self.records {
             let mut record = record.clone();
             let had_locks = !record.locks.is_empty();
-            // Each part has to know of a lock that is lost.
             record
                 .locks
-                .retain(|&lock, _| part.deadline(lock).is_some() || self.deadline(lock).is_none());
+                .retain(|lock, listing| match self.deadline(*lock) {
+                    Some(_) => part.deadline(*lock).is_some(),
+                    // Each part has to know of a loss that may be its own.
+                    None => (self.home_of((lock, listing), routes))
+                        .is_none_or(|home| span.has(home.start()) || home.overlaps(span)),
+                });
             if !(had_locks && record.locks.is_empty() && record.released.is_empty()) {
                 part.add_record(holder, record);
             }

@@ -216,7 +216,7 @@ impl State {
             && image.version == previous
         {
             image.offset = offset;
-            image.apply(section);
+            image.apply(section, routes.routing);
             return Outcome::Applied;
         }
         let parts = self.bases(&span);
@@ -230,7 +230,7 @@ impl State {
         for part in parts.iter().filter(|part| part.version == previous) {
             for (own, mut image) in self.take(&part.span, routes) {
                 image.offset = offset;
-                image.apply(section.clone());
+                image.apply(section.clone(), routes.routing);
                 self.put(own.clone(), image.within(&own, routes));
                 outcome = Outcome::Applied;
             }
@@ -311,7 +311,7 @@ impl State {
         }
         let span = section.span.clone();
         image.offset = offset;
-        image.apply(section);
+        image.apply(section, routes.routing);
         self.put(span, image);
         Outcome::Applied
     }
@@ -326,7 +326,7 @@ impl State {
         }
         let mut image = Image::default();
         image.offset = offset;
-        image.apply(section);
+        image.apply(section, routes.routing);
         for part in outdated {
             self.take(&part, routes);
             if part == span {

@@ -97,6 +97,8 @@ impl<L: Layout> ShardCut<'_, L> {
         let row = match likely.and_then(alone) {
             Some(row) => row,
             None if is_free() == Some(true) => Row::Free,
+            // A record may have a lost lock whose position is forgotten.
+            None if is_foreign() => return,
             None => {
                 let (journals, image) = (self.journals, self.image);
                 *self.size += journals.read_key_into(self.reading, image, self.pins, key, vec![]);

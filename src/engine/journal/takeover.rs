@@ -18,7 +18,7 @@ use crate::engine::session::EXPIRED;
 use crate::engine::ticks::nanos;
 use crate::engine::{Exported, Holders, SavedSession, SavedTransaction};
 use crate::queue::LockName;
-use crate::routing::{ShardError, Span};
+use crate::routing::{Router, ShardError, Span};
 use crate::table::Layout;
 use crate::types::{HolderId, Key};
 
@@ -129,7 +129,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             self.pin_row(&mut pins, key, row);
             parts.add_row(key, row.to_full(key), needs_name);
         }
-        parts.add_ranges_and_holders(image);
+        parts.add_ranges_and_holders(image, routes);
         let (over, over_ranges) = (
             std::mem::take(&mut parts.over),
             std::mem::take(&mut parts.over_ranges),
@@ -251,7 +251,7 @@ impl Parts {
         entry
     }
 
-    fn add_ranges_and_holders(&mut self, image: &Image) {
+    fn add_ranges_and_holders(&mut self, image: &Image, routes: Router<'_>) {
         for (&lock, range) in &image.ranges {
             match self.left(range.remaining) {
                 Some(remaining) => self.ranges.push(SavedRange {
@@ -278,6 +278,10 @@ impl Parts {
                 |lock: &LockName| image.deadline(*lock).is_some_and(|deadline| deadline > now);
             if !kept_for.is_zero() {
                 self.add_holder(holder.id, record, kept_for, is_live);
+                let lost = record.locks.iter().filter(|(lock, _)| !is_live(lock));
+                let homes =
+                    lost.filter_map(|listed| Some((*listed.0, image.home_of(listed, routes)?)));
+                self.holders.homes.extend(homes);
             }
         }
     }

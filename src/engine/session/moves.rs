@@ -103,6 +103,9 @@ impl<L: Layout> SessionHandler<'_, L> {
             core.is_over(tick) && !core.is_closed_by_id() && !self.is_served(core)
         };
         if let Some(core) = known.as_ref().filter(|core| !is_stale(core)) {
+            if core.ttl < ttl {
+                core.book.lock().asked_ttl = ttl;
+            }
             return Ok(Arc::clone(core));
         }
         let new = self.open(id.owner(), ttl, false)?;
@@ -197,10 +200,12 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// An id is remembered for a TTL after the last deadline of its session, and after its close.
     pub(in crate::engine) fn remembered_until(self, core: &SessionCore) -> u64 {
-        let closed = core.book.lock().closed_late.unwrap_or(0);
-        self.engine
-            .time
-            .after(core.deadline().max(closed), core.ttl)
+        let book = core.book.lock();
+        let (closed, ttl) = (book.closed_late, book.asked_ttl);
+        drop(book);
+        let time = &self.engine.time;
+        let after_close = closed.map_or(0, |tick| time.after(tick, ttl.max(core.ttl)));
+        time.after(core.deadline(), core.ttl).max(after_close)
     }
 
     fn forget_when_over(self, id: HolderId, core: Arc<SessionCore>) {

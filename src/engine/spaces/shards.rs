@@ -42,7 +42,7 @@ pub(super) fn positions_of(span: &Span) -> Interval {
     }
 }
 
-pub(super) fn span_of(interval: &Interval) -> Span {
+pub(in crate::engine) fn span_of(interval: &Interval) -> Span {
     let bytes = |point: &Point| point.to_vec().unwrap_or_default();
     Span::keys(bytes(&interval.start), bytes(&interval.end))
 }

@@ -58,6 +58,13 @@ pub(super) struct Book {
     pub(super) notes: Option<Box<Notes>>,
 }
 
+/// What tells the position of a new lock.
+pub(super) enum Place<'s> {
+    /// Its name, if it needs one to be routed.
+    Key(Option<Arc<[u8]>>),
+    InSpace(&'s Span),
+}
+
 /// The changes that the journal has yet to read (`cut.rs`).
 #[derive(Debug)]
 pub(super) struct Notes {
@@ -218,7 +225,7 @@ impl Book {
         key: Key,
         granted: &Acquired,
         step: (u64, Mode),
-        extent: Option<&Span>,
+        place: Place<'_>,
     ) {
         let Some(record) = self.records.get_mut(&id) else {
             return debug_assert!(false, "a request makes its record first");
@@ -232,8 +239,9 @@ impl Book {
             }
             None => {
                 let mut lock = Lock::new(key, granted, smallvec![]);
-                if let Some(extent) = extent {
-                    lock.rare().extent = Some(extent.clone());
+                match place {
+                    Place::Key(name) => lock.name = name,
+                    Place::InSpace(extent) => lock.rare().extent = Some(extent.clone()),
                 }
                 record.insert(lock);
             }
@@ -272,8 +280,12 @@ impl Book {
         self.waiting.remove(&(waiter.key(), id));
         match waiter.untaken() {
             Some(granted) => {
-                let extent = waiter.request.is_in_space().then_some(&waiting.span);
-                self.enter(id, waiter.key(), &granted, waiting.step, extent);
+                let place = if waiter.request.is_in_space() {
+                    Place::InSpace(&waiting.span)
+                } else {
+                    Place::Key(waiting.name.clone())
+                };
+                self.enter(id, waiter.key(), &granted, waiting.step, place);
             }
             None => record.core.state.lock().upgrading = None,
         }

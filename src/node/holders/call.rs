@@ -300,7 +300,9 @@ impl<'c> Call<'c> {
         shards.retain(|listed| {
             let mut is_needed = false;
             listed.visit(|shard, book| {
-                if span.is_some_and(|span| !span.overlaps(&shard.span)) {
+                // An address in a span that this node serves is stale.
+                let has_left = matches!(book.state, State::Left);
+                if span.is_some_and(|span| has_left || !span.overlaps(&shard.span)) {
                     is_needed = true;
                 } else if book.records.contains_key(&self.id) {
                     book.catch_up(self.id);
@@ -446,6 +448,7 @@ impl<'c> Call<'c> {
         let engine = self.engine;
         if lock.handle.queued_code().is_none()
             && engine.time.is_before(self.now, lock.deadline)
+            && engine.time.vouches_for_all(self.now)
             && engine.is_unchanged(lock.handle, lock.key, lock.token, lock.deadline)
         {
             return Ok(lock.deadline);

@@ -226,6 +226,9 @@ impl Book {
                 let listing = Listing {
                     steps: lock.steps.clone(),
                     earlier: lock.earlier().to_vec(),
+                    home: (cut.has_ends && is_lost(engine, lock))
+                        .then(|| lock.span(engine).map(Box::new))
+                        .flatten(),
                 };
                 change.listed.push((lock.id(), listing));
             }
@@ -262,6 +265,17 @@ impl Book {
             cut.add_change(change);
         }
     }
+}
+
+#[inline]
+fn is_lost(engine: &Engine, lock: &Lock) -> bool {
+    let is_in_table = lock.handle.queued_code().is_none()
+        && engine.is_unchanged(lock.handle, lock.key, lock.token, 0);
+    !is_in_table
+        && engine
+            .transactions()
+            .deadline(lock.key, lock.token)
+            .is_none()
 }
 
 /// Whether the delta has the transaction's lock of a space as its record has it.

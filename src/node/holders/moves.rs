@@ -34,7 +34,7 @@ impl Holders {
             if let Some(core) = transactions.with_guard(saved.id) {
                 guards.push((transactions.return_to_guard(&core, saved), core));
             } else {
-                let locks = self.import(engine, &shard, saved);
+                let locks = self.import(engine, &shard, saved, &arrival.holders.homes);
                 arrived.push((saved, locks));
             }
         }
@@ -80,6 +80,7 @@ impl Holders {
         engine: &Engine,
         shard: &Arc<Shard>,
         saved: &SavedTransaction,
+        homes: &BTreeMap<LockName, Span>,
     ) -> Vec<LockName> {
         let (transactions, id) = (engine.transactions(), saved.id);
         let is_live = |&(key, token): &LockName| transactions.deadline(key, token).is_some();
@@ -119,6 +120,9 @@ impl Holders {
             for (name, steps) in &locks {
                 let mut lock = Lock::adopted(engine, *name, steps.clone());
                 lock.is_shipped = true;
+                if let Some(home) = homes.get(name) {
+                    lock.rare().home = Some(home.clone());
+                }
                 if let Ok(at) = saved.earlier.binary_search_by_key(name, |(own, _)| *own) {
                     lock.rare().earlier.clone_from(&saved.earlier[at].1);
                 }
@@ -147,9 +151,7 @@ impl Holders {
             let mut books: Vec<_> = new.iter().map(|shard| shard.lock()).collect();
             for (_, shard) in &old {
                 let mut book = shard.lock();
-                for lock in book.records.values_mut().flat_map(Record::locks_mut) {
-                    lock.keep_name(engine);
-                }
+
                 for (part, span) in books.iter_mut().zip(spans) {
                     part.absorb(engine, &self.ended, &book, span);
                 }
@@ -199,7 +201,7 @@ impl Holders {
             book.catch_up(id);
             // The next leader has to know it also without a lock, so that it refuses late steps.
             book.note_changed(id);
-            if let Some(record) = book.records.get_mut(&id) {
+            if let Some(record) = book.records.get(&id) {
                 saved.insert(id, save(engine, id, record, now));
             }
         }
@@ -262,7 +264,6 @@ impl Holders {
             for (name, steps) in locks {
                 let mut lock = Lock::adopted(engine, *name, steps.clone());
                 lock.is_shipped = true;
-                lock.keep_name(engine);
                 let _ranges = call.note_range(&lock);
                 // A lock whose position is forgotten is lost. Any shard may have had it.
                 let span = lock.span(engine);
@@ -332,10 +333,7 @@ impl Holders {
     }
 }
 
-fn save(engine: &Engine, id: HolderId, record: &mut Record, now: u64) -> SavedTransaction {
-    for lock in record.locks_mut() {
-        lock.keep_name(engine);
-    }
+fn save(engine: &Engine, id: HolderId, record: &Record, now: u64) -> SavedTransaction {
     let mut locks: Vec<_> = record.locks().iter().collect();
     locks.sort_unstable_by_key(|lock| lock.key);
     let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());

@@ -27,6 +27,7 @@ use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::routing::{NotServed, Routing, ShardState, Span};
 use crate::sync::Arc;
+use crate::table::Wanted;
 use crate::types::HolderId;
 
 /// An end has so many fingerprints at most, unless one record has more. Each export has only the
@@ -237,8 +238,9 @@ impl Call<'_> {
             // A lock that another owner has got by a transfer is not prolonged.
             let keys = record.locks().iter().map(|lock| lock.key);
             let keys: Vec<_> = keys.filter(|_| kept.is_err()).collect();
-            if kept.is_ok() && first != ENDLESS {
-                record.prolonged = record.prolonged.max(first);
+            // Unlike the answer, it is not cut off by a term.
+            if let (Ok(()), Ok(wanted)) = (kept, self.engine.time.renewal(self.now, ttl)) {
+                record.prolonged = record.prolonged.max(wanted.ticks().1);
             }
             for key in keys {
                 book.note(self.id, key);

@@ -27,8 +27,7 @@ pub(super) struct Lock {
     pub(super) deadline: u64,
     /// The identities of the requests that it has answered. A lock of a guard has none.
     pub(super) steps: Steps,
-    /// The bytes of a key that needs them to be routed. Without a journal, they are read from the
-    /// table when its shard splits or leaves.
+    /// The bytes of a key that needs them to be routed. The table drops them with the lease.
     pub(super) name: Option<Arc<[u8]>>,
     /// The journal's image may list it.
     pub(super) is_shipped: bool,
@@ -41,6 +40,8 @@ pub(super) struct RareLock {
     pub(super) earlier: Vec<u64>,
     /// For a lock in a space: the span of the shards that may have a piece of it.
     pub(super) extent: Option<Span>,
+    /// For one that was lost before it arrived: the smallest span that had it.
+    pub(super) home: Option<Span>,
 }
 
 impl Lock {
@@ -68,6 +69,8 @@ impl Lock {
         let mut lock = Self::new(key, &granted, steps);
         if engine.spaces().of(key).is_some() {
             lock.rare().extent = engine.forward().span_of((key, token));
+        } else {
+            lock.name = engine.node().and_then(|node| node.routes.name_of(key));
         }
         lock
     }
@@ -111,18 +114,10 @@ impl Lock {
         !self.steps.is_empty() && self.standing_mode(undone).is_none()
     }
 
-    /// Copies its name from the table, which drops it with the lease.
-    pub(super) fn keep_name(&mut self, engine: &Engine) {
-        if self.name.is_none() && self.extent().is_none() {
-            let node = engine.node();
-            self.name = node.and_then(|node| node.routes.name_of(self.key));
-        }
-    }
-
     /// The smallest span that has all of it. `None` if it is lost, and its position forgotten.
     pub(super) fn span(&self, engine: &Engine) -> Option<Span> {
         let routes = engine.node()?.routes;
-        match self.extent() {
+        match self.extent().or_else(|| self.rare.as_ref()?.home.as_ref()) {
             Some(extent) if extent.is_empty() => Some(routes.routing.span_at(extent.start())),
             Some(extent) => Some(extent.clone()),
             None if self.key.space_of_lock().is_some() && self.deadline == 0 => None,
@@ -140,6 +135,8 @@ pub(super) struct Waiting {
     pub(super) step: (u64, Mode),
     /// The smallest span that has the lock.
     pub(super) span: Span,
+    /// As in a [`Lock`].
+    pub(super) name: Option<Arc<[u8]>>,
 }
 
 /// See the head of `holders.rs`.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 
-use super::book::{Book, Shard, State};
+use super::book::{Book, Place, Shard, State};
 use super::call::Call;
 use super::orders::Address;
 use super::record::{Lock, Waiting};
@@ -273,25 +273,31 @@ impl Call<'_> {
             Some(_) => engine.recording(key, grant)?,
             None => grant()?,
         };
+        let (step, name) = ((asked.step, mode), self.name_of(asked));
         if self.holder.is_published {
-            book.enter(self.id, key, &granted, (asked.step, mode), None);
+            book.enter(self.id, key, &granted, step, Place::Key(name));
         } else {
-            record.insert(Lock::new(key, &granted, smallvec![(asked.step, mode)]));
+            record.insert(Lock {
+                name,
+                ..Lock::new(key, &granted, smallvec![step])
+            });
             if matches!(mode, Mode::Permit { .. }) {
                 record.core.state.lock().has_permit = true;
             }
             book.note(self.id, key);
         }
-        if let Some(name) = asked.name().filter(|_| shard.journal.is_some())
-            && engine
-                .shards()
-                .routes()
-                .is_some_and(|routes| routes.needs_name(key))
-            && let Some(lock) = book.records.get_mut(&self.id)?.get_mut(key)
-        {
-            lock.name = Some(name.into());
-        }
         Some(granted.token)
+    }
+
+    /// The bytes of a key that needs them to be routed.
+    #[inline]
+    fn name_of(&self, asked: &Asked) -> Option<Arc<[u8]>> {
+        let routes = self.engine.shards().routes()?;
+        match asked.name() {
+            _ if !routes.needs_name(asked.key) => None,
+            Some(name) => Some(name.into()),
+            None => routes.name_of(asked.key),
+        }
     }
 
     /// The key of the lock. A range gets another one if the transaction has other bounds under the
@@ -378,12 +384,20 @@ impl Call<'_> {
         let span = self.span_of(asked).unwrap_or_else(|| shard.span.clone());
         match entered {
             Entered::Granted(granted) => {
-                let extent = matches!(asked.target, Target::InSpace(_)).then_some(&span);
-                book.enter(self.id, key, &granted, step, extent);
+                let place = match asked.target {
+                    Target::InSpace(_) => Place::InSpace(&span),
+                    _ => Place::Key(self.name_of(asked)),
+                };
+                book.enter(self.id, key, &granted, step, place);
                 Ok(Progress::Granted(FencingToken::granted(granted.token)))
             }
             Entered::Waiting(waiter) => {
-                let waiting = Arc::new(Waiting { waiter, step, span });
+                let waiting = Arc::new(Waiting {
+                    waiter,
+                    step,
+                    span,
+                    name: self.name_of(asked),
+                });
                 self.record_in(shard, book)
                     .set_waiting(Some(Arc::clone(&waiting)));
                 book.waiting.insert((key, self.id));

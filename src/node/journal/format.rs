@@ -33,7 +33,8 @@
 //!   shared part is 0 and its bytes, or the number of an earlier one of its kind, from 1. A head
 //!   with steps that were rolled back gets no number.
 //! - A new lock of a holder is the number of its row in the section from 1, if that has nothing but
-//!   this lease; or else 0 and the lock.
+//!   this lease; or else 0 and the lock. An option of a span follows its earlier tokens: that of a
+//!   lock that is lost.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -255,6 +256,9 @@ impl Writer {
             out.listed(*lock, rows);
             out.steps(&listing.steps);
             out.list(&listing.earlier, |out, token| out.number(*token));
+            if out.is_compact {
+                out.option(listing.home.as_deref(), Self::span);
+            }
         });
         self.list(&change.released, |out, (lock, rest)| {
             out.put(lock.to_le_bytes());
@@ -458,6 +462,11 @@ impl Reader<'_> {
         Some(Listing {
             steps: self.steps()?,
             earlier: self.list(Self::number)?,
+            home: if self.is_compact {
+                self.option(Self::span)?.map(Box::new)
+            } else {
+                None
+            },
         })
     }
 

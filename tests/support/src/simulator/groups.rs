@@ -164,7 +164,10 @@ impl World {
             .filter(|lock| self.is_live(Some(lock)).is_some())
             .map(|lock| lock.target)
             .collect();
-        let must_confirm = self.reach_of_group(client, &client.targets).must_confirm;
+        // No node may know a session whose records are lost.
+        let may_be_unknown = group.kind == Kind::Session && group.may_be_over;
+        let must_confirm =
+            !may_be_unknown && self.reach_of_group(client, &client.targets).must_confirm;
         (
             is_live,
             Reach {

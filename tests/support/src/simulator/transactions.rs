@@ -493,6 +493,26 @@ impl World {
         };
         match (call, guard) {
             (GroupCall::Prepare, guard) if !members.is_empty() => {
+                // By id it is a heartbeat too, which the logs get before it returns.
+                let renewed = members
+                    .iter()
+                    .filter(|_| guard.is_none())
+                    .collect::<Vec<_>>();
+                let length = self.spec.groups[&id].ttl;
+                let renew = |world: &mut Self, answer| {
+                    for member in &renewed {
+                        world.renew(None, (member.id, None), length, answer);
+                    }
+                };
+                let is_certain = is_live == Some(true) && reach.must_confirm;
+                renew(
+                    self,
+                    if is_certain {
+                        Answer::Done
+                    } else {
+                        Answer::Unconfirmed
+                    },
+                );
                 let answer = self.repeat_prepare(|| match &guard {
                     Some(guard) if self.spec.setting.has_journals => {
                         let mut guard = guard.borrow_mut();
@@ -507,13 +527,9 @@ impl World {
                         prepared
                     }),
                 });
-                let is_by_id = guard.is_none();
                 drop(guard);
                 self.judge(answer, is_live, reach);
-                for member in members.iter().filter(|_| is_by_id) {
-                    let length = self.spec.groups[&id].ttl;
-                    self.renew(None, (member.id, None), length, answer);
-                }
+                renew(self, answer);
                 self.spec.group(id).is_prepared = answer == Answer::Done;
                 self.note_if(answer == Answer::Done, "prepare");
                 if answer == Answer::Done && self.spec.setting.has_journals {

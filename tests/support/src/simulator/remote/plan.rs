@@ -47,7 +47,7 @@ pub struct Setting {
     /// Each call by id names its shards, and an upgrade its token, as the manual teaches. Otherwise
     /// the callers are those of release 0.2.0.
     pub names_spans: bool,
-    /// Of the journals.
+    /// Of the journals. Half of those callers are in a cluster that has yet to raise it.
     pub format: u32,
 }
 
@@ -131,7 +131,7 @@ impl Decoder<'_> {
             sloth: self.pick(&[0, 30, 70]),
             misroutes: self.pick(&[0, 2, 10]),
             names_spans: seed % 3 > 0,
-            format: 1 + u32::from(seed % 5 > 0),
+            format: if seed % 6 == 0 { 1 } else { 2 },
         }
     }
 
