@@ -24,6 +24,7 @@ use crate::error::AcquireError;
 use crate::events::Stream;
 use crate::queue::KeyQueue;
 use crate::routing::NoToken;
+use crate::routing::{NotServed, ShardState};
 use crate::sync::{AtomicBool, Ordering};
 use crate::table::{Ask, BY_TOKEN, Found, Granted, Layout, MAX_TOKEN, Name, Refused, Table};
 use crate::types::{HashSeed, Key};
@@ -120,6 +121,20 @@ impl<L: Layout> Base<L> {
         let granted = self.shards().within_limit(thread, ask, grant)?;
         self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
         Ok(granted)
+    }
+
+    /// Fails if a lease that its guard knows to last until that tick may have left with its name.
+    /// The name is kept for longer than that. But calls by token may have renewed the lease on its
+    /// next node since.
+    #[cold]
+    pub(crate) fn check_traceable(&self, key: Key, deadline: u64) -> Result<(), NotServed> {
+        let (time, shards) = (&self.time, self.shards());
+        let is_late = || time.after(deadline, NAME_GRACE) <= time.tick_of(time.now());
+        if shards.has_exported() && is_late() && shards.has_forgotten(key) {
+            let (state, epoch) = (ShardState::Closed, 0);
+            return Err(NotServed { state, epoch });
+        }
+        Ok(())
     }
 
     /// Keeps the name of a key whose lease may last for so long on another node, so that its

@@ -7,12 +7,12 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use foldhash::fast::RandomState;
 
 use super::{Gate, ShardError, ShardState, Span};
-use crate::sync::{AtomicU64, Mutex, Ordering};
+use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering};
 use crate::types::Key;
 
 /// One shard.
@@ -219,7 +219,14 @@ fn key_of(span: &Span) -> Position<'static> {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Quota(pub(super) Mutex<Counts>);
+pub(crate) struct Quota(OnceLock<Box<Mutex<Counts>>>);
+
+impl Quota {
+    /// Only a shard with a limit takes the memory.
+    pub(super) fn lock(&self) -> MutexGuard<'_, Counts> {
+        self.0.get_or_init(Box::default).lock()
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Counts {

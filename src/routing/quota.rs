@@ -84,7 +84,7 @@ where
 /// Adds to the quota of that position, whatever its limit.
 fn move_count<R>(map: &ShardMap, at: &[u8], count: usize, note: impl FnOnce(&mut Counts) -> R) {
     if let Some(record) = map.find(at) {
-        let counts = &mut *record.quota.0.lock();
+        let counts = &mut *record.quota.lock();
         counts.taken += count;
         note(counts);
     }
@@ -145,7 +145,7 @@ impl Routes {
         let (Some(record), Some(limit)) = (map.find(position), self.limit) else {
             return false;
         };
-        let counts = &mut *record.quota.0.lock();
+        let counts = &mut *record.quota.lock();
         if counts.taken >= limit {
             for slot in counts
                 .lent
@@ -187,7 +187,7 @@ impl Routes {
         let Some(record) = map.find(position) else {
             return;
         };
-        let counts = &mut *record.quota.0.lock();
+        let counts = &mut *record.quota.lock();
         let is_freed = match self.slot_at(position) {
             // Another thread may have lent to the slot since.
             Some((_, slot)) => {
@@ -202,7 +202,7 @@ impl Routes {
     fn add_up(&self, record: &Record) {
         let slots = record.span.as_slots().into_iter().flatten();
         let slots = slots.filter_map(|slot| self.slot_count(slot));
-        *record.quota.0.lock() = Counts {
+        *record.quota.lock() = Counts {
             taken: slots.map(|slot| slot.recall().1).sum(),
             ..Counts::default()
         };
@@ -215,7 +215,9 @@ impl Routes {
         for slot in slots.filter_map(|slot| self.slot_count(slot)) {
             slot.0.store(0, Ordering::Release);
         }
-        *record.quota.0.lock() = Counts::default();
+        if self.limit.is_some() {
+            *record.quota.lock() = Counts::default();
+        }
     }
 }
 
@@ -266,7 +268,7 @@ impl Router<'_> {
             return;
         }
         for record in old {
-            let old = std::mem::take(&mut *record.quota.0.lock());
+            let old = std::mem::take(&mut *record.quota.lock());
             for (key, count) in old.by_key {
                 self.at(key, None, |position| {
                     move_count(map, position, count.0, |counts| {

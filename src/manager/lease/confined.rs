@@ -99,6 +99,9 @@ impl Lease<'_> {
                 }
                 _ => engine.leases().renew_by_key(&name, deadline, now),
             };
+            if renewed.is_err() {
+                engine.check_traceable(self.key(), self.known_deadline())?;
+            }
             let deadline =
                 self.note(renewed.map_err(|failure| renew_error(failure, self.token()))?);
             let until = engine.authority().confirm(self.lock_name(), deadline);
@@ -154,6 +157,9 @@ impl Lease<'_> {
                 .await
                 .map(drop);
         };
+        if weaker.is_err() {
+            engine.check_traceable(self.key(), self.known_deadline())?;
+        }
         let handle = weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?;
         self.note((self.known_deadline(), handle));
         // The deadline has to be that of the new handle.
@@ -169,7 +175,10 @@ impl Lease<'_> {
         }
         match engine.release_guarded(self.handle(), self.known_deadline(), self.key(), token) {
             Ok(()) => Release::Done(Ok(())),
-            Err(why) => Release::after(engine, (self.key(), token), why, self.member()),
+            Err(why) => match engine.check_traceable(self.key(), self.known_deadline()) {
+                Ok(()) => Release::after(engine, (self.key(), token), why, self.member()),
+                Err(refusal) => Release::Done(Err(refusal.into())),
+            },
         }
     }
 }
@@ -306,7 +315,10 @@ pub(super) fn release_slow(
 ) -> Result<(), ReleaseError> {
     match engine.release_guarded(handle, deadline, key, token) {
         Ok(()) => Ok(()),
-        Err(why) => unreleased(engine, (key, token), why, Member::Guard(handle.entry())),
+        Err(why) => {
+            engine.check_traceable(key, deadline)?;
+            unreleased(engine, (key, token), why, Member::Guard(handle.entry()))
+        }
     }
 }
 

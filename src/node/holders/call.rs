@@ -322,9 +322,10 @@ impl<'c> Call<'c> {
     fn refresh(&mut self) {
         self.holder.generation = self.holders.generation.load(Ordering::SeqCst);
         let (id, mut shards, mut left) = (self.id, vec![], vec![]);
+        let mut visited = foldhash::HashSet::default();
         for listed in std::mem::take(&mut self.holder.shards) {
             listed.visit(|shard, book| match book.state {
-                _ if !book.records.contains_key(&id) => {}
+                _ if !book.records.contains_key(&id) || !visited.insert(Arc::as_ptr(shard)) => {}
                 State::Left => left.push(Arc::clone(shard)),
                 _ => shards.push(Arc::clone(shard)),
             });
@@ -362,9 +363,9 @@ impl<'c> Call<'c> {
                 shards.push(Arc::clone(&shard));
             }
         }
-        shards.sort_by(|one, other| one.span.cmp(&other.span));
-        let mut seen = foldhash::HashSet::default();
-        shards.retain(|shard| seen.insert(Arc::as_ptr(shard)));
+
+        // Earlier addresses stay before later ones.
+        shards.reverse();
         self.holder.shards = shards;
     }
 

@@ -360,9 +360,8 @@ impl World {
         let lock = self.spec.locks.iter().find(is_it);
         assert!(
             lock.is_some(),
-            "a lock should be over: {token} of {target:?} on node {node} at tick {}, beside {:?}",
-            self.spec.now,
-            self.spec.locks
+            "a lock should be over: {token} of {target:?} on node {node} at tick {}",
+            self.spec.now
         );
         lock
     }
