@@ -45,7 +45,7 @@ use self::index::SharedIndex;
 pub(crate) use self::map::{Record, ShardMap};
 pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;
-pub(crate) use self::span_map::SpanMap;
+pub(crate) use self::span_map::{SpanMap, abbreviation};
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
 use crate::types::{Key, MAX_SLOTS};

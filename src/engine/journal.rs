@@ -64,10 +64,11 @@ mod takeover;
 mod waits;
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use self::cut::Round;
 pub(crate) use self::delta::{
-    Base, Delta, FORMAT, Header, Holder, HolderChange, Listing, Section, SessionState, Start,
+    Base, Delta, FORMAT, Header, Holder, HolderChange, Home, Listing, Section, SessionState, Start,
     Version,
 };
 use self::image::Image;
@@ -82,7 +83,7 @@ pub(crate) use self::waits::{Commit, CommitFailure};
 use super::{Engine, NodeHandler};
 use crate::routing::{Span, SpanMap};
 use crate::sync::{AtomicBool, Mutex};
-use crate::table::Layout;
+use crate::table::{HeldName, Layout};
 use crate::types::Key;
 
 /// One journal.
@@ -117,6 +118,8 @@ struct State {
     /// The shards among those whose epoch no delta has named yet.
     new: BTreeSet<Span>,
     cuts: u64,
+    /// The number of attempts at a delta.
+    readings: u64,
     in_flight: Option<InFlight>,
     round: Option<Round>,
     /// This many shards are being imported. They are led already, and their keys would look free.
@@ -128,11 +131,13 @@ struct State {
 struct Led {
     epoch: u64,
     pins: Pins,
+    /// The last of the [`State::readings`] that has had it.
+    reading: u64,
 }
 
 /// Keep the names of the keys in an image, so that the note of a release can be routed
 /// (`table/names`).
-type Pins = HashMap<Key, crate::table::HeldName, foldhash::fast::RandomState>;
+type Pins = HashMap<Key, HeldName, foldhash::fast::RandomState>;
 
 /// The delta of the last cut, until it is applied.
 #[derive(Debug)]
@@ -173,6 +178,11 @@ impl<L: Layout> Engine<L> {
         set(Some(key));
         let _reset = scopeguard::guard((), |()| set(None));
         change()
+    }
+
+    /// Keeps the name of a key as long as the result lives.
+    pub(crate) fn hold_name(&self, key: Key, name: &Arc<[u8]>) -> Option<HeldName> {
+        self.table.hold_name(key, name)
     }
 
     /// Notes a key whose lease a fast path has renewed.

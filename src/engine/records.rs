@@ -123,6 +123,10 @@ pub(crate) struct End {
 }
 
 impl End {
+    /// Several shards share an end with so many released locks at most. Each export has only the ends
+    /// of its shard, so those of a large transaction stay small.
+    pub(crate) const FEW_LOCKS: usize = 32;
+
     pub(crate) fn new(id: HolderId, ending: Ending, released: Box<[u64]>) -> Self {
         Self {
             id,

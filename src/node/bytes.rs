@@ -77,9 +77,39 @@ fn checksum(bytes: &[u8], is_compact: bool) -> [u8; 8] {
 }
 
 /// The number of equal first bytes, up to the most that a `u8` can say.
-fn shared<'b>(one: impl Iterator<Item = &'b u8>, other: impl Iterator<Item = &'b u8>) -> usize {
-    let pairs = one.zip(other).take(u8::MAX.into());
-    pairs.take_while(|(one, other)| one == other).count()
+#[inline]
+fn shared_start(one: &[u8], other: &[u8]) -> usize {
+    let words = one.as_chunks().0.iter().zip(other.as_chunks().0);
+    let mut count = 0;
+    for (one, other) in words {
+        let difference = u64::from_le_bytes(*one) ^ u64::from_le_bytes(*other);
+        count += difference.trailing_zeros() as usize / 8;
+        if difference != 0 {
+            return count.min(u8::MAX.into());
+        }
+    }
+    let rest = one[count..].iter().zip(&other[count..]);
+    (count + rest.take_while(|(one, other)| one == other).count()).min(u8::MAX.into())
+}
+
+/// The same for the last bytes. It may miss up to seven.
+#[inline]
+fn shared_end(one: &[u8], other: &[u8]) -> usize {
+    let words = one
+        .as_rchunks()
+        .1
+        .iter()
+        .rev()
+        .zip(other.as_rchunks().1.iter().rev());
+    let mut count = 0;
+    for (one, other) in words {
+        let difference = u64::from_le_bytes(*one) ^ u64::from_le_bytes(*other);
+        count += difference.leading_zeros() as usize / 8;
+        if difference != 0 {
+            break;
+        }
+    }
+    count.min(u8::MAX.into())
 }
 
 pub(super) struct Writer {
@@ -131,8 +161,8 @@ impl Writer {
     pub(super) fn string(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
         if self.is_compact {
-            let first = shared(bytes.iter(), self.last.iter());
-            let last = shared(bytes[first..].iter().rev(), self.last[first..].iter().rev());
+            let first = shared_start(bytes, &self.last);
+            let last = shared_end(&bytes[first..], &self.last[first..]);
             rest = &bytes[first..bytes.len() - last];
             self.put([first as u8, last as u8]);
             self.last.clear();

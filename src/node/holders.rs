@@ -9,6 +9,7 @@
 //! | `call.rs` | a call for one transaction, and the operations on one of its locks |
 //! | `request.rs` | a request for a lock |
 //! | `orders.rs` | heartbeat, rollback, prepare, commit and abort |
+//! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `receive.rs` | calls that another node has forwarded |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
@@ -39,6 +40,7 @@ mod book;
 mod call;
 mod cut;
 mod ended;
+mod fast;
 mod moves;
 mod orders;
 mod receive;
@@ -104,6 +106,7 @@ struct Holder {
     has_ranges: bool,
     /// One request at a time asks for a lock. While one waits, these wait for their turn.
     turn: Option<Vec<Waker>>,
+    plain: fast::Plain,
 }
 
 fn stripe_of(id: HolderId) -> usize {

@@ -116,6 +116,19 @@ impl Journal {
         }))
     }
 
+    /// One that writes format 1 until it is raised, or applies an entry of a later one.
+    pub(super) fn in_format_1(node: &Node) -> Self {
+        let journal = Self::new(node);
+        journal.0.log.choose_format(1);
+        journal
+    }
+
+    pub(super) fn raise_format(&self) {
+        if self.0.log.writes_format_1() {
+            self.0.log.choose_format(FORMAT);
+        }
+    }
+
     fn handler(&self) -> JournalHandler<'_, Wide> {
         self.0.node.handler().journals()
     }

@@ -1,25 +1,33 @@
 //! A map from spans that do not overlap.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::Span;
 use crate::sync::shrink::shrinks;
 
 /// In the order of the spans. A search takes logarithmic time. An insertion or a removal moves the
-/// entries up to the nearer end, 32 bytes each.
+/// entries up to the nearer end, 48 bytes each.
 #[derive(Debug)]
-pub(crate) struct SpanMap<T>(VecDeque<Entry<T>>);
+pub(crate) struct SpanMap<T> {
+    entries: VecDeque<Entry<T>>,
+    /// The index of the span that was last asked for by its bounds. A cut asks for each several times,
+    /// and then for the next one.
+    last: AtomicUsize,
+}
 
 #[derive(Debug)]
 struct Entry<T> {
     /// The [`abbreviation`] of the span's start.
     start: u128,
+    /// The same of its end, or the highest number.
+    end: u128,
     pair: Box<(Span, T)>,
 }
 
 /// The first 16 bytes of a position, which decide most comparisons without a call.
 #[inline]
-fn abbreviation(position: &[u8]) -> u128 {
+pub(crate) fn abbreviation(position: &[u8]) -> u128 {
     if let Some(first) = position.first_chunk() {
         return u128::from_be_bytes(*first);
     }
@@ -33,72 +41,88 @@ fn abbreviation(position: &[u8]) -> u128 {
 
 impl<T> Default for SpanMap<T> {
     fn default() -> Self {
-        Self(VecDeque::new())
+        Self {
+            entries: VecDeque::new(),
+            last: AtomicUsize::new(0),
+        }
     }
 }
 
 impl<T> SpanMap<T> {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(Span, T)> {
-        self.0.iter().map(|entry| &*entry.pair)
+        self.entries.iter().map(|entry| &*entry.pair)
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.0.iter_mut().map(|entry| &mut entry.pair.1)
+        self.entries.iter_mut().map(|entry| &mut entry.pair.1)
     }
 
     /// The number of spans that start at that position or before it.
     #[inline]
     fn rank(&self, position: &[u8]) -> usize {
         let own = abbreviation(position);
-        let rank = self.0.partition_point(|entry| entry.start <= own);
+        let rank = match self.entries.as_slices() {
+            (all, []) => all.partition_point(|entry| entry.start <= own),
+            _ => self.entries.partition_point(|entry| entry.start <= own),
+        };
         let is_passed = |entry: &Entry<T>| entry.start < own || entry.pair.0.start() <= position;
-        if rank == 0 || is_passed(&self.0[rank - 1]) {
+        if rank == 0 || is_passed(&self.entries[rank - 1]) {
             return rank;
         }
-        self.0
+        self.entries
             .partition_point(|entry| entry.start <= own && is_passed(entry))
     }
 
     #[inline]
     fn index_at(&self, position: &[u8]) -> Option<usize> {
         let at = self.rank(position).checked_sub(1)?;
-        let end = self.0[at].pair.0.end();
-        (end.is_empty() || position < end).then_some(at)
+        let entry = &self.entries[at];
+        let is_inside = abbreviation(position) < entry.end || entry.pair.0.has(position);
+        is_inside.then_some(at)
     }
 
+    #[inline]
     fn index_of(&self, span: &Span) -> Option<usize> {
-        let at = self.rank(span.start()).checked_sub(1)?;
-        (self.0[at].pair.0 == *span).then_some(at)
+        let (last, start) = (self.last.load(Relaxed), abbreviation(span.start()));
+        let is_at = |at: &usize| {
+            self.entries
+                .get(*at)
+                .is_some_and(|entry| entry.start == start && entry.pair.0 == *span)
+        };
+        let near = (last..last + 4).find(is_at);
+        let at = near.or_else(|| self.rank(span.start()).checked_sub(1).filter(is_at))?;
+        self.last.store(at, Relaxed);
+        Some(at)
     }
 
     /// The entry with that position in its span.
     #[inline]
     pub(crate) fn find(&self, position: &[u8]) -> Option<&(Span, T)> {
-        Some(&self.0[self.index_at(position)?].pair)
+        Some(&self.entries[self.index_at(position)?].pair)
     }
 
     pub(crate) fn find_mut(&mut self, position: &[u8]) -> Option<(&Span, &mut T)> {
         let at = self.index_at(position)?;
-        let (span, value) = &mut *self.0[at].pair;
+        let (span, value) = &mut *self.entries[at].pair;
         Some((span, value))
     }
 
     /// The value of exactly that span.
     pub(crate) fn get(&self, span: &Span) -> Option<&T> {
-        Some(&self.0[self.index_of(span)?].pair.1)
+        Some(&self.entries[self.index_of(span)?].pair.1)
     }
 
     pub(crate) fn get_mut(&mut self, span: &Span) -> Option<&mut T> {
         let at = self.index_of(span)?;
-        Some(&mut self.0[at].pair.1)
+        Some(&mut self.entries[at].pair.1)
     }
 
     /// In the order of their spans.
     pub(crate) fn overlapping<'m>(&'m self, span: &'m Span) -> impl Iterator<Item = &'m (Span, T)> {
         let rank = self.rank(span.start());
-        let first = rank.checked_sub(1).map(|at| &*self.0[at].pair);
+        let first = rank.checked_sub(1).map(|at| &*self.entries[at].pair);
         let first = first.filter(|(own, _)| own.has(span.start()));
-        let later = self.0.range(rank..).map(|entry| &*entry.pair);
+        let later = self.entries.range(rank..).map(|entry| &*entry.pair);
         let later = later.take_while(|(own, _)| span.has(own.start()));
         first.into_iter().chain(later)
     }
@@ -127,9 +151,14 @@ impl<T> SpanMap<T> {
         let at = self.rank(span.start());
         let entry = Entry {
             start: abbreviation(span.start()),
+            end: if span.end().is_empty() {
+                u128::MAX
+            } else {
+                abbreviation(span.end())
+            },
             pair: Box::new((span, value)),
         };
-        self.0.insert(at, entry);
+        self.entries.insert(at, entry);
     }
 
     /// Removes the entries that overlap the span, each as a whole.
@@ -137,10 +166,10 @@ impl<T> SpanMap<T> {
         let count = self.overlapping(span).count();
         let first = self.index_at(span.start());
         let first = first.unwrap_or_else(|| self.rank(span.start()));
-        let removed = self.0.drain(first..first + count);
+        let removed = self.entries.drain(first..first + count);
         let removed = removed.map(|entry| *entry.pair).collect();
-        if let Some(capacity) = shrinks(self.0.len(), self.0.capacity()) {
-            self.0.shrink_to(capacity);
+        if let Some(capacity) = shrinks(self.entries.len(), self.entries.capacity()) {
+            self.entries.shrink_to(capacity);
         }
         removed
     }

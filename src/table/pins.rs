@@ -74,7 +74,7 @@ struct Name {
 #[derive(Clone, Debug)]
 pub(crate) struct Pin(Arc<Held>);
 
-/// The same without clones, and without an allocation.
+/// The same without an allocation. A clone takes a lock.
 pub(crate) struct Held {
     stripe: Shared,
     key: Key,
@@ -88,6 +88,19 @@ impl Pin {
 
     pub(super) fn erased(self) -> Arc<dyn Any + Send + Sync> {
         self.0
+    }
+}
+
+impl Clone for Held {
+    fn clone(&self) -> Self {
+        self.stripe.lock().change(self.key, |name| {
+            name.pins += 1;
+            name.collisions += u32::from(self.is_collision);
+        });
+        Self {
+            stripe: Arc::clone(&self.stripe),
+            ..*self
+        }
     }
 }
 

@@ -454,3 +454,25 @@ fn the_intention_locks_of_a_busy_table_move_and_are_released_on_the_next_node() 
         assert_eq!(net.lens(), [0; 3]);
     }
 }
+
+/// Each owner has a guard with a lock on the first node, and one that waits on the second.
+#[test]
+fn a_deadlock_of_owners_with_guards_on_two_nodes_ends_once_it_is_on_one() {
+    for (net, shard) in nets() {
+        let guard = |at: usize, owner| net[at].transaction(owner, TTL).auto_renew(120 * TTL);
+        let mut holders = [guard(0, 1), guard(0, 2)];
+        holders[0].try_lock("a", Mode::Exclusive).unwrap();
+        holders[1].try_lock("b", Mode::Exclusive).unwrap();
+        net.hand_over(&shard, 0, 1);
+        let [mut one, mut other] = [1, 2].map(|owner| net[1].transaction(owner, TTL));
+        let mut waits = [
+            Task::pending(one.lock("b", Mode::Exclusive)),
+            Task::pending(other.lock("a", Mode::Exclusive)),
+        ];
+        net.pass(9, || ());
+        assert!(waits.iter_mut().all(|wait| wait.poll().is_none()));
+        net.pass(12, || ());
+        let answers: Vec<_> = waits.iter_mut().filter_map(Task::poll).collect();
+        assert!(matches!(answers[..], [Err(AcquireError::Deadlock { .. })]));
+    }
+}

@@ -6,6 +6,7 @@ mod elections;
 mod entries;
 mod holders;
 mod lapses;
+mod remote;
 mod reshaping;
 mod resumed;
 mod snapshots;

@@ -249,7 +249,8 @@ impl<'e, L: Layout> Search<'e, L> {
             && transaction.as_ref().is_some_and(has_left_guard)
         {
             let others = engine.transactions.of_owner(owner);
-            next.extend(others.iter().filter_map(|core| core.waiter()));
+            let guards = others.iter().filter(|core| !core.state.lock().is_by_id);
+            next.extend(guards.filter_map(|core| core.waiter()));
         }
         next.extend(transaction.and_then(|core| core.waiter()));
         (behind, next)

@@ -27,7 +27,7 @@ use crate::engine::End;
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
 use crate::queue::{LockName, SessionCore};
-use crate::routing::{Span, SpanMap};
+use crate::routing::{Span, SpanMap, abbreviation};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
 use crate::sync::{MODELLED, Ordering};
@@ -120,7 +120,7 @@ impl Reading {
     }
 
     fn sort(&mut self) {
-        if self.sorted < self.rows.len() {
+        if self.sorted < self.rows.len() && !self.rows.is_sorted_by(|one, next| one.0 < next.0) {
             self.rows.reverse();
             self.rows.sort_by_key(|(key, _)| *key);
             self.rows.dedup_by_key(|(key, _)| *key);
@@ -243,6 +243,10 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         drop(inbox);
         round.keys.sort_unstable_by_key(|(key, _)| Reverse(*key));
+        // Then a map of spans finds each one next to the last.
+        round
+            .records
+            .sort_by_cached_key(|span| Reverse(abbreviation(span.start())));
         round
     }
 
@@ -285,23 +289,38 @@ impl<L: Layout> JournalHandler<'_, L> {
         self.add_new_holders(log, state, &mut readings);
         let Readings { by_span, mut size } = readings;
         let mut sections = vec![];
-        // No shard may have two sections. Those that are left come in the next delta.
-        let mut done = foldhash::HashSet::default();
         let mut left = vec![];
+        // No shard may have two sections. Its first one takes all notes that fit.
+        state.readings += 1;
+        let number = state.readings;
         for (span, reading) in by_span {
-            done.insert(span.clone());
+            if let Some(led) = state.led.get_mut(&span) {
+                led.reading = number;
+            }
             sections.extend(self.finish(state, span, reading, &mut size, &mut left));
         }
+        sections.reserve(round.records.len().min(SIZE / 70));
         while size < SIZE
             && let Some(span) = round.records.pop()
         {
-            if state.led.get(&span).is_none() {
+            match state
+                .led
+                .get_mut(&span)
+                .map(|led| std::mem::replace(&mut led.reading, number))
+            {
                 // It was split or merged since, or is closed.
-                round.records.extend(state.led.spans_in(&span));
-            } else if done.insert(span.clone()) {
-                size += size_of_head(&span);
-                let reading = Reading::default();
-                sections.extend(self.finish(state, span, reading, &mut size, &mut left));
+                None => round.records.extend(state.led.spans_in(&span)),
+                Some(last) if last == number => {}
+                Some(_) => {
+                    size += size_of_head(&span);
+                    sections.extend(self.finish(
+                        state,
+                        span,
+                        Reading::default(),
+                        &mut size,
+                        &mut left,
+                    ));
+                }
             }
         }
         round.records.append(&mut left);
@@ -539,6 +558,9 @@ impl<L: Layout> JournalHandler<'_, L> {
             }
         }
         reading.rows.retain_mut(|(key, row)| {
+            if prolonged.is_empty() {
+                return row != image.row(*key);
+            }
             let mut old = Cow::Borrowed(image.row(*key));
             for (&(_, token), &until) in of_key(&prolonged, *key) {
                 old.to_mut().prolong(token, until);
@@ -547,7 +569,11 @@ impl<L: Layout> JournalHandler<'_, L> {
             *row != *old
         });
         section.rows = reading.rows;
-        section.holders.append(&mut reading.changes);
+        if section.holders.is_empty() {
+            section.holders = reading.changes;
+        } else {
+            section.holders.append(&mut reading.changes);
+        }
         section.ends = reading.ends;
         for (lock, range) in reading.ranges {
             let mut old = image.ranges.get(&lock).cloned();

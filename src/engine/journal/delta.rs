@@ -7,11 +7,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::End;
 use crate::queue::{LockName, Phase, Steps};
-use crate::routing::Span;
+use crate::routing::{Routing, Span};
 use crate::types::{HolderId, Key};
 
 /// The newest format. It is the first one that has ends.
@@ -55,8 +57,9 @@ pub(crate) struct Section {
     pub(crate) ranges: Vec<(LockName, Option<SavedRange>)>,
     /// They are applied after the rows and ranges.
     pub(crate) holders: Vec<HolderChange>,
-    /// Each with the time until which it is remembered. They are applied last, and take the locks
-    /// that are over out of their records.
+    /// Each with the time until which it is remembered. They are applied last. Each frees the
+    /// keys that have nothing but one of its released locks, and takes the locks that are over out of
+    /// its record.
     pub(crate) ends: Vec<(u64, Arc<End>)>,
 }
 
@@ -120,9 +123,30 @@ pub(crate) struct Listing {
     pub(crate) steps: Steps,
     /// Its tokens from before upgrades, in their order.
     pub(crate) earlier: Vec<u64>,
-    /// The smallest span that had the lock, if it is lost. Its key may not say that, and a split has
-    /// to give the loss to the right half.
-    pub(crate) home: Option<Box<Span>>,
+    /// Its key may not say where it is, and a split has to give its loss to the right half. A delta
+    /// has this only for a lock that is lost. An image takes it from the row or range otherwise.
+    pub(crate) home: Option<Home>,
+}
+
+/// The position of a lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Home {
+    Name(Arc<[u8]>),
+    /// The smallest one that has it.
+    Span(Box<Span>),
+}
+
+impl Home {
+    pub(crate) fn span(span: Span) -> Self {
+        Self::Span(Box::new(span))
+    }
+
+    pub(crate) fn to_span(&self) -> Span {
+        match self {
+            Self::Name(name) => Routing::Ranges.span_at(name),
+            Self::Span(span) => Span::clone(span),
+        }
+    }
 }
 
 /// The changes of one holder in one shard.
@@ -135,7 +159,7 @@ pub(crate) struct HolderChange {
     pub(crate) header: Header,
     pub(crate) unlisted: Vec<LockName>,
     /// A listed lock that the image lacks is lost.
-    pub(crate) listed: Vec<(LockName, Listing)>,
+    pub(crate) listed: SmallVec<[(LockName, Listing); 1]>,
     /// See [`SavedTransaction::released`](crate::engine::SavedTransaction).
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// A heartbeat: all its locks last until then, or longer.
@@ -151,7 +175,7 @@ impl HolderChange {
             kept_until,
             header,
             unlisted: vec![],
-            listed: vec![],
+            listed: SmallVec::new(),
             released: vec![],
             prolonged: None,
         }

@@ -13,13 +13,14 @@
 //! A lock that another transaction has resumed is taken off the list too. Otherwise the next leader
 //! would release it at a wound or an abort of the former one (I1).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::JournalHandler;
 use super::cut::{Reading, Touched};
 use super::delta::{Header, Holder, HolderChange, Listing, SessionState};
-use super::image::{Image, Record, of_key};
+use super::image::{Image, Record};
+use super::listed::Listings;
 use super::notes::Core;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
@@ -81,13 +82,13 @@ impl<L: Layout> JournalHandler<'_, L> {
             locks: BTreeSet::new(),
         };
         let mut present = present.or_else(|| old.map(unchanged))?;
-        let (change, no_locks) = (&mut present.change, BTreeMap::new());
+        let (change, no_locks) = (&mut present.change, Listings::default());
         let listed = old.map_or(&no_locks, |old| &old.locks);
         let (mut read, mut has_lost) = (vec![], false);
         for &key in &touched.keys {
             let own = present.locks.range((key, 0)..=(key, u64::MAX)).copied();
             let own: Vec<_> = own.filter(|&lock| reading.is_live(lock, image)).collect();
-            for (&lock, _) in of_key(listed, key) {
+            for (&lock, _) in listed.of_key(key) {
                 let is_live = reading.is_live(lock, image);
                 let is_own = present.locks.contains(&lock);
                 let stays = if holder.is_session {
@@ -100,7 +101,7 @@ impl<L: Layout> JournalHandler<'_, L> {
                 change.unlisted.extend((!stays).then_some(lock));
                 has_lost |= stays && !is_live && image.deadline(lock).is_some();
             }
-            let new = own.iter().filter(|lock| !listed.contains_key(lock));
+            let new = own.iter().filter(|lock| !listed.contains(**lock));
             change
                 .listed
                 .extend(new.map(|&lock| (lock, Listing::default())));

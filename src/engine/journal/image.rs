@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use super::delta::{Header, Holder, HolderChange, Listing, Section, Start, Version, shifted};
-use super::listed::Listed;
+use super::delta::{Header, Holder, HolderChange, Home, Listing, Section, Start, Version, shifted};
+use super::listed::{Listed, Listings};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::spaces::span_of;
 use crate::engine::ticks::nanos;
-use crate::engine::{End, Ends};
+use crate::engine::{End, Ends, fingerprint};
 use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
@@ -48,7 +48,7 @@ pub(super) struct Record {
     pub(super) ttl: Duration,
     pub(super) kept_until: u64,
     pub(super) header: Header,
-    pub(super) locks: BTreeMap<LockName, Listing>,
+    pub(super) locks: Listings,
     pub(super) released: BTreeMap<u64, Vec<Bounds>>,
 }
 
@@ -148,7 +148,7 @@ impl Image {
             .holders_of(key)
             .filter_map(|holder| self.records.get(&holder));
         let (&upgrade, _) = records
-            .flat_map(|record| of_key(&record.locks, key))
+            .flat_map(|record| record.locks.of_key(key))
             .find(|(_, listing)| listing.earlier.binary_search(&token).is_ok())?;
         self.deadline(upgrade)
     }
@@ -158,70 +158,50 @@ impl Image {
         self.listed.holders_of(key)
     }
 
-    /// Applies the content of a section, which may have keys of other shards.
-    pub(super) fn apply(&mut self, section: Section, routing: Routing) {
-        let (mut freed, mut ended) = (vec![], vec![]);
+    #[inline]
+    pub(super) fn has_holders_of(&self, key: Key) -> bool {
+        !self.listed.is_empty() && self.holders_of(key).next().is_some()
+    }
+
+    /// Applies the content of a section, which may have keys of other shards. Passes the keys that an
+    /// end frees to `freed`.
+    pub(super) fn apply(&mut self, section: Section, routing: Routing, mut freed: impl FnMut(Key)) {
         for (key, row) in section.rows {
-            if !row.is_free() {
+            if row.is_free() {
+                self.rows.remove(&key);
+            } else {
                 self.rows.insert(key, row);
-            } else if let Some(old) = self.rows.remove(&key).filter(|old| old.name().is_some()) {
-                freed.push((key, old));
             }
         }
         for (lock, range) in section.ranges {
             match range {
-                Some(range) => _ = self.ranges.insert(lock, range),
-                None => ended.extend(self.ranges.remove(&lock)),
-            }
+                Some(range) => self.ranges.insert(lock, range),
+                None => self.ranges.remove(&lock),
+            };
         }
         for change in section.holders {
-            self.change_holder(change);
+            self.change_holder(change, routing);
         }
         for (until, end) in section.ends {
-            self.end(until, end);
-        }
-        for (key, row) in freed.iter().filter(|_| routing == Routing::Ranges) {
-            self.keep_home(*key, || routing.span_at(row.name().unwrap_or_default()));
-        }
-        for range in ended {
-            self.keep_home(range.name().0, || extent_of(&range, routing));
+            self.end(&end, &mut freed);
+            self.ends.push(until, end);
         }
         self.version = section.version;
         self.purge(section.time);
     }
 
-    /// Notes the position of a key that is free now, for the records that still list it.
-    fn keep_home(&mut self, key: Key, home: impl Fn() -> Span) {
-        for holder in self.listed.holders_of(key) {
-            let record = self.records.get_mut(&holder).into_iter();
-            let locks =
-                record.flat_map(|record| record.locks.range_mut((key, 0)..=(key, u64::MAX)));
-            for (_, listing) in locks {
-                listing.home = Some(Box::new(home()));
-            }
-        }
-    }
-
     /// The smallest span that has or had a listed lock, if that is known.
     pub(super) fn home_of(
-        &self,
-        (lock @ &(key, _), listing): (&LockName, &Listing),
+        (key, _): LockName,
+        listing: &Listing,
         routes: Router<'_>,
     ) -> Option<Span> {
-        if let Some(range) = self.ranges.get(lock) {
-            return Some(extent_of(range, routes.routing));
-        }
-        let name = self.row(key).name();
-        let is_routed = name.is_some() || !routes.needs_name(key) && key.space_of_lock().is_none();
-        let of_key = || {
-            routes
-                .at(key, name, |at| routes.routing.span_at(at))
-                .filter(|_| is_routed)
-        };
-        listing.home.as_deref().cloned().or_else(of_key)
+        let is_routed = !routes.needs_name(key) && key.space_of_lock().is_none();
+        let of_key = || routes.at(key, None, |at| routes.routing.span_at(at));
+        (listing.home.as_ref().map(Home::to_span)).or_else(|| is_routed.then(of_key)?)
     }
 
-    fn change_holder(&mut self, change: HolderChange) {
+    fn change_holder(&mut self, change: HolderChange, routing: Routing) {
         let holder = change.holder;
         self.purge_by(change.kept_until);
         let record = match self.records.entry(holder) {
@@ -236,18 +216,24 @@ impl Image {
                 ttl: change.ttl,
                 kept_until: change.kept_until,
                 header: change.header,
-                locks: BTreeMap::new(),
+                locks: Listings::default(),
                 released: BTreeMap::new(),
             }),
         };
         for lock @ (key, _) in change.unlisted {
-            record.locks.remove(&lock);
-            if of_key(&record.locks, key).next().is_none() {
+            record.locks.remove(lock);
+            if record.locks.of_key(key).next().is_none() {
                 self.listed.remove(key, holder);
             }
         }
-        for (lock, listing) in change.listed {
-            self.listed.insert(lock.0, holder);
+        for (lock, mut listing) in change.listed {
+            if let Some(range) = self.ranges.get(&lock) {
+                listing.home = Some(Home::span(extent_of(range, routing)));
+            } else if routing == Routing::Ranges && listing.home.is_none() && !holder.is_session {
+                let name = self.rows.get(&lock.0).and_then(Row::shared_name);
+                listing.home = name.cloned().map(Home::Name);
+            }
+            self.listed.list(lock.0, holder, &listing);
             record.locks.insert(lock, listing);
         }
         for (lock, rest) in change.released {
@@ -267,23 +253,41 @@ impl Image {
     }
 
     /// The record stays if it has a live lock: shards that have merged may differ in that.
-    fn end(&mut self, until: u64, end: Arc<End>) {
+    fn end(&mut self, end: &End, mut freed: impl FnMut(Key)) {
         let holder = Holder {
             id: end.id,
             is_session: false,
         };
-        self.ends.push(until, end);
-        let Some(mut record) = self.records.remove(&holder) else {
+        let hash_map::Entry::Occupied(mut record) = self.records.entry(holder) else {
             return;
         };
-        for (lock, listing) in std::mem::take(&mut record.locks) {
-            self.listed.remove(lock.0, holder);
-            if self.deadline(lock).is_some() {
-                record.locks.insert(lock, listing);
+        // A large transaction has noted its releases.
+        let released = Some(&end.released[..]).filter(|released| released.len() <= End::FEW_LOCKS);
+        record.get_mut().locks.retain(|lock @ (key, token), _| {
+            let is_live = match self.rows.entry(key) {
+                hash_map::Entry::Occupied(row)
+                    if row.get().only_token() == Some(token)
+                        && released
+                            .is_some_and(|released| released.contains(&fingerprint(lock))) =>
+                {
+                    row.remove();
+                    freed(key);
+                    false
+                }
+                hash_map::Entry::Occupied(row) if row.get().deadline(token).is_some() => true,
+                _ => self.ranges.contains_key(&lock),
+            };
+            if !is_live {
+                self.listed.remove(key, holder);
             }
+            is_live
+        });
+        // One key may have had a live and a lost lock.
+        for (lock, listing) in record.get().locks.iter() {
+            self.listed.list(lock.0, holder, listing);
         }
-        if !record.locks.is_empty() {
-            self.add_record(holder, record);
+        if record.get().locks.is_empty() {
+            record.remove();
         }
     }
 
@@ -376,10 +380,10 @@ impl Image {
             let had_locks = !record.locks.is_empty();
             record
                 .locks
-                .retain(|lock, listing| match self.deadline(*lock) {
-                    Some(_) => part.deadline(*lock).is_some(),
+                .retain(|lock, listing| match self.deadline(lock) {
+                    Some(_) => part.deadline(lock).is_some(),
                     // Each part has to know of a loss that may be its own.
-                    None => (self.home_of((lock, listing), routes))
+                    None => Self::home_of(lock, listing, routes)
                         .is_none_or(|home| span.has(home.start()) || home.overlaps(span)),
                 });
             if !(had_locks && record.locks.is_empty() && record.released.is_empty()) {
@@ -391,8 +395,8 @@ impl Image {
 
     fn add_record(&mut self, holder: Holder, other: Record) {
         self.purge_by(other.kept_until);
-        for &(key, _) in other.locks.keys() {
-            self.listed.insert(key, holder);
+        for (lock, listing) in other.locks.iter() {
+            self.listed.list(lock.0, holder, listing);
         }
         match self.records.entry(holder) {
             hash_map::Entry::Vacant(vacant) => _ = vacant.insert(other),
@@ -400,7 +404,9 @@ impl Image {
                 let record = known.into_mut();
                 record.kept_until = record.kept_until.max(other.kept_until);
                 record.header.join(other.header);
-                record.locks.extend(other.locks);
+                for (&lock, listing) in other.locks.iter() {
+                    record.locks.insert(lock, listing.clone());
+                }
                 record.released.extend(other.released);
             }
         }
@@ -434,13 +440,18 @@ impl Image {
     /// The whole image, at that reading of this node's clock.
     pub(super) fn snapshot(&self, span: Span, now: u64) -> Section {
         let time = self.time_at(now);
+        let listed = |(&lock, listing): (&LockName, &Listing)| {
+            let mut listing = listing.clone();
+            listing.home.take_if(|_| self.deadline(lock).is_some());
+            (lock, listing)
+        };
         let change = |(&holder, record): (&Holder, &Record)| HolderChange {
             holder,
             ttl: record.ttl,
             kept_until: record.kept_until,
             header: record.header.clone(),
             unlisted: vec![],
-            listed: record.locks.clone().into_iter().collect(),
+            listed: record.locks.iter().map(listed).collect(),
             released: record.released.clone().into_iter().collect(),
             prolonged: None,
         };

@@ -1,14 +1,88 @@
-//! The holders that list a lock of each key, in one image.
+//! The locks that a record in an image lists, and the holders that list a lock of each key.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use foldhash::fast::RandomState;
 
-use super::delta::Holder;
+use super::delta::{Holder, Listing};
+use crate::queue::LockName;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key};
 
+/// A sorted map. Most have one entry, which takes no allocation.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Listings {
+    only: Option<(LockName, Listing)>,
+    /// Empty while there is an `only` one.
+    all: BTreeMap<LockName, Listing>,
+}
+
+impl Listings {
+    pub(super) fn len(&self) -> usize {
+        usize::from(self.only.is_some()) + self.all.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Its entries from that lock on.
+    #[inline]
+    fn from(&self, first: LockName) -> impl DoubleEndedIterator<Item = (&LockName, &Listing)> {
+        let only = self.only.iter().map(|(lock, listing)| (lock, listing));
+        let all = (!self.all.is_empty()).then(|| self.all.range(first..));
+        only.filter(move |(lock, _)| **lock >= first)
+            .chain(all.into_iter().flatten())
+    }
+
+    #[inline]
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&LockName, &Listing)> {
+        self.from((Key::from_raw(0), 0))
+    }
+
+    #[inline]
+    pub(super) fn keys(&self) -> impl Iterator<Item = &LockName> {
+        self.iter().map(|(lock, _)| lock)
+    }
+
+    #[inline]
+    pub(super) fn of_key(&self, key: Key) -> impl Iterator<Item = (&LockName, &Listing)> {
+        self.from((key, 0))
+            .take_while(move |(lock, _)| lock.0 == key)
+    }
+
+    pub(super) fn contains(&self, lock: LockName) -> bool {
+        self.from(lock).next().is_some_and(|(own, _)| *own == lock)
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, lock: LockName, listing: Listing) {
+        if self.all.is_empty() && self.only.as_ref().is_none_or(|only| only.0 == lock) {
+            self.only = Some((lock, listing));
+        } else {
+            self.all.extend(self.only.take());
+            self.all.insert(lock, listing);
+        }
+    }
+
+    pub(super) fn remove(&mut self, lock: LockName) {
+        if self.only.take_if(|only| only.0 == lock).is_none() {
+            self.all.remove(&lock);
+        }
+    }
+
+    #[inline]
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(LockName, &Listing) -> bool) {
+        self.only.take_if(|(lock, listing)| !keep(*lock, listing));
+        if !self.all.is_empty() {
+            self.all.retain(|lock, listing| keep(*lock, listing));
+        }
+    }
+}
+
 /// A set of pairs. Each is in one of the two collections.
+///
+/// It lacks the locks that were taken by id and not upgraded: no cut or wait looks for their holders.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Listed {
     /// Most keys have only this one.
@@ -17,7 +91,20 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    pub(super) fn insert(&mut self, key: Key, holder: Holder) {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.first.is_empty() && self.others.is_empty()
+    }
+
+    /// Adds the pair, if the lock needs one.
+    #[inline]
+    pub(super) fn list(&mut self, key: Key, holder: Holder, listing: &Listing) {
+        if listing.steps.is_empty() || !listing.earlier.is_empty() {
+            self.insert(key, holder);
+        }
+    }
+
+    fn insert(&mut self, key: Key, holder: Holder) {
         if !self.others.contains(&(key, holder))
             && *self.first.entry(key).or_insert(holder) != holder
         {
@@ -25,8 +112,12 @@ impl Listed {
         }
     }
 
+    #[inline]
     pub(super) fn remove(&mut self, key: Key, holder: Holder) {
-        if !self.others.remove(&(key, holder)) && self.first.get(&key) == Some(&holder) {
+        if !self.is_empty()
+            && !self.others.remove(&(key, holder))
+            && self.first.get(&key) == Some(&holder)
+        {
             self.first.remove(&key);
             shrink(&mut self.first);
         }

@@ -216,7 +216,13 @@ impl State {
             && image.version == previous
         {
             image.offset = offset;
-            image.apply(section, routes.routing);
+            // A cut that has read the key by itself has pinned its name.
+            let mut led = self.led.get_mut(&span).filter(|led| !led.pins.is_empty());
+            image.apply(section, routes.routing, |key| {
+                if let Some(led) = &mut led {
+                    led.pins.remove(&key);
+                }
+            });
             return Outcome::Applied;
         }
         let parts = self.bases(&span);
@@ -230,7 +236,7 @@ impl State {
         for part in parts.iter().filter(|part| part.version == previous) {
             for (own, mut image) in self.take(&part.span, routes) {
                 image.offset = offset;
-                image.apply(section.clone(), routes.routing);
+                image.apply(section.clone(), routes.routing, drop);
                 self.put(own.clone(), image.within(&own, routes));
                 outcome = Outcome::Applied;
             }
@@ -311,7 +317,7 @@ impl State {
         }
         let span = section.span.clone();
         image.offset = offset;
-        image.apply(section, routes.routing);
+        image.apply(section, routes.routing, drop);
         self.put(span, image);
         Outcome::Applied
     }
@@ -326,7 +332,7 @@ impl State {
         }
         let mut image = Image::default();
         image.offset = offset;
-        image.apply(section, routes.routing);
+        image.apply(section, routes.routing, drop);
         for part in outdated {
             self.take(&part, routes);
             if part == span {
@@ -648,6 +654,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             let led = Led {
                 epoch,
                 pins: own.collect(),
+                reading: 0,
             };
             state.led.insert(span.clone(), led);
             state.new.insert(span.clone());

@@ -55,8 +55,18 @@ impl<L: Layout> ShardCut<'_, L> {
     }
 
     /// Whether not even ends fit any more. They are small beside the keys that they follow.
-    pub(crate) fn is_overfull(&self) -> bool {
+    fn is_overfull(&self) -> bool {
         *self.size >= SIZE + SIZE / 8
+    }
+
+    pub(crate) fn has_read_nothing(&self) -> bool {
+        self.reading.rows.is_empty() && self.reading.ranges.is_empty()
+    }
+
+    /// Makes room for so many keys.
+    pub(crate) fn reserve(&mut self, keys: usize) {
+        self.reading.rows.reserve_exact(keys);
+        self.reading.changes.reserve_exact(keys);
     }
 
     /// The keys that were read before, of leases and of ranges.
@@ -78,14 +88,16 @@ impl<L: Layout> ShardCut<'_, L> {
             .collect()
     }
 
-    /// Reads the leases of a key as they are now, in place of an earlier reading.
-    pub(crate) fn read(&mut self, key: Key, likely: Option<Likely<'_>>) {
+    /// Reads the leases of a key as they are now, in place of an earlier reading. True if it has
+    /// only the likely one: then the caller keeps its name.
+    #[inline]
+    pub(crate) fn read(&mut self, key: Key, likely: Option<Likely<'_>>) -> bool {
         let (engine, routes) = (self.journals.engine, self.journals.node.routes);
         // After a split, both halves have all notes.
         let name = likely.and_then(|likely| likely.name).map(|name| &**name);
         let is_foreign = || routes.at(key, name, |at| !self.span.has(at)) == Some(true);
         if self.is_new && is_foreign() {
-            return;
+            return false;
         }
         let alone = |likely: Likely<'_>| {
             let lease = (engine.table).unchanged_lease(likely.handle, key, likely.token)?;
@@ -98,17 +110,23 @@ impl<L: Layout> ShardCut<'_, L> {
             Some(row) => row,
             None if is_free() == Some(true) => Row::Free,
             // A record may have a lost lock whose position is forgotten.
-            None if is_foreign() => return,
+            None if is_foreign() => return false,
             None => {
                 let (journals, image) = (self.journals, self.image);
                 *self.size += journals.read_key_into(self.reading, image, self.pins, key, vec![]);
-                return;
+                return false;
             }
         };
-        self.journals.pin_row(self.pins, key, &row);
+        let is_alone = !row.is_free();
+        if !is_alone {
+            self.journals.pin_row(self.pins, key, &row);
+        }
         *self.size += row.size();
-        self.reading.unwatched.push(key);
+        if self.image.has_holders_of(key) {
+            self.reading.unwatched.push(key);
+        }
         self.reading.rows.push((key, row));
+        is_alone
     }
 
     /// Whether the image has the lock of a space once this cut is in it.
@@ -137,7 +155,7 @@ impl<L: Layout> ShardCut<'_, L> {
         key: Key,
     ) -> impl Iterator<Item = (LockName, &[u64])> {
         let record = self.record(id).into_iter();
-        let locks = record.flat_map(move |record| of_key(&record.locks, key));
+        let locks = record.flat_map(move |record| record.locks.of_key(key));
         locks.map(|(&lock, listing)| (lock, &listing.earlier[..]))
     }
 
@@ -155,6 +173,9 @@ impl<L: Layout> ShardCut<'_, L> {
 
     /// Leaves these transactions to the records. The cut treats all others as those of guards.
     pub(crate) fn claim(&mut self, is_by_id: impl Fn(Holder) -> bool) {
+        if self.reading.unwatched.is_empty() && self.reading.holders.is_empty() {
+            return;
+        }
         for key in std::mem::take(&mut self.reading.unwatched) {
             for holder in self.image.holders_of(key) {
                 if holder.is_session || !is_by_id(holder) {
@@ -174,16 +195,24 @@ impl<L: Layout> ShardCut<'_, L> {
         self.reading.changes.push(change);
     }
 
-    /// Adds an end that is remembered until that time.
-    pub(crate) fn add_end(&mut self, until: u64, end: Arc<End>) {
-        *self.size += CHANGE_SIZE + 16 * end.released.len();
+    /// Adds ends, each with the time until which it is remembered. Returns those that do not fit.
+    pub(crate) fn add_ends(&mut self, mut ends: Vec<(u64, Arc<End>)>) -> Vec<(u64, Arc<End>)> {
+        let mut count = 0;
+        while count < ends.len() && (count == 0 || !self.is_overfull()) {
+            *self.size += CHANGE_SIZE + 16 * ends[count].1.released.len();
+            count += 1;
+        }
+        let rest = ends.split_off(count);
         if self.has_ends {
-            self.reading.ends.push((until, end));
-        } else {
+            self.reading.ends = ends;
+            return rest;
+        }
+        for (until, end) in ends {
             let left = until.saturating_sub(self.journals.engine.time.now());
             let ttl = self.record(end.id).map(|record| record.ttl);
             let ttl = ttl.unwrap_or(Duration::from_nanos(left));
             (self.reading.changes).push(HolderChange::of_end(&end, until, ttl));
         }
+        rest
     }
 }

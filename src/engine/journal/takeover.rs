@@ -279,8 +279,9 @@ impl Parts {
             if !kept_for.is_zero() {
                 self.add_holder(holder.id, record, kept_for, is_live);
                 let lost = record.locks.iter().filter(|(lock, _)| !is_live(lock));
-                let homes =
-                    lost.filter_map(|listed| Some((*listed.0, image.home_of(listed, routes)?)));
+                let homes = lost.filter_map(|listed| {
+                    Some((*listed.0, Image::home_of(*listed.0, listed.1, routes)?))
+                });
                 self.holders.homes.extend(homes);
             }
         }

@@ -482,33 +482,39 @@ fn durable_until(state: &State, wanted: &Wanted, now: u64) -> Result<u64, Commit
     match wanted {
         Wanted::At(position, _) => {
             let is_led = state.led.find(position).is_some();
-            durable_until_in(state.images.find(position).into_iter(), is_led, lock, now)
-        }
-        Wanted::In(span, _) if state.led.get(span).is_some() => {
-            durable_until_in(state.images.overlapping(span).take(1), true, lock, now)
+            let image = state.images.find(position).map(|(_, image)| image);
+            durable_until_in(image.into_iter(), is_led, lock, now)
         }
         Wanted::In(span, _) => {
+            if let Some(image) = state
+                .images
+                .get(span)
+                .filter(|_| state.led.get(span).is_some())
+            {
+                return durable_until_in([image].into_iter(), true, lock, now);
+            }
             let led = state.led.overlapping(span).map(|(own, _)| own);
             let is_led = span.without_all(led).is_empty();
-            durable_until_in(state.images.overlapping(span), is_led, lock, now)
+            let images = state.images.overlapping(span).map(|(_, image)| image);
+            durable_until_in(images, is_led, lock, now)
         }
     }
 }
 
 fn durable_until_in<'s>(
-    images: impl Iterator<Item = &'s (Span, Image)>,
+    images: impl Iterator<Item = &'s Image>,
     is_led: bool,
     lock: Option<LockName>,
     now: u64,
 ) -> Result<u64, CommitFailure> {
     if !is_led {
-        let epoch = images.map(|(_, image)| image.version.epoch).max();
+        let epoch = images.map(|image| image.version.epoch).max();
         return Err(closed(epoch.unwrap_or(0), lock));
     }
     let Some(lock) = lock else {
         return Ok(u64::MAX);
     };
-    let deadlines = images.map(|(_, image)| {
+    let deadlines = images.map(|image| {
         // A late copy of a request may have upgraded it, and no caller has got the new token.
         let upgraded = || image.deadline_of_upgrade(lock);
         Some(shifted(

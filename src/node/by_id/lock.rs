@@ -7,6 +7,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use smallvec::SmallVec;
+
 use super::part::TransactionPart;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
@@ -33,7 +35,7 @@ impl<'n> TransactionPart<'n> {
         let engine = self.address.engine;
         let raw = Key::of_name(&key, self.slot, &engine.seed);
         let target = |given: Given<'_>| match given {
-            Given::Bytes(name) => Target::Named(name.into()),
+            Given::Bytes(name) => Target::Named(SmallVec::from_slice(name)),
             Given::Nameless | Given::Pinned => Target::Nameless,
         };
         self.ask(raw, engine.shards().with_name(raw, &key, target), mode)

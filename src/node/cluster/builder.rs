@@ -34,6 +34,7 @@ pub struct ClusterBuilder {
     join_timeout: Duration,
     only_routes: bool,
     has_journal: bool,
+    keeps_format_1: bool,
     hooks: Option<Hooks>,
     /// Only tests set it: they can't use up an epoch.
     token_reserve: Option<u64>,
@@ -59,6 +60,7 @@ impl ClusterBuilder {
             join_timeout: Duration::from_secs(30),
             only_routes: false,
             has_journal: false,
+            keeps_format_1: false,
             hooks: None,
             token_reserve: None,
         }
@@ -151,6 +153,16 @@ impl ClusterBuilder {
     /// ```
     pub fn with_journal(mut self) -> Self {
         self.has_journal = true;
+        self
+    }
+
+    /// Keeps the [journals](Self::with_journal) of the cluster in the
+    /// [format](crate::node::Journal::format) of release 0.2.0, for as long as this member is in it.
+    ///
+    /// By default they are raised once all members run a later release. After that, no member can go
+    /// back to 0.2.0.
+    pub fn keep_journal_format_1(mut self) -> Self {
+        self.keeps_format_1 = true;
         self
     }
 
@@ -247,7 +259,7 @@ impl ClusterBuilder {
             let recovery = Recovery {
                 store: self.store,
                 settings: Settings {
-                    founder: term::draw_session().get(),
+                    founder: term::draw_session(false).get(),
                     fingerprint: node.fingerprint(),
                     term: self.term,
                     has_journal: self.has_journal,
@@ -295,11 +307,12 @@ impl ClusterBuilder {
         let quarter_of_an_epoch = (1 << 63) / (node.max_epoch() + 1) / 4;
         let shared = Arc::new(Shared {
             token_reserve: self.token_reserve.unwrap_or(quarter_of_an_epoch),
-            writer: has_writer.then(|| Arc::new(Writer::new(Journal::new(&node)))),
+            writer: has_writer.then(|| Arc::new(Writer::new(Journal::in_format_1(&node)))),
             node,
             address: self.address.into(),
             only_routes: self.only_routes,
             has_journal: self.has_journal,
+            keeps_format_1: self.keeps_format_1,
             stream_ends: StreamEnds::default(),
             hooks: self.hooks,
             term: self.term,

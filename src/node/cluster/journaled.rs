@@ -135,6 +135,14 @@ impl Journaled {
         self.forget(&gone);
     }
 
+    /// Any member may have to read the stream. So it gets format 2 only when all agree.
+    pub(super) fn raise_format(&self, map: &Map) {
+        let mut sessions = map.members.keys();
+        if !map.members.is_empty() && sessions.all(|session| session.agrees_to_format_2()) {
+            self.writer.journal.raise_format();
+        }
+    }
+
     /// Whether a shard that has left is still in transit to a member.
     pub(super) fn is_handing_over(&self, map: &Map) -> bool {
         let mut records = self.departed.keys().filter_map(|span| map.shards.get(span));
@@ -256,7 +264,7 @@ fn read(
 ) -> Result<Journal, StoreError> {
     let node = &shared.node;
     if let Some(blob_range) = blob_range {
-        let (bytes, journal) = (blobs::fetch(store, blob_range)?, Journal::new(node));
+        let (bytes, journal) = (blobs::fetch(store, blob_range)?, Journal::in_format_1(node));
         let stop =
             blobs::items(&bytes).find(|item| item.is_empty() || journal.apply(item).is_err());
         if stop.is_some_and(<[u8]>::is_empty) {

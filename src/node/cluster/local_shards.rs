@@ -269,6 +269,7 @@ impl LocalShards {
         }
         if let Some(journaled) = &mut self.journaled {
             journaled.forget_departed(map, self.session);
+            journaled.raise_format(map);
         }
         Ok(())
     }

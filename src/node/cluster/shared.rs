@@ -38,6 +38,7 @@ pub(super) struct Shared {
     pub(super) address: Arc<str>,
     pub(super) only_routes: bool,
     pub(super) has_journal: bool,
+    pub(super) keeps_format_1: bool,
     /// `None` without a journal, and on a member that only routes.
     pub(super) writer: Option<Arc<Writer>>,
     pub(super) stream_ends: StreamEnds,

@@ -219,7 +219,7 @@ pub(super) fn replay(
     let &(end, _) = changes
         .last()
         .ok_or_else(|| damaged(&"records are missing"))?;
-    let journal = Journal::new(node);
+    let journal = Journal::in_format_1(node);
     for (time, change) in changes {
         execute(&journal, &change, end.saturating_sub(time)).map_err(|error| damaged(&error))?;
     }

@@ -24,6 +24,9 @@ use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Key, Mode};
 
+/// The most notes of keys that a book keeps in a list.
+const RECENT: usize = 64;
+
 /// A shard, from its opening or its last split or merge to the next one.
 #[derive(Debug)]
 pub(in crate::node) struct Shard {
@@ -76,12 +79,24 @@ pub(super) struct Notes {
     pub(super) has_foreign: bool,
     /// The transactions whose lock on a key has begun, changed or ended. One may come twice.
     pub(super) keys: HashMap<Key, SmallVec<[HolderId; 1]>, RandomState>,
+    /// The last few of those notes, which are not in the map. Most cuts find no others.
+    pub(super) recent: Vec<(Key, HolderId)>,
     /// Those whose record [is changed](Record::is_changed), and some that have ended.
     pub(super) changed: Vec<HolderId>,
     pub(super) ends: Vec<(u64, Arc<End>)>,
 }
 
 impl Notes {
+    /// Moves the recent notes to the map.
+    pub(super) fn file_recent(&mut self) {
+        for (key, id) in self.recent.drain(..) {
+            let holders = self.keys.entry(key).or_default();
+            if holders.last() != Some(&id) {
+                holders.push(id);
+            }
+        }
+    }
+
     #[inline]
     pub(super) fn queue(&mut self) {
         if !std::mem::replace(&mut self.is_queued, true) {
@@ -98,6 +113,7 @@ impl Shard {
             is_queued: false,
             has_foreign: false,
             keys: HashMap::default(),
+            recent: vec![],
             changed: vec![],
             ends: vec![],
         });
@@ -175,10 +191,10 @@ impl Book {
     #[inline]
     pub(super) fn note(&mut self, id: HolderId, key: Key) {
         if let Some(notes) = &mut self.notes {
-            let holders = notes.keys.entry(key).or_default();
-            if holders.last() != Some(&id) {
-                holders.push(id);
+            if notes.recent.len() == RECENT {
+                notes.file_recent();
             }
+            notes.recent.push((key, id));
             notes.queue();
         }
     }
@@ -201,14 +217,16 @@ impl Book {
 
     /// Takes back the note of a lock that no cut has read. Called after its release.
     fn unnote(&mut self, id: HolderId, key: Key) {
-        let Some(notes) = &mut self.notes else {
+        let Some(notes) = self
+            .notes
+            .as_mut()
+            .filter(|notes| !notes.journal.is_cutting())
+        else {
             return;
         };
-        if let Some(holders) = notes
-            .keys
-            .get_mut(&key)
-            .filter(|_| !notes.journal.is_cutting())
-        {
+        if let Some(at) = notes.recent.iter().rposition(|note| *note == (key, id)) {
+            notes.recent.swap_remove(at);
+        } else if let Some(holders) = notes.keys.get_mut(&key) {
             if let Some(at) = holders.iter().rposition(|own| *own == id) {
                 holders.swap_remove(at);
             }
@@ -322,6 +340,25 @@ impl Book {
         released
     }
 
+    /// The same for a lock that the end of a commit has among its released ones. It was in force a
+    /// moment ago.
+    #[inline]
+    pub(super) fn release_committed(
+        &mut self,
+        engine: &Engine,
+        id: HolderId,
+        lock: &Lock,
+        now: u64,
+    ) {
+        let needs_note = |notes: &Notes| !lock.is_shipped_alone || notes.journal.writes_format_1();
+        if self.notes.as_deref().is_some_and(needs_note)
+            || !engine.release_recorded(now, lock.handle, lock.deadline, lock.token)
+        {
+            // An error says that it was revoked since.
+            let _ = self.release(engine, id, lock, now);
+        }
+    }
+
     /// Lists an end for which the index has counted this book.
     #[inline]
     pub(super) fn add_end(&mut self, until: u64, end: &Arc<End>) {
@@ -399,6 +436,9 @@ impl Book {
                 .entry(key)
                 .or_default()
                 .extend_from_slice(holders);
+        }
+        for &(key, id) in &old.recent {
+            notes.keys.entry(key).or_default().push(id);
         }
         notes.ends.extend_from_slice(&old.ends);
         notes.queue();

@@ -5,8 +5,10 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::book::{Book, Shard, State};
+use super::fast::Plain;
 use super::record::{Lock, Record};
 use super::{Holder, Holders};
+use crate::engine::ticks::nanos;
 use crate::engine::{Answers, End, Ending, Ends, Engine, Op, Route, fingerprint, lost};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
@@ -103,14 +105,19 @@ impl Holders {
                 is_published: false,
                 has_ranges: false,
                 turn: None,
+                plain: Plain::default(),
             }),
         };
         let has_ranges = entry.get().has_ranges;
         let ranges = has_ranges.then(|| self.hold_cuts());
         let mut call = Call::new(engine, self, id, entry.get_mut());
+        call.refresh_if_stale();
+        // Before its ends are read: an import lists those, *then* raises the generation.
+        let generation = call.holder.generation;
         let kept_until = call.begin(now, kept_for);
         let result = f(&mut call);
         call.finish();
+        call.holder.plain = call.find_plain(generation, kept_until);
         let is_needed = call.is_needed();
         drop(ranges);
         if is_needed {
@@ -153,7 +160,9 @@ impl<'c> Call<'c> {
     fn begin(&mut self, now: u64, kept_for: Option<Duration>) -> u64 {
         self.now = now;
         let (time, core) = (&self.engine.time, &self.holder.core);
-        let until = time.after(time.tick_of(now) + 1, kept_for.unwrap_or(core.ttl));
+        // A little more, so that the fast paths need not renew it.
+        let kept_for = kept_for.unwrap_or(core.ttl.saturating_add(core.ttl / 16));
+        let until = time.after(time.tick_of(now) + 1, kept_for);
         let mut state = core.state.lock();
         state.kept_until = state.kept_until.max(until);
         let (phase, kept_until) = (state.phase, state.kept_until);
@@ -209,6 +218,29 @@ impl<'c> Call<'c> {
         !self.holder.shards.is_empty()
             || self.holder.turn.is_some()
             || self.ends.is_empty() && self.has_own_facts()
+    }
+
+    /// What the fast paths may rely on, if the records are kept until that tick.
+    #[inline]
+    fn find_plain(&self, generation: u64, kept_until: u64) -> Plain {
+        let (holder, time) = (&*self.holder, &self.engine.time);
+        let state = holder.core.state.lock();
+        let is_plain = !holder.is_published
+            && !holder.has_ranges
+            && self.ends.is_empty()
+            && state.undone.is_empty();
+        let until = time
+            .nanos_until(kept_until.saturating_sub(1), 0)
+            .saturating_sub(nanos(holder.core.ttl));
+        Plain {
+            until: if is_plain && holder.generation == generation {
+                until
+            } else {
+                0
+            },
+            is_prepared: state.phase != Phase::Active,
+            has_age: state.age.is_some(),
+        }
     }
 
     /// Whether the node knows something that no record says.
@@ -293,9 +325,7 @@ impl<'c> Call<'c> {
         span: Option<&Span>,
         mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
     ) {
-        if self.holder.generation != self.holders.generation.load(Ordering::SeqCst) {
-            self.refresh();
-        }
+        self.refresh_if_stale();
         let mut shards = std::mem::take(&mut self.holder.shards);
         shards.retain(|listed| {
             let mut is_needed = false;
@@ -315,6 +345,13 @@ impl<'c> Call<'c> {
         });
         debug_assert!(self.holder.shards.is_empty(), "`f` makes no record");
         self.holder.shards = shards;
+    }
+
+    #[inline]
+    fn refresh_if_stale(&mut self) {
+        if self.holder.generation != self.holders.generation.load(Ordering::SeqCst) {
+            self.refresh();
+        }
     }
 
     /// Lists each book with a record once, and drops the addresses of locks that have come back.
@@ -447,11 +484,7 @@ impl<'c> Call<'c> {
     #[inline]
     pub(super) fn check(&self, lock: &Lock) -> Result<u64, TransactionError> {
         let engine = self.engine;
-        if lock.handle.queued_code().is_none()
-            && engine.time.is_before(self.now, lock.deadline)
-            && engine.time.vouches_for_all(self.now)
-            && engine.is_unchanged(lock.handle, lock.key, lock.token, lock.deadline)
-        {
+        if lock.is_in_place(engine, self.now) && engine.time.vouches_for_all(self.now) {
             return Ok(lock.deadline);
         }
         let checked = engine

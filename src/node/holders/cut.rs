@@ -10,33 +10,25 @@
 //! A range is read with its space, before the book. Its note waits until the delta has the range as
 //! the record has it.
 
+use smallvec::SmallVec;
+
 use super::book::Book;
 use super::record::Lock;
-use crate::engine::journal::{Header, Holder, HolderChange, Likely, Listing, ShardCut};
+use crate::engine::journal::{Header, Holder, HolderChange, Home, Likely, Listing, ShardCut};
 use crate::engine::{Engine, fingerprint};
 use crate::queue::{LockName, Phase};
 use crate::table::Wide;
 use crate::types::{HolderId, Key};
 
 /// A transaction whose record has changed, with a key if that is the change.
-type Changed = Vec<(HolderId, Option<Key>)>;
+type Changed = SmallVec<[(HolderId, Option<Key>); 16]>;
 
 impl Book {
     pub(super) fn cut(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
         let mut changed = Changed::new();
         cut.is_new = self.notes.as_ref().is_some_and(|notes| notes.has_foreign);
-        // The cut has read these without the book. A call may have changed them since.
-        for key in cut.keys() {
-            self.enter_hand_overs(cut, key);
-            if let Some(ids) = self
-                .notes
-                .as_mut()
-                .and_then(|notes| notes.keys.remove(&key))
-            {
-                self.read_key(engine, cut, key, &ids, &mut changed);
-            }
-        }
-        let is_done = self.read_notes(engine, cut, &mut changed);
+        let is_done = self.read_recent(engine, cut, &mut changed)
+            || self.read_notes(engine, cut, &mut changed);
         let Some(notes) = &mut self.notes else {
             return;
         };
@@ -44,7 +36,9 @@ impl Book {
         let mut ends = vec![];
         if is_done {
             notes.has_foreign = false;
-            changed.extend(notes.changed.drain(..).map(|id| (id, None)));
+            for id in notes.changed.drain(..) {
+                changed.push((id, None));
+            }
             ends = std::mem::take(&mut notes.ends);
             ends.sort_by_key(|(_, end)| end.id);
         }
@@ -67,17 +61,55 @@ impl Book {
                     || ends.binary_search_by_key(&id, |(_, end)| end.id).is_ok()
             }
         });
-        let mut ends = ends.into_iter();
-        for (until, end) in ends.by_ref() {
-            cut.add_end(until, end);
-            if cut.is_overfull() {
-                break;
-            }
-        }
-        if let Some(notes) = self.notes.as_mut().filter(|_| ends.len() > 0) {
+        let ends = cut.add_ends(ends);
+        if let Some(notes) = self.notes.as_mut().filter(|_| !ends.is_empty()) {
             notes.ends.extend(ends);
             (notes.is_queued, cut.is_unfinished) = (true, true);
         }
+    }
+
+    /// Reads all noted keys, if they are few and nothing else has touched them. False if it has read
+    /// none.
+    #[inline]
+    fn read_recent(
+        &mut self,
+        engine: &Engine,
+        cut: &mut ShardCut<'_, Wide>,
+        changed: &mut Changed,
+    ) -> bool {
+        let is_simple = self.waiting.is_empty() && cut.has_read_nothing();
+        let Some(notes) = self
+            .notes
+            .as_mut()
+            .filter(|notes| is_simple && notes.keys.is_empty())
+        else {
+            return false;
+        };
+        let mut recent = std::mem::take(&mut notes.recent);
+        recent.sort_unstable();
+        cut.reserve(recent.len());
+        let mut ids = SmallVec::<[HolderId; 2]>::new();
+        for of_key in recent.chunk_by(|one, next| one.0 == next.0) {
+            ids.clear();
+            for &(_, id) in of_key {
+                ids.push(id);
+            }
+            self.read_key(engine, cut, of_key[0].0, &ids, changed);
+        }
+        recent.clear();
+        self.notes.as_mut().is_some_and(|notes| {
+            notes.recent = recent;
+            notes.keys.is_empty()
+        })
+    }
+
+    /// Takes the notes of one key.
+    fn take_notes(&mut self, key: Key) -> SmallVec<[HolderId; 1]> {
+        let Some(notes) = &mut self.notes else {
+            return SmallVec::new();
+        };
+        notes.file_recent();
+        notes.keys.remove(&key).unwrap_or_default()
     }
 
     /// Reads the noted keys until the delta is full, and at least one. True if none is left.
@@ -87,9 +119,18 @@ impl Book {
         cut: &mut ShardCut<'_, Wide>,
         changed: &mut Changed,
     ) -> bool {
+        // The cut has read these without the book. A call may have changed them since.
+        for key in cut.keys() {
+            self.enter_hand_overs(cut, key);
+            let ids = self.take_notes(key);
+            if !ids.is_empty() {
+                self.read_key(engine, cut, key, &ids, changed);
+            }
+        }
         let Some(notes) = &mut self.notes else {
             return true;
         };
+        notes.file_recent();
         // The notes that this adds are read in the next round.
         let mut keys = std::mem::take(&mut notes.keys);
         changed.reserve(keys.len());
@@ -154,24 +195,17 @@ impl Book {
             }
             return false;
         }
-        let lock = ids.last().and_then(lock_of);
-        let likely = lock.filter(|lock| lock.handle.queued_code().is_none());
-        cut.read(
-            key,
-            likely.map(|lock| Likely {
-                token: lock.token,
-                handle: lock.handle,
-                name: lock.name.as_ref(),
-            }),
-        );
-        changed.extend(ids.iter().map(|&id| (id, Some(key))));
+        let record = ids.last().and_then(|id| self.records.get_mut(id));
+        match record.and_then(|record| record.get_mut(key)) {
+            Some(lock) => lock.read(engine, cut),
+            None => _ = cut.read(key, None),
+        }
+        for &id in ids {
+            changed.push((id, Some(key)));
+        }
         if !self.waiting.is_empty() {
             self.enter_hand_overs(cut, key);
-            let entered = self
-                .notes
-                .as_mut()
-                .and_then(|notes| notes.keys.remove(&key));
-            changed.extend(entered.into_iter().flatten().map(|id| (id, Some(key))));
+            changed.extend(self.take_notes(key).into_iter().map(|id| (id, Some(key))));
         }
         true
     }
@@ -227,7 +261,7 @@ impl Book {
                     steps: lock.steps.clone(),
                     earlier: lock.earlier().to_vec(),
                     home: (cut.has_ends && is_lost(engine, lock))
-                        .then(|| lock.span(engine).map(Box::new))
+                        .then(|| lock.span(engine).map(Home::span))
                         .flatten(),
                 };
                 change.listed.push((lock.id(), listing));
@@ -263,6 +297,27 @@ impl Book {
         }
         if !change.unlisted.is_empty() {
             cut.add_change(change);
+        }
+    }
+}
+
+impl Lock {
+    /// Adds the row of its key to the cut.
+    #[inline]
+    fn read(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
+        let likely = Likely {
+            token: self.token,
+            handle: self.handle,
+            name: self.name.as_ref(),
+        };
+        let is_in_table = self.handle.queued_code().is_none();
+        self.is_shipped_alone = cut.read(self.key, is_in_table.then_some(likely));
+        if let Some(name) = self
+            .name
+            .as_ref()
+            .filter(|_| self.is_shipped_alone && self.pin.is_none())
+        {
+            self.pin = engine.hold_name(self.key, name);
         }
     }
 }

@@ -152,6 +152,9 @@ impl Holders {
             for (_, shard) in &old {
                 let mut book = shard.lock();
 
+                for lock in book.records.values_mut().flat_map(Record::locks_mut) {
+                    lock.keep_name(engine);
+                }
                 for (part, span) in books.iter_mut().zip(spans) {
                     part.absorb(engine, &self.ended, &book, span);
                 }
@@ -201,7 +204,10 @@ impl Holders {
             book.catch_up(id);
             // The next leader has to know it also without a lock, so that it refuses late steps.
             book.note_changed(id);
-            if let Some(record) = book.records.get(&id) {
+            if let Some(record) = book.records.get_mut(&id) {
+                for lock in record.locks_mut() {
+                    lock.keep_name(engine);
+                }
                 saved.insert(id, save(engine, id, record, now));
             }
         }
@@ -239,7 +245,7 @@ impl Holders {
                     }
                     // A guard keeps track of its locks by itself.
                     if matches!(old.state, State::Exported) && !lock.steps.is_empty() {
-                        address.insert(lock.clone());
+                        address.insert(lock.clone()).pin = None;
                     }
                 }
                 if !address.locks().is_empty() {

@@ -30,10 +30,6 @@ use crate::sync::Arc;
 use crate::table::Wanted;
 use crate::types::HolderId;
 
-/// An end has so many fingerprints at most, unless one record has more. Each export has only the
-/// ends of its shard, so those of a large transaction stay small.
-const SHARED_LOCKS: usize = 32;
-
 type Names = SmallVec<[LockName; 16]>;
 
 /// The locks on which a coordinator counts.
@@ -122,7 +118,8 @@ impl Address<'_> {
     }
 
     pub(in crate::node) fn keep_alive(self) -> Answer {
-        self.call(|call, scope| call.keep_alive(scope))
+        let slow = || self.call(|call, scope| call.keep_alive(scope));
+        self.renew_fast(None).map_or_else(slow, Ok)
     }
 
     pub(in crate::node) fn rollback(self, steps: &Range<u64>) -> Answer {
@@ -130,11 +127,13 @@ impl Address<'_> {
     }
 
     pub(in crate::node) fn prepare(self, named: Named<'_>) -> Answer {
-        self.call(|call, scope| call.prepare(scope, named))
+        let slow = || self.call(|call, scope| call.prepare(scope, named));
+        self.renew_fast(Some(named.locks)).map_or_else(slow, Ok)
     }
 
     pub(in crate::node) fn commit(self, named: Named<'_>) -> Answer {
-        self.call(|call, scope| call.commit(scope, named))
+        let slow = || self.call(|call, scope| call.commit(scope, named));
+        self.commit_fast(named.locks).map_or_else(slow, Ok)
     }
 
     pub(in crate::node) fn abort(self) -> Answer {
@@ -396,8 +395,10 @@ impl Call<'_> {
                 let (position, is_here) = (named.locate)(at);
                 let is_outside =
                     |position: &Vec<u8>| scope.span.is_some_and(|span| !span.has(position));
+                // The coordinator says that a piece of the range is in the span.
+                let has_piece = scope.span.is_some() && key.space_of_lock().is_some();
                 match position {
-                    _ if is_here && !position.as_ref().is_some_and(is_outside) => {
+                    _ if has_piece || is_here && !position.as_ref().is_some_and(is_outside) => {
                         return Err(self.missing(lock));
                     }
                     Some(position)
@@ -482,8 +483,9 @@ impl Call<'_> {
         let earlier = earlier.filter_map(|end| end.lost()).min();
         let is_new = !self.ends.iter().any(|end| !end.is_stray);
         let mut shards = self.end_committed(scope, shares);
+        self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
-        let unknown = (!survey.has_record || scope.span.is_some()).then(|| {
+        let unknown = (!survey.has_record || scope.span.is_some() || !is_new).then(|| {
             let has_answer = answers.is_some() || !is_new || checked.is_err();
             self.commit_unknown(scope, &mut shards, has_answer)
         });
@@ -510,9 +512,9 @@ impl Call<'_> {
         let journal = |shard: &Shard| shard.journal.as_ref().map(Arc::as_ptr);
         let fits = |share: &Share| {
             journal(&share.shards[0]) == journal(shard)
-                && share.released.len() + record.locks().len() <= SHARED_LOCKS
+                && share.released.len() + record.locks().len() <= End::FEW_LOCKS
         };
-        let recent = shares.iter().enumerate().rev().take(SHARED_LOCKS);
+        let recent = shares.iter().enumerate().rev().take(End::FEW_LOCKS);
         let at = recent
             .into_iter()
             .find(|(_, share)| fits(share))
@@ -520,7 +522,7 @@ impl Call<'_> {
         let at = at.unwrap_or_else(|| {
             shares.push(Share {
                 shards: SmallVec::new(),
-                released: Vec::with_capacity(SHARED_LOCKS),
+                released: Vec::with_capacity(End::FEW_LOCKS),
                 lost: None,
             });
             shares.len() - 1

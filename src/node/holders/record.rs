@@ -10,7 +10,7 @@ use crate::engine::{Engine, fingerprint};
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
-use crate::table::{FIRST_ENTRY, Handle};
+use crate::table::{FIRST_ENTRY, Handle, HeldName};
 use crate::types::{Key, Mode};
 
 /// A record with more locks has an index.
@@ -27,10 +27,15 @@ pub(super) struct Lock {
     pub(super) deadline: u64,
     /// The identities of the requests that it has answered. A lock of a guard has none.
     pub(super) steps: Steps,
-    /// The bytes of a key that needs them to be routed. The table drops them with the lease.
+    /// The bytes of a key that needs them to be routed. The table drops them with the lease. The fast
+    /// path copies them only for a journal.
     pub(super) name: Option<Arc<[u8]>>,
     /// The journal's image may list it.
     pub(super) is_shipped: bool,
+    /// The image has its key with nothing but this lease. So a commit's end can stand for its release.
+    pub(super) is_shipped_alone: bool,
+    /// Lets the table's note of its loss be routed.
+    pub(super) pin: Option<HeldName>,
     pub(super) rare: Option<Box<RareLock>>,
 }
 
@@ -55,6 +60,8 @@ impl Lock {
             steps,
             name: None,
             is_shipped: false,
+            is_shipped_alone: false,
+            pin: None,
             rare: None,
         }
     }
@@ -92,6 +99,21 @@ impl Lock {
     #[inline]
     pub(super) fn extent(&self) -> Option<&Span> {
         self.rare.as_ref()?.extent.as_ref()
+    }
+
+    /// Whether it is in force, and unchanged in its cell. If not, it may be in force all the same.
+    #[inline]
+    pub(super) fn is_in_place(&self, engine: &Engine, now: u64) -> bool {
+        self.handle.queued_code().is_none()
+            && engine.time.is_before(now, self.deadline)
+            && engine.is_unchanged(self.handle, self.key, self.token, self.deadline)
+    }
+
+    /// Copies its name from the table, before its shard splits or leaves.
+    pub(super) fn keep_name(&mut self, engine: &Engine) {
+        if self.name.is_none() && self.extent().is_none() {
+            self.name = engine.node().and_then(|node| node.routes.name_of(self.key));
+        }
     }
 
     /// Its name under each token that it has had, from the first.
@@ -222,23 +244,32 @@ impl Record {
     }
 
     /// Adds a lock on a key that has none.
-    #[inline]
-    pub(super) fn insert(&mut self, lock: Lock) {
+    #[inline(always)]
+    pub(super) fn insert(&mut self, lock: Lock) -> &mut Lock {
         debug_assert!(self.get(lock.key).is_none(), "one lock for each key");
         let at = self.locks.len();
-        if let Some(index) = self.index() {
-            index.add(at, &lock);
-        }
         if at == 1 {
-            self.locks.reserve(FEW / 2);
+            self.locks.reserve(FEW - 1);
         }
         self.locks.push(lock);
-        if at == FEW && self.index().is_none() {
-            let mut index = Index::default();
-            for (at, lock) in self.locks.iter().enumerate() {
-                index.add(at, lock);
+        if at >= FEW || self.rare.is_some() {
+            self.add_to_index(at);
+        }
+        &mut self.locks[at]
+    }
+
+    #[cold]
+    fn add_to_index(&mut self, at: usize) {
+        let index = &mut self.rare.get_or_insert_default().index;
+        match index {
+            Some(index) => index.add(at, &self.locks[at]),
+            None if at >= FEW => {
+                let index = index.insert(Index::default());
+                for (at, lock) in self.locks.iter().enumerate() {
+                    index.add(at, lock);
+                }
             }
-            self.rare.get_or_insert_default().index = Some(index);
+            None => {}
         }
     }
 

@@ -82,7 +82,12 @@ impl Pending {
 
 impl Asked {
     #[inline]
-    fn name(&self) -> Option<&[u8]> {
+    pub(super) fn names_token(&self) -> bool {
+        self.upgrades.is_some() || self.succeeds.is_some()
+    }
+
+    #[inline]
+    pub(super) fn name(&self) -> Option<&[u8]> {
         match &self.target {
             Target::Named(name) => Some(name),
             Target::Nameless | Target::InSpace(_) => None,
@@ -99,6 +104,14 @@ impl Address<'_> {
         may_wait: bool,
         waker: Option<&Waker>,
     ) -> Attempt {
+        match asked.is_plain().then(|| self.ask_fast(asked)).flatten() {
+            Some(token) => Ok(Progress::Granted(token)),
+            None => self.ask_slow(asked, may_wait, waker),
+        }
+    }
+
+    #[inline(never)]
+    fn ask_slow(self, asked: &Asked, may_wait: bool, waker: Option<&Waker>) -> Attempt {
         let engine = self.engine;
         // Before the holder is made, which would keep that TTL.
         let bad = |bad: BadTtl| self.plain(asked.key).refused(Some(bad));
@@ -178,14 +191,14 @@ impl Call<'_> {
                 State::Replaced(_) => continue,
                 _ => return Err(self.refusal(asked)),
             }
-            let token = match self.ask_fast(&shard, &mut book, asked) {
+            let token = match self.ask_table(&shard, &mut book, asked) {
                 Some(token) => token,
                 None if !self.holder.is_published => {
                     drop(book);
                     self.publish();
                     continue;
                 }
-                None => match self.ask_slow(&shard, &mut book, asked, may_wait) {
+                None => match self.ask_queue(&shard, &mut book, asked, may_wait) {
                     Ok(Progress::Granted(token)) => token.get(),
                     other => {
                         drop(book);
@@ -253,11 +266,11 @@ impl Call<'_> {
 
     /// Grants a new lock on a key, if the table can by itself.
     #[inline]
-    fn ask_fast(&mut self, shard: &Arc<Shard>, book: &mut Book, asked: &Asked) -> Option<u64> {
+    fn ask_table(&mut self, shard: &Arc<Shard>, book: &mut Book, asked: &Asked) -> Option<u64> {
         let (engine, key, mode) = (self.engine, asked.key, asked.mode);
         let record = self.record_in(shard, book);
-        let names_token = asked.upgrades.is_some() || asked.succeeds.is_some();
-        let is_special = self.is_prepared || names_token || !table_can_hold(mode);
+
+        let is_special = self.is_prepared || asked.names_token() || !table_can_hold(mode);
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
             return None;
         }
@@ -320,7 +333,7 @@ impl Call<'_> {
     }
 
     /// A repeat, an upgrade, a range, or a key that is in use.
-    fn ask_slow(
+    fn ask_queue(
         &mut self,
         shard: &Arc<Shard>,
         book: &mut Book,

@@ -42,7 +42,7 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 
 use crate::engine::journal::{
-    Base, Delta, FORMAT, FullRow, Header, Holder, HolderChange, Listing, Row, Section,
+    Base, Delta, FORMAT, FullRow, Header, Holder, HolderChange, Home, Listing, Row, Section,
     SessionState, Start, Version,
 };
 use crate::engine::{End, Ending};
@@ -257,7 +257,7 @@ impl Writer {
             out.steps(&listing.steps);
             out.list(&listing.earlier, |out, token| out.number(*token));
             if out.is_compact {
-                out.option(listing.home.as_deref(), Self::span);
+                out.option(listing.home.as_ref(), |out, home| out.span(&home.to_span()));
             }
         });
         self.list(&change.released, |out, (lock, rest)| {
@@ -442,7 +442,9 @@ impl Reader<'_> {
     fn holder(&mut self, rows: &[(Key, Row)], known: &mut Known) -> Option<HolderChange> {
         let mut change = self.head(known)?;
         change.unlisted = self.list(Self::lock)?;
-        change.listed = self.list(|reader| Some((reader.listed(rows)?, reader.listing()?)))?;
+        for _ in 0..self.number()? {
+            change.listed.push((self.listed(rows)?, self.listing()?));
+        }
         change.released = self.list(|reader| Some((reader.hash()?, reader.list(Self::bounds)?)))?;
         if !self.is_compact {
             change.prolonged = self.option(Self::number)?;
@@ -463,7 +465,7 @@ impl Reader<'_> {
             steps: self.steps()?,
             earlier: self.list(Self::number)?,
             home: if self.is_compact {
-                self.option(Self::span)?.map(Box::new)
+                self.option(Self::span)?.map(Home::span)
             } else {
                 None
             },

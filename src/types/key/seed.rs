@@ -131,7 +131,17 @@ impl HashSeed {
 
     #[inline(never)]
     fn xxh3(&self, bytes: &[u8]) -> u128 {
-        xxh3_128_with_seed(bytes, self.secret as u64 ^ (self.secret >> 64) as u64)
+        #[inline(never)]
+        fn of_any_length(bytes: &[u8], seed: u64) -> u128 {
+            xxh3_128_with_seed(bytes, seed)
+        }
+
+        let seed = self.secret as u64 ^ (self.secret >> 64) as u64;
+        match bytes.len() {
+            // Compiled for these lengths, it takes half of the instructions.
+            17..=64 => xxh3_128_with_seed(bytes, seed),
+            _ => of_any_length(bytes, seed),
+        }
     }
 
     /// A hash of an identity, of which the `bits` low bits count.

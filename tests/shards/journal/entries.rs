@@ -129,3 +129,33 @@ fn a_session_enters_its_lease_again_on_the_next_leader() {
         assert_eq!(group[2].holder(LONG_NAME), Ok(None));
     }
 }
+
+#[test]
+fn a_lease_is_entered_again_under_any_number_of_leaders() {
+    let group = Group::new(HASHED, ALL);
+    let outer = enter(&group[0], TTL);
+    for epoch in 2..600 {
+        let (last, next) = ((epoch - 2) % 3, (epoch - 1) % 3);
+        drop(enter(&group[last], TTL));
+        group.commit(last);
+        group.take_over(next, epoch as u64);
+    }
+    assert_eq!(outer.release(), Ok(()));
+    assert_eq!(group.net.lens(), [0; 3]);
+}
+
+/// I1.
+#[test]
+fn no_count_of_entries_or_epochs_gives_a_lost_entry_the_number_of_a_new_one() {
+    for (entries, epoch) in [(70_000, 2), (1, 4_094), (1, 1_000_000)] {
+        let group = Group::new(HASHED, ALL);
+        let _outer = enter(&group[0], TTL);
+        group.commit(0);
+        let lost: Vec<_> = (0..entries).map(|_| enter(&group[0], TTL)).collect();
+        group.journals[0].resign();
+        group.take_over(0, epoch);
+        let long = enter(&group[0], 100 * TTL);
+        drop(lost);
+        assert!(long.remaining() > 99 * TTL);
+    }
+}

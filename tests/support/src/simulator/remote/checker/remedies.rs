@@ -8,7 +8,7 @@
 //! | `Over` | its lock is promised beyond that time; no rival can have caused the wound |
 //! | `Fix` | the request was in order |
 //!
-//! A lock whose grant has not reached its caller is promised for no time. Its loss is not judged.
+//! A loss also misleads if the lock was rolled back before, or a repeat of its request has replaced it.
 
 use tenure::{
     AcquireError, DurableError, FencingToken, Mode, OwnerId, Prevention, Remedy, RenewError,
@@ -153,15 +153,10 @@ impl Checker {
                     .filter(|ask| ask.token() == Some(token))
                     .filter(|ask| target.is_none_or(|target| target == ask.lock.target))
                     .collect();
-                // A request for a span is for the locks there. Without one, it is for all locks
-                // on the node.
-                let is_named =
-                    |ask: &Ask| named.iter().any(|own| own.lock.target == ask.lock.target);
-                let counts = |ask: &Ask| is_named(ask) && is_wanted(ask) && is_here(ask);
                 if matches!(error, Error::Transaction(_) | Error::Acquire(_))
-                    && self.setting.names_spans
-                    && !named.is_empty()
-                    && !asks.iter().any(counts)
+                    && !asks
+                        .iter()
+                        .any(|ask| self.may_have_got(ask, (target, token), &named, reply))
                 {
                     return false;
                 }
@@ -177,6 +172,27 @@ impl Checker {
                     .any(|ask| was_granted(ask) && is_here(ask) && is_safe(ask))
             }
         }
+    }
+
+    /// Whether a lock that a reply calls lost may be that of this request, and the node may not know
+    /// of its end. The `named` requests were granted that token.
+    fn may_have_got(
+        &self,
+        ask: &Ask,
+        (target, token): (Option<Target>, FencingToken),
+        named: &[&Ask],
+        reply: &Reply,
+    ) -> bool {
+        let own = ask.lock.target;
+        let mut ends = self.setting.positions_of(own).map(|at| ask.ends[at]);
+        let has_ended = ends.all(|end| end.is_some_and(|end| end < reply.began));
+        let is_same_lock = if named.is_empty() {
+            // A repeat that has got a later token has replaced the first grant.
+            target.is_none_or(|target| target == own) && ask.token() < Some(token)
+        } else {
+            named.iter().any(|named| named.lock.target == own)
+        };
+        is_same_lock && !has_ended
     }
 
     pub(super) fn may_have_lost_by_wound(&self, holder: Holder, ask: &Ask) -> bool {

@@ -1,0 +1,271 @@
+//! The fast paths of a *plain* transaction: it has never waited, has no range and no rollback, and
+//! no other thread knows its locks. So only its own calls change its phase and its ends, and they
+//! hold its stripe. These paths read neither.
+//!
+//! Each returns `None` if the case is not simple. The general path then finds nothing changed that
+//! it would not have changed itself.
+
+use smallvec::{SmallVec, smallvec};
+
+use super::book::{Book, Shard};
+use super::orders::{Address, Outcome};
+use super::record::{Lock, Record};
+use super::request::Asked;
+use super::{Holder, Stripe};
+use crate::engine::{End, Ending, Ends, Engine, fingerprint};
+use crate::queue::{LockName, Phase, PlainRequest};
+use crate::sync::wake::postpone;
+use crate::sync::{Arc, Ordering};
+use crate::table::{Given, Wanted};
+use crate::types::{FencingToken, Mode};
+
+/// What the general path has found at the end of its last call.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Plain {
+    /// The transaction is plain, and its records are kept for long enough, up to this reading of
+    /// the clock. 0 if it is not plain.
+    pub(super) until: u64,
+    pub(super) is_prepared: bool,
+    pub(super) has_age: bool,
+}
+
+/// The locks that a coordinator has named, and that no record has shown yet.
+struct Unmatched<'n> {
+    named: &'n [LockName],
+    /// One bit for each.
+    bits: u32,
+}
+
+impl<'n> Unmatched<'n> {
+    fn new(named: &'n [LockName]) -> Option<Self> {
+        let bits = (named.len() < End::FEW_LOCKS).then(|| (1 << named.len()) - 1)?;
+        Some(Self { named, bits })
+    }
+
+    /// Takes little time if they are named in the order of their requests.
+    #[inline]
+    fn remove(&mut self, lock: &Lock) {
+        let mut left = self.bits;
+        while left != 0 {
+            let at = left.trailing_zeros();
+            if self.named[at as usize] == lock.id() {
+                self.bits ^= 1 << at;
+                return;
+            }
+            left &= left - 1;
+        }
+    }
+}
+
+impl Address<'_> {
+    #[inline(always)]
+    fn plain_holder<'s>(self, stripe: &'s mut Stripe, now: u64) -> Option<&'s mut Holder> {
+        let holder = stripe.get_mut(&self.id)?;
+        let is_current = holder.generation == self.holders.generation.load(Ordering::SeqCst);
+        (now < holder.plain.until && is_current && !self.engine.is_closed()).then_some(holder)
+    }
+
+    /// The indices of the holder's shards that the call is for, if each part of it has a record and
+    /// all have one term and one journal.
+    #[inline(always)]
+    fn plain_scope(self, holder: &Holder, now: u64) -> Option<std::ops::Range<usize>> {
+        let (time, shards) = (&self.engine.time, &holder.shards);
+        if !time.vouches_for_all(now) || time.has_shard_terms() || self.engine.observers.is_on() {
+            return None;
+        }
+        if let Some(span) = self.span {
+            let at = shards.iter().position(|shard| shard.span.contains(span))?;
+            return Some(at..at + 1);
+        }
+        let journal = |shard: &Arc<Shard>| shard.journal.as_ref().map(Arc::as_ptr);
+        let first = journal(shards.first()?);
+        (shards.iter().all(|shard| journal(shard) == first)).then_some(0..shards.len())
+    }
+
+    /// Grants a new lock on a key, if the table can by itself.
+    #[inline]
+    pub(in crate::node) fn ask_fast(self, asked: &Asked) -> Option<FencingToken> {
+        let (engine, key, mode) = (self.engine, asked.key, asked.mode);
+        let _postponed = postpone();
+        let now = engine.time.now();
+        let mut stripe = self.holders.stripe(self.id);
+        let holder = self.plain_holder(&mut stripe, now)?;
+        if holder.plain.is_prepared || asked.age.is_some() && !holder.plain.has_age {
+            return None;
+        }
+        let routes = engine.shards().routes()?;
+        let shard = routes.at(key, asked.name(), |at| self.holders.shard_at(at))??;
+        let mut book = shard.lock();
+        if !book.is_serving() {
+            return None;
+        }
+        let record = book.records.entry(self.id).or_insert_with(|| {
+            holder.shards.push(Arc::clone(&shard));
+            Record::new(Arc::clone(&holder.core))
+        });
+        if record.get(key).is_some() {
+            return None;
+        }
+        let plain = PlainRequest {
+            key,
+            owner: holder.core.owner,
+            ttl: holder.core.ttl,
+            at_least: 0,
+        };
+        let given = asked.name().map_or(Given::Pinned, Given::Bytes);
+        let grant = || engine.queues().grant_plain(&plain, mode, given).ok();
+        let steps = smallvec![(asked.step, mode)];
+        let granted = if shard.journal.is_some() {
+            let granted = engine.recording(key, grant)?;
+            let name = asked.name().filter(|_| routes.needs_name(key));
+            record.insert(Lock::new(key, &granted, steps)).name = name.map(Into::into);
+            book.note(self.id, key);
+            granted
+        } else {
+            let granted = grant()?;
+            record.insert(Lock::new(key, &granted, steps));
+            granted
+        };
+        Some(FencingToken::granted(granted.token))
+    }
+
+    /// A heartbeat, or else a `prepare` with its named locks.
+    #[inline]
+    pub(super) fn renew_fast(self, prepared: Option<&[LockName]>) -> Option<Outcome> {
+        let (engine, time) = (self.engine, &self.engine.time);
+        let _postponed = postpone();
+        let now = time.now();
+        let mut stripe = self.holders.stripe(self.id);
+        let holder = self.plain_holder(&mut stripe, now)?;
+        let scope = self.plain_scope(holder, now)?;
+        let mut unmatched = Unmatched::new(prepared.unwrap_or_default())?;
+        let wanted = time.renewal(now, holder.core.ttl).ok()?;
+        if prepared.is_some() && !std::mem::replace(&mut holder.plain.is_prepared, true) {
+            holder.core.state.lock().phase = Phase::Prepared;
+        }
+        let (until, shards) = (wanted.ticks().1, &holder.shards[scope]);
+        let mut logged = SmallVec::<[_; 16]>::new();
+        for shard in shards {
+            let mut book = shard.lock();
+            let record = plain_record(&mut book, self)?;
+            for lock in record.locks_mut() {
+                let name = engine.name(lock.key, lock.token);
+                (lock.deadline, lock.handle) = engine.renew_fast(lock.handle, &name, &wanted)?;
+                unmatched.remove(lock);
+                if let (Some(log), Some(_)) = (&shard.journal, prepared) {
+                    logged.push((log, &shard.span, Some(lock.id())));
+                }
+            }
+            if shard.journal.is_some() {
+                record.prolonged = record.prolonged.max(until);
+                book.note_changed(self.id);
+            }
+        }
+        if unmatched.bits != 0 || !time.has_authority(now) {
+            return None;
+        }
+        let mut outcome = Outcome {
+            until: Some(until.min(time.safe_tick())),
+            ..Outcome::default()
+        };
+        match engine.journals().filter(|_| shards[0].journal.is_some()) {
+            Some(journals) if prepared.is_some() => {
+                outcome.commit = Some(journals.wait_for_records(logged.into_iter()));
+                // A shard that closes later fails the wait.
+                (!shards.iter().any(Shard::has_left)).then_some(())?;
+            }
+            Some(_) => outcome.shards = shards.to_vec(),
+            None => {}
+        }
+        Some(outcome)
+    }
+
+    /// The end that a commit leaves, if all locks are in force and the named ones are among them.
+    #[inline]
+    fn end_if_in_force(self, shards: &[Arc<Shard>], named: &[LockName], now: u64) -> Option<End> {
+        let mut unmatched = Unmatched::new(named)?;
+        let mut released = SmallVec::<[u64; End::FEW_LOCKS]>::new();
+        for shard in shards {
+            for lock in plain_record(&mut shard.lock(), self)?.locks() {
+                (released.len() < End::FEW_LOCKS && lock.is_in_place(self.engine, now))
+                    .then_some(())?;
+                unmatched.remove(lock);
+                released.push(fingerprint(lock.id()));
+            }
+        }
+        (unmatched.bits == 0).then(|| End::new(self.id, Ending::Committed, released[..].into()))
+    }
+
+    /// A shard that is exported, split or merged during the call is left to the general path. That
+    /// finds the other shards committed, as after a commit within their spans.
+    #[inline]
+    pub(super) fn commit_fast(self, named: &[LockName]) -> Option<Outcome> {
+        let (engine, ended) = (self.engine, &self.holders.ended);
+        let _postponed = postpone();
+        let now = engine.time.now();
+        let mut stripe = self.holders.stripe(self.id);
+        let holder = self.plain_holder(&mut stripe, now)?;
+        let scope = self.plain_scope(holder, now)?;
+        let new = Arc::new(self.end_if_in_force(&holder.shards[scope.clone()], named, now)?);
+        let until = Ends::generation(now, holder.core.ttl);
+        self.holders.sweep_after(engine, until);
+        let end = ended.list(&new, scope.len() as u32);
+        let mut done = scope.start;
+        while done < scope.end && end_plain_record(engine, &holder.shards[done], (until, &end), now)
+        {
+            done += 1;
+        }
+        for _ in done..scope.end {
+            ended.unlist(&end);
+        }
+        let mut outcome = Outcome::default();
+        let committed = holder.shards.drain(scope.start..done);
+        (outcome.shards).extend(committed.filter(|shard| shard.journal.is_some()));
+        if !holder.shards.is_empty() {
+            holder.plain.is_prepared = true;
+            holder.core.state.lock().phase = Phase::Prepared;
+        } else if let Some(holder) = stripe.remove(&self.id) {
+            engine.transactions().end(&holder.core);
+        }
+        (done == scope.end).then_some(outcome)
+    }
+}
+
+/// The transaction's record, if it has a lock and its shard is served.
+#[inline(always)]
+fn plain_record<'b>(book: &'b mut Book, address: Address<'_>) -> Option<&'b mut Record> {
+    let is_serving = book.is_serving();
+    let record = book.records.get_mut(&address.id)?;
+    (is_serving && !record.locks().is_empty()).then_some(record)
+}
+
+/// Releases the locks of a record, and lists its end. False if the shard is no longer served.
+#[inline]
+fn end_plain_record(
+    engine: &Engine,
+    shard: &Shard,
+    (until, end): (u64, &Arc<End>),
+    now: u64,
+) -> bool {
+    let mut book = shard.lock();
+    if !book.is_serving() {
+        return false;
+    }
+    if let Some(record) = &book.records.remove(&end.id) {
+        for lock in record.locks() {
+            book.release_committed(engine, end.id, lock, now);
+        }
+    }
+    book.add_end(until, end);
+    true
+}
+
+impl Asked {
+    /// Whether it is a request for a key, without an option that needs the general path.
+    #[inline]
+    pub(in crate::node) fn is_plain(&self) -> bool {
+        let has_option = self.max_hold.is_some() || self.names_token();
+        let is_permit = matches!(self.mode, Mode::Permit { .. });
+        !has_option && !is_permit && self.key.space_of_lock().is_none()
+    }
+}

@@ -1,0 +1,438 @@
+//! What the answers mean to a coordinator on another machine: an `Ok` holds, and a repeat is
+//! harmless.
+
+use tenure::{Confirmation, Session, SessionError, TransactionPart};
+
+use super::*;
+
+const NONE: [(&str, FencingToken); 0] = [];
+const ABORTED: Result<FencingToken, AcquireError> = Err(AcquireError::Aborted { by: None });
+
+fn part(node: &Node, owner: u64) -> TransactionPart<'_> {
+    node.transaction_by_id(HolderId::new(owner, 1), TTL)
+}
+
+fn session(node: &Node) -> Session<'_> {
+    node.session_by_id(HolderId::new(1, 1), TTL).unwrap()
+}
+
+fn lock(node: &Node, owner: u64, step: u64) -> Result<FencingToken, AcquireError> {
+    let part = part(node, owner).at_step(step);
+    part.try_lock(LONG_NAME, Mode::Exclusive)
+}
+
+/// Both routings in both formats. No node forwards.
+fn groups() -> impl Iterator<Item = Group> {
+    let shards = [(HASHED, ALL.into()), (Routing::Ranges, Span::keys("", ""))];
+    shards.into_iter().flat_map(|(routing, span)| {
+        [1, 2].map(|format| {
+            let net = Net::closed(routing, |locks| locks);
+            (0..3).for_each(|at| net[at].stop_forwarding());
+            Group::in_format(format, net, span.clone())
+        })
+    })
+}
+
+/// Waits until a call of that leader is durable.
+#[track_caller]
+fn durably(group: &Group, leader: usize, call: Confirmation) {
+    let call = call.durable();
+    assert_eq!(call.now(), None, "it needs a delta");
+    group.commit(leader);
+    assert_eq!(call.now(), Some(Ok(())));
+}
+
+#[test]
+fn a_follower_sends_each_call_of_a_transaction_elsewhere() {
+    for group in groups() {
+        let token = lock(&group[0], 1, 1).unwrap();
+        group.commit(0);
+        let whole = part(&group[1], 1);
+        for part in [whole, whole.within(&group.span)] {
+            let calls = [
+                part.keep_alive(),
+                part.rollback(2..3),
+                part.prepare([(LONG_NAME, token)]),
+                part.prepare(NONE),
+            ];
+            for call in calls {
+                assert_eq!(call.wait().unwrap_err().remedy(), Remedy::Elsewhere);
+            }
+        }
+        for end in [part(&group[1], 1).abort(), part(&group[2], 1).commit(NONE)] {
+            assert_eq!(end.wait().unwrap_err().remedy(), Remedy::Elsewhere);
+        }
+        group[0].validate(LONG_NAME, token).unwrap();
+    }
+}
+
+#[test]
+fn the_leader_of_another_shard_sends_an_abort_elsewhere() {
+    let net = Net::closed(BY_CALLER, |locks| locks);
+    net[0].open(0, 1).unwrap();
+    net[1].open(1, 1).unwrap();
+    let key = net[0].shard(0).key("a");
+    part(&net[0], 1).try_lock(key, Mode::Exclusive).unwrap();
+    let (own, other) = (Span::from(0), Span::from(1));
+    for part in [part(&net[1], 1), part(&net[1], 1).within(&own)] {
+        assert_eq!(part.abort().wait().unwrap_err().remedy(), Remedy::Elsewhere);
+    }
+    assert_eq!(part(&net[1], 1).within(&other).abort().wait(), Ok(()));
+    assert_eq!(net.lens(), [1, 0, 0]);
+}
+
+#[test]
+fn a_follower_sends_each_call_of_a_session_elsewhere() {
+    for group in groups() {
+        let _ = session(&group[0]).try_acquire(LONG_NAME).unwrap().detach();
+        group.commit(0);
+        let remedies = [
+            session(&group[1]).keep_alive().unwrap_err().remedy(),
+            session(&group[1]).durable().wait().unwrap_err().remedy(),
+            session(&group[1]).close().unwrap_err().remedy(),
+        ];
+        assert_eq!(remedies, [Remedy::Elsewhere; 3]);
+    }
+}
+
+/// I1.
+#[test]
+fn a_heartbeat_does_not_open_a_session_again_that_has_expired() {
+    for seconds in [31, 100, 1000] {
+        for group in groups() {
+            let _ = session(&group[0]).try_acquire(LONG_NAME).unwrap().detach();
+            group.net.pass(seconds, || drop(group.commit(0)));
+            let _rival = group[0].try_acquire(LONG_NAME, 2, TTL).unwrap();
+            assert_eq!(session(&group[0]).keep_alive(), Err(SessionError::Over));
+        }
+    }
+}
+
+#[test]
+fn a_late_request_is_refused_after_a_durable_end_and_a_crash() {
+    type End = fn(TransactionPart<'_>) -> Confirmation;
+    let ends: [End; 3] = [
+        |part| part.abort(),
+        |part| part.commit(NONE),
+        |part| part.rollback(1..2),
+    ];
+    for (end, was_granted) in ends.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+        for group in groups() {
+            if was_granted {
+                lock(&group[0], 1, 1).unwrap();
+            }
+            durably(&group, 0, end(part(&group[0], 1).within(&group.span)));
+            group.take_over(1, 2);
+            group.net.pass(29, || ());
+            assert_eq!(lock(&group[1], 1, 1), ABORTED);
+        }
+    }
+}
+
+#[test]
+fn a_late_request_is_refused_after_a_durable_close_and_a_crash() {
+    for group in groups() {
+        let mut closed = Task::new(Box::pin(session(&group[0]).close_durably(&group.span)));
+        assert_eq!(closed.poll(), None);
+        group.commit(0);
+        assert_eq!(closed.poll(), Some(Ok(())));
+        group.take_over(1, 2);
+        let late = session(&group[1]).try_acquire(LONG_NAME).map(drop);
+        assert_eq!(late, Err(AcquireError::SessionOver));
+    }
+}
+
+#[test]
+fn a_durable_commit_is_not_undone_and_another_one_says_so() {
+    for is_lost in [false, true] {
+        for group in groups() {
+            let renewed = part(&group[0], 1).auto_renew(100 * TTL);
+            let named = [(
+                LONG_NAME,
+                renewed.try_lock(LONG_NAME, Mode::Exclusive).unwrap(),
+            )];
+            group.commit(0);
+            let commit = part(&group[0], 1).commit(named);
+            if is_lost {
+                let commit = commit.durable();
+                group.take_over(1, 2);
+                assert_eq!(commit.wait().unwrap_err().remedy(), Remedy::Elsewhere);
+                durably(&group, 1, part(&group[1], 1).commit(named));
+            } else {
+                durably(&group, 0, commit);
+            }
+            group.take_over(2, 3);
+            assert!(group[2].is_empty());
+            assert_eq!(part(&group[2], 1).commit(named).wait(), Ok(()));
+        }
+    }
+}
+
+/// I1.
+#[test]
+fn a_repeated_release_of_a_further_entry_leaves_the_first() {
+    for group in groups() {
+        let token = lock(&group[0], 1, 1).unwrap();
+        assert_eq!(
+            [2, 2].map(|step| lock(&group[0], 1, step)),
+            [Ok(token), Ok(token)]
+        );
+        for leader in 0..3 {
+            if leader > 0 {
+                group.take_over(leader, leader as u64 + 1);
+            }
+            part(&group[leader], 1).rollback(2..3).wait().unwrap();
+            assert_eq!(lock(&group[leader], 1, 2), ABORTED);
+            group.commit(leader);
+            group[leader].validate(LONG_NAME, token).unwrap();
+        }
+        part(&group[2], 1).rollback(1..2).wait().unwrap();
+        assert!(group[2].is_empty());
+    }
+}
+
+/// I1.
+#[test]
+fn the_release_of_an_entry_that_a_failover_has_lost_leaves_the_first() {
+    for group in groups() {
+        let token = lock(&group[0], 1, 1).unwrap();
+        group.commit(0);
+        lock(&group[0], 1, 2).unwrap();
+        group.take_over(1, 2);
+        part(&group[1], 1).rollback(2..3).wait().unwrap();
+        group[1].validate(LONG_NAME, token).unwrap();
+    }
+}
+
+/// I9.
+#[test]
+fn a_lock_that_is_entered_and_left_all_the_time_does_not_grow() {
+    let group = Group::new(HASHED, ALL);
+    lock(&group[0], 1, 1).unwrap();
+    for step in 2..5_000 {
+        lock(&group[0], 1, step).unwrap();
+        part(&group[0], 1).rollback(step..step + 1).wait().unwrap();
+    }
+    group.commit(0);
+    assert!(group.journals[1].snapshot().unwrap().len() < 250);
+}
+
+/// I1, I2.
+#[test]
+fn a_lock_is_taken_over_ahead_of_waiters_and_only_once() {
+    for group in groups() {
+        let take_over = |at: usize, owner, token| {
+            part(&group[at], owner).take_over(LONG_NAME, Mode::Exclusive, token)
+        };
+        let first = lock(&group[0], 1, 0).unwrap();
+        let mut waiter = Task::pending(group[0].acquire(LONG_NAME, 9, TTL));
+        let second = take_over(0, 2, first).unwrap();
+        assert!(second > first && waiter.poll().is_none());
+        assert_eq!(
+            take_over(0, 4, first),
+            Err(AcquireError::Lapsed { token: first })
+        );
+        drop(waiter);
+        group.commit(0);
+        group.take_over(1, 2);
+        assert_eq!(take_over(1, 2, first), Ok(second));
+        let third = take_over(1, 3, second).unwrap();
+        assert!(take_over(1, 2, first).is_err());
+        for former in [1, 2] {
+            assert!(part(&group[1], former).keep_alive().wait().is_err());
+            part(&group[1], former).abort().wait().unwrap();
+        }
+        assert_eq!(group[1].validate(LONG_NAME, third).unwrap().owner.0, 3);
+    }
+}
+
+#[test]
+fn a_lease_is_taken_over_only_in_a_mode_that_it_covers_and_beside_its_sharers() {
+    let group = Group::new(HASHED, ALL);
+    let share = |owner| group[0].acquire("a", owner, TTL).shared().wait().unwrap();
+    let (former, other) = (share(1), share(2));
+    let token = former.token();
+    let stronger = part(&group[0], 3).take_over("a", Mode::Exclusive, token);
+    assert_eq!(stronger, Err(AcquireError::Lapsed { token }));
+    part(&group[0], 3)
+        .take_over("a", Mode::Shared, token)
+        .unwrap();
+    assert!(!former.is_live() && other.is_live());
+    let second = part(&group[0], 3)
+        .at_step(1)
+        .take_over("a", Mode::Shared, other.token());
+    assert!(matches!(second, Err(AcquireError::Held { .. })));
+    drop(former);
+    assert_eq!(group[0].holders("a").unwrap().len(), 2);
+}
+
+/// I1.
+#[test]
+fn the_end_of_a_taker_leaves_the_lock_if_a_failover_has_lost_the_transfer() {
+    for group in groups() {
+        let first = lock(&group[0], 1, 0).unwrap();
+        group.commit(0);
+        let taker = part(&group[0], 2).take_over(LONG_NAME, Mode::Exclusive, first);
+        group.take_over(1, 2);
+        let commit = part(&group[1], 2).commit([(LONG_NAME, taker.unwrap())]);
+        assert!(matches!(commit.wait(), Err(TransactionError::Lost { .. })));
+        assert_eq!(part(&group[1], 1).keep_alive().wait(), Ok(()));
+        assert_eq!(group[1].validate(LONG_NAME, first).unwrap().owner.0, 1);
+    }
+}
+
+/// The former leader forwards, or leads again.
+#[test]
+fn a_request_that_is_repeated_after_its_grant_was_lost_is_no_loss() {
+    for (next, is_cut) in [(0, false), (0, true), (1, false), (1, true)] {
+        for group in Group::of_each_routing() {
+            lock(&group[0], 1, 1).unwrap();
+            assert!(!is_cut || group.journals[0].cut().is_some());
+            group.journals[0].resign();
+            group.take_over(next, 2);
+            let named = [(LONG_NAME, lock(&group[next], 1, 1).unwrap())];
+            for at in [0, next] {
+                assert_eq!(part(&group[at], 1).keep_alive().wait(), Ok(()));
+            }
+            assert_eq!(part(&group[0], 1).commit(named).wait(), Ok(()));
+            assert_eq!(group.net.lens(), [0; 3]);
+        }
+    }
+}
+
+/// I3.
+#[test]
+fn a_prepare_says_until_when_its_locks_outlast_a_failover() {
+    for group in groups() {
+        let named = [(LONG_NAME, lock(&group[0], 1, 1).unwrap())];
+        group.commit(0);
+        group.net.pass(26, || ());
+        part(&group[0], 1).keep_alive().wait().unwrap();
+        group.take_over(1, 2);
+        let mut prepared = Task::new(part(&group[1], 1).prepare(named).safe_until());
+        group.commit(1);
+        let until = prepared.poll().unwrap().unwrap().unwrap();
+        assert_eq!(until.saturating_duration_since(group[1].now()), TTL);
+        group.take_over(2, 3);
+        group.net.pass(29, || ());
+        assert!(lock(&group[2], 2, 1).is_err());
+    }
+}
+
+/// I1.
+#[test]
+fn an_upgrade_that_names_its_token_fails_if_a_failover_has_lost_the_lock() {
+    for group in groups() {
+        let token = part(&group[0], 1).try_lock("a", Mode::Shared).unwrap();
+        group.take_over(1, 2);
+        drop(group[1].try_acquire("a", 2, TTL).unwrap());
+        let upgrade = part(&group[1], 1).at_step(1).lock("a", Mode::Exclusive);
+        let upgraded = upgrade.upgrading(token).wait();
+        assert_eq!(upgraded, Err(AcquireError::Lapsed { token }));
+    }
+}
+
+#[test]
+fn a_prepare_finds_the_loss_of_a_lock_that_it_does_not_name() {
+    for group in groups() {
+        let token = lock(&group[0], 1, 1).unwrap();
+        let other = part(&group[0], 1).try_lock("a", Mode::Shared).unwrap();
+        group[0].revoke(LONG_NAME).unwrap();
+        group.commit(0);
+        group.take_over(1, 2);
+        let key = group[1].key(LONG_NAME);
+        let prepared = part(&group[1], 1).prepare([("a", other)]).wait();
+        assert_eq!(prepared, Err(TransactionError::Lost { key, token }));
+    }
+}
+
+#[test]
+fn a_loss_goes_to_its_own_half_of_a_split() {
+    let (left, right) = (Span::keys("", "m"), Span::keys("m", ""));
+    for by_snapshot in [false, true] {
+        let group = Group::new(Routing::Ranges, Span::keys("", ""));
+        lock(&group[0], 1, 1).unwrap();
+        part(&group[0], 1).try_lock("z", Mode::Shared).unwrap();
+        group.commit(0);
+        group[0].revoke(LONG_NAME).unwrap();
+        group.commit(0);
+        if by_snapshot {
+            let snapshot = group.journals[0].snapshot().unwrap();
+            group.journals[1].install(&snapshot).unwrap();
+        }
+        group.journals[0].resign();
+        for half in [&left, &right] {
+            group.journals[1].lead(half, 2).unwrap();
+        }
+        let beat = |half| part(&group[1], 1).within(half).keep_alive().wait();
+        assert!(matches!(beat(&left), Err(TransactionError::Lost { .. })));
+        assert_eq!(beat(&right), Ok(()));
+    }
+}
+
+#[test]
+fn a_revocation_of_a_lock_by_id_is_durable_however_many_others_are_lost() {
+    let group = Group::new(Routing::Ranges, Span::keys("", ""));
+    let token = lock(&group[0], 1, 1).unwrap();
+    group.commit(0);
+    group[0].release(LONG_NAME, token).unwrap();
+    lose_many(&group[0]);
+    group.commit(0);
+    assert_eq!(group.counts(), [0; 3]);
+}
+
+fn lose_many(node: &Node) {
+    for name in (0..20_000).map(|row| format!("{LONG_NAME}/{row}")) {
+        take(node, &name);
+        node.revoke(&name).unwrap();
+    }
+}
+
+#[test]
+fn an_abort_moves_with_its_shard_however_many_other_leases_are_lost() {
+    let all = Span::keys("", "");
+    let net = Net::new(Routing::Ranges, &all);
+    lock(&net[0], 1, 1).unwrap();
+    part(&net[0], 1).abort().wait().unwrap();
+    lose_many(&net[0]);
+    net.hand_over(&all, 0, 1);
+    assert_eq!(lock(&net[1], 1, 1), ABORTED);
+}
+
+#[test]
+fn a_rollback_that_reaches_only_the_new_node_is_no_loss_on_the_old_one() {
+    for (net, shard) in nets() {
+        let kept = part(&net[0], 1).try_lock("a", Mode::Shared).unwrap();
+        lock(&net[0], 1, 1).unwrap();
+        net.hand_over(&shard, 0, 1);
+        part(&net[1], 1).rollback(1..2).wait().unwrap();
+        assert_eq!(part(&net[0], 1).keep_alive().wait(), Ok(()));
+        assert_eq!(part(&net[0], 1).prepare([("a", kept)]).wait(), Ok(()));
+        assert_eq!(part(&net[0], 1).commit([("a", kept)]).wait(), Ok(()));
+    }
+}
+
+#[test]
+fn a_log_keeps_its_format_until_it_is_raised() {
+    let group = Group::in_format(1, Net::closed(HASHED, |locks| locks), ALL.into());
+    let formats = || group.journals.each_ref().map(Journal::format);
+    lock(&group[0], 1, 1).unwrap();
+    part(&group[0], 2)
+        .within(&group.span)
+        .abort()
+        .wait()
+        .unwrap();
+    group.commit(0);
+    group.take_over(1, 2);
+    assert_eq!(formats(), [1; 3]);
+    group.journals[1].set_format(2).unwrap();
+    part(&group[1], 1).keep_alive().wait().unwrap();
+    group.commit(1);
+    group.journals[2].set_format(1).unwrap();
+    assert_eq!(formats(), [2; 3]);
+    group.take_over(2, 3);
+    assert_eq!(group[2].len(), 1);
+    assert_eq!(part(&group[2], 2).try_lock("a", Mode::Shared), ABORTED);
+    let unknown = group.journals[0].set_format(3);
+    assert!(matches!(unknown, Err(ShardError::Format { found: 3, .. })));
+}
