@@ -76,7 +76,7 @@ pub(crate) use self::exported::{Exported, Holders, SavedSession, SavedTransactio
 pub(crate) use self::forward::{Courier, Route};
 use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;
-pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};
+pub(crate) use self::grant::{CHUNK, Conflict, Denied, Located, MAX_AT_LEAST};
 use self::lease::LeaseHandler;
 pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailure};
 use self::moves::Moves;

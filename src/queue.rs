@@ -37,8 +37,8 @@
 //!    - a shard of the map of sessions;
 //!    - a lane.
 //!
-//! A thread holds at most one lock of each kind. On a node, the lock of a call by id comes before
-//! all of these ([`TransactionCore::calls`]).
+//! A thread holds at most one lock of each kind. On a node, the locks of a call by id come before
+//! all of these (`node/holders.rs`).
 
 mod entries;
 mod holders;

@@ -16,12 +16,15 @@ use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
 use tenure::node::{Journal, Routing, Span};
 use tenure::{KeyHash, ManualClock, Node};
+use xxhash_rust::xxh3::xxh3_64;
 
 use self::released::{FINGERPRINT, Setup};
 
 mod released;
 
 const CHECKSUM_BYTES: usize = 8;
+/// The position of the format's lowest byte.
+const FORMAT: usize = 8;
 
 fuzz_target!(|input: &[u8]| {
     let Some((&options, mut rest)) = input.split_first() else {
@@ -67,6 +70,9 @@ fuzz_target!(|input: &[u8]| {
     assert_eq!(follower.install(&snapshot), Ok(()));
     assert_eq!(versions(&follower), versions(&leader));
 
+    if options & 4 != 0 {
+        assert_eq!(leader.set_format(2), Ok(()));
+    }
     clock.advance(Duration::from_secs(u64::from(options >> 2)));
     if leader.lead(&all, nodes[0].max_epoch() - 1).is_err() {
         return assert!(nodes[0].is_empty() && nodes[0].shards().is_empty());
@@ -92,7 +98,11 @@ fn sealed(entry: &[u8], node: &Node) -> Vec<u8> {
     if bytes.len() >= FINGERPRINT.end + CHECKSUM_BYTES {
         bytes[FINGERPRINT].copy_from_slice(&node.fingerprint().to_le_bytes());
         let (content, checksum) = bytes.split_at_mut(entry.len() - CHECKSUM_BYTES);
-        checksum.copy_from_slice(&SipHasher24::new().hash(content).to_le_bytes());
+        let hash = match content[FORMAT] {
+            1 => SipHasher24::new().hash(content),
+            _ => xxh3_64(content),
+        };
+        checksum.copy_from_slice(&hash.to_le_bytes());
     }
     bytes
 }

@@ -68,8 +68,8 @@ use std::sync::Arc;
 
 use self::cut::Round;
 pub(crate) use self::delta::{
-    Base, Delta, FORMAT, Header, Holder, HolderChange, Home, Listing, Section, SessionState, Start,
-    Version,
+    Base, Delta, FORMAT, Grant, Grantee, Header, Holder, HolderChange, Home, Listing, Section,
+    SessionState, Start, Version,
 };
 use self::image::Image;
 use self::notes::Inbox;
@@ -167,17 +167,18 @@ impl<L: Layout> Engine<L> {
         self.node().map(NodeHandler::journals)
     }
 
-    /// Runs a change of a key that the caller notes in the key's records, and not in the table.
+    /// While the result lives, the thread's changes of that key leave no note in the table. The
+    /// caller notes them in the key's records.
     #[inline]
-    pub(crate) fn recording<R>(&self, key: Key, change: impl FnOnce() -> R) -> R {
-        let set = |recorded| {
+    #[must_use = "its drop ends the effect"]
+    pub(crate) fn record(&self, key: Key) -> impl Sized {
+        let set = move |recorded| {
             let mut state = super::thread_state::take(self);
             state.recorded = recorded;
             super::thread_state::put(state);
         };
         set(Some(key));
-        let _reset = scopeguard::guard((), |()| set(None));
-        change()
+        scopeguard::guard((), move |()| set(None))
     }
 
     /// Keeps the name of a key as long as the result lives.

@@ -182,7 +182,10 @@ impl Ends {
     }
 
     pub(crate) fn push(&mut self, until: u64, end: Arc<End>) {
-        let found = self.0.binary_search_by_key(&until, |(time, _)| *time);
+        let found = match self.0.last() {
+            Some((last, _)) if *last == until => Ok(self.0.len() - 1),
+            _ => self.0.binary_search_by_key(&until, |(time, _)| *time),
+        };
         let at = found.unwrap_or_else(|at| {
             self.0.insert(at, (until, vec![]));
             at

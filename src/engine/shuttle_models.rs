@@ -43,6 +43,7 @@ mod modes;
 mod names;
 mod queries;
 mod ranges;
+mod records;
 mod resizes;
 mod terms;
 mod together;
@@ -65,10 +66,14 @@ use super::{Engine, Options};
 use crate::engine::driver::Driver;
 use crate::engine::ticks::Timeline;
 use crate::error::AcquireError;
+use crate::node::holders::Holders;
 use crate::routing::{Routes, Routing, Span};
 use crate::sync::Arc;
 use crate::types::Key;
-use crate::{Acquire, Clock, FencingToken, Lease, LockManager, ManualClock, Mode, Timestamp};
+use crate::{
+    Acquire, Clock, FencingToken, HolderId, Lease, LockManager, ManualClock, Mode, Timestamp,
+    TransactionPart,
+};
 
 const TICK: Duration = Duration::from_millis(1);
 /// Longer than any model runs.
@@ -120,6 +125,8 @@ fn check_with_holder(ttl: Duration, model: fn(&Arc<World>, Lease<'static>)) {
 struct World {
     locks: LockManager,
     engine: Arc<Engine>,
+    /// Those of a node.
+    holders: Option<Arc<Holders>>,
     clock: ManualClock,
     visits: Arc<Visits>,
 }
@@ -201,6 +208,7 @@ impl World {
         Arc::new(Self {
             locks,
             engine,
+            holders: None,
             clock,
             visits: Arc::default(),
         })
@@ -211,8 +219,10 @@ impl World {
         let clock = ManualClock::new();
         let time = timeline(Arc::new(clock.clone()));
         let engine = Engine::new(options(Options::plain(time, either(4, 1)))).expect("memory");
+        let routing = engine.node().map(|node| node.routes.routing);
         Arc::new(Self {
             locks: LockManager::assemble(Arc::clone(&engine)),
+            holders: routing.map(|routing| Holders::attach(&engine, routing)),
             engine,
             clock,
             visits: Arc::default(),
@@ -223,6 +233,12 @@ impl World {
     fn lease(&self, key: u64, ttl: Duration) -> Lease<'static> {
         let lease = self.locks.try_acquire(key, 1, ttl);
         lease.expect("the key is free").into_owned()
+    }
+
+    /// The transaction by id of that owner.
+    fn by_id(&self, owner: u64) -> TransactionPart<'_> {
+        let holders = self.holders.as_ref().expect("a node");
+        TransactionPart::new(&self.engine, holders, HolderId::new(owner, 1), LONG, None)
     }
 
     /// A session of owner 1.

@@ -153,27 +153,53 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
     }
 
-    /// Makes the shared part of a transaction. None of its locks was granted before the clock
+    /// Makes the shared part of a guard's transaction. None of its locks was granted before the clock
     /// reading `begun`.
     pub(crate) fn register(self, owner: u64, ttl: Duration, begun: u64) -> Arc<TransactionCore> {
-        let time = &self.engine.time;
-        let renew_at = time.part(time.tick_of(begun), ttl, 3);
         let mut stripe = self.engine.transactions.stripe(owner);
+        let core = self.new_core(&mut stripe, (owner, None), ttl, begun);
+        stripe.cores.insert((owner, core.id), Arc::clone(&core));
+        core
+    }
+
+    /// The same for a transaction by id. No other thread finds it before [`enlist`](Self::enlist).
+    pub(crate) fn core_by_id(
+        self,
+        id: HolderId,
+        ttl: Duration,
+        begun: u64,
+    ) -> Arc<TransactionCore> {
+        let mut stripe = self.engine.transactions.stripe(id.owner().0);
+        self.new_core(&mut stripe, (id.owner().0, Some(id.number())), ttl, begun)
+    }
+
+    pub(crate) fn enlist(self, core: &Arc<TransactionCore>) {
+        let mut stripe = self.engine.transactions.stripe(core.owner);
+        stripe.cores.insert((core.owner, core.id), Arc::clone(core));
+    }
+
+    #[inline(always)]
+    fn new_core(
+        self,
+        stripe: &mut Stripe,
+        (owner, number): (u64, Option<u64>),
+        ttl: Duration,
+        begun: u64,
+    ) -> Arc<TransactionCore> {
+        let time = &self.engine.time;
         stripe.begun += 1;
         let id = stripe.begun << STRIPE_BITS | Transactions::index(owner);
-        let core = Arc::new(TransactionCore {
+        Arc::new(TransactionCore {
             id,
-
             owner,
             ttl,
             state: Mutex::new(Published {
-                number: id ^ self.engine.outbox.origin(),
-                renew_at,
+                number: number.unwrap_or(id ^ self.engine.outbox.origin()),
+                is_by_id: number.is_some(),
+                renew_at: time.part(time.tick_of(begun), ttl, 3),
                 ..Published::default()
             }),
-        });
-        stripe.cores.insert((owner, core.id), Arc::clone(&core));
-        core
+        })
     }
 
     /// The [`TransactionCore::id`] that a guard on this node would have, if it has or had that id

@@ -112,7 +112,7 @@ pub struct Session<'m> {
     /// key.
     is_by_id: bool,
     /// The shards that its calls are for.
-    span: Option<Span>,
+    span: Option<Box<Span>>,
 }
 
 impl<'m> Session<'m> {
@@ -150,7 +150,7 @@ impl<'m> Session<'m> {
     /// about leases on other nodes. The shards remember a close, also if no request of the session
     /// has reached them yet.
     pub fn within(mut self, span: impl Into<Span>) -> Self {
-        self.span = Some(span.into());
+        self.span = Some(Box::new(span.into()));
         self
     }
 
@@ -161,14 +161,14 @@ impl<'m> Session<'m> {
             return Ok(());
         };
         if self.span.is_some() {
-            records.check_served(engine, self.span.as_ref())?;
+            records.check_served(engine, self.span.as_deref())?;
         }
         let has_left = || self.span.is_none() && !self.core.book.lock().moved.is_empty();
         if engine.sessions().is_served(&self.core) || has_left() {
             return Ok(());
         }
         if !self.core.was_closed() {
-            records.check_served(engine, self.span.as_ref())?;
+            records.check_served(engine, self.span.as_deref())?;
         }
         Err(SessionError::Over)
     }
@@ -599,9 +599,9 @@ impl<'m> Session<'m> {
         if self.span.is_none() && (engine.sessions().is_served(&self.core) || has_left()) {
             return Ok(());
         }
-        records.check_served(engine, self.span.as_ref())?;
+        records.check_served(engine, self.span.as_deref())?;
         let whole = node.routes.routing.whole();
-        (engine.sessions()).record_in(&self.core, self.span.as_ref().unwrap_or(&whole));
+        (engine.sessions()).record_in(&self.core, self.span.as_deref().unwrap_or(&whole));
         Ok(())
     }
 

@@ -18,6 +18,7 @@ impl Node {
     ///
     /// It costs nothing. The first lock begins the part, and sets its TTL. [`TransactionPart`] has
     /// the rules and an example.
+    #[inline]
     pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'_> {
         TransactionPart::new(self.locks.engine(), &self.holders, id, ttl, None)
     }

@@ -143,7 +143,14 @@ impl Writer {
     }
 
     #[inline]
-    pub(super) fn number(&mut self, mut number: u64) {
+    pub(super) fn number(&mut self, number: u64) {
+        if number < 0x80 && self.is_compact {
+            return self.bytes.push(number as u8);
+        }
+        self.long_number(number);
+    }
+
+    fn long_number(&mut self, mut number: u64) {
         if !self.is_compact {
             return self.put(number.to_le_bytes());
         }
@@ -165,13 +172,22 @@ impl Writer {
             let last = shared_end(&bytes[first..], &self.last[first..]);
             rest = &bytes[first..bytes.len() - last];
             self.put([first as u8, last as u8]);
-            self.last.clear();
-            self.last.extend_from_slice(bytes);
+            if !rest.is_empty() || bytes.len() != self.last.len() {
+                self.last.clear();
+                self.last.extend_from_slice(bytes);
+            }
         }
-        self.number(rest.len() as u64);
-        self.bytes.extend_from_slice(rest);
+        self.whole_string(rest);
     }
 
+    /// A string that shares nothing with others.
+    #[inline]
+    pub(super) fn whole_string(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.bytes.extend_from_slice(bytes);
+    }
+
+    #[inline]
     pub(super) fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Self, &T)) {
         self.number(items.len() as u64);
         for item in items {
@@ -179,6 +195,7 @@ impl Writer {
         }
     }
 
+    #[inline]
     pub(super) fn option<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
         self.put([u8::from(value.is_some())]);
         if let Some(value) = value {
@@ -295,10 +312,14 @@ impl<'b> Reader<'b> {
         self.take().map(u128::from_le_bytes).map(Key::from_raw)
     }
 
+    pub(super) fn whole_string(&mut self) -> Option<&'b [u8]> {
+        let length = usize::try_from(self.number()?).ok()?;
+        self.bytes.split_off(..length)
+    }
+
     pub(super) fn string(&mut self) -> Option<Cow<'b, [u8]>> {
         let shared = self.is_compact.then(|| self.take::<2>());
-        let length = usize::try_from(self.number()?).ok()?;
-        let rest = self.bytes.split_off(..length)?;
+        let rest = self.whole_string()?;
         let Some(shared) = shared else {
             return Some(Cow::Borrowed(rest));
         };

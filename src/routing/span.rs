@@ -116,15 +116,27 @@ impl Span {
         !self.has(self.start())
     }
 
+    /// The same for a span and its clones, and another for any other span of its kind that exists
+    /// meanwhile.
+    #[inline]
+    pub(super) fn identity(&self) -> u64 {
+        match &self.keys {
+            Some(keys) => Arc::as_ptr(keys).addr() as u64,
+            None => u64::from(self.numbers.0) << 32 | u64::from(self.numbers.1),
+        }
+    }
+
     /// Whether that position is in the span: the bytes of a key, or those of a slot.
     pub(crate) fn has(&self, position: &[u8]) -> bool {
         self.start() <= position && (self.end().is_empty() || position < self.end())
     }
 
+    #[inline]
     pub(crate) fn start(&self) -> &[u8] {
         self.keys.as_ref().map_or(&self.slots.0, |keys| &keys[0])
     }
 
+    #[inline]
     pub(crate) fn end(&self) -> &[u8] {
         self.keys.as_ref().map_or(&self.slots.1, |keys| &keys[1])
     }
@@ -160,7 +172,12 @@ impl Span {
             }
             next = other.end();
         }
-        parts.push(self.like(next, self.end()));
+        let is_whole = next == self.start();
+        parts.push(if is_whole {
+            self.clone()
+        } else {
+            self.like(next, self.end())
+        });
         parts
     }
 

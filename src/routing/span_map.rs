@@ -22,21 +22,28 @@ struct Entry<T> {
     start: u128,
     /// The same of its end, or the highest number.
     end: u128,
+    /// That of the span.
+    identity: u64,
     pair: Box<(Span, T)>,
 }
 
-/// The first 16 bytes of a position, which decide most comparisons without a call.
+/// The length in the abbreviation of a position that has more bytes than fit.
+const LONG: u8 = 16;
+
+/// The first 15 bytes of a position, and then its length up to [`LONG`]. They are in the order of
+/// their positions, and decide most comparisons without a call.
 #[inline]
 pub(crate) fn abbreviation(position: &[u8]) -> u128 {
     if let Some(first) = position.first_chunk() {
-        return u128::from_be_bytes(*first);
+        return u128::from_be_bytes(*first) & !0xff | u128::from(LONG);
     }
+    let length = position.len() as u128;
     if let Ok(slot) = position.try_into() {
-        return u128::from(u32::from_be_bytes(slot)) << 96;
+        return u128::from(u32::from_be_bytes(slot)) << 96 | length;
     }
-    let mut padded = [0; 16];
-    padded[..position.len()].copy_from_slice(position);
-    u128::from_be_bytes(padded)
+    let mut bytes = [0; 16];
+    bytes[..position.len()].copy_from_slice(position);
+    u128::from_be_bytes(bytes) | length
 }
 
 impl<T> Default for SpanMap<T> {
@@ -60,17 +67,33 @@ impl<T> SpanMap<T> {
     /// The number of spans that start at that position or before it.
     #[inline]
     fn rank(&self, position: &[u8]) -> usize {
-        let own = abbreviation(position);
-        let rank = match self.entries.as_slices() {
-            (all, []) => all.partition_point(|entry| entry.start <= own),
-            _ => self.entries.partition_point(|entry| entry.start <= own),
+        let (own, (front, back)) = (abbreviation(position), self.entries.as_slices());
+        let is_in_back = back.first().is_some_and(|entry| entry.start <= own);
+        let (passed, entries) = if is_in_back {
+            (front.len(), back)
+        } else {
+            (0, front)
         };
-        let is_passed = |entry: &Entry<T>| entry.start < own || entry.pair.0.start() <= position;
-        if rank == 0 || is_passed(&self.entries[rank - 1]) {
-            return rank;
+        let rank = entries.partition_point(|entry| entry.start <= own);
+        match rank.checked_sub(1).map(|last| &entries[last]) {
+            Some(last) if last.start == own && own as u8 == LONG => {
+                self.rank_slow(position, passed + rank)
+            }
+            _ => passed + rank,
         }
-        self.entries
-            .partition_point(|entry| entry.start <= own && is_passed(entry))
+    }
+
+    /// The same if the first bytes of the span before the index `most` are those of the position.
+    #[inline(never)]
+    fn rank_slow(&self, position: &[u8], most: usize) -> usize {
+        let own = abbreviation(position);
+        let is_passed = |entry: &Entry<T>| {
+            entry.start < own || entry.start == own && entry.pair.0.start() <= position
+        };
+        if is_passed(&self.entries[most - 1]) {
+            return most;
+        }
+        self.entries.partition_point(is_passed)
     }
 
     #[inline]
@@ -83,16 +106,29 @@ impl<T> SpanMap<T> {
 
     #[inline]
     fn index_of(&self, span: &Span) -> Option<usize> {
-        let (last, start) = (self.last.load(Relaxed), abbreviation(span.start()));
-        let is_at = |at: &usize| {
+        let (last, identity) = (self.last.load(Relaxed), span.identity());
+        let is_clone = |at: usize| {
             self.entries
-                .get(*at)
-                .is_some_and(|entry| entry.start == start && entry.pair.0 == *span)
+                .get(at)
+                .is_some_and(|entry| entry.identity == identity)
         };
-        let near = (last..last + 4).find(is_at);
-        let at = near.or_else(|| self.rank(span.start()).checked_sub(1).filter(is_at))?;
+        let at = match (last..last + 3).find(|&at| is_clone(at)) {
+            Some(at) => at,
+            None => self.search(span)?,
+        };
         self.last.store(at, Relaxed);
         Some(at)
+    }
+
+    fn search(&self, span: &Span) -> Option<usize> {
+        let own = abbreviation(span.start());
+        let most = self.entries.partition_point(|entry| entry.start <= own);
+        let last = self.entries.get(most.checked_sub(1)?)?;
+        if last.identity == span.identity() {
+            return Some(most - 1);
+        }
+        let at = self.rank_slow(span.start(), most).checked_sub(1)?;
+        (self.entries[at].pair.0 == *span).then_some(at)
     }
 
     /// The entry with that position in its span.
@@ -156,6 +192,7 @@ impl<T> SpanMap<T> {
             } else {
                 abbreviation(span.end())
             },
+            identity: span.identity(),
             pair: Box::new((span, value)),
         };
         self.entries.insert(at, entry);

@@ -41,6 +41,7 @@ pub(crate) struct Postponed {
 
 /// Postpones the user's code, for a caller that is about to run operations under a lock. The result
 /// must be dropped after that lock has been released.
+#[inline]
 pub(crate) fn postpone() -> Postponed {
     let begun = POSTPONED.try_with(|postponed| {
         let mut postponed = postponed.borrow_mut();
@@ -54,16 +55,32 @@ pub(crate) fn postpone() -> Postponed {
 }
 
 impl Drop for Postponed {
+    #[inline]
     fn drop(&mut self) {
-        if !self.is_first {
-            return;
-        }
-        let later = POSTPONED.try_with(|postponed| postponed.borrow_mut().take());
-        if let Some(later) = later.ok().flatten().map(ManuallyDrop::into_inner) {
-            wake_all(later.wakes);
-            for other in later.others {
-                catch_panic(other);
+        // An empty `Later` has no memory, so it needs no drop.
+        let end_if_idle = |postponed: &RefCell<Option<ManuallyDrop<Later>>>| {
+            let mut postponed = postponed.borrow_mut();
+            let is_idle = postponed
+                .as_ref()
+                .is_some_and(|later| later.wakes.capacity() == 0 && later.others.capacity() == 0);
+            if is_idle {
+                *postponed = None;
             }
+            is_idle
+        };
+        if self.is_first && POSTPONED.try_with(end_if_idle) != Ok(true) {
+            run_postponed();
+        }
+    }
+}
+
+#[inline(never)]
+fn run_postponed() {
+    let later = POSTPONED.try_with(|postponed| postponed.borrow_mut().take());
+    if let Some(later) = later.ok().flatten().map(ManuallyDrop::into_inner) {
+        wake_all(later.wakes);
+        for other in later.others {
+            catch_panic(other);
         }
     }
 }

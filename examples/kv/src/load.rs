@@ -83,7 +83,7 @@ impl Caller {
                 ref other => bail!("an unexpected answer: {other:?}"),
             }
         }
-        // Both calls cover all locks of the transaction on that node, whichever they name.
+        // Both calls cover all locks of the transaction in that shard, whichever they name.
         let (number, token) = last.context("it has no lock")?;
         let lock = Held { last: None, token };
         let prepare = Action::Prepare {

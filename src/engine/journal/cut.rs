@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::delta::{Delta, FORMAT, Holder, HolderChange, Section, Start, Version};
+use super::delta::{Delta, FORMAT, Grant, Holder, HolderChange, Section, Start, Version};
 use super::image::{Image, of_key, range_within};
 use super::notes::Core;
 use super::records::ShardCut;
@@ -71,6 +71,7 @@ pub(super) struct Reading {
     pub(super) unwatched: Vec<Key>,
     /// Those of the records.
     pub(super) changes: Vec<HolderChange>,
+    pub(super) grants: Vec<Grant>,
     pub(super) ends: Vec<(u64, Arc<End>)>,
 }
 
@@ -91,6 +92,15 @@ pub(super) struct Touched {
 struct Readings {
     by_span: BTreeMap<Span, Reading>,
     size: usize,
+}
+
+/// The delta that a cut is making.
+struct Output {
+    sections: Vec<Section>,
+    /// About its bytes.
+    size: usize,
+    /// The shards whose records have more for the next one.
+    left: Vec<Span>,
 }
 
 impl Round {
@@ -114,6 +124,15 @@ impl Readings {
 }
 
 impl Reading {
+    /// Whether it has nothing but grants and ends.
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
+        self.rows.is_empty()
+            && self.ranges.is_empty()
+            && self.holders.is_empty()
+            && self.changes.is_empty()
+    }
+
     pub(super) fn row(&self, key: Key) -> Option<&Row> {
         let at = self.rows[..self.sorted].binary_search_by_key(&key, |(own, _)| *own);
         Some(&self.rows[at.ok()?].1)
@@ -187,13 +206,17 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
         state.cuts += 1;
         let rows = sections.iter().flat_map(|section| &section.rows);
+        let grants = sections.iter().flat_map(|section| &section.grants);
         state.in_flight = Some(InFlight {
             spans: sections
                 .iter()
                 .map(|section| section.span.clone())
                 .collect(),
             interrupted: SpanMap::default(),
-            keys: rows.map(|(key, _)| *key).collect(),
+            keys: rows
+                .map(|(key, _)| *key)
+                .chain(grants.map(|grant| grant.lock.0))
+                .collect(),
         });
         Some(Delta {
             format: state.format(),
@@ -287,77 +310,73 @@ impl<L: Layout> JournalHandler<'_, L> {
             }
         }
         self.add_new_holders(log, state, &mut readings);
-        let Readings { by_span, mut size } = readings;
-        let mut sections = vec![];
-        let mut left = vec![];
-        // No shard may have two sections. Its first one takes all notes that fit.
+        let Readings { by_span, size } = readings;
+        let mut output = Output {
+            sections: Vec::with_capacity(round.records.len().min(SIZE / 70)),
+            size,
+            left: vec![],
+        };
         state.readings += 1;
-        let number = state.readings;
-        for (span, reading) in by_span {
-            if let Some(led) = state.led.get_mut(&span) {
-                led.reading = number;
-            }
-            sections.extend(self.finish(state, span, reading, &mut size, &mut left));
+        for (span, mut reading) in by_span {
+            self.finish(state, span, &mut reading, &mut output);
         }
-        sections.reserve(round.records.len().min(SIZE / 70));
-        while size < SIZE
+        // Each call leaves it empty.
+        let mut reading = Reading::default();
+        while output.size < SIZE
             && let Some(span) = round.records.pop()
         {
-            match state
-                .led
-                .get_mut(&span)
-                .map(|led| std::mem::replace(&mut led.reading, number))
-            {
+            if state.led.get(&span).is_some() {
+                output.size += size_of_head(&span);
+                self.finish(state, span, &mut reading, &mut output);
+            } else {
                 // It was split or merged since, or is closed.
-                None => round.records.extend(state.led.spans_in(&span)),
-                Some(last) if last == number => {}
-                Some(_) => {
-                    size += size_of_head(&span);
-                    sections.extend(self.finish(
-                        state,
-                        span,
-                        Reading::default(),
-                        &mut size,
-                        &mut left,
-                    ));
-                }
+                round.records.extend(state.led.spans_in(&span));
             }
         }
-        round.records.append(&mut left);
-        sections
+        round.records.append(&mut output.left);
+        output.sections
     }
 
-    /// Adds the records of a shard to its reading, and returns the differences. The span is `left`
-    /// for the next delta if they have more.
-    fn finish(
-        self,
-        state: &mut State,
-        span: Span,
-        mut reading: Reading,
-        size: &mut usize,
-        left: &mut Vec<Span>,
-    ) -> Option<Section> {
+    /// Adds the records of a shard to its reading, and takes the differences out of that.
+    fn finish(self, state: &mut State, span: Span, reading: &mut Reading, output: &mut Output) {
         let has_ends = state.format() >= FORMAT;
-        let image = state.images.get(&span)?;
+        let (Some(image), Some(led)) = (state.images.get(&span), state.led.get_mut(&span)) else {
+            return;
+        };
+        // No shard may have two sections. Its first one has taken all notes that fit.
+        if std::mem::replace(&mut led.reading, state.readings) == state.readings {
+            return;
+        }
         reading.sorted = reading.rows.len();
         if let Some(records) = self.engine.records() {
             let mut cut = ShardCut {
                 journals: self,
                 span: &span,
                 image,
-                pins: &mut state.led.get_mut(&span)?.pins,
-                reading: &mut reading,
-                size,
+                pins: &mut led.pins,
+                reading,
+                size: &mut output.size,
                 has_ends,
                 is_new: false,
                 is_unfinished: false,
             };
             records.cut(self.engine, &mut cut);
-            left.extend(cut.is_unfinished.then(|| span.clone()));
+            output.left.extend(cut.is_unfinished.then(|| span.clone()));
         }
-        reading.sort();
-        let section = self.compare(span, image, reading);
-        (!section.is_empty()).then_some(section)
+        let version = Version {
+            number: image.version.number + 1,
+            ..image.version
+        };
+        let mut section = Section::new(span, version, 0, Start::Previous);
+        section.grants = std::mem::take(&mut reading.grants);
+        section.ends = std::mem::take(&mut reading.ends);
+        if !reading.is_plain() {
+            self.compare(&mut section, image, std::mem::take(reading));
+        }
+        section.time = self.engine.time.now();
+        if !section.is_empty() {
+            output.sections.push(section);
+        }
     }
 
     /// Adds the holders that were noted since the round began, for the locks that the cut has read.
@@ -537,13 +556,9 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
     }
 
-    /// The section that makes the image agree with the reading.
-    fn compare(self, span: Span, image: &Image, mut reading: Reading) -> Section {
-        let version = Version {
-            number: image.version.number + 1,
-            ..image.version
-        };
-        let mut section = Section::new(span, version, 0, Start::Previous);
+    /// Adds to a section what makes the image agree with the reading.
+    fn compare(self, section: &mut Section, image: &Image, mut reading: Reading) {
+        reading.sort();
         // The locks that were read, and that a heartbeat in this section prolongs.
         let mut prolonged = BTreeMap::new();
         for (holder, touched) in std::mem::take(&mut reading.holders) {
@@ -574,7 +589,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         } else {
             section.holders.append(&mut reading.changes);
         }
-        section.ends = reading.ends;
+
         for (lock, range) in reading.ranges {
             let mut old = image.ranges.get(&lock).cloned();
             if let Some((old, &until)) = old.as_mut().zip(prolonged.get(&lock)) {
@@ -584,7 +599,5 @@ impl<L: Layout> JournalHandler<'_, L> {
                 section.ranges.push((lock, range));
             }
         }
-        section.time = self.engine.time.now();
-        section
     }
 }

@@ -57,10 +57,35 @@ pub(crate) struct Section {
     pub(crate) ranges: Vec<(LockName, Option<SavedRange>)>,
     /// They are applied after the rows and ranges.
     pub(crate) holders: Vec<HolderChange>,
+    /// They are applied after the holders.
+    pub(crate) grants: Vec<Grant>,
     /// Each with the time until which it is remembered. They are applied last. Each frees the
     /// keys that have nothing but one of its released locks, and takes the locks that are over out of
     /// its record.
     pub(crate) ends: Vec<(u64, Arc<End>)>,
+}
+
+/// The most common change in short: a transaction by id has a new exclusive lock on a key. It stands
+/// for the key's row, and for a change of the holder that lists the lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Grant {
+    pub(crate) lock: LockName,
+    pub(crate) deadline: u64,
+    pub(crate) step: u64,
+    /// As in a row.
+    pub(crate) name: Option<Arc<[u8]>>,
+    pub(crate) to: Grantee,
+}
+
+/// A transaction without a rollback or an automatic renewal; see [`HolderChange`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Grantee {
+    pub(crate) id: HolderId,
+    /// In nanoseconds.
+    pub(crate) ttl: u64,
+    pub(crate) kept_until: u64,
+    pub(crate) age: Option<u64>,
+    pub(crate) is_prepared: bool,
 }
 
 /// The state that a section is applied to.
@@ -212,6 +237,7 @@ impl Section {
             rows: vec![],
             ranges: vec![],
             holders: vec![],
+            grants: vec![],
             ends: vec![],
         }
     }
@@ -220,6 +246,7 @@ impl Section {
         self.rows.is_empty()
             && self.ranges.is_empty()
             && self.holders.is_empty()
+            && self.grants.is_empty()
             && self.ends.is_empty()
     }
 }

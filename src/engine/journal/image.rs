@@ -6,18 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
+use smallvec::SmallVec;
 
-use super::delta::{Header, Holder, HolderChange, Home, Listing, Section, Start, Version, shifted};
+use super::delta::{
+    Grant, Header, Holder, HolderChange, Home, Listing, Section, SessionState, Start, Version,
+    shifted,
+};
 use super::listed::{Listed, Listings};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::spaces::span_of;
 use crate::engine::ticks::nanos;
 use crate::engine::{End, Ends, fingerprint};
-use crate::queue::LockName;
+use crate::queue::{LockName, Phase};
 use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
-use crate::types::Key;
+use crate::types::{Key, Mode};
 
 /// The least time between two checks of the records, in nanoseconds for each of them.
 const PURGE_PAUSE: u64 = 20_000;
@@ -49,7 +53,40 @@ pub(super) struct Record {
     pub(super) kept_until: u64,
     pub(super) header: Header,
     pub(super) locks: Listings,
-    pub(super) released: BTreeMap<u64, Vec<Bounds>>,
+    released: Option<Box<Released>>,
+}
+
+type Released = BTreeMap<u64, Vec<Bounds>>;
+
+impl Record {
+    #[inline]
+    fn empty() -> Self {
+        Self {
+            ttl: Duration::ZERO,
+            kept_until: 0,
+            header: Header::Session {
+                has_id: false,
+                state: SessionState::Expired,
+            },
+            locks: Listings::default(),
+            released: None,
+        }
+    }
+
+    pub(super) fn released(&self) -> Vec<(u64, Vec<Bounds>)> {
+        self.released
+            .as_deref()
+            .cloned()
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    fn add_released(&mut self, locks: impl IntoIterator<Item = (u64, Vec<Bounds>)>) {
+        for (lock, rest) in locks {
+            self.released.get_or_insert_default().insert(lock, rest);
+        }
+    }
 }
 
 /// The entries of one key.
@@ -182,6 +219,9 @@ impl Image {
         for change in section.holders {
             self.change_holder(change, routing);
         }
+        for grant in section.grants {
+            self.grant(grant);
+        }
         for (until, end) in section.ends {
             self.end(&end, &mut freed);
             self.ends.push(until, end);
@@ -201,25 +241,56 @@ impl Image {
         (listing.home.as_ref().map(Home::to_span)).or_else(|| is_routed.then(of_key)?)
     }
 
+    #[inline]
+    fn grant(&mut self, grant: Grant) {
+        let Grant {
+            lock,
+            deadline,
+            step,
+            name,
+            to,
+        } = grant;
+        let home = name.clone().map(Home::Name);
+        self.rows.insert(
+            lock.0,
+            Row::exclusive(to.id.owner().0, lock.1, deadline, name),
+        );
+        self.purge_by(to.kept_until);
+        let holder = Holder {
+            id: to.id,
+            is_session: false,
+        };
+        let record = self.records.entry(holder).or_insert_with(Record::empty);
+        record.ttl = Duration::from_nanos(to.ttl);
+        record.kept_until = to.kept_until;
+        record.header = Header::Transaction {
+            age: to.age,
+            phase: if to.is_prepared {
+                Phase::Prepared
+            } else {
+                Phase::Active
+            },
+            renewed_until: 0,
+            undone: vec![],
+        };
+        let steps = SmallVec::from_buf([(step, Mode::Exclusive)]);
+        record.locks.insert(
+            lock,
+            Listing {
+                steps,
+                earlier: vec![],
+                home,
+            },
+        );
+    }
+
     fn change_holder(&mut self, change: HolderChange, routing: Routing) {
         let holder = change.holder;
         self.purge_by(change.kept_until);
-        let record = match self.records.entry(holder) {
-            hash_map::Entry::Occupied(known) => {
-                let record = known.into_mut();
-                record.ttl = change.ttl;
-                record.kept_until = change.kept_until;
-                record.header = change.header;
-                record
-            }
-            hash_map::Entry::Vacant(vacant) => vacant.insert(Record {
-                ttl: change.ttl,
-                kept_until: change.kept_until,
-                header: change.header,
-                locks: Listings::default(),
-                released: BTreeMap::new(),
-            }),
-        };
+        let record = self.records.entry(holder).or_insert_with(Record::empty);
+        record.ttl = change.ttl;
+        record.kept_until = change.kept_until;
+        record.header = change.header;
         for lock @ (key, _) in change.unlisted {
             record.locks.remove(lock);
             if record.locks.of_key(key).next().is_none() {
@@ -236,9 +307,7 @@ impl Image {
             self.listed.list(lock.0, holder, &listing);
             record.locks.insert(lock, listing);
         }
-        for (lock, rest) in change.released {
-            record.released.insert(lock, rest);
-        }
+        record.add_released(change.released);
         let Some(until) = change.prolonged else {
             return;
         };
@@ -282,12 +351,13 @@ impl Image {
             }
             is_live
         });
+        if record.get().locks.is_empty() {
+            record.remove();
+            return;
+        }
         // One key may have had a live and a lost lock.
         for (lock, listing) in record.get().locks.iter() {
             self.listed.list(lock.0, holder, listing);
-        }
-        if record.get().locks.is_empty() {
-            record.remove();
         }
     }
 
@@ -386,7 +456,7 @@ impl Image {
                     None => Self::home_of(lock, listing, routes)
                         .is_none_or(|home| span.has(home.start()) || home.overlaps(span)),
                 });
-            if !(had_locks && record.locks.is_empty() && record.released.is_empty()) {
+            if !(had_locks && record.locks.is_empty() && record.released.is_none()) {
                 part.add_record(holder, record);
             }
         }
@@ -403,11 +473,12 @@ impl Image {
             hash_map::Entry::Occupied(known) => {
                 let record = known.into_mut();
                 record.kept_until = record.kept_until.max(other.kept_until);
+                record.add_released(other.released());
                 record.header.join(other.header);
+
                 for (&lock, listing) in other.locks.iter() {
                     record.locks.insert(lock, listing.clone());
                 }
-                record.released.extend(other.released);
             }
         }
     }
@@ -452,7 +523,7 @@ impl Image {
             header: record.header.clone(),
             unlisted: vec![],
             listed: record.locks.iter().map(listed).collect(),
-            released: record.released.clone().into_iter().collect(),
+            released: record.released(),
             prolonged: None,
         };
         let ranges = self.ranges.iter();

@@ -13,13 +13,17 @@ use crate::types::{HolderId, Key};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Listings {
     only: Option<(LockName, Listing)>,
-    /// Empty while there is an `only` one.
-    all: BTreeMap<LockName, Listing>,
+    /// `None` while there is an `only` one.
+    #[expect(
+        clippy::box_collection,
+        reason = "an empty map is larger, and slower to drop"
+    )]
+    all: Option<Box<BTreeMap<LockName, Listing>>>,
 }
 
 impl Listings {
     pub(super) fn len(&self) -> usize {
-        usize::from(self.only.is_some()) + self.all.len()
+        usize::from(self.only.is_some()) + self.all.as_ref().map_or(0, |all| all.len())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -30,7 +34,7 @@ impl Listings {
     #[inline]
     fn from(&self, first: LockName) -> impl DoubleEndedIterator<Item = (&LockName, &Listing)> {
         let only = self.only.iter().map(|(lock, listing)| (lock, listing));
-        let all = (!self.all.is_empty()).then(|| self.all.range(first..));
+        let all = self.all.as_ref().map(|all| all.range(first..));
         only.filter(move |(lock, _)| **lock >= first)
             .chain(all.into_iter().flatten())
     }
@@ -57,25 +61,27 @@ impl Listings {
 
     #[inline]
     pub(super) fn insert(&mut self, lock: LockName, listing: Listing) {
-        if self.all.is_empty() && self.only.as_ref().is_none_or(|only| only.0 == lock) {
+        if self.all.is_none() && self.only.as_ref().is_none_or(|only| only.0 == lock) {
             self.only = Some((lock, listing));
         } else {
-            self.all.extend(self.only.take());
-            self.all.insert(lock, listing);
+            let all = self.all.get_or_insert_default();
+            all.extend(self.only.take());
+            all.insert(lock, listing);
         }
     }
 
     pub(super) fn remove(&mut self, lock: LockName) {
-        if self.only.take_if(|only| only.0 == lock).is_none() {
-            self.all.remove(&lock);
+        self.only.take_if(|only| only.0 == lock);
+        if let Some(all) = &mut self.all {
+            all.remove(&lock);
         }
     }
 
     #[inline]
     pub(super) fn retain(&mut self, mut keep: impl FnMut(LockName, &Listing) -> bool) {
         self.only.take_if(|(lock, listing)| !keep(*lock, listing));
-        if !self.all.is_empty() {
-            self.all.retain(|lock, listing| keep(*lock, listing));
+        if let Some(all) = &mut self.all {
+            all.retain(|lock, listing| keep(*lock, listing));
         }
     }
 }

@@ -217,7 +217,9 @@ impl State {
         {
             image.offset = offset;
             // A cut that has read the key by itself has pinned its name.
-            let mut led = self.led.get_mut(&span).filter(|led| !led.pins.is_empty());
+            let mut led = (!section.ends.is_empty())
+                .then(|| self.led.get_mut(&span))
+                .flatten();
             image.apply(section, routes.routing, |key| {
                 if let Some(led) = &mut led {
                     led.pins.remove(&key);
@@ -467,14 +469,15 @@ impl<L: Layout> JournalHandler<'_, L> {
     pub(crate) fn check(self, section: &Section) -> Result<(), ShardError> {
         let (routes, span) = (self.node.routes, &section.span);
         routes.routing.check(span).map_err(ShardError::malformed)?;
-        let is_inside = |(key, row): &(Key, Row)| {
+        let has_key = |key: Key, name: Option<&[u8]>| {
             // Without a name, the key would be routed by whatever name this replica has.
-            let is_named = row.name().is_some() || !routes.needs_name(*key);
-            row.is_free()
-                || is_named && routes.at(*key, row.name(), |at| span.has(at)) == Some(true)
+            let is_named = name.is_some() || !routes.needs_name(key);
+            is_named && routes.at(key, name, |at| span.has(at)) == Some(true)
         };
+        let is_inside = |(key, row): &(Key, Row)| row.is_free() || has_key(*key, row.name());
         let mut ranges = section.ranges.iter().filter_map(|change| change.1.as_ref());
         if !section.rows.iter().all(is_inside)
+            || !(section.grants.iter()).all(|grant| has_key(grant.lock.0, grant.name.as_deref()))
             || !ranges.all(|range| range_within(range, span, routes).is_some())
         {
             return Err(ShardError::malformed("a lock is outside of its shard"));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cut::{Reading, SIZE};
-use super::delta::{Holder, HolderChange};
+use super::delta::{Grant, Grantee, Holder, HolderChange};
 use super::image::{Image, Record, of_key};
 use super::row::Row;
 use super::{JournalHandler, Pins};
@@ -12,7 +12,7 @@ use crate::engine::End;
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::table::{Handle, Layout};
-use crate::types::{HolderId, Key};
+use crate::types::{HolderId, Key, Mode};
 
 /// About the bytes of a change or an end, without its locks.
 const CHANGE_SIZE: usize = 150;
@@ -60,13 +60,12 @@ impl<L: Layout> ShardCut<'_, L> {
     }
 
     pub(crate) fn has_read_nothing(&self) -> bool {
-        self.reading.rows.is_empty() && self.reading.ranges.is_empty()
+        self.reading.is_plain()
     }
 
-    /// Makes room for so many keys.
-    pub(crate) fn reserve(&mut self, keys: usize) {
-        self.reading.rows.reserve_exact(keys);
-        self.reading.changes.reserve_exact(keys);
+    /// Makes room for so many grants.
+    pub(crate) fn reserve(&mut self, grants: usize) {
+        self.reading.grants.reserve_exact(grants);
     }
 
     /// The keys that were read before, of leases and of ranges.
@@ -88,6 +87,43 @@ impl<L: Layout> ShardCut<'_, L> {
             .collect()
     }
 
+    /// The owner and the deadline of the lease, if it is all that the row of its key has.
+    #[inline]
+    fn alone(&self, key: Key, likely: Likely<'_>) -> Option<(u64, u64)> {
+        let engine = self.journals.engine;
+        let lease = (engine.table).unchanged_lease(likely.handle, key, likely.token)?;
+        let is_named = likely.name.is_some() || self.journals.needs_no_name(key);
+        let deadline = engine.time.nanos_until(lease.deadline, 0);
+        (is_named && lease.mode.get() == Mode::Exclusive).then_some((lease.owner, deadline))
+    }
+
+    /// Adds a lock that no image has had, if a [`Grant`] can stand for it. Then the caller keeps its
+    /// name.
+    #[inline]
+    pub(crate) fn add_grant(
+        &mut self,
+        key: Key,
+        likely: Likely<'_>,
+        step: u64,
+        to: Grantee,
+    ) -> bool {
+        let Some((_, deadline)) = self
+            .alone(key, likely)
+            .filter(|_| !self.image.has_holders_of(key))
+        else {
+            return false;
+        };
+        *self.size += CHANGE_SIZE + likely.name.map_or(0, |name| name.len());
+        self.reading.grants.push(Grant {
+            lock: (key, likely.token),
+            deadline,
+            step,
+            name: likely.name.cloned(),
+            to,
+        });
+        true
+    }
+
     /// Reads the leases of a key as they are now, in place of an earlier reading. True if it has
     /// only the likely one: then the caller keeps its name.
     #[inline]
@@ -100,10 +136,13 @@ impl<L: Layout> ShardCut<'_, L> {
             return false;
         }
         let alone = |likely: Likely<'_>| {
-            let lease = (engine.table).unchanged_lease(likely.handle, key, likely.token)?;
-            let is_named = likely.name.is_some() || self.journals.needs_no_name(key);
-            let deadline = engine.time.nanos_until(lease.deadline, 0);
-            is_named.then(|| Row::of_exclusive(&lease, deadline, likely.name.cloned()))?
+            let (owner, deadline) = self.alone(key, likely)?;
+            Some(Row::exclusive(
+                owner,
+                likely.token,
+                deadline,
+                likely.name.cloned(),
+            ))
         };
         let is_free = || engine.with_fast(|thread| Some(!engine.table.may_have(thread, key)));
         let row = match likely.and_then(alone) {
@@ -202,7 +241,11 @@ impl<L: Layout> ShardCut<'_, L> {
             *self.size += CHANGE_SIZE + 16 * ends[count].1.released.len();
             count += 1;
         }
-        let rest = ends.split_off(count);
+        let rest = if count < ends.len() {
+            ends.split_off(count)
+        } else {
+            vec![]
+        };
         if self.has_ends {
             self.reading.ends = ends;
             return rest;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use crate::checkpoint::{Renewal, Saved};
 use crate::queue::Numbering;
-use crate::table::Contents;
 use crate::types::{Key, Mode};
 
 /// A key's leases in their shortest form. So equal rows compare equal, and most need no memory
@@ -85,21 +84,20 @@ impl Row {
         })
     }
 
-    /// The row of a key with that lease in the table, if the lease excludes all others.
-    pub(super) fn of_exclusive(
-        lease: &Contents,
+    /// The row of a key with nothing but an exclusive lease without options.
+    #[inline]
+    pub(super) fn exclusive(
+        owner: u64,
+        token: u64,
         deadline: u64,
         name: Option<Arc<[u8]>>,
-    ) -> Option<Self> {
-        let mode = lease.mode.get();
-        (mode == Mode::Exclusive).then(|| {
-            Self::Plain(PlainRow {
-                owner: lease.owner,
-                token: lease.token,
-                deadline,
-                mode,
-                name,
-            })
+    ) -> Self {
+        Self::Plain(PlainRow {
+            owner,
+            token,
+            deadline,
+            mode: Mode::Exclusive,
+            name,
         })
     }
 

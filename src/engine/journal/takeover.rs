@@ -322,7 +322,7 @@ impl Parts {
                         .map(|(&lock, listing)| (lock, listing.earlier.clone()))
                         .collect(),
                     undone: undone.clone(),
-                    released: record.released.clone().into_iter().collect(),
+                    released: record.released(),
                 });
             }
             Header::Session { has_id: false, .. } => {}

@@ -76,7 +76,13 @@ pub(super) struct Wait {
 struct ByLog(Vec<(Arc<Log>, Vec<Wanted>)>);
 
 impl ByLog {
+    #[inline]
     fn add(&mut self, log: &Arc<Log>, wanted: Wanted) {
+        if let [(only, all)] = &mut self.0[..]
+            && Arc::ptr_eq(only, log)
+        {
+            return all.push(wanted);
+        }
         let found = (self.0).binary_search_by_key(&Arc::as_ptr(log), |(own, _)| Arc::as_ptr(own));
         let at = found.unwrap_or_else(|at| {
             self.0.insert(at, (Arc::clone(log), Vec::with_capacity(16)));

@@ -1,10 +1,9 @@
 //! Forwarded calls and calls by id, against moves and against each other (`engine/forward`,
-//! `engine/transactions/parts.rs`).
+//! `node/holders.rs`).
 
 use super::*;
 use crate::TransactionError::{Aborted, Moved};
 use crate::engine::{Call, Courier};
-use crate::{HolderId, TransactionPart};
 
 impl World {
     fn without_shards() -> Arc<Self> {
@@ -44,10 +43,6 @@ impl World {
     /// Sends the calls again that have had no verdict.
     fn repeat_calls(&self) {
         self.engine.forward().retry_now(&Span::from(0));
-    }
-
-    fn part(&self) -> TransactionPart<'_> {
-        TransactionPart::new(&self.engine, HolderId::new(1, 1), LONG, None)
     }
 }
 
@@ -97,10 +92,10 @@ fn shuttle_a_forwarded_renewal_is_refused_or_moves_on() {
 fn shuttle_a_lock_by_id_does_not_outlive_an_abort_or_a_rollback() {
     check(|| {
         let ((a, b), aborts) = (World::forwarding(), toss());
-        let late = a.spawn(|a| a.part().at_step(1).try_lock(KEY, Mode::Exclusive));
+        let late = a.spawn(|a| a.by_id(1).at_step(1).try_lock(KEY, Mode::Exclusive));
         let coordinator = a.spawn(move |a| match aborts {
-            true => drop(a.part().abort()),
-            false => drop(a.part().rollback(1..2)),
+            true => drop(a.by_id(1).abort()),
+            false => drop(a.by_id(1).rollback(1..2)),
         });
         if toss() {
             a.hand_over(&b, 2);
@@ -118,12 +113,12 @@ fn shuttle_a_lock_by_id_does_not_outlive_an_abort_or_a_rollback() {
 fn shuttle_an_upgrade_by_id_moves_with_its_part() {
     check(|| {
         let (a, b) = (World::node(), World::without_shards());
-        let lock = |a: &World, step, mode| a.part().at_step(step).try_lock(KEY, mode).is_ok();
+        let lock = |a: &World, step, mode| a.by_id(1).at_step(step).try_lock(KEY, mode).is_ok();
         assert!(lock(&a, 1, Mode::Shared));
         let upgrade = a.spawn(move |a| lock(a, 2, Mode::Exclusive));
         a.hand_over(&b, 2);
         join(upgrade);
-        assert_eq!(b.part().rollback(1..3).now(), Some(Ok(())));
+        assert_eq!(b.by_id(1).rollback(1..3).now(), Some(Ok(())));
         assert!(b.locks.is_empty());
     });
 }
@@ -150,10 +145,10 @@ fn shuttle_a_closed_session_gets_no_lease_during_its_import() {
 fn shuttle_an_abort_that_is_imported_is_no_loss() {
     check(|| {
         let (a, b) = (World::node(), World::without_shards());
-        a.part().try_lock(KEY, Mode::Exclusive).expect("free");
+        a.by_id(1).try_lock(KEY, Mode::Exclusive).expect("free");
         a.hand_over(&b, 2);
-        assert_eq!(b.part().abort().now(), Some(Ok(())));
-        let heartbeat = a.spawn(|a| a.part().keep_alive().now());
+        assert_eq!(b.by_id(1).abort().now(), Some(Ok(())));
+        let heartbeat = a.spawn(|a| a.by_id(1).keep_alive().now());
         b.hand_over(&a, 3);
         assert_matches!(join(heartbeat), Some(Err(Moved { .. } | Aborted { .. })));
     });
@@ -210,13 +205,13 @@ fn shuttle_a_lock_that_is_granted_during_its_export_is_renewed() {
     });
 }
 
-/// The task takes its grant before the export, or the export takes it back. No courier is needed.
+/// The export has a grant with its record, whether its task has seen it or not.
 #[test]
 fn shuttle_a_grant_by_id_moves_with_its_part_or_not_at_all() {
     check(|| {
         let (a, b) = (World::node(), World::without_shards());
         let earlier = toss().then(|| a.hold(LONG).0);
-        let mut lock = Box::pin(a.part().lock(KEY, Mode::Exclusive));
+        let mut lock = Box::pin(a.by_id(1).lock(KEY, Mode::Exclusive));
         if earlier.is_some() {
             assert!(poll(&mut lock).is_none());
         }
@@ -225,7 +220,7 @@ fn shuttle_a_grant_by_id_moves_with_its_part_or_not_at_all() {
         let mover = a.spawn(move |a| a.hand_over(&next, 2));
         let first = poll(&mut lock);
         join(mover);
-        let again = b.part().try_lock(KEY, Mode::Exclusive);
+        let again = b.by_id(1).try_lock(KEY, Mode::Exclusive);
         let again = again.expect("it is free, or its own");
         assert!(!matches!(first, Some(Ok(token)) if token != again));
     });

@@ -2,12 +2,10 @@
 //! has.
 
 use super::*;
-use crate::TransactionPart;
 use crate::engine::journal::{Delta, Log};
-use crate::types::HolderId;
 
 /// A node whose only shard has a journal.
-fn journaled() -> (Arc<World>, Arc<Log>) {
+pub(super) fn journaled() -> (Arc<World>, Arc<Log>) {
     let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
     let log = Log::new(LONG);
     assert_eq!(world.shards().lead(&log, &Span::from(0), 1), Ok(()));
@@ -17,7 +15,7 @@ fn journaled() -> (Arc<World>, Arc<Log>) {
 
 impl World {
     /// Cuts and applies until nothing is left.
-    fn commit(&self, log: &Arc<Log>) {
+    pub(super) fn commit(&self, log: &Arc<Log>) {
         let journals = self.shards().journals();
         while let Some(delta) = journals.cut(log) {
             assert_eq!(journals.apply(log, delta, 0), Ok(()));
@@ -29,14 +27,14 @@ impl World {
     }
 
     /// The tokens and deadlines that the image has for the key.
-    fn shipped(&self, log: &Log) -> Vec<(u64, u64)> {
+    pub(super) fn shipped(&self, log: &Log) -> Vec<(u64, u64)> {
         let rows = self.image(log).sections.remove(0).rows.into_iter();
         let own = rows.filter(|(key, _)| *key == Key::from_raw(KEY.into()));
         let leases = own.flat_map(|(key, row)| row.to_full(key).leases);
         leases.map(|lease| (lease.token, lease.remaining)).collect()
     }
 
-    fn held(&self) -> Vec<(u64, u64)> {
+    pub(super) fn held(&self) -> Vec<(u64, u64)> {
         let holders = self.locks.holders(KEY).into_iter();
         holders
             .map(|holder| (holder.token.get(), holder.deadline.as_nanos()))
@@ -146,8 +144,8 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
     check(|| {
         let (world, log) = journaled();
         let lock = |world: &World, step, mode| {
-            let part = TransactionPart::new(&world.engine, HolderId::new(1, 1), LONG, None);
-            let (part, space) = (part.at_step(step), world.locks.space(KEY));
+            let part = world.by_id(1).at_step(step);
+            let space = world.locks.space(KEY);
             part.try_lock_range(&space, 1..9, mode).expect("free");
         };
         lock(&world, 1, Mode::Shared);
@@ -170,15 +168,14 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
 /// A leader may crash after any delta. An abort on the next one finds only the locks that the image
 /// lists for the transaction.
 ///
-/// Has found: the cut does not wait for the calls under way, or does not look into the inbox again;
-/// a hand-over does not note its waiter.
+/// Has found: the cut does not let a record take a hand-over.
 #[test]
 fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
     check(|| {
         let (world, log) = journaled();
         let rival = toss().then(|| world.lease(KEY, LONG));
         let asker = world.spawn(|world| {
-            let part = TransactionPart::new(&world.engine, HolderId::new(7, 1), LONG, None);
+            let part = world.by_id(7);
             part.lock(KEY, Mode::Exclusive).wait().expect("its turn");
         });
         let releaser = thread::spawn(move || drop(rival));
@@ -207,14 +204,11 @@ fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
 impl World {
     /// Gives the key to a transaction by id.
     fn lock_by_id(&self) -> FencingToken {
-        let part = TransactionPart::new(&self.engine, HolderId::new(7, 1), LONG, None);
-        part.lock(KEY, Mode::Shared).wait().expect("free")
+        self.by_id(7).try_lock(KEY, Mode::Shared).expect("free")
     }
 }
 
 /// On the next leader, an abort of either transaction would release the lock.
-///
-/// Has found: the guard is noted before the part has given the lock up (in 50,000 runs).
 #[test]
 fn shuttle_no_delta_lists_a_resumed_lock_twice() {
     check(|| {
@@ -240,7 +234,7 @@ fn shuttle_no_delta_lists_a_resumed_lock_twice() {
     });
 }
 
-/// The resumption has not committed, so the takeover gives the lock back to the part.
+/// The resumption has not committed, so the takeover gives the lock back to its record.
 ///
 /// Has found: the import does not wait for the calls under way; the guard's end is no call; an
 /// `unlock` that fails hides the lock from the import.

@@ -30,7 +30,7 @@ impl<'n> TransactionPart<'n> {
     ///
     /// Those of that method. [`Aborted`](AcquireError::Aborted) also if the transaction has ended,
     /// or the step was rolled back.
-    #[inline]
+    #[inline(always)]
     pub fn lock(&self, key: impl ToKey, mode: Mode) -> PartLock<'n> {
         let engine = self.address.engine;
         let raw = Key::of_name(&key, self.slot, &engine.seed);
@@ -80,11 +80,11 @@ impl<'n> TransactionPart<'n> {
         token: FencingToken,
     ) -> Result<FencingToken, AcquireError> {
         let mut lock = self.lock(key, mode);
-        lock.asked.succeeds = Some(token.get());
+        lock.asked.succeeds = Some(token);
         lock.try_now()
     }
 
-    #[inline]
+    #[inline(always)]
     fn ask(&self, key: Key, target: Target, mode: Mode) -> PartLock<'n> {
         let asked = Asked {
             key,
@@ -158,7 +158,7 @@ impl PartLock<'_> {
     /// Without the token it would be granted as a new lock, although a writer may have come
     /// between.
     pub fn upgrading(mut self, token: FencingToken) -> Self {
-        self.asked.upgrades = Some(token.get());
+        self.asked.upgrades = Some(token);
         self
     }
 
@@ -167,9 +167,18 @@ impl PartLock<'_> {
     /// # Errors
     ///
     /// See [`TransactionPart::lock`].
-    #[inline]
+    #[inline(always)]
     pub fn wait(mut self) -> Result<FencingToken, AcquireError> {
-        self.block(None)
+        self.ask_fast().map_or_else(|| self.block(None), Ok)
+    }
+
+    /// The token, if the request is new and the table grants it at once.
+    #[inline(always)]
+    fn ask_fast(&mut self) -> Option<FencingToken> {
+        matches!(self.stage, Stage::New).then_some(())?;
+        let token = self.address.ask_fast(&self.asked)?;
+        self.stage = Stage::Done;
+        Some(token)
     }
 
     /// Blocks the thread until the lock is granted, for `timeout` of real time at most.
@@ -181,7 +190,8 @@ impl PartLock<'_> {
         if timeout.is_zero() && matches!(self.stage, Stage::New) {
             return self.try_now().map_err(as_timeout);
         }
-        self.block(Instant::now().checked_add(timeout))
+        let token = self.ask_fast();
+        token.map_or_else(|| self.block(Instant::now().checked_add(timeout)), Ok)
     }
 
     fn block(&mut self, deadline: Option<Instant>) -> Answer {
@@ -200,7 +210,12 @@ impl PartLock<'_> {
     /// # Errors
     ///
     /// See [`TransactionPart::try_lock`].
+    #[inline(always)]
     pub fn try_now(mut self) -> Result<FencingToken, AcquireError> {
+        self.ask_fast().map_or_else(|| self.try_slow(), Ok)
+    }
+
+    fn try_slow(&mut self) -> Answer {
         if !matches!(self.stage, Stage::New) {
             return self.block(Some(Instant::now()));
         }
@@ -246,7 +261,10 @@ impl Future for PartLock<'_> {
 
     /// Polls the lock. Does not panic: after it has resolved, it stays pending.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.poll_answer(context)
+        match self.ask_fast() {
+            Some(token) => Poll::Ready(Ok(token)),
+            None => self.poll_answer(context),
+        }
     }
 }
 
@@ -254,8 +272,7 @@ impl Drop for PartLock<'_> {
     #[inline]
     fn drop(&mut self) {
         if let Stage::Waiting(pending) = &self.stage {
-            // No caller asks for the answer.
-            let _ = self.address.finish(pending, true);
+            self.address.cancel(pending);
         }
     }
 }

@@ -101,6 +101,7 @@ impl<'n> TransactionPart<'n> {
 
     /// Gives the transaction an age, like [`Transaction::with_age`](crate::Transaction::with_age). The first lock with one sets
     /// it.
+    #[inline]
     pub fn with_age(mut self, age: u64) -> Self {
         self.age = Some(age);
         self
@@ -108,6 +109,7 @@ impl<'n> TransactionPart<'n> {
 
     /// Makes the node keep the transaction alive, like [`Transaction::auto_renew`](crate::Transaction::auto_renew). The first lock
     /// with it starts that.
+    #[inline]
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
         self
@@ -117,6 +119,7 @@ impl<'n> TransactionPart<'n> {
     ///
     /// The coordinator counts the steps of the whole transaction, and never goes back. A savepoint
     /// is the number of the next step.
+    #[inline]
     pub fn at_step(mut self, step: u64) -> Self {
         self.step = step;
         self
@@ -132,6 +135,7 @@ impl<'n> TransactionPart<'n> {
     ///
     /// Without a span, a node that has no record of the transaction can't know whether another one
     /// has. It says `NotServed`, unless it serves all keys.
+    #[inline]
     pub fn within(mut self, span: &'n Span) -> Self {
         self.address.span = Some(span);
         self

@@ -331,7 +331,8 @@ impl Book {
         }
         if lock.is_shipped {
             self.note(id, lock.key);
-            return engine.recording(lock.key, release);
+            let _recording = engine.record(lock.key);
+            return release();
         }
         let released = release();
         if !matches!(released, Err(TransactionError::Moved { .. })) {

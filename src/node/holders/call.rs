@@ -36,6 +36,15 @@ impl Away {
             request: Steps::new(),
         }
     }
+
+    /// The next node knows a lock by its first token, whether an upgrade has survived or not.
+    fn of(lock: &Lock, route: Route) -> Self {
+        Self {
+            lock: lock.names().next().unwrap_or(lock.id()),
+            route,
+            request: lock.steps.first().copied().into_iter().collect(),
+        }
+    }
 }
 
 /// See the head of this file.
@@ -55,18 +64,36 @@ pub(super) struct Call<'c> {
     divided: Vec<LockName>,
 }
 
-/// Makes the core of a transaction that begins at that reading of the clock.
-pub(super) fn register(
-    engine: &Engine,
-    id: HolderId,
-    ttl: Duration,
-    now: u64,
-) -> Arc<TransactionCore> {
-    let core = engine.transactions().register(id.owner().0, ttl, now);
-    let mut state = core.state.lock();
-    (state.number, state.is_by_id) = (id.number(), true);
-    drop(state);
-    core
+impl Holder {
+    #[inline]
+    pub(super) fn new(holders: &Holders, core: Arc<TransactionCore>) -> Self {
+        Self {
+            core,
+            shards: Vec::with_capacity(16),
+            generation: holders.generation.load(Ordering::SeqCst),
+            is_published: false,
+            has_ranges: false,
+            turn: None,
+            plain: Plain::default(),
+        }
+    }
+
+    /// The tick until which it is kept after a call: a little more than a TTL, so that the fast paths
+    /// need not renew that.
+    #[inline]
+    pub(super) fn kept_after_call(&self, engine: &Engine, now: u64) -> u64 {
+        let (time, ttl) = (&engine.time, nanos(self.core.ttl));
+        time.tick_of(now.saturating_add(ttl).saturating_add(ttl / 16))
+            .saturating_add(2)
+            .min(time.last_tick())
+    }
+
+    /// The reading of the clock from which that tick is less than a TTL away.
+    #[inline]
+    pub(super) fn needs_call_at(&self, engine: &Engine, kept_until: u64) -> u64 {
+        let end = engine.time.nanos_until(kept_until.saturating_sub(1), 0);
+        end.saturating_sub(nanos(self.core.ttl))
+    }
 }
 
 impl Holders {
@@ -79,7 +106,7 @@ impl Holders {
         ttl: Duration,
         f: impl FnOnce(&mut Call<'_>) -> R,
     ) -> R {
-        let new = |now| register(engine, id, ttl, now);
+        let new = |now| engine.transactions().core_by_id(id, ttl, now);
         self.call_with(engine, id, new, None, f)
     }
 
@@ -98,15 +125,7 @@ impl Holders {
         let mut stripe = self.stripe(id);
         let mut entry = match stripe.entry(id) {
             Entry::Occupied(known) => known,
-            Entry::Vacant(vacant) => vacant.insert_entry(Holder {
-                core: new(now),
-                shards: Vec::with_capacity(16),
-                generation: self.generation.load(Ordering::SeqCst),
-                is_published: false,
-                has_ranges: false,
-                turn: None,
-                plain: Plain::default(),
-            }),
+            Entry::Vacant(vacant) => vacant.insert_entry(Holder::new(self, new(now))),
         };
         let has_ranges = entry.get().has_ranges;
         let ranges = has_ranges.then(|| self.hold_cuts());
@@ -160,9 +179,10 @@ impl<'c> Call<'c> {
     fn begin(&mut self, now: u64, kept_for: Option<Duration>) -> u64 {
         self.now = now;
         let (time, core) = (&self.engine.time, &self.holder.core);
-        // A little more, so that the fast paths need not renew it.
-        let kept_for = kept_for.unwrap_or(core.ttl.saturating_add(core.ttl / 16));
-        let until = time.after(time.tick_of(now) + 1, kept_for);
+        let until = match kept_for {
+            Some(kept_for) => time.after(time.tick_of(now) + 1, kept_for),
+            None => self.holder.kept_after_call(self.engine, now),
+        };
         let mut state = core.state.lock();
         state.kept_until = state.kept_until.max(until);
         let (phase, kept_until) = (state.phase, state.kept_until);
@@ -223,15 +243,13 @@ impl<'c> Call<'c> {
     /// What the fast paths may rely on, if the records are kept until that tick.
     #[inline]
     fn find_plain(&self, generation: u64, kept_until: u64) -> Plain {
-        let (holder, time) = (&*self.holder, &self.engine.time);
+        let holder = &*self.holder;
         let state = holder.core.state.lock();
         let is_plain = !holder.is_published
             && !holder.has_ranges
             && self.ends.is_empty()
             && state.undone.is_empty();
-        let until = time
-            .nanos_until(kept_until.saturating_sub(1), 0)
-            .saturating_sub(nanos(holder.core.ttl));
+        let until = holder.needs_call_at(self.engine, kept_until);
         Plain {
             until: if is_plain && holder.generation == generation {
                 until
@@ -411,6 +429,7 @@ impl<'c> Call<'c> {
         if std::mem::replace(&mut self.holder.is_published, true) {
             return;
         }
+        self.engine.transactions().enlist(&self.holder.core);
         self.each_record(None, |call, _, book| {
             let record = &book.records[&call.id];
             let mut state = record.core.state.lock();
@@ -427,13 +446,7 @@ impl<'c> Call<'c> {
             .and_then(|own| own.within(&shard.span));
         let position = span.as_ref().unwrap_or(&shard.span).start().to_vec();
         let range = span.filter(|span| lock.extent().is_some() && span.as_keys().is_some());
-        // The next node knows a lock by its first token, whether an upgrade has survived or not.
-        let first = lock.names().next().unwrap_or(lock.id());
-        self.away.push(Away {
-            lock: first,
-            route: (position, range),
-            request: lock.steps.first().copied().into_iter().collect(),
-        });
+        self.away.push(Away::of(lock, (position, range)));
     }
 
     /// The same for the locks of a record that are not rolled back.
@@ -442,22 +455,29 @@ impl<'c> Call<'c> {
             let is_given_up = lock.is_rolled_back(&record.core.state.lock().undone);
             if !is_given_up || matches!(op, Op::Commit | Op::Abort(_)) {
                 self.note_away(shard, lock);
+                // This node may serve one of them by now, and have lost it.
+                let routes = self.other_pieces(shard, lock).into_iter();
+                self.away.extend(routes.map(|route| Away::of(lock, route)));
             }
         }
     }
 
-    /// The same for the pieces of a range that no record here knows, if the node forwards.
+    /// The same for the pieces of a range that no record here may know.
     #[inline]
     pub(super) fn note_other_pieces(&mut self, shard: &Shard, lock: &Lock) {
-        let Some(extent) = lock.extent().filter(|extent| is_divided(shard, extent)) else {
-            return;
-        };
-        for piece in extent.without(&shard.span) {
-            if self.engine.forward().is_on() {
-                let route = (piece.start().to_vec(), Some(piece));
-                self.away.push(Away::exactly(lock.id(), route));
-            }
+        if lock.extent().is_some() {
+            let routes = self.other_pieces(shard, lock).into_iter();
+            (self.away).extend(routes.map(|route| Away::exactly(lock.id(), route)));
         }
+    }
+
+    /// The routes to the pieces of a range outside of the shard, if the node forwards.
+    fn other_pieces(&self, shard: &Shard, lock: &Lock) -> Vec<Route> {
+        let is_wanted = |extent: &&Span| is_divided(shard, extent) && self.engine.forward().is_on();
+        let extent = lock.extent().filter(is_wanted);
+        let pieces = extent.into_iter().flat_map(|own| own.without(&shard.span));
+        let route = |piece: Span| (piece.start().to_vec(), Some(piece));
+        pieces.map(route).collect()
     }
 
     /// Forwards the call for the locks that are away, if there are any.
@@ -508,8 +528,8 @@ impl<'c> Call<'c> {
             return Ok(lock.deadline);
         }
         // A journal gets the heartbeat from the record.
-        let renew = || (engine.transactions().in_part()).renew(lock.id(), ttl, self.now);
-        let renewed = engine.recording(lock.key, renew);
+        let _recording = engine.record(lock.key);
+        let renewed = (engine.transactions().in_part()).renew(lock.id(), ttl, self.now);
         renewed.map_err(|error| of_serving(lock, error))
     }
 

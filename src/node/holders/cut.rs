@@ -13,22 +13,60 @@
 use smallvec::SmallVec;
 
 use super::book::Book;
-use super::record::Lock;
-use crate::engine::journal::{Header, Holder, HolderChange, Home, Likely, Listing, ShardCut};
+use super::record::{Lock, Record};
+use crate::engine::journal::{
+    Grantee, Header, Holder, HolderChange, Home, Likely, Listing, ShardCut,
+};
+use crate::engine::ticks::nanos;
 use crate::engine::{Engine, fingerprint};
 use crate::queue::{LockName, Phase};
 use crate::table::Wide;
-use crate::types::{HolderId, Key};
+use crate::types::{HolderId, Key, Mode};
 
 /// A transaction whose record has changed, with a key if that is the change.
-type Changed = SmallVec<[(HolderId, Option<Key>); 16]>;
+type Changed = Vec<(HolderId, Option<Key>)>;
 
 impl Book {
     pub(super) fn cut(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
-        let mut changed = Changed::new();
         cut.is_new = self.notes.as_ref().is_some_and(|notes| notes.has_foreign);
-        let is_done = self.read_recent(engine, cut, &mut changed)
-            || self.read_notes(engine, cut, &mut changed);
+        if !self.cut_fast(engine, cut) {
+            self.cut_slow(engine, cut);
+        }
+    }
+
+    /// Takes the notes that grants and ends can stand for. True if no others are left.
+    #[inline]
+    fn cut_fast(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) -> bool {
+        let is_simple =
+            cut.has_ends && !cut.is_new && self.waiting.is_empty() && cut.has_read_nothing();
+        let Some(notes) = self
+            .notes
+            .as_mut()
+            .filter(|notes| is_simple && notes.keys.is_empty())
+        else {
+            return false;
+        };
+        cut.reserve(notes.recent.len());
+        notes.recent.retain(|&(key, id)| {
+            let record = self.records.get_mut(&id);
+            !record.is_some_and(|record| record.add_grant(engine, cut, id, key))
+        });
+        notes
+            .changed
+            .retain(|id| self.records.get(id).is_some_and(|record| record.is_changed));
+        if !notes.recent.is_empty() || !notes.changed.is_empty() {
+            return false;
+        }
+        notes.ends = cut.add_ends(std::mem::take(&mut notes.ends));
+        notes.is_queued = !notes.ends.is_empty();
+        cut.is_unfinished = notes.is_queued;
+        true
+    }
+
+    #[inline(never)]
+    fn cut_slow(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
+        let mut changed = Changed::new();
+        let is_done = self.read_notes(engine, cut, &mut changed);
         let Some(notes) = &mut self.notes else {
             return;
         };
@@ -36,9 +74,7 @@ impl Book {
         let mut ends = vec![];
         if is_done {
             notes.has_foreign = false;
-            for id in notes.changed.drain(..) {
-                changed.push((id, None));
-            }
+            changed.extend(notes.changed.drain(..).map(|id| (id, None)));
             ends = std::mem::take(&mut notes.ends);
             ends.sort_by_key(|(_, end)| end.id);
         }
@@ -66,41 +102,6 @@ impl Book {
             notes.ends.extend(ends);
             (notes.is_queued, cut.is_unfinished) = (true, true);
         }
-    }
-
-    /// Reads all noted keys, if they are few and nothing else has touched them. False if it has read
-    /// none.
-    #[inline]
-    fn read_recent(
-        &mut self,
-        engine: &Engine,
-        cut: &mut ShardCut<'_, Wide>,
-        changed: &mut Changed,
-    ) -> bool {
-        let is_simple = self.waiting.is_empty() && cut.has_read_nothing();
-        let Some(notes) = self
-            .notes
-            .as_mut()
-            .filter(|notes| is_simple && notes.keys.is_empty())
-        else {
-            return false;
-        };
-        let mut recent = std::mem::take(&mut notes.recent);
-        recent.sort_unstable();
-        cut.reserve(recent.len());
-        let mut ids = SmallVec::<[HolderId; 2]>::new();
-        for of_key in recent.chunk_by(|one, next| one.0 == next.0) {
-            ids.clear();
-            for &(_, id) in of_key {
-                ids.push(id);
-            }
-            self.read_key(engine, cut, of_key[0].0, &ids, changed);
-        }
-        recent.clear();
-        self.notes.as_mut().is_some_and(|notes| {
-            notes.recent = recent;
-            notes.keys.is_empty()
-        })
     }
 
     /// Takes the notes of one key.
@@ -197,12 +198,13 @@ impl Book {
         }
         let record = ids.last().and_then(|id| self.records.get_mut(id));
         match record.and_then(|record| record.get_mut(key)) {
-            Some(lock) => lock.read(engine, cut),
+            Some(lock) => {
+                let is_alone = cut.read(key, lock.likely());
+                lock.set_shipped_alone(engine, is_alone);
+            }
             None => _ = cut.read(key, None),
         }
-        for &id in ids {
-            changed.push((id, Some(key)));
-        }
+        changed.extend(ids.iter().map(|&id| (id, Some(key))));
         if !self.waiting.is_empty() {
             self.enter_hand_overs(cut, key);
             changed.extend(self.take_notes(key).into_iter().map(|id| (id, Some(key))));
@@ -301,21 +303,67 @@ impl Book {
     }
 }
 
-impl Lock {
-    /// Adds the row of its key to the cut.
+impl Record {
+    /// Adds its new lock on that key to the cut as a grant, if it is that simple.
     #[inline]
-    fn read(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
+    fn add_grant(
+        &mut self,
+        engine: &Engine,
+        cut: &mut ShardCut<'_, Wide>,
+        id: HolderId,
+        key: Key,
+    ) -> bool {
+        let (time, state) = (&engine.time, self.core.state.lock());
+        let is_plain = self.is_plain() && state.undone.is_empty() && state.renew_until == 0;
+        let to = Grantee {
+            id,
+            ttl: nanos(self.core.ttl),
+            kept_until: time.nanos_until(state.kept_until, 0),
+            age: state.age,
+            is_prepared: state.phase == Phase::Prepared,
+        };
+        drop(state);
+        // Each of its locks is read in this cut, with the deadline that it has now.
+        let is_new = self.is_changed && self.locks().iter().all(|lock| !lock.is_shipped);
+        let Some(lock) = self
+            .get_mut(key)
+            .filter(|lock| is_plain && !lock.is_shipped && lock.rare.is_none())
+        else {
+            return false;
+        };
+        let (&[(step, Mode::Exclusive)], Some(likely)) = (&lock.steps[..], lock.likely()) else {
+            return false;
+        };
+        if !cut.add_grant(key, likely, step, to) {
+            return false;
+        }
+        lock.is_shipped = true;
+        lock.set_shipped_alone(engine, true);
+        if is_new {
+            (self.is_changed, self.prolonged) = (false, 0);
+        }
+        true
+    }
+}
+
+impl Lock {
+    #[inline]
+    fn likely(&self) -> Option<Likely<'_>> {
         let likely = Likely {
             token: self.token,
             handle: self.handle,
             name: self.name.as_ref(),
         };
-        let is_in_table = self.handle.queued_code().is_none();
-        self.is_shipped_alone = cut.read(self.key, is_in_table.then_some(likely));
+        self.handle.queued_code().is_none().then_some(likely)
+    }
+
+    #[inline]
+    fn set_shipped_alone(&mut self, engine: &Engine, is_alone: bool) {
+        self.is_shipped_alone = is_alone;
         if let Some(name) = self
             .name
             .as_ref()
-            .filter(|_| self.is_shipped_alone && self.pin.is_none())
+            .filter(|_| is_alone && self.pin.is_none())
         {
             self.pin = engine.hold_name(self.key, name);
         }

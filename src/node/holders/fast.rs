@@ -5,19 +5,21 @@
 //! Each returns `None` if the case is not simple. The general path then finds nothing changed that
 //! it would not have changed itself.
 
-use smallvec::{SmallVec, smallvec};
+use std::collections::hash_map::Entry;
 
+use smallvec::SmallVec;
+
+use super::Holder;
 use super::book::{Book, Shard};
 use super::orders::{Address, Outcome};
 use super::record::{Lock, Record};
 use super::request::Asked;
-use super::{Holder, Stripe};
 use crate::engine::{End, Ending, Ends, Engine, fingerprint};
-use crate::queue::{LockName, Phase, PlainRequest};
+use crate::queue::{LockName, Phase};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
-use crate::table::{Given, Wanted};
-use crate::types::{FencingToken, Mode};
+use crate::table::Wanted;
+use crate::types::{FencingToken, HolderId, Mode};
 
 /// What the general path has found at the end of its last call.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,16 +61,41 @@ impl<'n> Unmatched<'n> {
 
 impl Address<'_> {
     #[inline(always)]
-    fn plain_holder<'s>(self, stripe: &'s mut Stripe, now: u64) -> Option<&'s mut Holder> {
-        let holder = stripe.get_mut(&self.id)?;
+    fn is_plain(&self, holder: &Holder, now: u64) -> bool {
         let is_current = holder.generation == self.holders.generation.load(Ordering::SeqCst);
-        (now < holder.plain.until && is_current && !self.engine.is_closed()).then_some(holder)
+        now < holder.plain.until && is_current && !self.engine.is_closed()
+    }
+
+    /// A new transaction, unless it may have ended or has to be published.
+    #[inline(never)]
+    fn begin_fast(&self, age: Option<u64>, now: u64) -> Option<Holder> {
+        let (engine, holders) = (self.engine, self.holders);
+        engine.time.renewal(now, self.ttl).ok()?;
+        // This reads the generation, *then* the ends are read.
+        let mut holder = Holder::new(
+            holders,
+            engine.transactions().core_by_id(self.id, self.ttl, now),
+        );
+        if age.is_some() && engine.detector.prevents() || !holders.ended.of(self.id).is_empty() {
+            return None;
+        }
+        let kept_until = holder.kept_after_call(engine, now);
+        let mut state = holder.core.state.lock();
+        (state.kept_until, state.age) = (kept_until, age);
+        drop(state);
+        holder.plain = Plain {
+            until: holder.needs_call_at(engine, kept_until),
+            is_prepared: false,
+            has_age: age.is_some(),
+        };
+        holders.sweep_at(engine, kept_until);
+        Some(holder)
     }
 
     /// The indices of the holder's shards that the call is for, if each part of it has a record and
     /// all have one term and one journal.
     #[inline(always)]
-    fn plain_scope(self, holder: &Holder, now: u64) -> Option<std::ops::Range<usize>> {
+    fn plain_scope(&self, holder: &Holder, now: u64) -> Option<std::ops::Range<usize>> {
         let (time, shards) = (&self.engine.time, &holder.shards);
         if !time.vouches_for_all(now) || time.has_shard_terms() || self.engine.observers.is_on() {
             return None;
@@ -83,60 +110,64 @@ impl Address<'_> {
     }
 
     /// Grants a new lock on a key, if the table can by itself.
-    #[inline]
-    pub(in crate::node) fn ask_fast(self, asked: &Asked) -> Option<FencingToken> {
+    pub(in crate::node) fn ask_fast(&self, asked: &Asked) -> Option<FencingToken> {
+        asked.is_plain().then_some(())?;
         let (engine, key, mode) = (self.engine, asked.key, asked.mode);
         let _postponed = postpone();
         let now = engine.time.now();
         let mut stripe = self.holders.stripe(self.id);
-        let holder = self.plain_holder(&mut stripe, now)?;
-        if holder.plain.is_prepared || asked.age.is_some() && !holder.plain.has_age {
+        let holder = match stripe.entry(self.id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(vacant) => vacant.insert(self.begin_fast(asked.age, now)?),
+        };
+        if !self.is_plain(holder, now)
+            || holder.plain.is_prepared
+            || asked.age.is_some() && !holder.plain.has_age
+        {
             return None;
         }
         let routes = engine.shards().routes()?;
-        let shard = routes.at(key, asked.name(), |at| self.holders.shard_at(at))??;
+        let directory = self.holders.directory();
+        let (_, shard) = routes.at(key, asked.name(), |at| directory.find(at))??;
         let mut book = shard.lock();
         if !book.is_serving() {
             return None;
         }
-        let record = book.records.entry(self.id).or_insert_with(|| {
-            holder.shards.push(Arc::clone(&shard));
-            Record::new(Arc::clone(&holder.core))
-        });
-        if record.get(key).is_some() {
+        let entry = book.records.entry(self.id);
+        if matches!(&entry, Entry::Occupied(record) if record.get().get(key).is_some()) {
             return None;
         }
-        let plain = PlainRequest {
-            key,
-            owner: holder.core.owner,
-            ttl: holder.core.ttl,
-            at_least: 0,
+        let granted = asked.grant(engine, shard, &holder.core)?;
+        let steps = SmallVec::from_buf([(asked.step, mode)]);
+        let lock = match entry {
+            Entry::Occupied(record) => record.into_mut().insert(Lock::new(key, &granted, steps)),
+            Entry::Vacant(vacant) => {
+                holder.shards.push(Arc::clone(shard));
+                let core = Arc::clone(&holder.core);
+                let record = vacant.insert(Record::of(core, Lock::new(key, &granted, steps)));
+                &mut record.locks_mut()[0]
+            }
         };
-        let given = asked.name().map_or(Given::Pinned, Given::Bytes);
-        let grant = || engine.queues().grant_plain(&plain, mode, given).ok();
-        let steps = smallvec![(asked.step, mode)];
-        let granted = if shard.journal.is_some() {
-            let granted = engine.recording(key, grant)?;
-            let name = asked.name().filter(|_| routes.needs_name(key));
-            record.insert(Lock::new(key, &granted, steps)).name = name.map(Into::into);
+        if shard.journal.is_some() {
+            lock.name = asked
+                .name()
+                .filter(|_| routes.needs_name(key))
+                .map(Into::into);
             book.note(self.id, key);
-            granted
-        } else {
-            let granted = grant()?;
-            record.insert(Lock::new(key, &granted, steps));
-            granted
-        };
+        }
         Some(FencingToken::granted(granted.token))
     }
 
     /// A heartbeat, or else a `prepare` with its named locks.
     #[inline]
-    pub(super) fn renew_fast(self, prepared: Option<&[LockName]>) -> Option<Outcome> {
+    pub(super) fn renew_fast(&self, prepared: Option<&[LockName]>) -> Option<Outcome> {
         let (engine, time) = (self.engine, &self.engine.time);
         let _postponed = postpone();
         let now = time.now();
         let mut stripe = self.holders.stripe(self.id);
-        let holder = self.plain_holder(&mut stripe, now)?;
+        let holder = stripe
+            .get_mut(&self.id)
+            .filter(|holder| self.is_plain(holder, now))?;
         let scope = self.plain_scope(holder, now)?;
         let mut unmatched = Unmatched::new(prepared.unwrap_or_default())?;
         let wanted = time.renewal(now, holder.core.ttl).ok()?;
@@ -147,10 +178,12 @@ impl Address<'_> {
         let mut logged = SmallVec::<[_; 16]>::new();
         for shard in shards {
             let mut book = shard.lock();
-            let record = plain_record(&mut book, self)?;
+            let record = plain_record(&mut book, self.id)?;
             for lock in record.locks_mut() {
-                let name = engine.name(lock.key, lock.token);
-                (lock.deadline, lock.handle) = engine.renew_fast(lock.handle, &name, &wanted)?;
+                if lock.deadline < until || !lock.is_in_place(engine, now) {
+                    (lock.deadline, lock.handle) =
+                        engine.renew_unchanged(lock.handle, lock.key, lock.token, &wanted)?;
+                }
                 unmatched.remove(lock);
                 if let (Some(log), Some(_)) = (&shard.journal, prepared) {
                     logged.push((log, &shard.span, Some(lock.id())));
@@ -182,29 +215,32 @@ impl Address<'_> {
 
     /// The end that a commit leaves, if all locks are in force and the named ones are among them.
     #[inline]
-    fn end_if_in_force(self, shards: &[Arc<Shard>], named: &[LockName], now: u64) -> Option<End> {
+    fn end_if_in_force(&self, shards: &[Arc<Shard>], named: &[LockName], now: u64) -> Option<End> {
         let mut unmatched = Unmatched::new(named)?;
-        let mut released = SmallVec::<[u64; End::FEW_LOCKS]>::new();
+        let (mut released, mut count) = ([0; End::FEW_LOCKS], 0);
         for shard in shards {
-            for lock in plain_record(&mut shard.lock(), self)?.locks() {
-                (released.len() < End::FEW_LOCKS && lock.is_in_place(self.engine, now))
-                    .then_some(())?;
+            for lock in plain_record(&mut shard.lock(), self.id)?.locks() {
+                lock.is_in_place(self.engine, now).then_some(())?;
                 unmatched.remove(lock);
-                released.push(fingerprint(lock.id()));
+                *released.get_mut(count)? = fingerprint(lock.id());
+                count += 1;
             }
         }
-        (unmatched.bits == 0).then(|| End::new(self.id, Ending::Committed, released[..].into()))
+        (unmatched.bits == 0)
+            .then(|| End::new(self.id, Ending::Committed, released[..count].into()))
     }
 
     /// A shard that is exported, split or merged during the call is left to the general path. That
     /// finds the other shards committed, as after a commit within their spans.
     #[inline]
-    pub(super) fn commit_fast(self, named: &[LockName]) -> Option<Outcome> {
+    pub(super) fn commit_fast(&self, named: &[LockName]) -> Option<Outcome> {
         let (engine, ended) = (self.engine, &self.holders.ended);
         let _postponed = postpone();
         let now = engine.time.now();
         let mut stripe = self.holders.stripe(self.id);
-        let holder = self.plain_holder(&mut stripe, now)?;
+        let holder = stripe
+            .get_mut(&self.id)
+            .filter(|holder| self.is_plain(holder, now))?;
         let scope = self.plain_scope(holder, now)?;
         let new = Arc::new(self.end_if_in_force(&holder.shards[scope.clone()], named, now)?);
         let until = Ends::generation(now, holder.core.ttl);
@@ -218,24 +254,31 @@ impl Address<'_> {
         for _ in done..scope.end {
             ended.unlist(&end);
         }
-        let mut outcome = Outcome::default();
-        let committed = holder.shards.drain(scope.start..done);
-        (outcome.shards).extend(committed.filter(|shard| shard.journal.is_some()));
-        if !holder.shards.is_empty() {
+        let mut shards = std::mem::take(&mut holder.shards);
+        if done - scope.start < shards.len() {
+            let committed = shards.drain(scope.start..done).collect();
+            holder.shards = std::mem::replace(&mut shards, committed);
             holder.plain.is_prepared = true;
             holder.core.state.lock().phase = Phase::Prepared;
-        } else if let Some(holder) = stripe.remove(&self.id) {
-            engine.transactions().end(&holder.core);
+        } else {
+            // No other thread knows its core, and it has no timer.
+            stripe.remove(&self.id);
         }
-        (done == scope.end).then_some(outcome)
+        if shards.first().is_some_and(|shard| shard.journal.is_none()) {
+            shards.clear();
+        }
+        (done == scope.end).then(|| Outcome {
+            shards,
+            ..Outcome::default()
+        })
     }
 }
 
 /// The transaction's record, if it has a lock and its shard is served.
 #[inline(always)]
-fn plain_record<'b>(book: &'b mut Book, address: Address<'_>) -> Option<&'b mut Record> {
+fn plain_record<'b>(book: &'b mut Book, id: HolderId) -> Option<&'b mut Record> {
     let is_serving = book.is_serving();
-    let record = book.records.get_mut(&address.id)?;
+    let record = book.records.get_mut(&id)?;
     (is_serving && !record.locks().is_empty()).then_some(record)
 }
 
@@ -263,7 +306,7 @@ fn end_plain_record(
 impl Asked {
     /// Whether it is a request for a key, without an option that needs the general path.
     #[inline]
-    pub(in crate::node) fn is_plain(&self) -> bool {
+    fn is_plain(&self) -> bool {
         let has_option = self.max_hold.is_some() || self.names_token();
         let is_permit = matches!(self.mode, Mode::Permit { .. });
         !has_option && !is_permit && self.key.space_of_lock().is_none()

@@ -69,7 +69,7 @@ impl Holders {
     ) {
         let known = self.stripe(id).get(&id).map(|holder| holder.core.ttl);
         if let Some(ttl) = known {
-            let new = |now| super::call::register(engine, id, ttl, now);
+            let new = |now| engine.transactions().core_by_id(id, ttl, now);
             self.call_with(engine, id, new, Some(Duration::ZERO), f);
         }
     }
@@ -106,7 +106,7 @@ impl Holders {
                 return vec![];
             }
         }
-        let new = |now| super::call::register(engine, id, saved.ttl, now);
+        let new = |now| engine.transactions().core_by_id(id, saved.ttl, now);
         self.call_with(engine, id, new, Some(saved.kept_for), |call| {
             call.publish();
             call.join(saved);

@@ -58,10 +58,27 @@ impl Call<'_> {
         })
     }
 
+    /// Whether the call is for a grant that its coordinator has not named, and whose request it has
+    /// settled here since: by a rollback, or by a commit that has found no loss. A failover may have
+    /// lost that grant together with its reply.
+    fn is_superseded(&self, shard: &Shard, forwarded: &engine::Call) -> bool {
+        let request = forwarded.steps.first();
+        let Some(&(step, _)) = request.filter(|_| forwarded.op != Op::Detach) else {
+            return false;
+        };
+        let book = shard.lock();
+        match book.records.get(&self.id) {
+            Some(record) if record.find(forwarded.lock).is_some() => false,
+            None if self.has_committed() => self.ends.iter().all(|end| end.lost().is_none()),
+            _ => self.holder.core.state.lock().undone.contains(step),
+        }
+    }
+
     fn receive(&mut self, shard: &Arc<Shard>, forwarded: &engine::Call) -> Until {
         let (lock, op) = (forwarded.lock, forwarded.op);
         let was_running = self.ends.is_empty();
         self.adopt(shard, lock, op == Op::Detach && was_running);
+        let is_superseded = self.is_superseded(shard, forwarded);
         let scope = Scope {
             span: Some(&shard.span),
             shards: slice::from_ref(shard),
@@ -81,7 +98,11 @@ impl Call<'_> {
             }
             Op::Commit => {
                 let named = Named {
-                    locks: &[lock],
+                    locks: if is_superseded {
+                        &[]
+                    } else {
+                        slice::from_ref(&lock)
+                    },
                     locate: &|_| (None, true),
                 };
                 let outcome = self.commit(scope, named);
@@ -103,7 +124,7 @@ impl Call<'_> {
                 let mut answer = Err(moved(lock.0, lock.1));
                 shard.visit(|shard, book| {
                     if shard.span.has(&forwarded.position) && book.is_serving() {
-                        answer = self.apply(shard, book, forwarded);
+                        answer = self.apply(shard, book, forwarded, is_superseded);
                     }
                 });
                 prepared.unwrap_or(Ok(())).and(answer)
@@ -181,7 +202,13 @@ impl Call<'_> {
     }
 
     /// A check, a renewal, or a change of one lock by a guard.
-    fn apply(&mut self, shard: &Arc<Shard>, book: &mut Book, forwarded: &engine::Call) -> Until {
+    fn apply(
+        &mut self,
+        shard: &Arc<Shard>,
+        book: &mut Book,
+        forwarded: &engine::Call,
+        is_superseded: bool,
+    ) -> Until {
         let (named @ (key, token), op) = (forwarded.lock, forwarded.op);
         let (id, transactions) = (self.id, self.engine.transactions().for_call(forwarded));
         book.catch_up(id);
@@ -190,7 +217,8 @@ impl Call<'_> {
         }
         let record = book.records.get(&id);
         let Some(lock) = record.and_then(|record| record.find(named)) else {
-            let is_released = record.is_some_and(|record| record.has_released(named));
+            let is_released =
+                is_superseded || record.is_some_and(|record| record.has_released(named));
             let has_released = |end: &Arc<engine::End>| end.released.contains(&fingerprint(named));
             return match op {
                 // The answer has to hold for the locks that were taken since.

@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 
 use foldhash::fast::RandomState;
-use smallvec::SmallVec;
 
 use crate::engine::{Engine, fingerprint};
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
@@ -165,12 +164,76 @@ pub(super) struct Waiting {
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) core: Arc<TransactionCore>,
-    locks: SmallVec<[Lock; 1]>,
+    locks: Locks,
     /// The journal has yet to get a heartbeat that has made all locks last until this tick, or 0.
     pub(super) prolonged: u64,
     /// The journal has yet to get that, or a change of the core.
     pub(super) is_changed: bool,
     rare: Option<Box<Rare>>,
+}
+
+/// Most records have one lock, which takes no allocation.
+#[derive(Debug)]
+enum Locks {
+    One(Lock),
+    Many(Vec<Lock>),
+}
+
+impl Locks {
+    fn take(&mut self) -> Vec<Lock> {
+        match std::mem::replace(self, Self::Many(vec![])) {
+            Self::Many(all) => all,
+            Self::One(only) => {
+                let mut all = Vec::with_capacity(FEW);
+                all.push(only);
+                all
+            }
+        }
+    }
+
+    fn swap_remove(&mut self, at: usize) -> Lock {
+        let mut all = self.take();
+        let lock = all.swap_remove(at);
+        if !all.is_empty() {
+            *self = Self::Many(all);
+        }
+        lock
+    }
+
+    #[inline(always)]
+    fn push(&mut self, lock: Lock) {
+        match self {
+            Self::Many(all) if all.is_empty() => *self = Self::One(lock),
+            Self::Many(all) => all.push(lock),
+            Self::One(_) => {
+                let mut all = self.take();
+                all.push(lock);
+                *self = Self::Many(all);
+            }
+        }
+    }
+}
+
+impl std::ops::Deref for Locks {
+    type Target = [Lock];
+
+    #[inline(always)]
+    fn deref(&self) -> &[Lock] {
+        match self {
+            Self::One(only) => std::slice::from_ref(only),
+            Self::Many(all) => all,
+        }
+    }
+}
+
+impl std::ops::DerefMut for Locks {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut [Lock] {
+        match self {
+            Self::One(only) => std::slice::from_mut(only),
+            Self::Many(all) => all,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -201,7 +264,19 @@ impl Record {
     pub(super) fn new(core: Arc<TransactionCore>) -> Self {
         Self {
             core,
-            locks: SmallVec::new(),
+            locks: Locks::Many(vec![]),
+            prolonged: 0,
+            is_changed: false,
+            rare: None,
+        }
+    }
+
+    /// One with its first lock.
+    #[inline(always)]
+    pub(super) fn of(core: Arc<TransactionCore>, lock: Lock) -> Self {
+        Self {
+            core,
+            locks: Locks::One(lock),
             prolonged: 0,
             is_changed: false,
             rare: None,
@@ -211,6 +286,12 @@ impl Record {
     #[inline]
     pub(super) fn locks(&self) -> &[Lock] {
         &self.locks
+    }
+
+    /// Whether it has few locks, has given up none, and has never waited.
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
+        self.rare.is_none()
     }
 
     /// For changes of anything but keys and steps.
@@ -248,9 +329,7 @@ impl Record {
     pub(super) fn insert(&mut self, lock: Lock) -> &mut Lock {
         debug_assert!(self.get(lock.key).is_none(), "one lock for each key");
         let at = self.locks.len();
-        if at == 1 {
-            self.locks.reserve(FEW - 1);
-        }
+
         self.locks.push(lock);
         if at >= FEW || self.rare.is_some() {
             self.add_to_index(at);
@@ -375,7 +454,7 @@ impl Record {
     /// Adds the part of the same transaction's record that is in the span. A lock whose position is
     /// forgotten is lost, and counts for each part.
     pub(super) fn absorb(&mut self, engine: &Engine, other: &Self, span: &Span) {
-        for lock in &other.locks {
+        for lock in other.locks() {
             if lock.span(engine).is_some_and(|own| !own.overlaps(span)) {
                 continue;
             }

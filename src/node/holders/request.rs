@@ -17,9 +17,12 @@ use super::call::Call;
 use super::orders::Address;
 use super::record::{Lock, Waiting};
 use crate::engine::ticks::BadTtl;
+use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
 use crate::manager::{InSpace, enter_request};
-use crate::queue::{Age, Entered, PlainRequest, Request, WaitPolicy, Waiter, Work};
+use crate::queue::{
+    Acquired, Age, Entered, PlainRequest, Request, TransactionCore, WaitPolicy, Waiter, Work,
+};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
@@ -49,9 +52,9 @@ pub(in crate::node) struct Asked {
     pub(in crate::node) age: Option<u64>,
     pub(in crate::node) max_hold: Option<Duration>,
     /// The token under which the coordinator holds the lock already.
-    pub(in crate::node) upgrades: Option<u64>,
+    pub(in crate::node) upgrades: Option<FencingToken>,
     /// The token of another holder's lease, whose place the lock takes.
-    pub(in crate::node) succeeds: Option<u64>,
+    pub(in crate::node) succeeds: Option<FencingToken>,
 }
 
 /// A request that has the turn of its transaction, and waits.
@@ -93,25 +96,53 @@ impl Asked {
             Target::Nameless | Target::InSpace(_) => None,
         }
     }
+
+    /// Asks the table alone. The caller notes a grant in the book.
+    #[inline(always)]
+    pub(super) fn grant(
+        &self,
+        engine: &Engine,
+        shard: &Shard,
+        core: &TransactionCore,
+    ) -> Option<Acquired> {
+        let plain = PlainRequest {
+            key: self.key,
+            owner: core.owner,
+            ttl: core.ttl,
+            at_least: 0,
+        };
+        let _recording = shard.journal.as_ref().map(|_| engine.record(self.key));
+        let given = self.name().map_or(Given::Pinned, Given::Bytes);
+        match engine.queues().grant_plain(&plain, self.mode, given) {
+            Err(Conflict::Other) if self.name().is_some() => self.grant_slow(engine, &plain, given),
+            granted => granted.ok(),
+        }
+    }
+
+    /// A name has to be pinned for a long walk, and during a resize.
+    #[cold]
+    fn grant_slow(
+        &self,
+        engine: &Engine,
+        plain: &PlainRequest,
+        given: Given<'_>,
+    ) -> Option<Acquired> {
+        let _pin = engine.shards().pin_given(self.key, given);
+        engine
+            .queues()
+            .grant_plain(plain, self.mode, Given::Pinned)
+            .ok()
+    }
 }
 
 impl Address<'_> {
     /// Asks for a lock. If it is not its turn, the `waker` is woken when it may be.
-    #[inline]
     pub(in crate::node) fn ask(
         self,
         asked: &Asked,
         may_wait: bool,
         waker: Option<&Waker>,
     ) -> Attempt {
-        match asked.is_plain().then(|| self.ask_fast(asked)).flatten() {
-            Some(token) => Ok(Progress::Granted(token)),
-            None => self.ask_slow(asked, may_wait, waker),
-        }
-    }
-
-    #[inline(never)]
-    fn ask_slow(self, asked: &Asked, may_wait: bool, waker: Option<&Waker>) -> Attempt {
         let engine = self.engine;
         // Before the holder is made, which would keep that TTL.
         let bad = |bad: BadTtl| self.plain(asked.key).refused(Some(bad));
@@ -149,6 +180,13 @@ impl Address<'_> {
             }
         });
         Ok(waker.map_or(Progress::Behind, |_| Progress::Again))
+    }
+
+    /// Gives up a request that waits.
+    #[cold]
+    pub(in crate::node) fn cancel(&self, pending: &Pending) {
+        // No caller asks for the answer.
+        let _ = self.finish(pending, true);
     }
 
     /// Takes the answer of a request that has waited, or gives it up if it `is_cancelled`.
@@ -274,18 +312,7 @@ impl Call<'_> {
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
             return None;
         }
-        let plain = PlainRequest {
-            key,
-            owner: record.core.owner,
-            ttl: record.core.ttl,
-            at_least: 0,
-        };
-        let given = asked.name().map_or(Given::Pinned, Given::Bytes);
-        let grant = || engine.queues().grant_plain(&plain, mode, given).ok();
-        let granted = match shard.journal {
-            Some(_) => engine.recording(key, grant)?,
-            None => grant()?,
-        };
+        let granted = asked.grant(engine, shard, &record.core)?;
         let (step, name) = ((asked.step, mode), self.name_of(asked));
         if self.holder.is_published {
             book.enter(self.id, key, &granted, step, Place::Key(name));
@@ -351,6 +378,7 @@ impl Call<'_> {
         let record = self.record_in(shard, book);
         if let Some(token) = asked
             .upgrades
+            .map(FencingToken::get)
             .filter(|&token| record.find((key, token)).is_none())
         {
             return Err(self.missing((key, token)).into());
@@ -486,7 +514,7 @@ impl Call<'_> {
         }
         if let Some(token) = asked.succeeds {
             return Ok(Entered::Granted(
-                self.engine.queues().succeed(token, &request)?,
+                self.engine.queues().succeed(token.get(), &request)?,
             ));
         }
         request.work = Some(Work {

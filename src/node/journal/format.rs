@@ -26,10 +26,15 @@
 //!
 //! Format 2 is a compact frame, and differs in these parts:
 //!
-//! - A section ends with a list of ends: the time until which it is remembered, and the end.
+//! - A section ends with a list of grants, and a list of ends: the time until which it is
+//!   remembered, and the end.
+//!   - a grant: key; token and deadline in eight bytes each; step `u64`; option of its name, which
+//!     shares no bytes; its transaction
+//!   - that transaction: id, TTL, time until which it is remembered, option of age `u64`, 1 if it is
+//!     prepared or else 0
 //!   - an end: id; 0 committed, 1 and the lock that its commit has found lost, or 2 aborted and an
 //!     option of the owner that did it; list of the fingerprints of its locks `u64`
-//! - An end is *shared*, and so is the head of a holder: all up to its header, and its heartbeat. A
+//! - An end is *shared*. So is the transaction of a grant, and the head of a holder: all up to its header, and its heartbeat. A
 //!   shared part is 0 and its bytes, or the number of an earlier one of its kind, from 1. A head
 //!   with steps that were rolled back gets no number.
 //! - A new lock of a holder is the number of its row in the section from 1, if that has nothing but
@@ -42,14 +47,14 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 
 use crate::engine::journal::{
-    Base, Delta, FORMAT, FullRow, Header, Holder, HolderChange, Home, Listing, Row, Section,
-    SessionState, Start, Version,
+    Base, Delta, FORMAT, FullRow, Grant, Grantee, Header, Holder, HolderChange, Home, Listing, Row,
+    Section, SessionState, Start, Version,
 };
 use crate::engine::{End, Ending};
 use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::queue::LockName;
-use crate::types::Key;
+use crate::types::{FencingToken, HolderId, Key};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureJD",
@@ -65,6 +70,9 @@ struct Written<'d> {
     /// The last head of each holder.
     heads: HashMap<Holder, (u64, &'d HolderChange), RandomState>,
     head_count: u64,
+    /// The last state of each.
+    grantees: HashMap<HolderId, (u64, &'d Grantee), RandomState>,
+    grantee_count: u64,
     ends: HashMap<*const End, u64, RandomState>,
 }
 
@@ -72,6 +80,7 @@ struct Written<'d> {
 #[derive(Default)]
 struct Known {
     heads: Vec<HolderChange>,
+    grantees: Vec<Grantee>,
     ends: Vec<Arc<End>>,
 }
 
@@ -91,7 +100,7 @@ pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
     let rows: usize = delta
         .sections
         .iter()
-        .map(|section| section.rows.len())
+        .map(|section| 1 + section.rows.len() + section.grants.len() + section.ends.len())
         .sum();
     let mut out = Writer::new(FRAME, delta.format, 256 + 80 * rows);
     out.put(fingerprint.to_le_bytes());
@@ -166,13 +175,39 @@ impl Writer {
         for change in &section.holders {
             self.holder(change, &section.rows, written);
         }
-        debug_assert!(self.is_compact || section.ends.is_empty());
+        debug_assert!(self.is_compact || section.grants.is_empty() && section.ends.is_empty());
         if self.is_compact {
+            self.number(section.grants.len() as u64);
+            for grant in &section.grants {
+                self.grant(grant, written);
+            }
             self.list(&section.ends, |out, (until, end)| {
                 out.number(*until);
                 out.end(end, written);
             });
         }
+    }
+
+    #[inline]
+    fn grant<'d>(&mut self, grant: &'d Grant, written: &mut Written<'d>) {
+        let (mut fixed, to) = ([0; 32], &grant.to);
+        fixed[..16].copy_from_slice(&grant.lock.0.as_raw().to_le_bytes());
+        fixed[16..24].copy_from_slice(&grant.lock.1.to_le_bytes());
+        fixed[24..].copy_from_slice(&grant.deadline.to_le_bytes());
+        self.put(fixed);
+        self.number(grant.step);
+        self.option(grant.name.as_deref(), Self::whole_string);
+        if let Some(&(number, _)) = written.grantees.get(&to.id).filter(|(_, own)| *own == to) {
+            return self.number(number);
+        }
+        written.grantee_count += 1;
+        written.grantees.insert(to.id, (written.grantee_count, to));
+        self.put([0]);
+        self.id(to.id);
+        self.number(to.ttl);
+        self.number(to.kept_until);
+        self.option(to.age, Self::number);
+        self.put([u8::from(to.is_prepared)]);
     }
 
     fn end(&mut self, end: &Arc<End>, written: &mut Written<'_>) {
@@ -356,10 +391,12 @@ impl Reader<'_> {
             rows: self.list(Self::row)?,
             ranges: self.list(range)?,
             holders: vec![],
+            grants: vec![],
             ends: vec![],
         };
         section.holders = self.list(|reader| reader.holder(&section.rows, known))?;
         if self.is_compact {
+            section.grants = self.list(|reader| reader.grant(known))?;
             section.ends = self.list(|reader| Some((reader.number()?, reader.end(known)?)))?;
         }
         Some(section)
@@ -372,6 +409,35 @@ impl Reader<'_> {
             return Some(None);
         }
         Some(usize::try_from(self.number()?).ok()?.checked_sub(1))
+    }
+
+    fn grant(&mut self, known: &mut Known) -> Option<Grant> {
+        Some(Grant {
+            lock: (
+                self.key()?,
+                self.hash()
+                    .filter(|&token| FencingToken::new(token).is_ok())?,
+            ),
+            deadline: self.hash()?,
+            step: self.number()?,
+            name: self.option(Self::whole_string)?.map(Into::into),
+            to: self.grantee(known)?,
+        })
+    }
+
+    fn grantee(&mut self, known: &mut Known) -> Option<Grantee> {
+        if let Some(at) = self.reference()? {
+            return known.grantees.get(at).copied();
+        }
+        let grantee = Grantee {
+            id: self.id()?,
+            ttl: self.number()?,
+            kept_until: self.number()?,
+            age: self.option(Self::number)?,
+            is_prepared: self.option(|_| Some(()))?.is_some(),
+        };
+        known.grantees.push(grantee);
+        Some(grantee)
     }
 
     fn end(&mut self, known: &mut Known) -> Option<Arc<End>> {

@@ -281,6 +281,26 @@ fn the_end_of_a_taker_leaves_the_lock_if_a_failover_has_lost_the_transfer() {
     }
 }
 
+/// The coordinator has never got the first token, and the former leader forwards its calls for it.
+#[test]
+fn a_lost_grant_is_no_loss_once_its_request_is_settled_on_the_next_leader() {
+    for rolls_back in [false, true] {
+        for group in Group::of_each_routing() {
+            lock(&group[0], 1, 1).unwrap();
+            group.journals[0].resign();
+            group.take_over(1, 2);
+            let named = [(LONG_NAME, lock(&group[1], 1, 1).unwrap())];
+            if rolls_back {
+                part(&group[1], 1).rollback(1..2).wait().unwrap();
+                assert_eq!(part(&group[0], 1).keep_alive().wait(), Ok(()));
+            } else {
+                part(&group[1], 1).commit(named).wait().unwrap();
+            }
+            assert_eq!(part(&group[0], 1).commit(NONE).wait(), Ok(()));
+        }
+    }
+}
+
 /// The former leader forwards, or leads again.
 #[test]
 fn a_request_that_is_repeated_after_its_grant_was_lost_is_no_loss() {

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tenure::node::{Node, Span};
-use tenure::{AcquireError, FencingToken, HashSeed, HolderId, Key, Mode, Remedy, ToKey};
+use tenure::{
+    AcquireError, Confirmation, FencingToken, HashSeed, HolderId, Key, Mode, Remedy, ToKey,
+};
 use tokio::time::timeout;
 
 use super::Group;
@@ -73,7 +75,10 @@ struct Leader<'s> {
 impl Leader<'_> {
     async fn answer(&self, key: &str, action: Action) -> Reply {
         let (node, raft, term) = (&self.store.node, self.raft, self.status.term);
-        let part = |id| node.transaction_by_id(HolderId::new(id, 0), TTL);
+        let part = |id| {
+            let part = node.transaction_by_id(HolderId::new(id, 0), TTL);
+            part.within(&self.shard)
+        };
         match action {
             Action::Acquire { id } => {
                 let token = match node.try_acquire(key, id, TTL) {
@@ -114,10 +119,10 @@ impl Leader<'_> {
                 Ok(Answer::Done)
             }
             Action::Commit { id, lock, wait } => {
-                let result = part(id).commit([self.held(key, lock)?]).await;
-                self.released(result, wait).await
+                let commit = part(id).commit([self.held(key, lock)?]);
+                self.ended(commit, wait).await
             }
-            Action::Abort { id } => self.released(part(id).abort().await, true).await,
+            Action::Abort { id } => self.ended(part(id).abort(), true).await,
             Action::Change(change) => raft.propose(term, Entry::Change(key.into(), change)).await,
             Action::Status => raft
                 .confirm(term)
@@ -136,6 +141,15 @@ impl Leader<'_> {
             self.store.node.durable(name, token).await?;
         }
         Ok(Answer::Token(token.get()))
+    }
+
+    /// An end goes into the log, so its wait also shows that this node still leads.
+    async fn ended(&self, end: Confirmation, wait: bool) -> Reply {
+        let is_awaited = wait && !self.store.is_broken;
+        match if is_awaited { end.durable() } else { end }.await {
+            Ok(()) => Ok(Answer::Done),
+            failed => self.released(failed, wait).await,
+        }
     }
 
     /// It also flushes after an error, since an earlier attempt may have made the release.

@@ -129,7 +129,7 @@ async fn hold(client: &mut Client) -> Result<Vec<Holding>> {
         }
         holding.is_lost = !is_held && Instant::now() < holding.until;
     }
-    // The first commit releases all locks of the transaction on its node.
+    // The first commit releases all locks of the transaction in its shard.
     let released = Instant::now();
     for holding in &mut locks {
         let (lock, token) = (holding.lock.clone(), holding.lock.token);

@@ -1,0 +1,129 @@
+//! Calls by id against exports, splits, cuts and takeovers (`node/holders.rs`).
+
+use super::journals::journaled;
+use super::*;
+use crate::TransactionError::{Moved, Moving};
+
+/// A node with these shards of two slots, and a key of each slot.
+fn with_two_slots(spans: &[Span]) -> (Arc<World>, [u64; 2]) {
+    let routing = Routing::Hashed { slots: 2 };
+    let world = World::closed(Routes::new(routing, 20, None), false);
+    for span in spans {
+        assert_eq!(world.shards().open(span, 1), Ok(()));
+    }
+    let key_in = |slot| {
+        let is_there = |key: &u64| routing.slot(Key::from_raw((*key).into())) == slot;
+        (0..).find(is_there).expect("one of many")
+    };
+    (world, [key_in(0), key_in(1)])
+}
+
+/// The export has the lock or its end. So the repeat of the commit succeeds on the next node, and a
+/// commit that has succeeded leaves no lock there.
+///
+/// Has found: the fast path ends a record that was exported since its check.
+#[test]
+fn shuttle_a_commit_is_in_an_export_or_says_that_the_lock_has_left() {
+    check(|| {
+        let spans = [Span::from(0), Span::from(1)];
+        let (a, keys) = with_two_slots(&spans);
+        let (b, _) = with_two_slots(&[]);
+        let lock = |key| {
+            (
+                key,
+                a.by_id(1).try_lock(key, Mode::Exclusive).expect("free"),
+            )
+        };
+        let locks = keys.map(lock);
+        let coordinator = a.spawn(move |a| a.by_id(1).commit(locks).now());
+
+        let moved = either(0, 1);
+        assert_eq!(a.shards().freeze(&spans[moved..=moved]), Ok(()));
+        let export = a.shards().export(&spans[moved], 2).expect("frozen");
+        assert_eq!(b.shards().import(&export), Ok(()));
+        assert_eq!(a.shards().close(&spans[moved..=moved]), Ok(()));
+
+        match join(coordinator) {
+            Some(Ok(())) => assert!(a.locks.is_empty() && b.locks.is_empty()),
+            other => assert_matches!(other, Some(Err(Moved { .. } | Moving { .. }))),
+        }
+        for (at, span) in spans.iter().enumerate() {
+            let node = if at == moved { &b } else { &a };
+            let repeat = node.by_id(1).within(span).commit([locks[at]]);
+            assert_eq!(repeat.now(), Some(Ok(())));
+        }
+        assert!(a.locks.is_empty() && b.locks.is_empty());
+    });
+}
+
+/// Has found: a call does not follow a book to those that have replaced it.
+#[test]
+fn shuttle_an_end_finds_its_locks_through_a_split_and_a_merge() {
+    check(|| {
+        let whole = Span::from(0..2);
+        let (world, keys) = with_two_slots(std::slice::from_ref(&whole));
+        let coordinator = world.spawn(move |world| {
+            let part = world.by_id(1);
+            let locks = keys.map(|key| (key, part.try_lock(key, Mode::Exclusive).expect("free")));
+            assert_eq!(part.keep_alive().now(), Some(Ok(())));
+            let end = if toss() {
+                part.commit(locks)
+            } else {
+                part.abort()
+            };
+            assert_eq!(end.now(), Some(Ok(())));
+        });
+        let halves = [&Span::from(0), &Span::from(1)];
+        assert_eq!(world.shards().reshape([&whole], halves, &whole, 2), Ok(()));
+        assert_eq!(world.shards().reshape(halves, [&whole], &whole, 3), Ok(()));
+        join(coordinator);
+        assert!(world.locks.is_empty());
+        assert!(world.by_id(1).try_lock(keys[0], Mode::Exclusive).is_err());
+    });
+}
+
+/// The cut reads the key for the note of a rival, and finds the lock by id there.
+///
+/// Has found: a release takes back the note of its grant during a cut.
+#[test]
+fn shuttle_no_image_keeps_a_lock_by_id_that_has_ended() {
+    check(|| {
+        let (world, log) = journaled();
+        let rival = world.lease(KEY, LONG);
+        world.commit(&log);
+        drop(rival);
+        let token = world.by_id(7).try_lock(KEY, Mode::Exclusive).expect("free");
+        let coordinator = world.spawn(move |world| {
+            let end = if toss() {
+                world.by_id(7).commit([(KEY, token)])
+            } else {
+                world.by_id(7).abort()
+            };
+            assert_eq!(end.now(), Some(Ok(())));
+        });
+        world.commit(&log);
+        join(coordinator);
+        world.commit(&log);
+        assert_eq!(world.shipped(&log), []);
+    });
+}
+
+/// The node loses the lead and regains it, between a commit and its wait.
+///
+/// Has found: the wait does not check that its shard is still the same.
+#[test]
+fn shuttle_no_takeover_undoes_a_durable_commit() {
+    check(|| {
+        let (world, log) = journaled();
+        let token = world.by_id(7).try_lock(KEY, Mode::Exclusive).expect("free");
+        world.commit(&log);
+        let coordinator = world.spawn(move |world| world.by_id(7).commit([(KEY, token)]).durable());
+        assert_eq!(world.shards().journals().resign(&log), Ok(()));
+        assert_eq!(world.shards().lead(&log, &Span::from(0), 2), Ok(()));
+        let commit = join(coordinator);
+        world.commit(&log);
+        if commit.now().expect("all is applied").is_ok() {
+            assert_eq!((world.held(), world.shipped(&log)), (vec![], vec![]));
+        }
+    });
+}
