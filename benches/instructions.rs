@@ -342,8 +342,8 @@ fn on_real_node<const BY_CALLER: bool>(
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
 }
 
-/// A leader whose clock moves only when the caller says so. Otherwise its alarms would depend on the
-/// speed of the count.
+/// A leader whose clock moves only when the caller says so. Otherwise its alarms would depend on
+/// the speed of the count.
 fn leader(routing: Routing, has_journal: bool) -> (Leader, ManualClock) {
     let clock = ManualClock::new();
     let locks = LockManager::builder().hash_seed(SEED).driver(false);

@@ -33,6 +33,7 @@ mod call;
 mod capacity;
 pub(crate) mod checkpoint;
 mod deadlock;
+mod ends;
 mod expiry;
 mod exported;
 mod forward;
@@ -70,6 +71,7 @@ pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Receipt
 use self::capacity::Capacity;
 pub(crate) use self::deadlock::Policy;
 use self::deadlock::{Detector, WaitHandler};
+pub(crate) use self::ends::{End, Ending, Ends, fingerprint};
 use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
 pub(crate) use self::exported::{Exported, Holders, SavedSession, SavedTransaction};
@@ -85,9 +87,7 @@ pub(crate) use self::moves::ShardCounts;
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
 use self::queued::{QueueHandler, QueuedKeys};
-pub(crate) use self::records::{
-    Arrival, Departure, End, Ending, Ends, Leaving, Records, fingerprint,
-};
+pub(crate) use self::records::{Arrival, Departure, Leaving, Records};
 use self::registry::Registry;
 pub(crate) use self::seen::Seen;
 use self::session::{SessionHandler, Sessions};

@@ -153,8 +153,8 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
     }
 
-    /// Makes the shared part of a guard's transaction. None of its locks was granted before the clock
-    /// reading `begun`.
+    /// Makes the shared part of a guard's transaction. None of its locks was granted before the
+    /// clock reading `begun`.
     pub(crate) fn register(self, owner: u64, ttl: Duration, begun: u64) -> Arc<TransactionCore> {
         let mut stripe = self.engine.transactions.stripe(owner);
         let core = self.new_core(&mut stripe, (owner, None), ttl, begun);

@@ -535,7 +535,8 @@ impl<'m> Acquire<'m> {
     /// [`Lease`](Lease#entries).
     ///
     /// Use one owner id for each thread of control, task or job: an acquisition under the same id
-    /// is granted beside the holder.
+    /// is granted beside the holder. A token does not name an entry, so a remote holder that may
+    /// repeat its calls counts its entries as [steps](crate::TransactionPart::at_step) instead.
     ///
     /// The result is [`Deadlock`](AcquireError::Deadlock) if the owner's own lease is in the way
     /// and can't be entered: if it is shared and this request is for an exclusive one, or if its

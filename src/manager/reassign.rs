@@ -128,6 +128,9 @@ impl LockManager {
     /// If the transfer closes a cycle that [deadlock detection](AcquireError::Deadlock) covers, one
     /// of the waiters fails with `Deadlock`.
     ///
+    /// The token stays, so it does not show whether the transfer has survived a failover. Remote
+    /// holders use [`take_over`](crate::TransactionPart::take_over) instead.
+    ///
     /// # Errors
     ///
     /// [`RenewError::Expired`] if the lease is over, [`RenewError::NeverGranted`] if `token` was

@@ -154,7 +154,8 @@ impl<'m> Session<'m> {
         self
     }
 
-    /// Fails unless this node can answer for the session: it has a record, or a lease that has left.
+    /// Fails unless this node can answer for the session: it has a record, or a lease that has
+    /// left.
     fn check_known(&self) -> Result<(), SessionError> {
         let engine = self.engine.get();
         let Some(records) = engine.records().filter(|_| self.is_by_id) else {

@@ -23,13 +23,17 @@ impl Node {
         TransactionPart::new(self.locks.engine(), &self.holders, id, ttl, None)
     }
 
-    /// Returns the session with that id, and opens it with `ttl` if this node does not know it.
+    /// Returns the session with that id. Its first request for a lease opens it, with `ttl`.
     ///
-    /// Dropping the result leaves the session open. It moves with its leases: send its heartbeats,
-    /// and its [`close`](Session::close), to each node that has one of their keys, or that had it
-    /// and [forwards](Self::forward_with). A node remembers the end of a session for its TTL, so a
-    /// late call does not open it again. Never use that id again, not even later: another node may
-    /// still know of the close, and would end the new leases.
+    /// Dropping the result leaves the session open. It has a record in each shard where it has
+    /// asked for a lease, which moves with that shard. Send its heartbeats, and its
+    /// [`close`](Session::close), to each node that serves one of these shards, or that had it and
+    /// [forwards](Self::forward_with). [`within`](Session::within) names the shard. A node without
+    /// a record says `NotServed`, or `Over` if no other node can have one.
+    ///
+    /// A shard remembers the end of a session for its TTL, so a late call does not open it again.
+    /// Never use that id again, not even later: another node may still know of the close, and would
+    /// end the new leases.
     ///
     /// # Errors
     ///

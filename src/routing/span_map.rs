@@ -11,8 +11,8 @@ use crate::sync::shrink::shrinks;
 #[derive(Debug)]
 pub(crate) struct SpanMap<T> {
     entries: VecDeque<Entry<T>>,
-    /// The index of the span that was last asked for by its bounds. A cut asks for each several times,
-    /// and then for the next one.
+    /// The index of the span that was last asked for by its bounds. A cut asks for each several
+    /// times, and then for the next one.
     last: AtomicUsize,
 }
 

@@ -1,8 +1,8 @@
 //! Transactions by id, as the coordinators of a database run them on a node.
 //!
 //! A *batch* is 64 transactions that are under way together. Each locks 10 rows of 40 bytes at the
-//! steps 1 to 10, prepares with all tokens, and commits. With a journal, the leader cuts and applies
-//! its deltas after the prepares, and after the commits.
+//! steps 1 to 10, prepares with all tokens, and commits. With a journal, the leader cuts and
+//! applies its deltas after the prepares, and after the commits.
 
 mod peer;
 

@@ -60,13 +60,13 @@ pub(crate) struct Section {
     /// They are applied after the holders.
     pub(crate) grants: Vec<Grant>,
     /// Each with the time until which it is remembered. They are applied last. Each frees the
-    /// keys that have nothing but one of its released locks, and takes the locks that are over out of
-    /// its record.
+    /// keys that have nothing but one of its released locks, and takes the locks that are over out
+    /// of its record.
     pub(crate) ends: Vec<(u64, Arc<End>)>,
 }
 
-/// The most common change in short: a transaction by id has a new exclusive lock on a key. It stands
-/// for the key's row, and for a change of the holder that lists the lock.
+/// The most common change in short: a transaction by id has a new exclusive lock on a key. It
+/// stands for the key's row, and for a change of the holder that lists the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) lock: LockName,

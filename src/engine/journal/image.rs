@@ -200,8 +200,8 @@ impl Image {
         !self.listed.is_empty() && self.holders_of(key).next().is_some()
     }
 
-    /// Applies the content of a section, which may have keys of other shards. Passes the keys that an
-    /// end frees to `freed`.
+    /// Applies the content of a section, which may have keys of other shards. Passes the keys that
+    /// an end frees to `freed`.
     pub(super) fn apply(&mut self, section: Section, routing: Routing, mut freed: impl FnMut(Key)) {
         for (key, row) in section.rows {
             if row.is_free() {

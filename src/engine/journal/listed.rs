@@ -88,7 +88,8 @@ impl Listings {
 
 /// A set of pairs. Each is in one of the two collections.
 ///
-/// It lacks the locks that were taken by id and not upgraded: no cut or wait looks for their holders.
+/// It lacks the locks that were taken by id and not upgraded: no cut or wait looks for their
+/// holders.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Listed {
     /// Most keys have only this one.

@@ -84,8 +84,8 @@ impl Log {
         self.state.lock().sequence.has_read(bytes);
     }
 
-    /// Whether a cut may have read a lease, and not yet the records of its shard. Partner: the store
-    /// in [`JournalHandler::cut`], before the first reading.
+    /// Whether a cut may have read a lease, and not yet the records of its shard. Partner: the
+    /// store in [`JournalHandler::cut`], before the first reading.
     pub(crate) fn is_cutting(&self) -> bool {
         self.is_cutting.load(Ordering::SeqCst)
     }

@@ -97,8 +97,8 @@ impl<L: Layout> ShardCut<'_, L> {
         (is_named && lease.mode.get() == Mode::Exclusive).then_some((lease.owner, deadline))
     }
 
-    /// Adds a lock that no image has had, if a [`Grant`] can stand for it. Then the caller keeps its
-    /// name.
+    /// Adds a lock that no image has had, if a [`Grant`] can stand for it. Then the caller keeps
+    /// its name.
     #[inline]
     pub(crate) fn add_grant(
         &mut self,

@@ -99,16 +99,17 @@ impl<'n> TransactionPart<'n> {
         }
     }
 
-    /// Gives the transaction an age, like [`Transaction::with_age`](crate::Transaction::with_age). The first lock with one sets
-    /// it.
+    /// Gives the transaction an age, like [`Transaction::with_age`](crate::Transaction::with_age).
+    /// The first lock with one sets it.
     #[inline]
     pub fn with_age(mut self, age: u64) -> Self {
         self.age = Some(age);
         self
     }
 
-    /// Makes the node keep the transaction alive, like [`Transaction::auto_renew`](crate::Transaction::auto_renew). The first lock
-    /// with it starts that.
+    /// Makes the node keep the transaction alive, like
+    /// [`Transaction::auto_renew`](crate::Transaction::auto_renew). The first lock with it starts
+    /// that.
     #[inline]
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
@@ -145,7 +146,8 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](Self::lock) and of [`Transaction::try_lock`](crate::Transaction::try_lock).
+    /// Those of [`lock`](Self::lock) and of
+    /// [`Transaction::try_lock`](crate::Transaction::try_lock).
     /// [`TimedOut`](AcquireError::TimedOut) if another request of the part is under way.
     pub fn try_lock(&self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
         self.lock(key, mode).try_now()
@@ -155,7 +157,8 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// Those of that method and of [`Transaction::try_lock_range`](crate::Transaction::try_lock_range).
+    /// Those of that method and of
+    /// [`Transaction::try_lock_range`](crate::Transaction::try_lock_range).
     pub fn try_lock_range(
         &self,
         space: &Space,
@@ -189,8 +192,9 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// Those of [`Transaction::keep_alive`](crate::Transaction::keep_alive), [`Ended`](TransactionError::Ended),
-    /// [`Unknown`](TransactionError::Unknown) and [`NotServed`](TransactionError::NotServed).
+    /// Those of [`Transaction::keep_alive`](crate::Transaction::keep_alive),
+    /// [`Ended`](TransactionError::Ended), [`Unknown`](TransactionError::Unknown) and
+    /// [`NotServed`](TransactionError::NotServed).
     pub fn keep_alive(&self) -> Confirmation {
         Confirmation::new(self.address.engine, self.address.keep_alive(), false)
     }
@@ -247,9 +251,9 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// Those of [`Transaction::prepare`](crate::Transaction::prepare). [`Lost`](TransactionError::Lost) also if the node does
-    /// not know one of the `locks`, and [`Moved`](TransactionError::Moved) if it has neither that
-    /// lock nor its key.
+    /// Those of [`Transaction::prepare`](crate::Transaction::prepare).
+    /// [`Lost`](TransactionError::Lost) also if the node does not know one of the `locks`, and
+    /// [`Moved`](TransactionError::Moved) if it has neither that lock nor its key.
     pub fn prepare<K: ToKey>(
         &self,
         locks: impl IntoIterator<Item = (K, FencingToken)>,

@@ -157,10 +157,11 @@ impl ClusterBuilder {
     }
 
     /// Keeps the [journals](Self::with_journal) of the cluster in the
-    /// [format](crate::node::Journal::format) of release 0.2.0, for as long as this member is in it.
+    /// [format](crate::node::Journal::format) of release 0.2.0, for as long as this member is in
+    /// it.
     ///
-    /// By default they are raised once all members run a later release. After that, no member can go
-    /// back to 0.2.0.
+    /// By default they are raised once all members run a later release. After that, no member can
+    /// go back to 0.2.0.
     pub fn keep_journal_format_1(mut self) -> Self {
         self.keeps_format_1 = true;
         self

@@ -53,7 +53,8 @@ impl State {
 }
 
 /// The low bits of a session whose member agrees to format 2 of journals. The map has no field for
-/// that which release 0.2.0 would keep, and a member of it draws these bits once in a million times.
+/// that which release 0.2.0 would keep, and a member of it draws these bits once in a million
+/// times.
 const FORMAT_2: u64 = 0x7e202;
 const FORMAT_BITS: u64 = (1 << 20) - 1;
 

@@ -78,8 +78,8 @@ impl Holder {
         }
     }
 
-    /// The tick until which it is kept after a call: a little more than a TTL, so that the fast paths
-    /// need not renew that.
+    /// The tick until which it is kept after a call: a little more than a TTL, so that the fast
+    /// paths need not renew that.
     #[inline]
     pub(super) fn kept_after_call(&self, engine: &Engine, now: u64) -> u64 {
         let (time, ttl) = (&engine.time, nanos(self.core.ttl));

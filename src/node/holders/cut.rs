@@ -1,9 +1,9 @@
 //! The changes of a shard's records, for a cut of its journal.
 //!
-//! A call notes each key whose lock it changes, in the book. The cut reads such a key under the lock
-//! of the book, and writes the lock from its record. So a delta has a lease by id together with its
-//! record, and its release together with its end. The record has the name and the cell of the
-//! lease, so this needs no routing, and mostly no lock of a queue.
+//! A call notes each key whose lock it changes, in the book. The cut reads such a key under the
+//! lock of the book, and writes the lock from its record. So a delta has a lease by id together
+//! with its record, and its release together with its end. The record has the name and the cell of
+//! the lease, so this needs no routing, and mostly no lock of a queue.
 //!
 //! A delta that is full takes no further key. The ends follow when no key is left.
 //!

@@ -556,7 +556,8 @@ impl Call<'_> {
         }
     }
 
-    /// Whether the lock is a piece of a range that has arrived after the commit of its other pieces.
+    /// Whether the lock is a piece of a range that has arrived after the commit of its other
+    /// pieces.
     #[cold]
     fn is_rest_of_commit(&self, lock: &Lock) -> bool {
         let is_released = |end: &Arc<End>| end.released.contains(&fingerprint(lock.id()));

@@ -59,8 +59,8 @@ impl Call<'_> {
     }
 
     /// Whether the call is for a grant that its coordinator has not named, and whose request it has
-    /// settled here since: by a rollback, or by a commit that has found no loss. A failover may have
-    /// lost that grant together with its reply.
+    /// settled here since: by a rollback, or by a commit that has found no loss. A failover may
+    /// have lost that grant together with its reply.
     fn is_superseded(&self, shard: &Shard, forwarded: &engine::Call) -> bool {
         let request = forwarded.steps.first();
         let Some(&(step, _)) = request.filter(|_| forwarded.op != Op::Detach) else {

@@ -26,12 +26,13 @@ pub(super) struct Lock {
     pub(super) deadline: u64,
     /// The identities of the requests that it has answered. A lock of a guard has none.
     pub(super) steps: Steps,
-    /// The bytes of a key that needs them to be routed. The table drops them with the lease. The fast
-    /// path copies them only for a journal.
+    /// The bytes of a key that needs them to be routed. The table drops them with the lease. The
+    /// fast path copies them only for a journal.
     pub(super) name: Option<Arc<[u8]>>,
     /// The journal's image may list it.
     pub(super) is_shipped: bool,
-    /// The image has its key with nothing but this lease. So a commit's end can stand for its release.
+    /// The image has its key with nothing but this lease. So a commit's end can stand for its
+    /// release.
     pub(super) is_shipped_alone: bool,
     /// Lets the table's note of its loss be routed.
     pub(super) pin: Option<HeldName>,

@@ -30,13 +30,13 @@
 //!   remembered, and the end.
 //!   - a grant: key; token and deadline in eight bytes each; step `u64`; option of its name, which
 //!     shares no bytes; its transaction
-//!   - that transaction: id, TTL, time until which it is remembered, option of age `u64`, 1 if it is
-//!     prepared or else 0
+//!   - that transaction: id, TTL, time until which it is remembered, option of age `u64`, 1 if it
+//!     is prepared or else 0
 //!   - an end: id; 0 committed, 1 and the lock that its commit has found lost, or 2 aborted and an
 //!     option of the owner that did it; list of the fingerprints of its locks `u64`
-//! - An end is *shared*. So is the transaction of a grant, and the head of a holder: all up to its header, and its heartbeat. A
-//!   shared part is 0 and its bytes, or the number of an earlier one of its kind, from 1. A head
-//!   with steps that were rolled back gets no number.
+//! - An end is *shared*. So is the transaction of a grant, and the head of a holder: all up to its
+//!   header, and its heartbeat. A shared part is 0 and its bytes, or the number of an earlier one
+//!   of its kind, from 1. A head with steps that were rolled back gets no number.
 //! - A new lock of a holder is the number of its row in the section from 1, if that has nothing but
 //!   this lease; or else 0 and the lock. An option of a span follows its earlier tokens: that of a
 //!   lock that is lost.

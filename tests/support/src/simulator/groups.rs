@@ -243,8 +243,8 @@ impl World {
         Some(acquire)
     }
 
-    /// Calls a session by its id on all nodes. Only those have to know it that serve a key for which
-    /// it has asked.
+    /// Calls a session by its id on all nodes. Only those have to know it that serve a key for
+    /// which it has asked.
     fn call_session(
         &self,
         at: usize,

@@ -1,9 +1,9 @@
 //! The handler of a remote caller's request on a node: the calls that the manual teaches.
 //!
 //! A grant, a `prepare`, a time until which a lock is durable, and a durable end in a span are
-//! replied as they are. All other answers may be those of a deposed leader. So the handler *confirms*
-//! them as a database confirms a read: it flushes the shards, and waits for a barrier in each log
-//! that the node leads.
+//! replied as they are. All other answers may be those of a deposed leader. So the handler
+//! *confirms* them as a database confirms a read: it flushes the shards, and waits for a barrier in
+//! each log that the node leads.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -46,8 +46,8 @@ struct Standing {
     epochs: Option<[u64; POSITIONS]>,
 }
 
-/// Calls without a span also report locks that have left the node. The coordinator asks their next nodes
-/// itself.
+/// Calls without a span also report locks that have left the node. The coordinator asks their next
+/// nodes itself.
 fn unless_left(result: Result<(), TransactionError>) -> Result<(), TransactionError> {
     match result {
         Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) => Ok(()),

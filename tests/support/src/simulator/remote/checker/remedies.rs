@@ -8,7 +8,8 @@
 //! | `Over` | its lock is promised beyond that time; no rival can have caused the wound |
 //! | `Fix` | the request was in order |
 //!
-//! A loss also misleads if the lock was rolled back before, or a repeat of its request has replaced it.
+//! A loss also misleads if the lock was rolled back before, or a repeat of its request has replaced
+//! it.
 
 use tenure::{
     AcquireError, DurableError, FencingToken, Mode, OwnerId, Prevention, Remedy, RenewError,
@@ -174,8 +175,8 @@ impl Checker {
         }
     }
 
-    /// Whether a lock that a reply calls lost may be that of this request, and the node may not know
-    /// of its end. The `named` requests were granted that token.
+    /// Whether a lock that a reply calls lost may be that of this request, and the node may not
+    /// know of its end. The `named` requests were granted that token.
     fn may_have_got(
         &self,
         ask: &Ask,
