@@ -42,7 +42,7 @@ pub use self::error::{NotServed, ShardError, ShardState};
 pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
 pub(crate) use self::index::LastIndex;
 use self::index::SharedIndex;
-pub(crate) use self::map::{Record, ShardMap};
+pub(crate) use self::map::{Record, ShardJournal, ShardMap};
 pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;
 pub(crate) use self::span_map::{SpanMap, abbreviation};

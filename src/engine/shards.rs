@@ -25,12 +25,10 @@ use std::task::Waker;
 pub(crate) use self::served::Awaited;
 use self::served::Awaiting;
 use super::Engine;
-use super::journal::Log;
 use super::thread_state::ThreadState;
 use super::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::Lead;
-use crate::queue::PlainRequest;
+use crate::queue::{Lead, PlainRequest};
 use crate::routing::{Gate, NotServed, Router, ShardState};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Ordering, facade};
@@ -105,7 +103,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         routes.record_of(key, |record| {
             Some(Lead {
                 epoch: record.gate.epoch(),
-                writes_format_1: Log::of(record)?.writes_format_1(),
+                writes_format_1: record.journal.as_ref()?.writes_format_1(),
             })
         })?
     }

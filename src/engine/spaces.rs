@@ -25,7 +25,6 @@ mod shards;
 mod stored;
 mod waits;
 
-pub(super) use self::shards::span_of;
 use std::collections::HashMap;
 use std::task::Waker;
 

@@ -16,6 +16,7 @@ use super::{Node, NotServed, ShardError, ShardState, Span};
 use crate::engine::journal::{Delta, Edges, FORMAT, JournalHandler, Log};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
+use crate::routing::ShardJournal;
 use crate::sync::Mutex;
 use crate::table::Wide;
 use crate::types::{FencingToken, ToKey};

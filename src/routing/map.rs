@@ -15,6 +15,12 @@ use super::{Gate, ShardError, ShardState, Span};
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering};
 use crate::types::Key;
 
+/// The journal of a shard.
+pub(crate) trait ShardJournal: Any + std::fmt::Debug + Send + Sync {
+    /// Takes no lock.
+    fn writes_format_1(&self) -> bool;
+}
+
 /// One shard.
 #[derive(Debug)]
 pub(crate) struct Record {
@@ -30,7 +36,7 @@ pub(crate) struct Record {
     /// That term has lapsed, and its gate refuses grants.
     pub(crate) is_stopped: bool,
     /// Its journal, while it is open or frozen. The engine knows the type.
-    pub(crate) journal: Option<Arc<dyn Any + Send + Sync>>,
+    pub(crate) journal: Option<Arc<dyn ShardJournal>>,
 }
 
 impl Record {

@@ -192,6 +192,12 @@ impl Span {
         }
     }
 
+    /// The span of keys with these positions.
+    pub(crate) fn of_positions(interval: &Interval) -> Self {
+        let bytes = |point: &Point| point.to_vec().unwrap_or_default();
+        Self::keys(bytes(&interval.start), bytes(&interval.end))
+    }
+
     /// A span of the same kind, between bounds of such spans.
     pub(super) fn like(&self, start: &[u8], end: &[u8]) -> Self {
         match (&self.keys, start.try_into(), end.try_into()) {

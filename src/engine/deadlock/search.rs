@@ -9,7 +9,7 @@
 //! | is a lock of a transaction that waits | that transaction's waiter |
 //! | any, with `deadlock_detection` | the waiters of its owner outside of transactions |
 //! | is not known as a transaction's, with `deadlock_detection` | all waiters of its owner |
-//! | has moved away from its guard, in the search for a *knot* | also the waiters of its owner's transactions |
+//! | has left its guard, in the search for a *knot* | also the waits of its owner's transactions |
 //!
 //! So a transaction has an identity of its own, and other acquisitions have that of their owner.
 //! But a guard is on one node. An owner that works on two has two guards, and only their owner

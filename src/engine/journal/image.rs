@@ -15,7 +15,6 @@ use super::delta::{
 use super::listed::{Listed, Listings};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
-use crate::engine::spaces::span_of;
 use crate::engine::ticks::nanos;
 use crate::engine::{End, Ends, fingerprint};
 use crate::queue::{LockName, Phase};
@@ -122,7 +121,7 @@ pub(super) fn range_within(
 /// The span of the shards that may have a piece of a lock in a space.
 fn extent_of(range: &SavedRange, routing: Routing) -> Span {
     match routing {
-        Routing::Ranges => span_of(&range.bounds.interval()),
+        Routing::Ranges => Span::of_positions(&range.bounds.interval()),
         slots => slots.slot(range.space).into(),
     }
 }

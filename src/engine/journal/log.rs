@@ -21,7 +21,7 @@ use super::notes::Inbox;
 use super::row::Row;
 use super::sequence::Edges;
 use super::{JournalHandler, Led, Log, State};
-use crate::routing::{NotServed, Record, Router, ShardError, Span};
+use crate::routing::{NotServed, Record, Router, ShardError, ShardJournal, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::table::Layout;
@@ -101,11 +101,6 @@ impl Log {
         self.note_format(&state);
     }
 
-    /// For a caller that holds the lock of a queue, which comes after that of the state.
-    pub(crate) fn writes_format_1(&self) -> bool {
-        self.writes_format_1.load(Ordering::SeqCst)
-    }
-
     fn note_format(&self, state: &State) {
         self.writes_format_1
             .store(state.format() == 1, Ordering::SeqCst);
@@ -114,6 +109,12 @@ impl Log {
     /// Whether it leads a part of the span.
     pub(in crate::engine) fn leads(&self, span: &Span) -> bool {
         self.state.lock().led.overlapping(span).next().is_some()
+    }
+}
+
+impl ShardJournal for Log {
+    fn writes_format_1(&self) -> bool {
+        self.writes_format_1.load(Ordering::SeqCst)
     }
 }
 

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use super::shards::span_of;
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::checkpoint::SavedRange;
 use crate::engine::journal::{Core, RangeChange, note_range};
@@ -70,7 +69,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             return;
         };
         let span = match routes.routing {
-            Routing::Ranges => span_of(whole),
+            Routing::Ranges => Span::of_positions(whole),
             slots => Span::from(slots.slot(self.space.name)),
         };
         note_range(routes, self.thread, (self.space.name, name), &span, change);

@@ -42,14 +42,9 @@ pub(super) fn positions_of(span: &Span) -> Interval {
     }
 }
 
-pub(in crate::engine) fn span_of(interval: &Interval) -> Span {
-    let bytes = |point: &Point| point.to_vec().unwrap_or_default();
-    Span::keys(bytes(&interval.start), bytes(&interval.end))
-}
-
 /// The gates of the shards that have a part of the interval, and whether they have all of it.
 fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
-    let span = span_of(interval);
+    let span = Span::of_positions(interval);
     let (map, mut gates, mut next) = (routes.map(), vec![], interval.start.clone());
     for record in map.overlapping(&span) {
         let positions = positions_of(&record.span);
@@ -64,7 +59,7 @@ fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
 /// Whether this node answers for a piece of the interval: its shard is open, or frozen and not
 /// exported.
 fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
-    let (map, span) = (routes.map(), span_of(interval));
+    let (map, span) = (routes.map(), Span::of_positions(interval));
     let mut records = map.overlapping(&span);
     records.any(|record| record.gate.state() != ShardState::Closed && record.exported_for == 0)
 }
@@ -150,7 +145,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// The span of the shards that may have a piece of a lock on that interval.
     pub(crate) fn extent_of(self, space: &SpaceCore, interval: &Interval) -> Option<Span> {
         Some(match self.engine.node()?.routes.routing {
-            Routing::Ranges => span_of(interval),
+            Routing::Ranges => Span::of_positions(interval),
             slots => slots.slot(space.name).into(),
         })
     }
@@ -169,7 +164,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
         let whole = self.with(space, |locked| {
             Some(locked.state.table.get(name)?.whole.clone())
         })?;
-        Some((self.position_of(space, &whole), Some(span_of(&whole))))
+        Some((
+            self.position_of(space, &whole),
+            Some(Span::of_positions(&whole)),
+        ))
     }
 
     /// The bounds of a lock with the same key and a higher token: an upgrade may have replaced that
@@ -180,7 +178,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self.with(&space, |locked| {
             let mut locks = locked.ranges().map(|_| locked.state.table.locks())?;
             let (_, later) = locks.find(|((own, later), _)| *own == key && *later > token)?;
-            Some(span_of(&later.whole))
+            Some(Span::of_positions(&later.whole))
         })
     }
 
@@ -355,7 +353,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let Some(routes) = self.ranges().filter(|_| shards.has_exported()) else {
             return shards.is_exported(self.space.name) && self.ranges().is_none();
         };
-        let (map, span) = (routes.map(), span_of(interval));
+        let (map, span) = (routes.map(), Span::of_positions(interval));
         map.overlapping(&span).any(|record| record.exported_for > 0)
     }
 
@@ -378,7 +376,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
         let (map, spans) = (
             routes.map(),
-            intervals.iter().map(span_of).collect::<Vec<_>>(),
+            intervals.iter().map(Span::of_positions).collect::<Vec<_>>(),
         );
         let records = spans.iter().flat_map(|span| map.overlapping(span));
         let here = records.filter(|record| record.gate.state() != ShardState::Closed);

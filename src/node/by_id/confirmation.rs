@@ -68,7 +68,7 @@ impl Confirmation {
             let wanted = logged.map(|(log, span)| (log, span, None));
             outcome.commit = Some(journals.wait_for_records(wanted));
         }
-        let is_forwarded = outcome.answers.is_some() && self.engine.journals().is_some();
+        let is_forwarded = outcome.has_gone_beyond && self.engine.journals().is_some();
         // A shard that closes later fails the wait.
         if is_forwarded && self.is_end || shards.iter().any(|shard| shard.has_left()) {
             self.outcome = Err(TransactionError::NotServed {

@@ -19,7 +19,7 @@ use crate::engine::journal::Log;
 use crate::engine::{End, Ending, Ends, Engine};
 use crate::error::TransactionError;
 use crate::queue::{Acquired, Phase};
-use crate::routing::Span;
+use crate::routing::{ShardJournal, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Key, Mode};
@@ -166,10 +166,14 @@ impl Shard {
         self.is_gone.store(true, Ordering::SeqCst);
     }
 
+    pub(super) fn is_gone(&self) -> bool {
+        self.is_gone.load(Ordering::SeqCst)
+    }
+
     /// Whether the lead of its records has ended. A close sets this, *then* a later lead may begin.
     pub(in crate::node) fn has_left(self: &Arc<Self>) -> bool {
         let mut has_left = false;
-        if self.is_gone.load(Ordering::SeqCst) {
+        if self.is_gone() {
             self.visit(|_, book| has_left |= matches!(book.state, State::Left));
         }
         has_left

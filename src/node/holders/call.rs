@@ -25,6 +25,8 @@ pub(super) struct Away {
     /// Its first request, unless the coordinator has named its token. If a failover has lost its
     /// grant, the lock that a repeat of that request has got takes its place.
     pub(super) request: Steps,
+    /// Its record is in a shard that this node still has.
+    pub(super) is_leaving: bool,
 }
 
 impl Away {
@@ -34,6 +36,7 @@ impl Away {
             lock,
             route,
             request: Steps::new(),
+            is_leaving: false,
         }
     }
 
@@ -43,6 +46,7 @@ impl Away {
             lock: lock.names().next().unwrap_or(lock.id()),
             route,
             request: lock.steps.first().copied().into_iter().collect(),
+            is_leaving: false,
         }
     }
 }
@@ -60,6 +64,8 @@ pub(super) struct Call<'c> {
     pub(super) is_prepared: bool,
     /// The locks for which the call has to be forwarded.
     pub(super) away: Vec<Away>,
+    /// It was forwarded to shards for which it waits in no journal.
+    pub(super) has_gone_beyond: bool,
     /// The ranges that it has released, of which other records may have pieces.
     divided: Vec<LockName>,
 }
@@ -170,6 +176,7 @@ impl<'c> Call<'c> {
             ends: vec![],
             is_prepared: false,
             away: vec![],
+            has_gone_beyond: false,
             divided: vec![],
         }
     }
@@ -446,7 +453,10 @@ impl<'c> Call<'c> {
             .and_then(|own| own.within(&shard.span));
         let position = span.as_ref().unwrap_or(&shard.span).start().to_vec();
         let range = span.filter(|span| lock.extent().is_some() && span.as_keys().is_some());
-        self.away.push(Away::of(lock, (position, range)));
+        self.away.push(Away {
+            is_leaving: !shard.is_gone(),
+            ..Away::of(lock, (position, range))
+        });
     }
 
     /// The same for the locks of a record that are not rolled back.

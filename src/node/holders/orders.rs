@@ -48,6 +48,8 @@ pub(in crate::node) struct Outcome {
     pub(in crate::node) until: Option<u64>,
     /// For the locks that have left.
     pub(in crate::node) answers: Option<Arc<Answers>>,
+    /// Some of these are not in the `shards`.
+    pub(in crate::node) has_gone_beyond: bool,
     /// The shards with a journal whose changes the call relies on.
     pub(in crate::node) shards: Vec<Arc<Shard>>,
     /// The wait for these.
@@ -114,7 +116,11 @@ impl Address<'_> {
             span: self.span,
             shards: &shards,
         };
-        (self.holders).call(self.engine, self.id, self.ttl, |call| f(call, scope))
+        (self.holders).call(self.engine, self.id, self.ttl, |call| {
+            let mut outcome = f(call, scope)?;
+            outcome.has_gone_beyond = call.has_gone_beyond;
+            Ok(outcome)
+        })
     }
 
     pub(in crate::node) fn keep_alive(self) -> Answer {
@@ -162,11 +168,16 @@ impl Call<'_> {
         Ok(shards)
     }
 
-    /// Forwards the call, unless it is for a span. The caller sends one for each of the others.
+    /// Forwards the call. The caller of one for a span sends another for each of the other spans.
+    /// Within its span, it has to ask only for a shard that is exported meanwhile, and for the
+    /// pieces of a range, which may be lost.
     fn forward_in(&mut self, scope: Scope<'_>, op: Op) -> Option<Arc<Answers>> {
         if let Some(span) = scope.span {
-            self.away.retain(|away| span.has(&away.route.0));
+            let finds_losses = !matches!(op, Op::Abort(_) | Op::Rollback(..));
+            (self.away).retain(|away| span.has(&away.route.0) && (away.is_leaving || finds_losses));
         }
+        let is_beyond = |away: &Away| away.is_leaving || scope.span.is_none();
+        self.has_gone_beyond |= self.away.iter().any(is_beyond);
         self.forward(op)
     }
 
@@ -283,7 +294,7 @@ impl Call<'_> {
             until,
             answers,
             shards: survey.shards(),
-            commit: None,
+            ..Outcome::default()
         })
     }
 
@@ -331,8 +342,8 @@ impl Call<'_> {
         Ok(Outcome {
             until,
             answers,
-            shards: vec![],
             commit,
+            ..Outcome::default()
         })
     }
 
