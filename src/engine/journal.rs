@@ -57,6 +57,7 @@ mod image;
 mod listed;
 mod log;
 mod notes;
+mod reading;
 mod records;
 mod row;
 mod sequence;

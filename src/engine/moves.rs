@@ -348,8 +348,8 @@ impl<L: Layout> NodeHandler<'_, L> {
             self.mark_and_read(span, (epoch, epoch + 1), frozen, Departure::Deposed);
         }
         let refusal = self.shut(span, ShardState::Closed);
-        if let Some(log) = journal {
-            self.journals().end_lead(&log, span, refusal);
+        if let Some(log) = &journal {
+            log.end_lead(span);
         }
         // A call that has found the shard open must still find its lease.
         self.routes.await_calls();
@@ -373,6 +373,10 @@ impl<L: Layout> NodeHandler<'_, L> {
         }
         if let Some(records) = self.engine.records() {
             records.close(self.engine, span);
+        }
+        // A wait of a call by id begins, *then* checks that its records are not closed.
+        if let Some(log) = &journal {
+            log.fail_waits_in(span, refusal);
         }
         self.engine.forward().retry_now(span);
     }

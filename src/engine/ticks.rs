@@ -336,6 +336,11 @@ impl Timeline {
         self.min_ttl
     }
 
+    /// The TTL in range that is nearest to this one.
+    pub(crate) fn nearest_ttl(&self, ttl: Duration) -> Duration {
+        ttl.min(self.max_ttl).max(self.min_ttl)
+    }
+
     #[cold]
     fn bad_ttl(&self, ttl: Duration) -> BadTtl {
         if ttl < self.min_ttl {

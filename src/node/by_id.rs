@@ -16,8 +16,8 @@ use crate::types::HolderId;
 impl Node {
     /// Returns this node's part of the transaction with that id, whose locks last for `ttl`.
     ///
-    /// It costs nothing. The first lock begins the part, and sets its TTL. [`TransactionPart`] has
-    /// the rules and an example.
+    /// It costs nothing. The first call begins the part and sets its TTL, so pass the same one each
+    /// time. [`TransactionPart`] has the rules and an example.
     #[inline]
     pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'_> {
         TransactionPart::new(self.locks.engine(), &self.holders, id, ttl, None)

@@ -83,7 +83,7 @@ pub(crate) struct Holders {
     stripes: Box<[CachePadded<Mutex<Stripe>>]>,
     /// The shards that are open or frozen.
     directory: ShardedLock<SpanMap<Arc<Shard>>>,
-    /// Rises after each change of the directory.
+    /// Rises after each change of the directory, and when ends have arrived.
     generation: AtomicU64,
     /// Read by each call that may change a range. A range may have records in several shards, so
     /// the lock of one book does not keep a cut out.
@@ -106,7 +106,17 @@ struct Holder {
     has_ranges: bool,
     /// One request at a time asks for a lock. While one waits, these wait for their turn.
     turn: Option<Vec<Waker>>,
-    plain: fast::Plain,
+    plain: Plain,
+}
+
+/// What the general path has found at the end of its last call, for `fast.rs`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Plain {
+    /// The transaction is plain, and its records are kept for long enough, up to this reading of
+    /// the clock. 0 if it is not plain.
+    until: u64,
+    is_prepared: bool,
+    has_age: bool,
 }
 
 fn stripe_of(id: HolderId) -> usize {
@@ -146,6 +156,15 @@ impl Holders {
         result
     }
 
+    /// Waits for the calls under way. Later ones read the ends of their transaction again. So no
+    /// call finds a shard without knowing of the ends that have arrived with it.
+    fn await_calls(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        for stripe in &self.stripes {
+            drop(stripe.lock());
+        }
+    }
+
     #[inline]
     fn shard_at(&self, position: &[u8]) -> Option<Arc<Shard>> {
         Some(Arc::clone(&self.directory().find(position)?.1))
@@ -177,6 +196,14 @@ impl Holders {
             return Err(refusal(ShardState::Frozen));
         }
         Ok(shards)
+    }
+
+    /// Fails if the shard, or one that has replaced it, is exported or has left.
+    fn check_stayed(engine: &Engine, shard: &Arc<Shard>) -> Result<(), NotServed> {
+        let mut is_serving = true;
+        shard.visit(|_, book| is_serving &= book.is_serving());
+        let refusal = || engine.shards().refusal_at(shard.span.start());
+        is_serving.then_some(()).ok_or_else(refusal)
     }
 
     /// Makes sure that a sweep runs at that tick.

@@ -10,6 +10,7 @@ mod remote;
 mod reshaping;
 mod resumed;
 mod snapshots;
+mod spans;
 mod threads;
 mod unfinished;
 mod waits;

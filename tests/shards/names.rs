@@ -357,7 +357,7 @@ fn a_guard_whose_name_has_gone_does_not_call_its_moved_lease_expired() {
     let lease = net[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
     net.hand_over(all_keys(), 0, 1);
     net.pass(200, || {
-        _ = net[1].renew(LONG_NAME, lease.token(), TTL).unwrap()
+        net[1].renew(LONG_NAME, lease.token(), TTL).unwrap();
     });
     assert_eq!(lease.renew(TTL).unwrap_err().remedy(), Remedy::Elsewhere);
     assert_eq!(lease.release().unwrap_err().remedy(), Remedy::Elsewhere);

@@ -16,26 +16,23 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::delta::{Delta, FORMAT, Grant, Holder, HolderChange, Section, Start, Version};
+use super::delta::{Delta, FORMAT, Section, Start, Version};
 use super::image::{Image, of_key, range_within};
 use super::notes::Core;
+use super::reading::{Reading, SIZE};
 use super::records::ShardCut;
 use super::row::{FullRow, Row};
 use super::{InFlight, JournalHandler, Led, Log, Pins, State};
-use crate::checkpoint::SavedRange;
-use crate::engine::End;
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
-use crate::queue::{LockName, SessionCore};
+use crate::queue::SessionCore;
 use crate::routing::{Span, SpanMap, abbreviation};
+use crate::sync::Ordering;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
-use crate::sync::{MODELLED, Ordering};
 use crate::table::Layout;
 use crate::types::Key;
 
-/// A cut reads no further shard, key or space once its sections take about this many bytes.
-pub(super) const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
 const HOLDER_SIZE: usize = 150;
@@ -55,36 +52,6 @@ pub(super) struct Round {
     sessions: Vec<Arc<SessionCore>>,
     /// The shards whose records have notes.
     records: Vec<Span>,
-}
-
-/// The state that a cut has read of one shard.
-#[derive(Debug, Default)]
-pub(super) struct Reading {
-    /// Sorted up to `sorted`, since a round reads its keys in order. The records add others, and
-    /// the last row of a key counts.
-    pub(super) rows: Vec<(Key, Row)>,
-    sorted: usize,
-    pub(super) ranges: BTreeMap<LockName, Option<SavedRange>>,
-    /// The sessions and the guards that have or had one of these locks.
-    pub(super) holders: BTreeMap<Holder, Touched>,
-    /// The keys that the records have read, and whose other holders are not among these yet.
-    pub(super) unwatched: Vec<Key>,
-    /// Those of the records.
-    pub(super) changes: Vec<HolderChange>,
-    pub(super) grants: Vec<Grant>,
-    pub(super) ends: Vec<(u64, Arc<End>)>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Touched {
-    /// Set if a note or a lease has named it.
-    pub(super) core: Option<Core>,
-    /// In any order, and with repeats.
-    pub(super) keys: Vec<Key>,
-    /// The leases that a queue holds for a session.
-    pub(super) leases: BTreeSet<LockName>,
-    /// The shard has a record of it.
-    pub(super) is_recorded: bool,
 }
 
 /// The readings of a cut, by shard.
@@ -120,66 +87,6 @@ impl Readings {
             Reading::default()
         });
         (reading, &mut self.size)
-    }
-}
-
-impl Reading {
-    /// Whether it has nothing but grants and ends.
-    #[inline]
-    pub(super) fn is_plain(&self) -> bool {
-        self.rows.is_empty()
-            && self.ranges.is_empty()
-            && self.holders.is_empty()
-            && self.changes.is_empty()
-    }
-
-    pub(super) fn row(&self, key: Key) -> Option<&Row> {
-        let at = self.rows[..self.sorted].binary_search_by_key(&key, |(own, _)| *own);
-        Some(&self.rows[at.ok()?].1)
-    }
-
-    fn sort(&mut self) {
-        if self.sorted < self.rows.len() && !self.rows.is_sorted_by(|one, next| one.0 < next.0) {
-            self.rows.reverse();
-            self.rows.sort_by_key(|(key, _)| *key);
-            self.rows.dedup_by_key(|(key, _)| *key);
-        }
-        self.sorted = self.rows.len();
-    }
-
-    /// The deadline that the cut has read for a lock. The inner `None` says that it is over.
-    #[expect(clippy::option_option, reason = "three outcomes")]
-    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Option<u64>> {
-        if let Some(range) = self.ranges.get(&lock) {
-            return Some(range.as_ref().map(|range| range.remaining));
-        }
-        Some(self.row(key)?.deadline(token))
-    }
-
-    /// Whether the image has the lock once this reading is in it.
-    pub(super) fn is_live(&self, lock: LockName, image: &Image) -> bool {
-        match self.deadline(lock) {
-            // A lease may have a key of the same form as a range.
-            Some(None) if !self.ranges.contains_key(&lock) => image.ranges.contains_key(&lock),
-            Some(deadline) => deadline.is_some(),
-            None => image.deadline(lock).is_some(),
-        }
-    }
-
-    /// Returns the number of holders.
-    fn touch(&mut self, key: Key, image: &Image, cores: Vec<(Holder, Core)>) -> usize {
-        let known = image.holders_of(key).map(|holder| (holder, None));
-        let named = cores.into_iter().map(|(holder, core)| (holder, Some(core)));
-        let mut count = 0;
-        for (holder, core) in known.chain(named) {
-            let touched = self.holders.entry(holder).or_default();
-            touched.core = core.or(touched.core.take());
-            if touched.keys.last() != Some(&key) {
-                touched.keys.push(key);
-                count += 1;
-            }
-        }
-        count
     }
 }
 

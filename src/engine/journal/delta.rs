@@ -145,6 +145,8 @@ pub(crate) enum SessionState {
 /// The steps and upgrades by which a holder has got a lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {
+    /// In a change: so many first steps of the lock in the image come before these.
+    pub(crate) kept_steps: usize,
     pub(crate) steps: Steps,
     /// Its tokens from before upgrades, in their order.
     pub(crate) earlier: Vec<u64>,
@@ -251,6 +253,19 @@ impl Section {
     }
 }
 
+/// Leaves the steps in their order, and joins those that meet.
+fn add_undone(undone: &mut Vec<Range<u64>>, others: Vec<Range<u64>>) {
+    undone.extend(others);
+    undone.sort_by_key(|steps| steps.start);
+    undone.dedup_by(|next, before| {
+        let meets = next.start <= before.end;
+        if meets {
+            before.end = before.end.max(next.end);
+        }
+        meets
+    });
+}
+
 /// A time on another clock. Zero stays zero: it stands for "never" in some fields.
 pub(super) fn shifted(time: u64, shift: i128) -> u64 {
     if time == 0 {
@@ -261,6 +276,24 @@ pub(super) fn shifted(time: u64, shift: i128) -> u64 {
 }
 
 impl Header {
+    /// Whether it has steps that were rolled back.
+    pub(crate) fn has_undone(&self) -> bool {
+        matches!(self, Self::Transaction { undone, .. } if !undone.is_empty())
+    }
+
+    /// Replaces it by a later one. No rollback is ever taken back, so a change need not repeat it.
+    pub(super) fn update(&mut self, later: Self) {
+        if let (
+            Self::Transaction {
+                undone: earlier, ..
+            },
+            Self::Transaction { undone, .. },
+        ) = (std::mem::replace(self, later), self)
+        {
+            add_undone(undone, earlier);
+        }
+    }
+
     pub(super) fn shift(&mut self, shift: i128) {
         match self {
             Self::Transaction {
@@ -295,9 +328,7 @@ impl Header {
                 *age = age.or(other_age);
                 *phase = phase.later(other_phase);
                 *renewed_until = other_until.max(*renewed_until);
-                undone.extend(other_undone);
-                undone.sort_unstable_by_key(|steps| (steps.start, steps.end));
-                undone.dedup();
+                add_undone(undone, other_undone);
             }
             (
                 Self::Session { has_id, state },

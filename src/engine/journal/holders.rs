@@ -17,11 +17,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::JournalHandler;
-use super::cut::{Reading, Touched};
 use super::delta::{Header, Holder, HolderChange, Listing, SessionState};
 use super::image::{Image, Record};
 use super::listed::Listings;
 use super::notes::Core;
+use super::reading::{Reading, Touched};
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::Span;

@@ -276,6 +276,7 @@ impl Image {
         record.locks.insert(
             lock,
             Listing {
+                kept_steps: 0,
                 steps,
                 earlier: vec![],
                 home,
@@ -289,7 +290,7 @@ impl Image {
         let record = self.records.entry(holder).or_insert_with(Record::empty);
         record.ttl = change.ttl;
         record.kept_until = change.kept_until;
-        record.header = change.header;
+        record.header.update(change.header);
         for lock @ (key, _) in change.unlisted {
             record.locks.remove(lock);
             if record.locks.of_key(key).next().is_none() {
@@ -302,6 +303,11 @@ impl Image {
             } else if routing == Routing::Ranges && listing.home.is_none() && !holder.is_session {
                 let name = self.rows.get(&lock.0).and_then(Row::shared_name);
                 listing.home = name.cloned().map(Home::Name);
+            }
+            let kept = std::mem::take(&mut listing.kept_steps);
+            if let Some(old) = record.locks.get(lock) {
+                let kept = &old.steps[..kept.min(old.steps.len())];
+                listing.steps.insert_from_slice(0, kept);
             }
             self.listed.list(lock.0, holder, &listing);
             record.locks.insert(lock, listing);
@@ -455,7 +461,8 @@ impl Image {
                     None => Self::home_of(lock, listing, routes)
                         .is_none_or(|home| span.has(home.start()) || home.overlaps(span)),
                 });
-            if !(had_locks && record.locks.is_empty() && record.released.is_none()) {
+            let has_past = record.released.is_some() || record.header.has_undone();
+            if !had_locks || !record.locks.is_empty() || has_past {
                 part.add_record(holder, record);
             }
         }

@@ -55,8 +55,13 @@ impl Listings {
             .take_while(move |(lock, _)| lock.0 == key)
     }
 
+    pub(super) fn get(&self, lock: LockName) -> Option<&Listing> {
+        let (own, listing) = self.from(lock).next()?;
+        (*own == lock).then_some(listing)
+    }
+
     pub(super) fn contains(&self, lock: LockName) -> bool {
-        self.from(lock).next().is_some_and(|(own, _)| *own == lock)
+        self.get(lock).is_some()
     }
 
     #[inline]

@@ -21,7 +21,7 @@ use super::notes::Inbox;
 use super::row::Row;
 use super::sequence::Edges;
 use super::{JournalHandler, Led, Log, State};
-use crate::routing::{NotServed, Record, Router, ShardError, ShardJournal, Span};
+use crate::routing::{Record, Router, ShardError, ShardJournal, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::table::Layout;
@@ -104,6 +104,17 @@ impl Log {
     fn note_format(&self, state: &State) {
         self.writes_format_1
             .store(state.format() == 1, Ordering::SeqCst);
+    }
+
+    /// Called when the gate of a shard has closed, before its leases go.
+    pub(in crate::engine) fn end_lead(&self, span: &Span) {
+        let mut state = self.state.lock();
+        state.stop_leading(span);
+        let leads_others = state.led.iter().next().is_some();
+        self.inbox.lock().forget(leads_others);
+        state.round.take_if(|_| !leads_others);
+        drop(state);
+        self.wake_cutters();
     }
 
     /// Whether it leads a part of the span.
@@ -608,18 +619,6 @@ impl<L: Layout> JournalHandler<'_, L> {
         self.purge_later(log, &mut state, None);
         drop(state);
         self.node.close_led(log, &led)
-    }
-
-    /// Called when the gate of a shard has closed, before its leases go.
-    pub(in crate::engine) fn end_lead(self, log: &Log, span: &Span, refusal: NotServed) {
-        let mut state = log.state.lock();
-        state.stop_leading(span);
-        let leads_others = state.led.iter().next().is_some();
-        log.inbox.lock().forget(leads_others);
-        state.round.take_if(|_| !leads_others);
-        drop(state);
-        log.fail_waits_in(span, refusal);
-        log.wake_cutters();
     }
 
     /// Closes all shards that the journal leads.

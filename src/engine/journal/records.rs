@@ -1,11 +1,12 @@
 //! The part of a cut that the records of a shard see (`node/holders/cut.rs`).
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cut::{Reading, SIZE};
-use super::delta::{Grant, Grantee, Holder, HolderChange};
+use super::delta::{Grant, Grantee, Header, Holder, HolderChange};
 use super::image::{Image, Record, of_key};
+use super::reading::{Reading, SIZE};
 use super::row::Row;
 use super::{JournalHandler, Pins};
 use crate::engine::End;
@@ -196,6 +197,26 @@ impl<L: Layout> ShardCut<'_, L> {
         let record = self.record(id).into_iter();
         let locks = record.flat_map(move |record| record.locks.of_key(key));
         locks.map(|(&lock, listing)| (lock, &listing.earlier[..]))
+    }
+
+    /// The number of a lock's first steps that the change need not repeat.
+    pub(crate) fn known_steps(&self, id: HolderId, lock: LockName, steps: &[(u64, Mode)]) -> usize {
+        let record = self.record(id).filter(|_| self.has_ends);
+        let listing = record.and_then(|record| record.locks.get(lock));
+        let pairs = listing.iter().flat_map(|known| &known.steps).zip(steps);
+        pairs.take_while(|(known, own)| known == own).count()
+    }
+
+    /// Takes out the rollbacks that the change need not repeat.
+    pub(crate) fn new_rollbacks(&self, id: HolderId, mut all: Vec<Range<u64>>) -> Vec<Range<u64>> {
+        let record = self.record(id).filter(|_| self.has_ends);
+        if let Some(Header::Transaction { undone, .. }) = record.map(|record| &record.header) {
+            all.retain(|steps| {
+                let found = undone.binary_search_by_key(&steps.start, |known| known.start);
+                !found.is_ok_and(|at| undone[at] == *steps)
+            });
+        }
+        all
     }
 
     /// A change that leaves the image's record as it is. `None` if there is none.

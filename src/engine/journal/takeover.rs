@@ -278,8 +278,8 @@ impl Parts {
                 |lock: &LockName| image.deadline(*lock).is_some_and(|deadline| deadline > now);
             if !kept_for.is_zero() {
                 self.add_holder(holder.id, record, kept_for, is_live);
-                let lost = record.locks.iter().filter(|(lock, _)| !is_live(lock));
-                let homes = lost.filter_map(|listed| {
+                let missing = record.locks.iter().filter(|(lock, _)| !is_live(lock));
+                let homes = missing.filter_map(|listed| {
                     Some((*listed.0, Image::home_of(*listed.0, listed.1, routes)?))
                 });
                 self.holders.homes.extend(homes);

@@ -179,7 +179,7 @@ impl Log {
         self.inbox.lock().timeout = timeout;
     }
 
-    pub(super) fn fail_waits_in(&self, span: &Span, refusal: NotServed) {
+    pub(in crate::engine) fn fail_waits_in(&self, span: &Span, refusal: NotServed) {
         let mut wakers = vec![];
         let mut inbox = self.inbox.lock();
         inbox.is_stalled = false;

@@ -141,6 +141,8 @@ fn shuttle_a_closed_session_gets_no_lease_during_its_import() {
 }
 
 /// The shard comes back without the lock, and with the abort that has released it.
+///
+/// Has found: the import does not wait for the calls under way.
 #[test]
 fn shuttle_an_abort_that_is_imported_is_no_loss() {
     check(|| {

@@ -110,7 +110,8 @@ fn shuttle_no_image_keeps_a_lock_by_id_that_has_ended() {
 
 /// The node loses the lead and regains it, between a commit and its wait.
 ///
-/// Has found: the wait does not check that its shard is still the same.
+/// Has found: the wait does not check that its shard is still the same; the close fails the waits
+/// before it has closed the records.
 #[test]
 fn shuttle_no_takeover_undoes_a_durable_commit() {
     check(|| {

@@ -17,7 +17,7 @@ use crate::queue::{LockName, RangeLock, Waiter};
 use crate::routing::{Gate, NotServed, Record, Router, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{Interval, Key, Loss, Point};
+use crate::types::{Interval, Key, Loss};
 
 /// How often the node asks whether a lock that has left still has its transaction here.
 const ROUTE_CHECK: std::time::Duration = std::time::Duration::from_secs(60);

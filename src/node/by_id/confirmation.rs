@@ -11,7 +11,7 @@ use crate::engine::journal::{Commit, CommitFailure};
 use crate::engine::ticks::ENDLESS;
 use crate::engine::{self, Answers, Engine};
 use crate::error::TransactionError;
-use crate::node::holders::Outcome;
+use crate::node::holders::{Outcome, Shard};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -70,7 +70,7 @@ impl Confirmation {
         }
         let is_forwarded = outcome.has_gone_beyond && self.engine.journals().is_some();
         // A shard that closes later fails the wait.
-        if is_forwarded && self.is_end || shards.iter().any(|shard| shard.has_left()) {
+        if is_forwarded && self.is_end || shards.iter().any(Shard::has_left) {
             self.outcome = Err(TransactionError::NotServed {
                 state: ShardState::Closed,
                 epoch: 0,

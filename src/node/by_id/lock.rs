@@ -24,7 +24,7 @@ impl<'n> TransactionPart<'n> {
     /// [`Transaction::lock`](crate::Transaction::lock).
     ///
     /// A part asks for one lock at a time; further ones wait for their turn. A repeated request
-    /// gets the same token.
+    /// gets the same token, or that of a later upgrade.
     ///
     /// # Errors
     ///
@@ -64,11 +64,14 @@ impl<'n> TransactionPart<'n> {
     ///
     /// let node = Node::new("jobs", Routing::Hashed { slots: 16 })?;
     /// node.open(0..16, 1)?;
-    /// let holder = |owner| node.transaction_by_id(HolderId::new(owner, 1),
-    /// Duration::from_secs(9)); let first = holder(1).try_lock("job", Mode::Exclusive)?; let second
-    /// = holder(2).take_over("job", Mode::Exclusive, first)?; assert!(second > first);
+    /// let ttl = Duration::from_secs(30);
+    /// let holder = |owner| node.transaction_by_id(HolderId::new(owner, 1), ttl);
+    /// let first = holder(1).try_lock("job", Mode::Exclusive)?;
+    /// let second = holder(2).take_over("job", Mode::Exclusive, first)?;
+    /// assert!(second > first);
     /// assert_eq!(holder(2).take_over("job", Mode::Exclusive, first), Ok(second));
-    /// holder(1).abort().wait()?; node.validate("job", second)?;
+    /// holder(1).abort().wait()?;
+    /// node.validate("job", second)?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn take_over(

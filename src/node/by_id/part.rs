@@ -134,6 +134,10 @@ impl<'n> TransactionPart<'n> {
     /// They remember a rollback or an end, also if no request of the transaction has reached them
     /// yet. An abort or a rollback frees the transaction's other locks on this node too.
     ///
+    /// A heartbeat or a `prepare` takes time in the number of the span's locks. An end or a
+    /// rollback also visits the transaction's other shards on the node: for thousands of them, name
+    /// one span that has many.
+    ///
     /// Without a span, a node that has no record of the transaction can't know whether another one
     /// has. It says `NotServed`, unless it serves all keys.
     #[inline]
@@ -223,14 +227,14 @@ impl<'n> TransactionPart<'n> {
     ) -> Result<Outcome, TransactionError> {
         let engine = self.address.engine;
         let mut keys = SmallVec::<[K; 16]>::new();
-        let mut names = SmallVec::<[LockName; 16]>::new();
+        let mut with_tokens = SmallVec::<[LockName; 16]>::new();
         for (key, token) in locks {
-            names.push((key_in(engine, self.slot, &key), token.get()));
+            with_tokens.push((key_in(engine, self.slot, &key), token.get()));
             keys.push(key);
         }
         let named = Named {
-            locks: &names,
-            locate: &|at| locate(engine, &keys[at], names[at]),
+            locks: &with_tokens,
+            locate: &|at| locate(engine, &keys[at], with_tokens[at]),
         };
         call(self.address, named)
     }
@@ -244,7 +248,8 @@ impl<'n> TransactionPart<'n> {
     /// Pass the `locks` that this node should have, with their tokens: those that it has granted,
     /// or those whose keys it serves now. Only then can it notice that a crash has lost one. If an
     /// upgrade has not named its [earlier token](crate::PartLock::upgrading), pass that too.
-    /// The key of a range is that of [`Space::key`].
+    /// The key of a range is that of [`Space::key`]. [`within`](Self::within) a span, pass only the
+    /// locks there.
     ///
     /// It may take effect although it fails. So from the first call on, ask no node for a further
     /// lock.
@@ -288,7 +293,8 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// [`Ended`](TransactionError::Ended) if it was committed,
+    /// [`Ended`](TransactionError::Ended) if a commit has succeeded and left no lock on this node,
+
     /// [`NotServed`](TransactionError::NotServed) and [`Moved`](TransactionError::Moved).
     pub fn abort(&self) -> Confirmation {
         Confirmation::new(self.address.engine, self.address.abort(), true)

@@ -53,7 +53,8 @@ pub(super) enum State {
 pub(super) struct Book {
     pub(super) state: State,
     pub(super) records: HashMap<HolderId, Record, RandomState>,
-    pub(super) sessions: HashSet<HolderId, RandomState>,
+    /// Each with the spans that its session knows: those of the shards that it has asked in.
+    pub(super) sessions: HashMap<HolderId, SmallVec<[Span; 1]>, RandomState>,
     pub(super) ends: Ends,
     /// The requests that wait.
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
@@ -380,6 +381,16 @@ impl Book {
         self.add_end(until, &ended.list(&end, 1));
     }
 
+    /// Records a session in all of this book's span. False if it was before.
+    pub(super) fn add_session(&mut self, id: HolderId, span: &Span) -> bool {
+        let spans = self.sessions.entry(id).or_default();
+        let is_new = !spans.iter().any(|known| known.contains(span));
+        if is_new {
+            *spans = smallvec![span.clone()];
+        }
+        is_new
+    }
+
     /// Whether the last end that it has listed is of that transaction.
     pub(super) fn has_just_ended(&self, id: HolderId) -> bool {
         self.ends.last().is_some_and(|end| end.id == id)
@@ -406,7 +417,10 @@ impl Book {
             let mut part = Record::new(Arc::clone(&record.core));
             part.absorb(engine, record, span);
             let is_idle = |record: &Record| record.locks().is_empty() && record.waiting().is_none();
-            if is_idle(&part) && !is_idle(record) && part.released().next().is_none() {
+            // Each part refuses the late requests of steps that were rolled back.
+            let has_past =
+                part.released().next().is_some() || !record.core.state.lock().undone.is_empty();
+            if is_idle(&part) && !is_idle(record) && !has_past {
                 continue;
             }
             // Its heartbeat was for these locks only.
@@ -424,7 +438,14 @@ impl Book {
                 self.note_changed(id);
             }
         }
-        self.sessions.extend(&old.sessions);
+        for (&id, spans) in &old.sessions {
+            for known in spans.iter().filter(|known| known.overlaps(span)) {
+                let own = self.sessions.entry(id).or_default();
+                if !own.contains(known) {
+                    own.push(known.clone());
+                }
+            }
+        }
         for (_, end) in old.ends.iter() {
             ended.list(end, 1);
         }

@@ -5,9 +5,8 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::book::{Book, Shard, State};
-use super::fast::Plain;
 use super::record::{Lock, Record};
-use super::{Holder, Holders};
+use super::{Holder, Holders, Plain};
 use crate::engine::ticks::nanos;
 use crate::engine::{Answers, End, Ending, Ends, Engine, Op, Route, fingerprint, lost};
 use crate::error::{AcquireError, TransactionError};
@@ -554,6 +553,7 @@ impl<'c> Call<'c> {
         if self.holder.is_published {
             self.holder.core.state.lock().unlist(lock.id());
         }
+        let is_rest = lock.extent().is_some() && self.is_rest_of_commit(lock);
         let released = book.release(self.engine, self.id, lock, self.now);
         if lock
             .extent()
@@ -561,6 +561,7 @@ impl<'c> Call<'c> {
         {
             match released {
                 Ok(()) => self.divided.push(lock.id()),
+                Err(TransactionError::Lost { .. }) if is_rest => self.divided.push(lock.id()),
                 Err(_) if self.divided.contains(&lock.id()) => return Ok(()),
                 Err(_) => {}
             }

@@ -89,9 +89,10 @@ impl Book {
                 self.write_change(engine, cut, id, keys, has_end);
             }
         }
-        cut.claim(|Holder { id, is_session }| match is_session {
-            true => self.sessions.contains(&id),
-            false => {
+        cut.claim(|Holder { id, is_session }| {
+            if is_session {
+                self.sessions.contains_key(&id)
+            } else {
                 self.records.contains_key(&id)
                     || changed.binary_search_by_key(&id, |own| own.0).is_ok()
                     || ends.binary_search_by_key(&id, |(_, end)| end.id).is_ok()
@@ -234,7 +235,7 @@ impl Book {
                 _ => Phase::Active,
             },
             renewed_until: time.nanos_until(state.renew_until, 0),
-            undone: state.undone.to_vec(),
+            undone: cut.new_rollbacks(id, state.undone.to_vec()),
         };
         let kept_until = time.nanos_until(state.kept_until, 0);
         drop(state);
@@ -259,8 +260,10 @@ impl Book {
             }
             if let Some(lock) = record.get_mut(key) {
                 lock.is_shipped = true;
+                let kept_steps = cut.known_steps(id, lock.id(), &lock.steps);
                 let listing = Listing {
-                    steps: lock.steps.clone(),
+                    kept_steps,
+                    steps: lock.steps[kept_steps..].into(),
                     earlier: lock.earlier().to_vec(),
                     home: (cut.has_ends && is_lost(engine, lock))
                         .then(|| lock.span(engine).map(Home::span))

@@ -14,11 +14,13 @@ use crate::sync::shrink::shrinks;
 use crate::sync::{Arc, Mutex};
 use crate::types::HolderId;
 
+type Stripe = HashTable<Arc<End>>;
+
 /// See the head of this file. The lock of the strays comes before that of a stripe.
 #[derive(Debug)]
 pub(super) struct Ended {
     /// An id has one end for each journal, and may have further ones.
-    stripes: Box<[CachePadded<Mutex<HashTable<Arc<End>>>>]>,
+    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
     hasher: RandomState,
     strays: Mutex<Ends>,
 }

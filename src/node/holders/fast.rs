@@ -9,27 +9,17 @@ use std::collections::hash_map::Entry;
 
 use smallvec::SmallVec;
 
-use super::Holder;
 use super::book::{Book, Shard};
 use super::orders::{Address, Outcome};
 use super::record::{Lock, Record};
 use super::request::Asked;
+use super::{Holder, Plain};
 use crate::engine::{End, Ending, Ends, Engine, fingerprint};
 use crate::queue::{LockName, Phase};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
 use crate::table::Wanted;
 use crate::types::{FencingToken, HolderId, Mode};
-
-/// What the general path has found at the end of its last call.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Plain {
-    /// The transaction is plain, and its records are kept for long enough, up to this reading of
-    /// the clock. 0 if it is not plain.
-    pub(super) until: u64,
-    pub(super) is_prepared: bool,
-    pub(super) has_age: bool,
-}
 
 /// The locks that a coordinator has named, and that no record has shown yet.
 struct Unmatched<'n> {
@@ -101,7 +91,8 @@ impl Address<'_> {
             return None;
         }
         if let Some(span) = self.span {
-            let at = shards.iter().position(|shard| shard.span.contains(span))?;
+            let mut first = shards.iter().take(End::FEW_LOCKS);
+            let at = first.position(|shard| shard.span.contains(span))?;
             return Some(at..at + 1);
         }
         let journal = |shard: &Arc<Shard>| shard.journal.as_ref().map(Arc::as_ptr);
@@ -276,7 +267,7 @@ impl Address<'_> {
 
 /// The transaction's record, if it has a lock and its shard is served.
 #[inline(always)]
-fn plain_record<'b>(book: &'b mut Book, id: HolderId) -> Option<&'b mut Record> {
+fn plain_record(book: &mut Book, id: HolderId) -> Option<&mut Record> {
     let is_serving = book.is_serving();
     let record = book.records.get_mut(&id)?;
     (is_serving && !record.locks().is_empty()).then_some(record)

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use smallvec::smallvec;
+
 use super::Holders;
 use super::book::{Book, Shard, State};
 use super::call::Call;
@@ -16,12 +18,17 @@ use crate::types::{HolderId, Mode};
 
 impl Holders {
     /// Builds the book of a shard from its bytes.
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "a call has a lifetime"
+    )]
     pub(super) fn open_shard(&self, engine: &Engine, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
         let shard = Shard::new(arrival.span.clone(), arrival.journal.cloned());
         let (transactions, now) = (engine.transactions(), engine.time.now());
         let mut book = shard.lock();
         let sessions = arrival.holders.sessions.iter();
-        book.sessions.extend(sessions.map(|saved| saved.id));
+        let recorded = sessions.map(|saved| (saved.id, smallvec![shard.span.clone()]));
+        book.sessions.extend(recorded);
         let mut aborted = vec![];
         for (left, end) in arrival.holders.ends.iter() {
             book.ends
@@ -38,6 +45,10 @@ impl Holders {
                 arrived.push((saved, locks));
             }
         }
+        let has_ends = !shard.lock().ends.is_empty();
+        if has_ends {
+            self.await_calls();
+        }
         open_gate();
         let mut book = shard.lock();
         book.state = State::Serving;
@@ -52,7 +63,7 @@ impl Holders {
         }
         for (saved, locks) in arrived {
             self.call_if_known(engine, saved.id, |call| {
-                call.settle_import(&shard, saved, locks)
+                call.settle_import(&shard, saved, locks);
             });
         }
         for id in aborted {
@@ -195,10 +206,8 @@ impl Holders {
         }
         let (now, mut book) = (engine.time.now(), shard.lock());
         book.state = State::Exported;
-        let (mut ids, mut saved) = (
-            Vec::from_iter(book.records.keys().copied()),
-            BTreeMap::new(),
-        );
+        let mut ids: Vec<_> = book.records.keys().copied().collect();
+        let mut saved = BTreeMap::new();
         ids.sort_unstable();
         for id in ids {
             book.catch_up(id);
@@ -221,7 +230,7 @@ impl Holders {
         }
         Leaving {
             transactions: saved.into_values().collect(),
-            sessions: book.sessions.iter().copied().collect(),
+            sessions: book.sessions.keys().copied().collect(),
         }
     }
 

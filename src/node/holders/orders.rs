@@ -85,7 +85,7 @@ impl Survey {
 }
 
 /// The end of some records, before it is listed.
-struct Share {
+struct Draft {
     shards: SmallVec<[Arc<Shard>; 16]>,
     released: Vec<u64>,
     lost: Option<LockName>,
@@ -101,6 +101,10 @@ pub(in crate::node) struct Address<'a> {
     pub(in crate::node) span: Option<&'a Span>,
 }
 
+#[expect(
+    clippy::redundant_closure_for_method_calls,
+    reason = "a call has a lifetime"
+)]
 impl Address<'_> {
     /// Runs a call with the shards of the span.
     #[inline]
@@ -116,11 +120,18 @@ impl Address<'_> {
             span: self.span,
             shards: &shards,
         };
-        (self.holders).call(self.engine, self.id, self.ttl, |call| {
+        // Only a request can report a bad TTL.
+        let ttl = self.engine.time.nearest_ttl(self.ttl);
+        let answer = self.holders.call(self.engine, self.id, ttl, |call| {
             let mut outcome = f(call, scope)?;
             outcome.has_gone_beyond = call.has_gone_beyond;
             Ok(outcome)
-        })
+        });
+        // A shard that has left during the call may have missed it.
+        shards
+            .iter()
+            .try_for_each(|shard| Holders::check_stayed(self.engine, shard))?;
+        answer
     }
 
     pub(in crate::node) fn keep_alive(self) -> Answer {
@@ -189,11 +200,32 @@ impl Call<'_> {
         Ok(())
     }
 
+    /// Like [`each_record`](Self::each_record), if `f` removes no record. With a span, its time
+    /// does not depend on the transaction's other shards.
+    #[inline]
+    fn read_records(
+        &mut self,
+        scope: Scope<'_>,
+        mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
+    ) {
+        let Some(span) = scope.span else {
+            return self.each_record(None, f);
+        };
+        for listed in scope.shards {
+            listed.visit(|shard, book| {
+                if span.overlaps(&shard.span) && book.records.contains_key(&self.id) {
+                    book.catch_up(self.id);
+                    f(self, shard, book);
+                }
+            });
+        }
+    }
+
     /// Renews the locks in the scope. Returns their first deadline.
     #[inline]
     fn renew_all(&mut self, scope: Scope<'_>, op: Op, survey: &mut Survey) -> Option<u64> {
         let mut first = None;
-        self.each_record(scope.span, |call, shard, book| {
+        self.read_records(scope, |call, shard, book| {
             if !book.is_serving() {
                 return call.renew_copies(shard, book, op);
             }
@@ -306,6 +338,13 @@ impl Call<'_> {
 
     pub(super) fn prepare(&mut self, scope: Scope<'_>, named: Named<'_>) -> Answer {
         self.check_not_aborted()?;
+        // A shard may have brought a wound to a node where the transaction was prepared.
+        if let [wound, ..] =
+            &self.ends_in(scope, |end| matches!(end.ending, Ending::Aborted(_)))[..]
+            && let Ending::Aborted(by) = wound.ending
+        {
+            return Err(TransactionError::Aborted { by });
+        }
         self.set_prepared()?;
         self.adopt_named(named);
         let mut survey = Survey::default();
@@ -380,7 +419,9 @@ impl Call<'_> {
         }
         self.away.sort_by_key(|away| away.lock);
         let has_had_locks = !self.holder.shards.is_empty() || !self.ends.is_empty();
-        let (mut released, mut elsewhere, known) = (None, None, self.away.len());
+        let (mut released_keys, mut released_ranges) = (None, None);
+        let mut elsewhere = None;
+        let known = self.away.len();
         for (at, &lock @ (key, token)) in named.locks.iter().enumerate() {
             if found.binary_search(&lock).is_ok() {
                 continue;
@@ -393,9 +434,14 @@ impl Call<'_> {
                 .collect();
             let later = found.partition_point(|own| *own < lock);
             let is_upgraded = found.get(later).is_some_and(|own| own.0 == key);
-            let released = released.get_or_insert_with(|| self.released(scope, op));
-            let is_released = released.contains(&fingerprint(lock))
-                && (op != Op::Commit || self.has_released_in(scope, lock));
+            let is_range = self.holders.routing == Routing::Ranges && key.space_of_lock().is_some();
+            let released = if is_range {
+                &mut released_ranges
+            } else {
+                &mut released_keys
+            };
+            let released = released.get_or_insert_with(|| self.released(scope, op, is_range));
+            let is_released = released.contains(&fingerprint(lock));
             let is_lost = self
                 .ends
                 .iter()
@@ -406,8 +452,8 @@ impl Call<'_> {
                 let (position, is_here) = (named.locate)(at);
                 let is_outside =
                     |position: &Vec<u8>| scope.span.is_some_and(|span| !span.has(position));
-                // The coordinator says that a piece of the range is in the span.
-                let has_piece = scope.span.is_some() && key.space_of_lock().is_some();
+                let has_piece = key.space_of_lock().is_some()
+                    && scope.span.is_some_and(|span| self.may_overlap(lock, span));
                 match position {
                     _ if has_piece || is_here && !position.as_ref().is_some_and(is_outside) => {
                         return Err(self.missing(lock));
@@ -426,6 +472,12 @@ impl Call<'_> {
         elsewhere.map_or(Ok(()), Err)
     }
 
+    /// Whether a range that the coordinator names may have a piece in the span.
+    fn may_overlap(&self, range: LockName, span: &Span) -> bool {
+        let extent = self.engine.forward().span_of(range);
+        extent.is_none_or(|extent| extent.overlaps(span) || span.has(extent.start()))
+    }
+
     /// Whether the node forwards, and the shard at that position has left it.
     fn has_exported(&self, position: &[u8]) -> bool {
         let node = self.engine.node().filter(|_| self.engine.forward().is_on());
@@ -436,28 +488,41 @@ impl Call<'_> {
         })
     }
 
-    /// A commit in one shard says nothing about the pieces of a range in another. For a range, this
-    /// takes time in the number of the scope's ends.
-    fn has_released_in(&self, scope: Scope<'_>, lock: LockName) -> bool {
-        let is_range = self.holders.routing == Routing::Ranges && lock.0.space_of_lock().is_some();
-        let mut is_released = !is_range || scope.span.is_none();
-        let has_it = |end: &End| end.id == self.id && end.released.contains(&fingerprint(lock));
-        for shard in scope.shards.iter().filter(|_| is_range) {
+    /// Those of its ends that are `wanted`, and that a shard in the scope lists. If there are any
+    /// that are wanted, this takes time in the number of the span's ends.
+    fn ends_in(&self, scope: Scope<'_>, is_wanted: impl Fn(&End) -> bool) -> Vec<Arc<End>> {
+        let mut ends: Vec<_> = self
+            .ends
+            .iter()
+            .filter(|end| is_wanted(end))
+            .cloned()
+            .collect();
+        if scope.span.is_none() || ends.is_empty() {
+            return ends;
+        }
+        ends.clear();
+        for shard in scope.shards {
             shard.visit(|_, book| {
-                let record = book.records.get(&self.id);
-                is_released = is_released
-                    || record.is_some_and(|record| record.has_released(lock))
-                    || book.ends.iter().any(|(_, end)| has_it(end));
+                let listed = book.ends.iter().map(|(_, end)| end);
+                ends.extend(
+                    listed
+                        .filter(|end| end.id == self.id && is_wanted(end))
+                        .cloned(),
+                );
             });
         }
-        is_released
+        ends
     }
 
-    /// The fingerprints of the locks that were given up in force.
-    fn released(&mut self, scope: Scope<'_>, op: Op) -> foldhash::HashSet<u64> {
-        let ends = self.ends.iter().filter(|_| op == Op::Commit);
-        let mut released: foldhash::HashSet<_> =
-            ends.flat_map(|end| end.released.iter().copied()).collect();
+    /// The fingerprints of the locks that were given up in force. Of a range, a commit in one shard
+    /// says nothing about the pieces in another.
+    fn released(&mut self, scope: Scope<'_>, op: Op, has_ranges: bool) -> foldhash::HashSet<u64> {
+        let of_ends = if has_ranges { scope } else { Scope::default() };
+        let ends = self.ends_in(of_ends, |_| op == Op::Commit);
+        let mut released: foldhash::HashSet<_> = ends
+            .iter()
+            .flat_map(|end| end.released.iter().copied())
+            .collect();
         self.each_record(scope.span, |call, _, book| {
             if book.is_serving() {
                 released.extend(book.records[&call.id].released());
@@ -473,11 +538,11 @@ impl Call<'_> {
             return Err(aborted);
         }
         self.adopt_named(named);
-        let (mut survey, mut shares) = (Survey::default(), SmallVec::<[Share; 1]>::new());
+        let (mut survey, mut drafts) = (Survey::default(), SmallVec::<[Draft; 1]>::new());
         self.each_record(scope.span, |call, shard, book| {
             call.refuse_waiting(book, |_| true);
             if book.is_serving() {
-                call.survey_for_commit(shard, book, &mut survey, &mut shares);
+                call.survey_for_commit(shard, book, &mut survey, &mut drafts);
             } else {
                 call.note_all_away(shard, &book.records[&call.id], Op::Commit);
             }
@@ -490,10 +555,10 @@ impl Call<'_> {
         if survey.error == Some(TransactionError::AuthorityLost) {
             return Err(TransactionError::AuthorityLost);
         }
-        let earlier = self.ends.iter().filter(|_| scope.span.is_none());
-        let earlier = earlier.filter_map(|end| end.lost()).min();
+        let losses = self.ends_in(scope, |end| end.lost().is_some());
+        let earlier = losses.iter().filter_map(|end| end.lost()).min();
         let is_new = !self.ends.iter().any(|end| !end.is_stray);
-        let mut shards = self.end_committed(scope, shares);
+        let mut shards = self.end_committed(scope, drafts);
         self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
         let unknown = (!survey.has_record || scope.span.is_some() || !is_new).then(|| {
@@ -517,43 +582,43 @@ impl Call<'_> {
         shard: &Arc<Shard>,
         book: &Book,
         survey: &mut Survey,
-        shares: &mut SmallVec<[Share; 1]>,
+        drafts: &mut SmallVec<[Draft; 1]>,
     ) {
         let record = &book.records[&self.id];
         let journal = |shard: &Shard| shard.journal.as_ref().map(Arc::as_ptr);
-        let fits = |share: &Share| {
-            journal(&share.shards[0]) == journal(shard)
-                && share.released.len() + record.locks().len() <= End::FEW_LOCKS
+        let fits = |draft: &Draft| {
+            journal(&draft.shards[0]) == journal(shard)
+                && draft.released.len() + record.locks().len() <= End::FEW_LOCKS
         };
-        let recent = shares.iter().enumerate().rev().take(End::FEW_LOCKS);
+        let recent = drafts.iter().enumerate().rev().take(End::FEW_LOCKS);
         let at = recent
             .into_iter()
-            .find(|(_, share)| fits(share))
+            .find(|(_, draft)| fits(draft))
             .map(|(at, _)| at);
         let at = at.unwrap_or_else(|| {
-            shares.push(Share {
+            drafts.push(Draft {
                 shards: SmallVec::new(),
                 released: Vec::with_capacity(End::FEW_LOCKS),
                 lost: None,
             });
-            shares.len() - 1
+            drafts.len() - 1
         });
-        let share = &mut shares[at];
-        share.shards.push(Arc::clone(shard));
-        share.released.extend(record.released());
+        let draft = &mut drafts[at];
+        draft.shards.push(Arc::clone(shard));
+        draft.released.extend(record.released());
         survey.has_record = true;
         for lock in record.locks() {
             survey.locks.extend(lock.names());
             self.note_other_pieces(shard, lock);
             match self.check(lock) {
-                Ok(_) => share.released.extend(lock.names().map(fingerprint)),
+                Ok(_) => draft.released.extend(lock.names().map(fingerprint)),
                 // It stays in its record.
                 Err(TransactionError::Moved { .. }) => {}
                 Err(TransactionError::Lost { .. }) if self.is_rest_of_commit(lock) => {
-                    share.released.extend(lock.names().map(fingerprint));
+                    draft.released.extend(lock.names().map(fingerprint));
                 }
                 Err(error @ TransactionError::Lost { .. }) => {
-                    share.lost.get_or_insert(lock.id());
+                    draft.lost.get_or_insert(lock.id());
                     survey.fail(error);
                 }
                 Err(error) => survey.fail(error),
@@ -570,7 +635,7 @@ impl Call<'_> {
     /// Whether the lock is a piece of a range that has arrived after the commit of its other
     /// pieces.
     #[cold]
-    fn is_rest_of_commit(&self, lock: &Lock) -> bool {
+    pub(super) fn is_rest_of_commit(&self, lock: &Lock) -> bool {
         let is_released = |end: &Arc<End>| end.released.contains(&fingerprint(lock.id()));
         self.ends.iter().any(is_released) && self.engine.spaces().has_piece_of(lock.id())
     }
@@ -578,17 +643,17 @@ impl Call<'_> {
     /// Releases the locks that were surveyed, and lists their ends. Returns the shards with a
     /// journal among them.
     #[inline]
-    fn end_committed(&mut self, scope: Scope<'_>, shares: SmallVec<[Share; 1]>) -> Vec<Arc<Shard>> {
+    fn end_committed(&mut self, scope: Scope<'_>, drafts: SmallVec<[Draft; 1]>) -> Vec<Arc<Shard>> {
         let (until, ended) = (self.generation_of_end(), &self.holders.ended);
         let (mut logged, mut has_rest) = (vec![], scope.span.is_some() || !self.away.is_empty());
-        for share in shares {
-            let ending = share.lost.map(|lock| Ending::Lost(Box::new(lock)));
+        for draft in drafts {
+            let ending = draft.lost.map(|lock| Ending::Lost(Box::new(lock)));
             let ending = ending.unwrap_or(Ending::Committed);
-            let new = Arc::new(End::new(self.id, ending, share.released[..].into()));
+            let new = Arc::new(End::new(self.id, ending, draft.released[..].into()));
             // Counted in advance, and once more for as long as this call lists it.
-            let mut counted = share.shards.len() as u32;
+            let mut counted = draft.shards.len() as u32;
             let end = ended.list(&new, counted + 1);
-            for listed in &share.shards {
+            for listed in &draft.shards {
                 listed.visit(|shard, book| {
                     if !book.is_serving() {
                         // It was exported since the survey.
@@ -609,8 +674,8 @@ impl Call<'_> {
             for _ in 0..=counted {
                 ended.unlist(&end);
             }
-            if share.shards[0].journal.is_some() {
-                logged.extend(share.shards);
+            if draft.shards[0].journal.is_some() {
+                logged.extend(draft.shards);
             }
         }
         if has_rest || !self.away.is_empty() {
@@ -666,7 +731,9 @@ impl Call<'_> {
     pub(super) fn abort(&mut self, scope: Scope<'_>) -> Answer {
         let mut has_record = false;
         self.each_record(None, |_, _, book| has_record |= book.is_serving());
-        if self.has_committed() && !self.is_aborted_by_coordinator() {
+        // After a commit that has failed, or that was for other shards, the rest is aborted.
+        let has_succeeded = self.ends.iter().any(|end| end.ending == Ending::Committed);
+        if has_succeeded && !has_record && !self.is_aborted_by_coordinator() {
             return Err(TransactionError::Ended);
         }
         let is_known = has_record || self.ends.iter().any(|end| !end.is_stray);

@@ -251,19 +251,17 @@ impl Call<'_> {
                 return self.give_up(shard, book, key).map(|()| ENDLESS);
             }
             Op::Weaken(mode) => weaken(needed.map_or(mode, |needed| needed.join(mode)))?,
-            Op::Detach => return self.take_steps(shard, book, forwarded),
+            Op::Detach => {
+                self.take_steps(shard, book, forwarded);
+                return Ok(ENDLESS);
+            }
             _ => {}
         }
         transactions.owned_until(own.0, own.1)
     }
 
     /// Gives a lock the steps that its guard's savepoints have given it.
-    fn take_steps(
-        &mut self,
-        shard: &Arc<Shard>,
-        book: &mut Book,
-        forwarded: &engine::Call,
-    ) -> Until {
+    fn take_steps(&mut self, shard: &Arc<Shard>, book: &mut Book, forwarded: &engine::Call) {
         let key = forwarded.lock.0;
         let record = self.record_in(shard, book);
         for &step in &forwarded.steps {
@@ -279,6 +277,5 @@ impl Call<'_> {
         book.note(self.id, key);
         // A rollback may have come before the steps.
         self.settle(shard, book, key);
-        Ok(ENDLESS)
     }
 }

@@ -24,7 +24,8 @@ pub(super) struct Lock {
     pub(super) handle: Handle,
     /// It lasts until that tick, unless its cell has changed.
     pub(super) deadline: u64,
-    /// The identities of the requests that it has answered. A lock of a guard has none.
+    /// The identities of the requests that it has answered, in the order of their steps. A lock of
+    /// a guard has none.
     pub(super) steps: Steps,
     /// The bytes of a key that needs them to be routed. The table drops them with the lease. The
     /// fast path copies them only for a journal.
@@ -67,7 +68,8 @@ impl Lock {
     }
 
     /// One that was granted elsewhere. It is found by its token.
-    pub(super) fn adopted(engine: &Engine, (key, token): LockName, steps: Steps) -> Self {
+    pub(super) fn adopted(engine: &Engine, (key, token): LockName, mut steps: Steps) -> Self {
+        steps.sort_by_key(|step| step.0);
         let granted = Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
             token,
@@ -373,7 +375,8 @@ impl Record {
             return false;
         }
         if let Some(lock) = self.get_mut(key) {
-            lock.steps.push(step);
+            let at = lock.steps.partition_point(|known| known.0 <= step.0);
+            lock.steps.insert(at, step);
         }
         if let Some(index) = self.index() {
             index.by_step.insert((step.0, key));
@@ -396,10 +399,11 @@ impl Record {
         }
     }
 
-    /// Takes little time for a step above all others, and for a recent one.
     pub(super) fn has_step(&self, key: Key, step: (u64, Mode)) -> bool {
         let steps = self.get(key).map_or(&[][..], |lock| &lock.steps);
-        steps.iter().rev().any(|known| *known == step)
+        let later = &steps[steps.partition_point(|known| known.0 < step.0)..];
+        let mut same = later.iter().take_while(|known| known.0 == step.0);
+        same.any(|known| *known == step)
     }
 
     /// The keys that were asked for at these steps, in the order of their tokens.

@@ -156,7 +156,7 @@ impl Address<'_> {
         let attempt =
             (self.holders).call(engine, self.id, self.ttl, |call| call.ask(asked, may_wait));
         match (attempt, waker) {
-            (Ok(Progress::Behind), Some(waker)) => self.await_turn(waker.clone()),
+            (Ok(Progress::Behind), Some(waker)) => Ok(self.await_turn(waker.clone())),
             (attempt, _) => attempt,
         }
     }
@@ -171,7 +171,7 @@ impl Address<'_> {
     }
 
     #[cold]
-    fn await_turn(self, waker: Waker) -> Attempt {
+    fn await_turn(self, waker: Waker) -> Progress {
         // A waker that is not needed is dropped outside of the call.
         let mut waker = Some(waker);
         self.holders.call(self.engine, self.id, self.ttl, |call| {
@@ -179,7 +179,7 @@ impl Address<'_> {
                 next.extend(waker.take());
             }
         });
-        Ok(waker.map_or(Progress::Behind, |_| Progress::Again))
+        waker.map_or(Progress::Behind, |_| Progress::Again)
     }
 
     /// Gives up a request that waits.
@@ -287,11 +287,8 @@ impl Call<'_> {
     fn refusal(&self, asked: &Asked) -> AcquireError {
         let shards = self.engine.shards();
         let refusal = match &asked.target {
-            Target::InSpace(place) => match place.check(self.engine, asked.mode) {
-                Ok(()) => None,
-                Err(error) => return error,
-            },
-            _ => {
+            Target::InSpace(place) => place.check(self.engine, asked.mode).err(),
+            Target::Nameless | Target::Named(_) => {
                 let given = asked.name().map_or(Given::Pinned, Given::Bytes);
                 let _pin = shards.pin_given(asked.key, given);
                 shards.check_grant(asked.key).err()

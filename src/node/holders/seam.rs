@@ -106,7 +106,7 @@ impl Records<Wide> for Holders {
         let directory = self.directory();
         let is_new = |(_, shard): &&(Span, Arc<super::Shard>)| {
             let mut book = shard.lock();
-            book.is_serving() && book.sessions.insert(id)
+            book.is_serving() && book.add_session(id, &shard.span)
         };
         let new = directory.overlapping(span).filter(is_new);
         new.map(|(span, _)| span.clone()).collect()
@@ -115,7 +115,7 @@ impl Records<Wide> for Holders {
     fn serves_session(&self, id: HolderId, span: &Span) -> bool {
         let directory = self.directory();
         let mut shards = directory.overlapping(span);
-        shards.any(|(_, shard)| shard.lock().sessions.contains(&id))
+        shards.any(|(_, shard)| shard.lock().sessions.contains_key(&id))
     }
 
     fn forget_session(&self, id: HolderId, span: &Span) {

@@ -37,9 +37,10 @@
 //! - An end is *shared*. So is the transaction of a grant, and the head of a holder: all up to its
 //!   header, and its heartbeat. A shared part is 0 and its bytes, or the number of an earlier one
 //!   of its kind, from 1. A head with steps that were rolled back gets no number.
+//! - A header has only the steps that were newly rolled back.
 //! - A new lock of a holder is the number of its row in the section from 1, if that has nothing but
-//!   this lease; or else 0 and the lock. An option of a span follows its earlier tokens: that of a
-//!   lock that is lost.
+//!   this lease; or else 0 and the lock. Its steps follow the number of its first steps that stay,
+//!   a `u64`. An option of a span follows its earlier tokens: that of a lock that is lost.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -82,11 +83,6 @@ struct Known {
     heads: Vec<HolderChange>,
     grantees: Vec<Grantee>,
     ends: Vec<Arc<End>>,
-}
-
-/// A head with such steps is not shared: a few bytes could stand for any amount of memory.
-fn has_undone(header: &Header) -> bool {
-    matches!(header, Header::Transaction { undone, .. } if !undone.is_empty())
 }
 
 fn has_same_head(one: &HolderChange, other: &HolderChange) -> bool {
@@ -265,7 +261,8 @@ impl Writer {
                 return self.number(*number);
             }
             self.put([0]);
-            if !has_undone(&change.header) {
+            // Otherwise a few bytes could stand for any amount of memory.
+            if !change.header.has_undone() {
                 written.head_count += 1;
                 (written.heads).insert(change.holder, (written.head_count, change));
             }
@@ -289,6 +286,10 @@ impl Writer {
         self.list(&change.unlisted, |out, lock| out.lock(*lock));
         self.list(&change.listed, |out, (lock, listing)| {
             out.listed(*lock, rows);
+            debug_assert!(out.is_compact || listing.kept_steps == 0);
+            if out.is_compact {
+                out.number(listing.kept_steps as u64);
+            }
             out.steps(&listing.steps);
             out.list(&listing.earlier, |out, token| out.number(*token));
             if out.is_compact {
@@ -498,7 +499,7 @@ impl Reader<'_> {
         let mut head = HolderChange::new(Holder { id, is_session }, ttl, kept_until, header);
         if self.is_compact {
             head.prolonged = self.option(Self::number)?;
-            if !has_undone(&head.header) {
+            if !head.header.has_undone() {
                 known.heads.push(head.clone());
             }
         }
@@ -528,6 +529,11 @@ impl Reader<'_> {
 
     fn listing(&mut self) -> Option<Listing> {
         Some(Listing {
+            kept_steps: if self.is_compact {
+                self.number()?.try_into().ok()?
+            } else {
+                0
+            },
             steps: self.steps()?,
             earlier: self.list(Self::number)?,
             home: if self.is_compact {

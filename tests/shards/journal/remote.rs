@@ -5,24 +5,25 @@ use tenure::{Confirmation, Session, SessionError, TransactionPart};
 
 use super::*;
 
-const NONE: [(&str, FencingToken); 0] = [];
-const ABORTED: Result<FencingToken, AcquireError> = Err(AcquireError::Aborted { by: None });
+pub(super) const NONE: [(&str, FencingToken); 0] = [];
+pub(super) const ABORTED: Result<FencingToken, AcquireError> =
+    Err(AcquireError::Aborted { by: None });
 
-fn part(node: &Node, owner: u64) -> TransactionPart<'_> {
+pub(super) fn part(node: &Node, owner: u64) -> TransactionPart<'_> {
     node.transaction_by_id(HolderId::new(owner, 1), TTL)
 }
 
-fn session(node: &Node) -> Session<'_> {
+pub(super) fn session(node: &Node) -> Session<'_> {
     node.session_by_id(HolderId::new(1, 1), TTL).unwrap()
 }
 
-fn lock(node: &Node, owner: u64, step: u64) -> Result<FencingToken, AcquireError> {
+pub(super) fn lock(node: &Node, owner: u64, step: u64) -> Result<FencingToken, AcquireError> {
     let part = part(node, owner).at_step(step);
     part.try_lock(LONG_NAME, Mode::Exclusive)
 }
 
 /// Both routings in both formats. No node forwards.
-fn groups() -> impl Iterator<Item = Group> {
+pub(super) fn groups() -> impl Iterator<Item = Group> {
     let shards = [(HASHED, ALL.into()), (Routing::Ranges, Span::keys("", ""))];
     shards.into_iter().flat_map(|(routing, span)| {
         [1, 2].map(|format| {

@@ -10,15 +10,12 @@ fn it_behaves_as_a_set_of_pairs() {
             id: HolderId::new(random.u64(..3), 0),
             is_session: random.bool(),
         };
-        match random.bool() {
-            true => {
-                listed.insert(key, holder);
-                model.insert((key, holder));
-            }
-            false => {
-                listed.remove(key, holder);
-                model.remove(&(key, holder));
-            }
+        if random.bool() {
+            listed.insert(key, holder);
+            model.insert((key, holder));
+        } else {
+            listed.remove(key, holder);
+            model.remove(&(key, holder));
         }
         let mut found: Vec<_> = listed.holders_of(key).map(|own| (key, own)).collect();
         found.sort_unstable();
