@@ -179,29 +179,29 @@ fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
             part.lock(KEY, Mode::Exclusive).wait().expect("its turn");
         });
         let releaser = thread::spawn(move || drop(rival));
-        let journals = world.shards().journals();
-        for _ in 0..4 {
-            let Some(delta) = journals.cut(&log) else {
-                continue;
-            };
-            assert_eq!(journals.apply(&log, delta, 0), Ok(()));
-            let image = world.image(&log).sections.remove(0);
-            let leases = image
-                .rows
-                .iter()
-                .flat_map(|(key, row)| row.to_full(*key).leases);
-            let listed = image.holders.iter().flat_map(|holder| &holder.listed);
-            assert_eq!(
-                leases.filter(|lease| lease.owner == 7).count(),
-                listed.count()
-            );
-        }
+        world.cut_and_check_listings(&log, 7);
         join(releaser);
         join(asker);
     });
 }
 
 impl World {
+    /// Applies a few deltas. After each, the image lists all leases of that owner, and no others.
+    pub(super) fn cut_and_check_listings(&self, log: &Arc<Log>, owner: u64) {
+        let journals = self.shards().journals();
+        for delta in (0..4).filter_map(|_| journals.cut(log)) {
+            assert_eq!(journals.apply(log, delta, 0), Ok(()));
+            let image = self.image(log).sections.remove(0);
+            let rows = image.rows.iter();
+            let leases = rows.flat_map(|(key, row)| row.to_full(*key).leases);
+            let listed = image.holders.iter().flat_map(|holder| &holder.listed);
+            assert_eq!(
+                leases.filter(|lease| lease.owner == owner).count(),
+                listed.count()
+            );
+        }
+    }
+
     /// Gives the key to a transaction by id.
     fn lock_by_id(&self) -> FencingToken {
         self.by_id(7).try_lock(KEY, Mode::Shared).expect("free")

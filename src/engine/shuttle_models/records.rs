@@ -86,7 +86,7 @@ fn shuttle_an_end_finds_its_locks_through_a_split_and_a_merge() {
 ///
 /// Has found: a release takes back the note of its grant during a cut.
 #[test]
-fn shuttle_no_image_keeps_a_lock_by_id_that_has_ended() {
+fn shuttle_no_image_keeps_a_lock_by_id_without_its_record() {
     check(|| {
         let (world, log) = journaled();
         let rival = world.lease(KEY, LONG);
@@ -101,7 +101,7 @@ fn shuttle_no_image_keeps_a_lock_by_id_that_has_ended() {
             };
             assert_eq!(end.now(), Some(Ok(())));
         });
-        world.commit(&log);
+        world.cut_and_check_listings(&log, 7);
         join(coordinator);
         world.commit(&log);
         assert_eq!(world.shipped(&log), []);
