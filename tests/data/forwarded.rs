@@ -84,10 +84,13 @@ fn the_calls_of_an_old_node_are_carried_out() {
         let older = shard.transaction_by_id(id(12), TTL).with_age(1);
         older.lock("fought for", Mode::Exclusive).wait().unwrap();
 
-        for exchange in exchanges(&setup) {
-            assert_answers(&stranger, &exchange, &exchange.misrouted);
-            assert_answers(&node, &exchange, &exchange.answer);
-            assert_locks(&node, &exchange);
+        // An action has a call for each lock. The first one of a commit ends all in its shard.
+        for calls in exchanges(&setup).chunk_by(|one, next| one.action == next.action) {
+            for exchange in calls {
+                assert_answers(&stranger, exchange, &exchange.misrouted);
+                assert_answers(&node, exchange, &exchange.answer);
+            }
+            assert_locks(&node, calls.last().unwrap());
         }
         // Their guards were dropped in a panic.
         for name in ["panic", "session/panic"] {

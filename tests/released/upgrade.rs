@@ -193,8 +193,10 @@ struct Left {
 }
 
 impl Left {
-    fn on(node: &dyn Locks, owner: u64) -> Outcome<Self> {
+    fn on(node: &dyn Replica, replicas: &[&dyn Replica], owner: u64) -> Outcome<Self> {
         let committed = node.lock(owner, 1, &key(owner))?;
+        // Release 0.2.0 ships no end of a transaction that no delta has had.
+        commit(node, replicas)?;
         node.commit(owner, &key(owner), committed)?;
         let running = node.lock(owner + 1, 1, &key(owner + 1))?;
         node.lock(owner + 1, 2, "rolled back")?;
@@ -234,8 +236,7 @@ fn replicas_of_both_versions_lead_in_turn_until_the_format_is_raised() -> Outcom
     let replicas: [&dyn Replica; 4] = [&first, &second, &third, &fourth];
     for (at, epoch) in (0..8).zip(2..) {
         let (leader, next) = (replicas[at % 4], replicas[(at + 1) % 4]);
-        let left = Left::on(leader, 10 * epoch)?;
-        // A released node forgets an end that no delta has had a lock for.
+        let left = Left::on(leader, &replicas, 10 * epoch)?;
         leader.lock(9 + 10 * epoch, 1, "late")?;
         commit(leader, &replicas)?;
         next.lead(epoch)?;
@@ -257,7 +258,7 @@ fn replicas_of_both_versions_lead_in_turn_until_the_format_is_raised() -> Outcom
     }
 
     second.lead(20)?;
-    let left = Left::on(&second, 200)?;
+    let left = Left::on(&second, &replicas, 200)?;
     commit(&second, &replicas)?;
     second.1.0.set_format(2)?;
     second.keep_alive(201).ok_or("it is here")??;

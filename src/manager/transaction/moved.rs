@@ -235,8 +235,8 @@ impl Transaction<'_> {
     /// continues: see [`Node::transaction_by_id`](crate::Node::transaction_by_id).
     ///
     /// It keeps its age, its renewal and its prepared state. Its locks count as taken at the
-    /// [steps](TransactionPart::at_step) that its savepoints give: 0 before the first one, and
-    /// [`Savepoint::step`] after each. Their tokens from before earlier upgrades are no longer
+    /// [steps](crate::TransactionPart::at_step) that its savepoints give: 0 before the first one,
+    /// and [`Savepoint::step`] after each. Their tokens from before earlier upgrades are no longer
     /// known. Without further calls, they end at their deadlines.
     ///
     /// If some have [moved](crate::Node::forward_with), it blocks until their next nodes know the

@@ -294,7 +294,6 @@ impl<'n> TransactionPart<'n> {
     /// # Errors
     ///
     /// [`Ended`](TransactionError::Ended) if a commit has succeeded and left no lock on this node,
-
     /// [`NotServed`](TransactionError::NotServed) and [`Moved`](TransactionError::Moved).
     pub fn abort(&self) -> Confirmation {
         Confirmation::new(self.address.engine, self.address.abort(), true)
