@@ -20,7 +20,7 @@
 //!   the same way, one of the two takes the waiter out.
 //! - *A commit* against *an abort*. The commit ends the transaction here before it releases a lock.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Weak;
 use std::time::Duration;
@@ -120,9 +120,9 @@ pub(crate) struct Published {
     pub(crate) timer: Option<u32>,
 }
 
-/// Ranges of steps: ends by starts. No two meet.
+/// Ranges of steps, in their order. No two meet.
 #[derive(Debug, Default)]
-pub(crate) struct Undone(BTreeMap<u64, u64>);
+pub(crate) struct Undone(Vec<Range<u64>>);
 
 impl Undone {
     #[inline]
@@ -132,31 +132,30 @@ impl Undone {
 
     #[inline]
     pub(crate) fn contains(&self, step: u64) -> bool {
-        let before = || self.0.range(..=step).next_back();
-        !self.is_empty() && before().is_some_and(|(_, &end)| step < end)
+        let at = self.0.partition_point(|own| own.end <= step);
+        self.0.get(at).is_some_and(|own| own.start <= step)
     }
 
     #[inline]
     pub(crate) fn to_vec(&self) -> Vec<Range<u64>> {
-        if self.is_empty() {
-            return vec![];
-        }
-        self.0.iter().map(|(&start, &end)| start..end).collect()
+        self.0.clone()
     }
 
     /// False if it had all of these steps.
     pub(crate) fn insert(&mut self, mut steps: Range<u64>) -> bool {
-        let before = self.0.range(..=steps.start).next_back();
-        if steps.is_empty() || before.is_some_and(|(_, &end)| steps.end <= end) {
+        if steps.is_empty() {
             return false;
         }
-        while let Some((&start, &end)) = self.0.range(..=steps.end).next_back()
-            && end >= steps.start
-        {
-            self.0.remove(&start);
-            steps = start.min(steps.start)..end.max(steps.end);
+        let from = self.0.partition_point(|own| own.end < steps.start);
+        let to = self.0.partition_point(|own| own.start <= steps.end);
+        let met = &self.0[from..to];
+        if let Some((first, last)) = met.first().zip(met.last()) {
+            steps = first.start.min(steps.start)..last.end.max(steps.end);
+            if *first == steps {
+                return false;
+            }
         }
-        self.0.insert(steps.start, steps.end);
+        self.0.splice(from..to, [steps]);
         true
     }
 }

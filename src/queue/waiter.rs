@@ -64,7 +64,7 @@ impl Waiter {
     }
 
     /// Takes the answer. If there is none yet, the context's task is woken when it comes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<Acquired, AcquireError>> {
         std::task::ready!(self.poll_answered(context));
         self.take().map_or(Poll::Pending, Poll::Ready)

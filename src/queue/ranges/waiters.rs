@@ -311,7 +311,10 @@ impl RangeTable {
     /// A waiter that may be granted now. The caller takes it out, or calls
     /// [`retry_all`](Self::retry_all) later.
     pub(crate) fn next_turn(&mut self) -> Option<(Arc<Waiter>, RangeAsk)> {
-        while let Some((_, id)) = self.waiters.candidates.pop_first() {
+        // Most calls find none, and the test is quicker than the search.
+        while !self.waiters.candidates.is_empty()
+            && let Some((_, id)) = self.waiters.candidates.pop_first()
+        {
             let group = self.waiters.groups.get(&id);
             if let Some((&number, first)) = group.and_then(|group| group.members.first_key_value())
                 && self.admits(&first.1, number)
