@@ -6,7 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | `span.rs` | [`Span`], the name of a shard |
-//! | `span_map.rs` | a map from spans |
+//! | `span_map.rs`, `span_tree.rs` | a map from spans, and a tree that speeds up searches |
 //! | `gate.rs` | the word that says whether a shard is open, and turns counters into its tokens |
 //! | `map.rs` | the shards that a node knows, by span, and the rules for their epochs |
 //! | `index.rs` | a copy of the map for grants, under [`Routing::Ranges`] |
@@ -29,6 +29,7 @@ mod quota;
 mod router;
 mod span;
 mod span_map;
+mod span_tree;
 
 use std::sync::PoisonError;
 
@@ -45,7 +46,7 @@ use self::index::SharedIndex;
 pub(crate) use self::map::{Record, ShardJournal, ShardMap};
 pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;
-pub(crate) use self::span_map::{SpanMap, abbreviation};
+pub(crate) use self::span_map::SpanMap;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
 use crate::types::{Key, MAX_SLOTS};

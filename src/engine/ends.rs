@@ -54,6 +54,13 @@ impl End {
         }
     }
 
+    /// Whether an image may free that lock because of this end. A large transaction has noted its
+    /// releases instead.
+    #[inline]
+    pub(crate) fn stands_for_release(&self, lock: LockName) -> bool {
+        self.released.len() <= Self::FEW_LOCKS && self.released.contains(&fingerprint(lock))
+    }
+
     /// Its phase, in the formats that have no ends.
     pub(crate) fn phase(&self) -> Phase {
         match self.ending {
@@ -98,19 +105,25 @@ impl Ends {
         self.0.is_empty()
     }
 
+    #[inline(always)]
     pub(crate) fn push(&mut self, until: u64, end: Arc<End>) {
-        let found = match self.0.last() {
-            Some((last, _)) if *last == until => Ok(self.0.len() - 1),
-            _ => self.0.binary_search_by_key(&until, |(time, _)| *time),
-        };
+        match self.0.last_mut() {
+            Some((last, ends)) if *last == until && ends.len() < ends.capacity() => ends.push(end),
+            _ => self.push_slow(until, end),
+        }
+    }
+
+    #[inline(never)]
+    fn push_slow(&mut self, until: u64, end: Arc<End>) {
+        let found = self.0.binary_search_by_key(&until, |(time, _)| *time);
         let at = found.unwrap_or_else(|at| {
             self.0.insert(at, (until, vec![]));
             at
         });
         let ends = &mut self.0[at].1;
-        // These lists are half of the memory of an ended transaction, so they do not double.
+        // These lists are half of the memory of an ended transaction, so long ones do not double.
         if ends.len() == ends.capacity() {
-            ends.reserve_exact(ends.len() / 4 + 4);
+            ends.reserve_exact(ends.len().clamp(4, 32).max(ends.len() / 4));
         }
         ends.push(end);
     }

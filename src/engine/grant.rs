@@ -333,6 +333,30 @@ impl<L: Layout> Engine<L> {
         answer.map_err(|state| self.give_up(state)).ok()
     }
 
+    /// The same for a lock by id, at that reading of the clock, and without the refusal. The caller
+    /// notes the key in its records.
+    #[inline(always)]
+    pub(crate) fn grant_recorded(
+        &self,
+        now: u64,
+        plain: &PlainRequest,
+        given: Given<'_>,
+    ) -> Option<Acquired> {
+        let mut state = self.take_stamped(now, plain.ttl)?;
+        state.recorded = Some(plain.key);
+        let answer = self.ask_chain(&mut state, self.table.hash(plain.key), (plain, given));
+        state.recorded = None;
+        match self.conclude(state, answer, false) {
+            Ok(answer) => Some(answer.ok()?.0),
+            Err(state) => {
+                self.give_up(state);
+                // The most common reason. The caller's next attempt then needs no pin of the name.
+                self.with(now, |thread| self.table.restock(thread));
+                None
+            }
+        }
+    }
+
     /// Puts back the state after a short grant has failed.
     #[inline(always)]
     fn give_up(&self, state: Box<ThreadState>) {

@@ -147,10 +147,13 @@ pub struct Transaction<'m> {
 /// The key of a lock of any kind that a transaction may have, whose names are in that slot.
 #[inline]
 pub(crate) fn key_in(engine: &Engine, slot: Option<u32>, named: &impl ToKey) -> Key {
-    match named.to_key(&engine.seed) {
-        key if named.is_key_identity() && key.space_of_lock().is_some() => key,
-        _ => Key::of_name(named, slot, &engine.seed),
+    if named.is_key_identity()
+        && let key = named.to_key(&engine.seed)
+        && key.space_of_lock().is_some()
+    {
+        return key;
     }
+    Key::of_name(named, slot, &engine.seed)
 }
 
 impl Transaction<'_> {

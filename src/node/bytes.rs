@@ -76,6 +76,17 @@ fn checksum(bytes: &[u8], is_compact: bool) -> [u8; 8] {
     }
 }
 
+/// The bit of each byte that says that a number goes on.
+const CONTINUED: u64 = 0x8080_8080_8080_8080;
+
+/// The low 56 bits, seven in each byte.
+#[inline]
+fn spread(bits: u64) -> u64 {
+    let halves = bits & 0x0fff_ffff | bits << 4 & 0x0fff_ffff_0000_0000;
+    let quarters = halves & 0x3fff_0000_3fff | halves << 2 & 0x3fff_0000_3fff_0000;
+    quarters & 0x007f_007f_007f_007f | quarters << 1 & 0x7f00_7f00_7f00_7f00
+}
+
 /// The number of equal first bytes, up to the most that a `u8` can say.
 #[inline]
 fn shared_start(one: &[u8], other: &[u8]) -> usize {
@@ -154,11 +165,15 @@ impl Writer {
         if !self.is_compact {
             return self.put(number.to_le_bytes());
         }
-        while number >= 0x80 {
-            self.bytes.push(number as u8 | 0x80);
-            number >>= 7;
+        if number >> 56 != 0 {
+            self.put((spread(number) | CONTINUED).to_le_bytes());
+            number >>= 56;
         }
-        self.bytes.push(number as u8);
+        // A whole word takes fewer instructions than some of its bytes.
+        let word = spread(number);
+        let unused = (word | 1).leading_zeros() as usize / 8;
+        self.put((word | CONTINUED >> 8 >> (8 * unused)).to_le_bytes());
+        self.bytes.truncate(self.bytes.len() - unused);
     }
 
     pub(super) fn key(&mut self, key: Key) {
@@ -168,14 +183,18 @@ impl Writer {
     pub(super) fn string(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
         if self.is_compact {
+            // A shard mostly starts where the one before has ended.
+            if let Ok(length) = bytes.len().try_into()
+                && bytes == self.last
+            {
+                return self.put([length, 0, 0]);
+            }
             let first = shared_start(bytes, &self.last);
             let last = shared_end(&bytes[first..], &self.last[first..]);
             rest = &bytes[first..bytes.len() - last];
             self.put([first as u8, last as u8]);
-            if !rest.is_empty() || bytes.len() != self.last.len() {
-                self.last.clear();
-                self.last.extend_from_slice(bytes);
-            }
+            self.last.clear();
+            self.last.extend_from_slice(bytes);
         }
         self.whole_string(rest);
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | this file | the indexes of the node; the sweep |
 //! | `record.rs` | one record: its locks, their steps, and its request that waits |
-//! | `book.rs` | the records of one shard, and how they split and merge |
+//! | `book.rs`, `record_map.rs` | the records of one shard, and how they split and merge |
 //! | `ended.rs` | the index of the transactions that have ended |
 //! | `call.rs` | a call for one transaction, and the operations on one of its locks |
 //! | `request.rs` | a request for a lock |
@@ -45,6 +45,7 @@ mod moves;
 mod orders;
 mod receive;
 mod record;
+mod record_map;
 mod request;
 mod seam;
 

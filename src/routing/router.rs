@@ -6,7 +6,9 @@ use std::fmt::Debug;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{Gate, Record, Routes, Routing, ShardMap, ShardState, ShardedLockReadGuard};
+use super::{
+    Gate, Record, Routes, Routing, ShardMap, ShardState, ShardedLockReadGuard, Span, SpanMap,
+};
 use crate::types::{Key, Point};
 
 /// The names of the keys that are in use (`table/names`).
@@ -104,6 +106,20 @@ impl<'t> Router<'t> {
                     .read(key, &mut |name| result = f.take().map(|f| f(name)));
                 result
             }
+        }
+    }
+
+    /// The entry of a map that has the key's position. `bytes` are as for [`at`](Self::at).
+    #[inline(always)]
+    pub(crate) fn find_in<'m, T>(
+        self,
+        map: &'m SpanMap<T>,
+        key: Key,
+        bytes: Option<&[u8]>,
+    ) -> Option<&'m (Span, T)> {
+        match bytes {
+            Some(name) if self.needs_name(key) => map.find(name),
+            _ => self.at(key, bytes, |position| map.find(position))?,
         }
     }
 

@@ -1,166 +1,178 @@
 //! A map from spans that do not overlap.
 
 use std::collections::VecDeque;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::Span;
+use super::span_tree::SpanTree;
 use crate::sync::shrink::shrinks;
 
+/// Making an [`Index`] costs about as much as so many searches, and one for each span.
+const INDEX_COST: usize = 16;
+
 /// In the order of the spans. A search takes logarithmic time. An insertion or a removal moves the
-/// entries up to the nearer end, 48 bytes each.
+/// entries up to the nearer end, 8 bytes each.
 #[derive(Debug)]
 pub(crate) struct SpanMap<T> {
-    entries: VecDeque<Entry<T>>,
-    /// The index of the span that was last asked for by its bounds. A cut asks for each several
-    /// times, and then for the next one.
-    last: AtomicUsize,
+    entries: VecDeque<Box<(Span, T)>>,
+    /// Made once the searches since the last change have cost as much. So a series of changes does
+    /// not make one for each.
+    index: OnceLock<Box<Index>>,
+    searches: AtomicUsize,
 }
 
+/// Finds the *rank* of a span: the number of spans before it.
 #[derive(Debug)]
-struct Entry<T> {
-    /// The [`abbreviation`] of the span's start.
-    start: u128,
-    /// The same of its end, or the highest number.
-    end: u128,
-    /// That of the span.
-    identity: u64,
-    pair: Box<(Span, T)>,
+struct Index {
+    by_position: SpanTree<Option<u32>>,
+    /// By [`Span::identity`].
+    by_identity: foldhash::HashMap<u64, u32>,
+    has_slots: bool,
 }
 
-/// The length in the abbreviation of a position that has more bytes than fit.
-const LONG: u8 = 16;
+impl Index {
+    fn new(spans: &[&Span]) -> Box<Self> {
+        let ranks = || spans.iter().copied().zip(0..);
+        Box::new(Self {
+            by_position: SpanTree::new(ranks().map(|(span, rank)| (span, Some(rank))), None),
+            by_identity: ranks()
+                .map(|(span, rank)| (span.identity(), rank))
+                .collect(),
+            has_slots: spans.iter().all(|span| span.as_slots().is_some()),
+        })
+    }
 
-/// The first 15 bytes of a position, and then its length up to [`LONG`]. They are in the order of
-/// their positions, and decide most comparisons without a call.
-#[inline]
-pub(crate) fn abbreviation(position: &[u8]) -> u128 {
-    if let Some(first) = position.first_chunk() {
-        return u128::from_be_bytes(*first) & !0xff | u128::from(LONG);
+    #[inline]
+    fn rank_at(&self, position: &[u8]) -> Option<u32> {
+        match position.try_into() {
+            // A word just behind the slot's, which no bound has.
+            Ok(slot) if self.has_slots => {
+                let word = u64::from(u32::from_be_bytes(slot)) << 32 | 1;
+                self.by_position.get_fast(word)?
+            }
+            _ => self.by_position.get(position),
+        }
     }
-    let length = position.len() as u128;
-    if let Ok(slot) = position.try_into() {
-        return u128::from(u32::from_be_bytes(slot)) << 96 | length;
-    }
-    let mut bytes = [0; 16];
-    bytes[..position.len()].copy_from_slice(position);
-    u128::from_be_bytes(bytes) | length
 }
 
 impl<T> Default for SpanMap<T> {
     fn default() -> Self {
         Self {
             entries: VecDeque::new(),
-            last: AtomicUsize::new(0),
+            index: OnceLock::new(),
+            searches: AtomicUsize::new(0),
         }
     }
 }
 
 impl<T> SpanMap<T> {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(Span, T)> {
-        self.entries.iter().map(|entry| &*entry.pair)
+        self.entries.iter().map(|entry| &**entry)
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.entries.iter_mut().map(|entry| &mut entry.pair.1)
+        self.entries.iter_mut().map(|entry| &mut entry.1)
     }
 
-    /// The number of spans that start at that position or before it.
-    #[inline]
-    fn rank(&self, position: &[u8]) -> usize {
-        let (own, (front, back)) = (abbreviation(position), self.entries.as_slices());
-        let is_in_back = back.first().is_some_and(|entry| entry.start <= own);
-        let (passed, entries) = if is_in_back {
-            (front.len(), back)
-        } else {
-            (0, front)
-        };
-        let rank = entries.partition_point(|entry| entry.start <= own);
-        match rank.checked_sub(1).map(|last| &entries[last]) {
-            Some(last) if last.start == own && own as u8 == LONG => {
-                self.rank_slow(position, passed + rank)
-            }
-            _ => passed + rank,
+    /// The number of spans that end at that position or before it.
+    fn count_before(&self, position: &[u8]) -> usize {
+        let is_before = |end: &[u8]| !end.is_empty() && end <= position;
+        self.entries
+            .partition_point(|entry| is_before(entry.0.end()))
+    }
+
+    #[inline(always)]
+    fn rank_at(&self, position: &[u8]) -> Option<usize> {
+        match self.index.get() {
+            Some(index) => Some(index.rank_at(position)? as usize),
+            None => self.rank_at_slow(position),
         }
     }
 
-    /// The same if the first bytes of the span before the index `most` are those of the position.
+    #[cold]
+    fn rank_at_slow(&self, position: &[u8]) -> Option<usize> {
+        if self.searches.fetch_add(1, Relaxed) == INDEX_COST + self.entries.len() {
+            let spans: Vec<_> = self.iter().map(|(span, _)| span).collect();
+            self.index.get_or_init(|| Index::new(&spans));
+        }
+        let rank = self.count_before(position);
+        (self.entries.get(rank)?.0.start() <= position).then_some(rank)
+    }
+
+    /// The number of spans before exactly that one. It is quickest for a clone of the map's own.
+    #[inline]
+    pub(crate) fn rank_of(&self, span: &Span) -> Option<usize> {
+        let index = self.index.get();
+        match index.and_then(|index| index.by_identity.get(&span.identity())) {
+            Some(&rank) => Some(rank as usize),
+            None => self.rank_of_slow(span),
+        }
+    }
+
     #[inline(never)]
-    fn rank_slow(&self, position: &[u8], most: usize) -> usize {
-        let own = abbreviation(position);
-        let is_passed = |entry: &Entry<T>| {
-            entry.start < own || entry.start == own && entry.pair.0.start() <= position
-        };
-        if is_passed(&self.entries[most - 1]) {
-            return most;
-        }
-        self.entries.partition_point(is_passed)
+    fn rank_of_slow(&self, span: &Span) -> Option<usize> {
+        let rank = self.rank_at(span.start())?;
+        (self.entries[rank].0 == *span).then_some(rank)
     }
 
-    #[inline]
-    fn index_at(&self, position: &[u8]) -> Option<usize> {
-        let at = self.rank(position).checked_sub(1)?;
-        let entry = &self.entries[at];
-        let is_inside = abbreviation(position) < entry.end || entry.pair.0.has(position);
-        is_inside.then_some(at)
-    }
-
-    #[inline]
-    fn index_of(&self, span: &Span) -> Option<usize> {
-        let (last, identity) = (self.last.load(Relaxed), span.identity());
-        let is_clone = |at: usize| {
-            self.entries
-                .get(at)
-                .is_some_and(|entry| entry.identity == identity)
-        };
-        let at = match (last..last + 3).find(|&at| is_clone(at)) {
-            Some(at) => at,
-            None => self.search(span)?,
-        };
-        self.last.store(at, Relaxed);
-        Some(at)
-    }
-
-    fn search(&self, span: &Span) -> Option<usize> {
-        let own = abbreviation(span.start());
-        let most = self.entries.partition_point(|entry| entry.start <= own);
-        let last = self.entries.get(most.checked_sub(1)?)?;
-        if last.identity == span.identity() {
-            return Some(most - 1);
-        }
-        let at = self.rank_slow(span.start(), most).checked_sub(1)?;
-        (self.entries[at].pair.0 == *span).then_some(at)
+    /// The span with that [rank](Self::rank_of).
+    pub(crate) fn span(&self, rank: usize) -> &Span {
+        &self.entries[rank].0
     }
 
     /// The entry with that position in its span.
     #[inline]
     pub(crate) fn find(&self, position: &[u8]) -> Option<&(Span, T)> {
-        Some(&self.entries[self.index_at(position)?].pair)
+        Some(&self.entries[self.rank_at(position)?])
     }
 
     pub(crate) fn find_mut(&mut self, position: &[u8]) -> Option<(&Span, &mut T)> {
-        let at = self.index_at(position)?;
-        let (span, value) = &mut *self.entries[at].pair;
+        let rank = self.rank_at(position)?;
+        let (span, value) = &mut *self.entries[rank];
         Some((span, value))
     }
 
     /// The value of exactly that span.
+    #[inline]
     pub(crate) fn get(&self, span: &Span) -> Option<&T> {
-        Some(&self.entries[self.index_of(span)?].pair.1)
+        Some(&self.entries[self.rank_of(span)?].1)
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, span: &Span) -> Option<&mut T> {
-        let at = self.index_of(span)?;
-        Some(&mut self.entries[at].pair.1)
+        let rank = self.rank_of(span)?;
+        Some(&mut self.entries[rank].1)
+    }
+
+    /// The ranks of the spans that overlap this one.
+    fn ranks_in(&self, span: &Span) -> std::ops::Range<usize> {
+        let first = self.count_before(span.start());
+        let is_reached = |start: &[u8]| start <= span.start() || span.has(start);
+        let later = self.entries.range(first..);
+        // Most spans overlap one at most.
+        match later
+            .take(2)
+            .filter(|entry| is_reached(entry.0.start()))
+            .count()
+        {
+            few @ (0 | 1) => first..first + few,
+            _ => {
+                first
+                    ..self
+                        .entries
+                        .partition_point(|entry| is_reached(entry.0.start()))
+            }
+        }
     }
 
     /// In the order of their spans.
     pub(crate) fn overlapping<'m>(&'m self, span: &'m Span) -> impl Iterator<Item = &'m (Span, T)> {
-        let rank = self.rank(span.start());
-        let first = rank.checked_sub(1).map(|at| &*self.entries[at].pair);
-        let first = first.filter(|(own, _)| own.has(span.start()));
-        let later = self.entries.range(rank..).map(|entry| &*entry.pair);
-        let later = later.take_while(|(own, _)| span.has(own.start()));
-        first.into_iter().chain(later)
+        let ranks = match self.rank_of(span) {
+            Some(rank) => rank..rank + 1,
+            None => self.ranks_in(span),
+        };
+        self.entries.range(ranks).map(|entry| &**entry)
     }
 
     /// Whether its spans together have all of this one.
@@ -176,35 +188,29 @@ impl<T> SpanMap<T> {
 
     /// Changes the value of each entry that overlaps the span.
     pub(crate) fn change_in(&mut self, span: &Span, change: impl Fn(&mut T)) {
-        for own in self.spans_in(span) {
-            self.get_mut(&own).into_iter().for_each(&change);
+        for entry in self.entries.range_mut(self.ranks_in(span)) {
+            change(&mut entry.1);
         }
+    }
+
+    fn drop_index(&mut self) {
+        self.index.take();
+        *self.searches.get_mut() = 0;
     }
 
     /// Adds an entry that overlaps no other.
     pub(crate) fn insert(&mut self, span: Span, value: T) {
-        debug_assert!(self.overlapping(&span).next().is_none());
-        let at = self.rank(span.start());
-        let entry = Entry {
-            start: abbreviation(span.start()),
-            end: if span.end().is_empty() {
-                u128::MAX
-            } else {
-                abbreviation(span.end())
-            },
-            identity: span.identity(),
-            pair: Box::new((span, value)),
-        };
-        self.entries.insert(at, entry);
+        debug_assert!(self.ranks_in(&span).is_empty());
+        self.drop_index();
+        let rank = self.count_before(span.start());
+        self.entries.insert(rank, Box::new((span, value)));
     }
 
     /// Removes the entries that overlap the span, each as a whole.
     pub(crate) fn remove(&mut self, span: &Span) -> Vec<(Span, T)> {
-        let count = self.overlapping(span).count();
-        let first = self.index_at(span.start());
-        let first = first.unwrap_or_else(|| self.rank(span.start()));
-        let removed = self.entries.drain(first..first + count);
-        let removed = removed.map(|entry| *entry.pair).collect();
+        self.drop_index();
+        let removed = self.entries.drain(self.ranks_in(span));
+        let removed = removed.map(|entry| *entry).collect();
         if let Some(capacity) = shrinks(self.entries.len(), self.entries.capacity()) {
             self.entries.shrink_to(capacity);
         }

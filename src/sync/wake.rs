@@ -4,7 +4,7 @@
 //! A thread that has to run whole operations under a lock calls [`postpone`] first. Then the code
 //! that these operations would run waits until the lock is free.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::mem::{self, ManuallyDrop};
 use std::panic::{self, AssertUnwindSafe};
 use std::task::Waker;
@@ -18,9 +18,21 @@ facade::thread_local! {
     /// outermost `wake_all` leaves nothing in it.
     static WAKING: RefCell<Option<ManuallyDrop<Vec<Waker>>>> = const { RefCell::new(None) };
 
-    /// The work that this thread has postponed; `None` if it does not postpone anything. Without a
-    /// destructor, too: a [`Postponed`] empties it.
+    static DELAY: Cell<Delay> = const { Cell::new(Delay::Off) };
+
+    /// The work that this thread has postponed. Without a destructor, too: a [`Postponed`] empties
+    /// it.
     static POSTPONED: RefCell<Option<ManuallyDrop<Later>>> = const { RefCell::new(None) };
+}
+
+/// Whether a thread postpones the user's code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delay {
+    Off,
+    /// It does, and there has been none so far.
+    Idle,
+    /// Some is in `POSTPONED`.
+    Pending,
 }
 
 /// Code of the user's that has been postponed.
@@ -43,10 +55,11 @@ pub(crate) struct Postponed {
 /// must be dropped after that lock has been released.
 #[inline]
 pub(crate) fn postpone() -> Postponed {
-    let begun = POSTPONED.try_with(|postponed| {
-        let mut postponed = postponed.borrow_mut();
-        let is_first = postponed.is_none();
-        postponed.get_or_insert_default();
+    let begun = DELAY.try_with(|delay| {
+        let is_first = delay.get() == Delay::Off;
+        if is_first {
+            delay.set(Delay::Idle);
+        }
         is_first
     });
     Postponed {
@@ -57,18 +70,8 @@ pub(crate) fn postpone() -> Postponed {
 impl Drop for Postponed {
     #[inline]
     fn drop(&mut self) {
-        // An empty `Later` has no memory, so it needs no drop.
-        let end_if_idle = |postponed: &RefCell<Option<ManuallyDrop<Later>>>| {
-            let mut postponed = postponed.borrow_mut();
-            let is_idle = postponed
-                .as_ref()
-                .is_some_and(|later| later.wakes.capacity() == 0 && later.others.capacity() == 0);
-            if is_idle {
-                *postponed = None;
-            }
-            is_idle
-        };
-        if self.is_first && POSTPONED.try_with(end_if_idle) != Ok(true) {
+        if self.is_first && DELAY.try_with(|delay| delay.replace(Delay::Off)) == Ok(Delay::Pending)
+        {
             run_postponed();
         }
     }
@@ -108,16 +111,24 @@ pub(crate) fn has_postponed() -> bool {
     any == Ok(true)
 }
 
+#[inline]
+fn postpones() -> bool {
+    DELAY
+        .try_with(Cell::get)
+        .is_ok_and(|delay| delay != Delay::Off)
+}
+
 /// Hands `item` to `keep` if this thread postpones the user's code. Returns it otherwise.
 fn unless_postponed<T>(item: T, keep: impl FnOnce(&mut Later, T)) -> Option<T> {
     let mut item = Some(item);
-    let _ = POSTPONED.try_with(|postponed| {
-        if let Some(later) = &mut *postponed.borrow_mut()
-            && let Some(item) = item.take()
-        {
-            keep(later, item);
-        }
-    });
+    if postpones() {
+        let _ = POSTPONED.try_with(|postponed| {
+            if let Some(item) = item.take() {
+                DELAY.with(|delay| delay.set(Delay::Pending));
+                keep(postponed.borrow_mut().get_or_insert_default(), item);
+            }
+        });
+    }
     item
 }
 
@@ -151,14 +162,13 @@ pub(crate) fn wake_all(wakes: Vec<Waker>) {
 
 /// The same for one waker, without a list.
 pub(crate) fn wake_one(waker: Waker) {
-    let postpones = POSTPONED.try_with(|postponed| postponed.borrow().is_some());
     let is_outermost = |waking: &RefCell<Option<_>>| {
         let mut waking = waking.borrow_mut();
         let is_first = waking.is_none();
         waking.get_or_insert_default();
         is_first
     };
-    if postpones == Ok(true) || WAKING.try_with(is_outermost) != Ok(true) {
+    if postpones() || WAKING.try_with(is_outermost) != Ok(true) {
         return wake_all(vec![waker]);
     }
     finish_waking(Some(waker), vec![]);

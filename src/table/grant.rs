@@ -547,6 +547,15 @@ impl<L: Layout> Table<L> {
         })
     }
 
+    /// Gives the thread free cells for its fast grants. May leave deferred work.
+    pub(crate) fn restock(&self, local: &mut Local) {
+        if local.free.peek().is_none()
+            && let Some(cell) = self.cell_for_grant(local)
+        {
+            self.give_cell(local, cell);
+        }
+    }
+
     /// Gives back a cell that was taken for a grant, and may be filled in. 0 is no cell.
     pub(super) fn return_unused(&self, local: &mut Local, new: u32) {
         if new != 0 {

@@ -154,7 +154,8 @@ impl Pins {
             stripe.long.push_back(key);
         }
         let name = stripe.name(key, || bytes.clone().into(), is_long);
-        let is_collision = *name.bytes != *bytes.as_ref();
+        let is_collision =
+            !std::ptr::eq(&raw const *name.bytes, bytes.as_ref()) && *name.bytes != *bytes.as_ref();
         name.pins += 1;
         name.collisions += u32::from(is_collision);
         drop(stripe);

@@ -26,7 +26,7 @@ use super::{InFlight, JournalHandler, Led, Log, Pins, State};
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
 use crate::queue::SessionCore;
-use crate::routing::{Span, SpanMap, abbreviation};
+use crate::routing::{Span, SpanMap};
 use crate::sync::Ordering;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
@@ -40,6 +40,15 @@ const HOLDER_SIZE: usize = 150;
 /// About the bytes of an empty section for that span, or of a base.
 fn size_of_head(span: &Span) -> usize {
     70 + span.start().len() + span.end().len()
+}
+
+/// Puts the spans that are led at the end, the lowest last. Neighbors in a delta share the bytes of
+/// their bounds.
+fn sort_downwards(spans: &mut Vec<Span>, led: &SpanMap<Led>) {
+    let mut ranks = Vec::with_capacity(spans.len());
+    spans.retain(|span| led.rank_of(span).map(|rank| ranks.push(rank)).is_none());
+    ranks.sort_unstable();
+    spans.extend(ranks.iter().rev().map(|&rank| led.span(rank).clone()));
 }
 
 /// The notes that a round has yet to read.
@@ -107,23 +116,23 @@ impl<L: Layout> JournalHandler<'_, L> {
             self.end_round_if_done(log, state);
             if state.round.is_none() {
                 std::mem::take(&mut may_begin).then_some(())?;
-                state.round = Some(self.begin_round(log));
+                state.round = Some(self.begin_round(log, &state.led));
             }
             sections = self.read_next(log, state);
         }
         state.cuts += 1;
-        let rows = sections.iter().flat_map(|section| &section.rows);
-        let grants = sections.iter().flat_map(|section| &section.grants);
+        let mut keys = vec![];
+        for section in &sections {
+            keys.extend(section.rows.iter().map(|(key, _)| *key));
+            keys.extend(section.grants.iter().map(|grant| grant.lock.0));
+        }
         state.in_flight = Some(InFlight {
             spans: sections
                 .iter()
                 .map(|section| section.span.clone())
                 .collect(),
             interrupted: SpanMap::default(),
-            keys: rows
-                .map(|(key, _)| *key)
-                .chain(grants.map(|grant| grant.lock.0))
-                .collect(),
+            keys,
         });
         Some(Delta {
             format: state.format(),
@@ -155,7 +164,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         sections
     }
 
-    fn begin_round(self, log: &Log) -> Round {
+    fn begin_round(self, log: &Log, led: &SpanMap<Led>) -> Round {
         // First: a wait that counts on this round has left its notes before.
         let number = {
             let mut inbox = log.inbox.lock();
@@ -173,10 +182,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         drop(inbox);
         round.keys.sort_unstable_by_key(|(key, _)| Reverse(*key));
-        // Then a map of spans finds each one next to the last.
-        round
-            .records
-            .sort_by_cached_key(|span| Reverse(abbreviation(span.start())));
+        sort_downwards(&mut round.records, led);
         round
     }
 
@@ -247,7 +253,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Adds the records of a shard to its reading, and takes the differences out of that.
     fn finish(self, state: &mut State, span: Span, reading: &mut Reading, output: &mut Output) {
         let has_ends = state.format() >= FORMAT;
-        let (Some(image), Some(led)) = (state.images.get(&span), state.led.get_mut(&span)) else {
+        let (Some(image), Some(led)) = (state.images.get_mut(&span), state.led.get_mut(&span))
+        else {
             return;
         };
         // No shard may have two sections. Its first one has taken all notes that fit.
@@ -274,15 +281,21 @@ impl<L: Layout> JournalHandler<'_, L> {
             number: image.version.number + 1,
             ..image.version
         };
-        let mut section = Section::new(span, version, 0, Start::Previous);
-        section.grants = std::mem::take(&mut reading.grants);
-        section.ends = std::mem::take(&mut reading.ends);
+        // Filled in its place, since it is large.
+        let at = output.sections.len();
+        output
+            .sections
+            .push(Section::new(span, version, 0, Start::Previous));
+        let section = &mut output.sections[at];
+        std::mem::swap(&mut section.grants, &mut reading.grants);
+        std::mem::swap(&mut section.ends, &mut reading.ends);
         if !reading.is_plain() {
-            self.compare(&mut section, image, std::mem::take(reading));
+            image.file_recent();
+            self.compare(section, image, std::mem::take(reading));
         }
         section.time = self.engine.time.now();
-        if !section.is_empty() {
-            output.sections.push(section);
+        if section.is_empty() {
+            output.sections.pop();
         }
     }
 

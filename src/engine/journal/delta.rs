@@ -244,12 +244,14 @@ impl Section {
         }
     }
 
+    /// Whether it has nothing but grants and ends.
+    #[inline]
+    pub(crate) fn is_plain(&self) -> bool {
+        self.rows.is_empty() && self.ranges.is_empty() && self.holders.is_empty()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-            && self.ranges.is_empty()
-            && self.holders.is_empty()
-            && self.grants.is_empty()
-            && self.ends.is_empty()
+        self.is_plain() && self.grants.is_empty() && self.ends.is_empty()
     }
 }
 

@@ -67,7 +67,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     ) -> Option<(HolderChange, Vec<LockName>)> {
         touched.keys.sort_unstable();
         touched.keys.dedup();
-        let old = image.records.get(&holder);
+        let old = image.record(holder);
         // A note may be from an earlier lead. A takeover has replaced an expired holder since.
         let present = match self.find(holder).or_else(|| touched.core.clone()) {
             Some(Core::Transaction(core)) => self.read_transaction(holder, &core, &touched),

@@ -1,12 +1,13 @@
 //! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps,
 //! without a clock.
 
+mod recent;
+
 use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
 use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
-use smallvec::SmallVec;
 
 use super::delta::{
     Grant, Header, Holder, HolderChange, Home, Listing, Section, SessionState, Start, Version,
@@ -16,11 +17,11 @@ use super::listed::{Listed, Listings};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::ticks::nanos;
-use crate::engine::{End, Ends, fingerprint};
-use crate::queue::{LockName, Phase};
+use crate::engine::{End, Ends};
+use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
-use crate::types::{Key, Mode};
+use crate::types::Key;
 
 /// The least time between two checks of the records, in nanoseconds for each of them.
 const PURGE_PAUSE: u64 = 20_000;
@@ -37,7 +38,9 @@ pub(super) struct Image {
     /// None of them is free.
     rows: HashMap<Key, Row, RandomState>,
     pub(super) ranges: BTreeMap<LockName, SavedRange>,
-    pub(super) records: HashMap<Holder, Record, RandomState>,
+    records: HashMap<Holder, Record, RandomState>,
+    /// The last grants, which are in neither `rows` nor `records` yet (`recent.rs`).
+    recent: Vec<Grant>,
     pub(super) ends: Ends,
     /// The locks that the records list.
     listed: Listed,
@@ -152,15 +155,22 @@ impl Image {
     }
 
     pub(super) fn row(&self, key: Key) -> &Row {
+        debug_assert!(self.is_filed());
         self.rows.get(&key).unwrap_or(&Row::Free)
     }
 
+    pub(super) fn record(&self, holder: Holder) -> Option<&Record> {
+        debug_assert!(self.is_filed());
+        self.records.get(&holder)
+    }
+
     pub(super) fn has_row(&self, key: Key) -> bool {
-        self.rows.contains_key(&key)
+        self.rows.contains_key(&key) || self.recent_on(key).is_some()
     }
 
     /// In the order of their keys.
     pub(super) fn rows(&self) -> impl Iterator<Item = (Key, &Row)> {
+        debug_assert!(self.is_filed());
         let mut rows: Vec<_> = self.rows.iter().map(|(&key, row)| (key, row)).collect();
         rows.sort_unstable_by_key(|(key, _)| *key);
         rows.into_iter()
@@ -168,12 +178,15 @@ impl Image {
 
     /// The number of its leases and of its locks in spaces.
     pub(super) fn count(&self) -> usize {
-        self.rows.values().map(Row::count).sum::<usize>() + self.ranges.len()
+        self.rows.values().map(Row::count).sum::<usize>() + self.recent.len() + self.ranges.len()
     }
 
     /// The deadline of a lease, or of a lock in a space.
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<u64> {
-        let of_lease = self.row(key).deadline(token);
+        let of_lease = match self.recent_on(key) {
+            Some(grant) => (grant.lock.1 == token).then_some(grant.deadline),
+            None => self.rows.get(&key).and_then(|row| row.deadline(token)),
+        };
         of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining))
     }
 
@@ -199,34 +212,55 @@ impl Image {
         !self.listed.is_empty() && self.holders_of(key).next().is_some()
     }
 
-    /// Applies the content of a section, which may have keys of other shards. Passes the keys that
-    /// an end frees to `freed`.
-    pub(super) fn apply(&mut self, section: Section, routing: Routing, mut freed: impl FnMut(Key)) {
-        for (key, row) in section.rows {
+    /// Takes the content out of a section, and applies it. It may have keys of other shards. Passes
+    /// the keys that an end frees to `freed`.
+    pub(super) fn apply(
+        &mut self,
+        section: &mut Section,
+        routing: Routing,
+        mut freed: impl FnMut(Key),
+    ) {
+        if !section.is_plain() {
+            self.apply_changes(section, routing);
+        }
+        if !section.grants.is_empty() {
+            self.add_grants(&mut section.grants);
+        }
+        if !section.ends.is_empty() {
+            for (until, end) in std::mem::take(&mut section.ends) {
+                if !self.end_recent(&end, &mut freed) {
+                    self.end(&end, &mut freed);
+                }
+                self.ends.push(until, end);
+            }
+        }
+        self.version = section.version;
+        self.purge(section.time);
+    }
+
+    /// The same for all but its grants and ends.
+    fn apply_changes(&mut self, section: &mut Section, routing: Routing) {
+        self.file_recent();
+        for (key, row) in std::mem::take(&mut section.rows) {
             if row.is_free() {
                 self.rows.remove(&key);
             } else {
                 self.rows.insert(key, row);
             }
         }
-        for (lock, range) in section.ranges {
+        for (lock, range) in std::mem::take(&mut section.ranges) {
             match range {
                 Some(range) => self.ranges.insert(lock, range),
                 None => self.ranges.remove(&lock),
             };
         }
-        for change in section.holders {
+        // A tree that has become empty keeps its root.
+        if self.ranges.is_empty() {
+            self.ranges = BTreeMap::new();
+        }
+        for change in std::mem::take(&mut section.holders) {
             self.change_holder(change, routing);
         }
-        for grant in section.grants {
-            self.grant(grant);
-        }
-        for (until, end) in section.ends {
-            self.end(&end, &mut freed);
-            self.ends.push(until, end);
-        }
-        self.version = section.version;
-        self.purge(section.time);
     }
 
     /// The smallest span that has or had a listed lock, if that is known.
@@ -238,50 +272,6 @@ impl Image {
         let is_routed = !routes.needs_name(key) && key.space_of_lock().is_none();
         let of_key = || routes.at(key, None, |at| routes.routing.span_at(at));
         (listing.home.as_ref().map(Home::to_span)).or_else(|| is_routed.then(of_key)?)
-    }
-
-    #[inline]
-    fn grant(&mut self, grant: Grant) {
-        let Grant {
-            lock,
-            deadline,
-            step,
-            name,
-            to,
-        } = grant;
-        let home = name.clone().map(Home::Name);
-        self.rows.insert(
-            lock.0,
-            Row::exclusive(to.id.owner().0, lock.1, deadline, name),
-        );
-        self.purge_by(to.kept_until);
-        let holder = Holder {
-            id: to.id,
-            is_session: false,
-        };
-        let record = self.records.entry(holder).or_insert_with(Record::empty);
-        record.ttl = Duration::from_nanos(to.ttl);
-        record.kept_until = to.kept_until;
-        record.header = Header::Transaction {
-            age: to.age,
-            phase: if to.is_prepared {
-                Phase::Prepared
-            } else {
-                Phase::Active
-            },
-            renewed_until: 0,
-            undone: vec![],
-        };
-        let steps = SmallVec::from_buf([(step, Mode::Exclusive)]);
-        record.locks.insert(
-            lock,
-            Listing {
-                kept_steps: 0,
-                steps,
-                earlier: vec![],
-                home,
-            },
-        );
     }
 
     fn change_holder(&mut self, change: HolderChange, routing: Routing) {
@@ -327,7 +317,9 @@ impl Image {
     }
 
     /// The record stays if it has a live lock: shards that have merged may differ in that.
-    fn end(&mut self, end: &End, mut freed: impl FnMut(Key)) {
+    #[inline(never)]
+    fn end(&mut self, end: &End, freed: &mut dyn FnMut(Key)) {
+        self.file_recent();
         let holder = Holder {
             id: end.id,
             is_session: false,
@@ -335,14 +327,10 @@ impl Image {
         let hash_map::Entry::Occupied(mut record) = self.records.entry(holder) else {
             return;
         };
-        // A large transaction has noted its releases.
-        let released = Some(&end.released[..]).filter(|released| released.len() <= End::FEW_LOCKS);
         record.get_mut().locks.retain(|lock @ (key, token), _| {
             let is_live = match self.rows.entry(key) {
                 hash_map::Entry::Occupied(row)
-                    if row.get().only_token() == Some(token)
-                        && released
-                            .is_some_and(|released| released.contains(&fingerprint(lock))) =>
+                    if row.get().only_token() == Some(token) && end.stands_for_release(lock) =>
                 {
                     row.remove();
                     freed(key);
@@ -394,12 +382,10 @@ impl Image {
         if self.rows.is_empty() && self.ends.is_empty() {
             self.rows = HashMap::default();
         }
-        if self.ranges.is_empty() {
-            self.ranges = BTreeMap::new();
-        }
     }
 
     fn purge_records(&mut self, now: u64) {
+        self.file_recent();
         let mut records = std::mem::take(&mut self.records);
         records.retain(|&holder, record| {
             if record.kept_until > now {
@@ -428,6 +414,7 @@ impl Image {
 
     /// In the order of their holders.
     pub(super) fn sorted_records(&self) -> Vec<(&Holder, &Record)> {
+        debug_assert!(self.is_filed());
         let mut records: Vec<_> = self.records.iter().collect();
         records.sort_unstable_by_key(|(holder, _)| **holder);
         records
@@ -435,6 +422,7 @@ impl Image {
 
     /// A copy of the part within the span.
     pub(super) fn within(&self, span: &Span, routes: Router<'_>) -> Self {
+        debug_assert!(self.is_filed());
         let is_inside = |key, name| routes.at(key, name, |position| span.has(position));
         let mut part = Self {
             version: self.version,
@@ -491,6 +479,7 @@ impl Image {
 
     /// Adds the image of a neighboring span, whose times change by `shift`.
     pub(super) fn absorb(&mut self, mut other: Self, shift: i128) {
+        debug_assert!(self.is_filed() && other.is_filed());
         let convert = |time| shifted(time, shift);
         for row in other.rows.values_mut().filter(|_| shift != 0) {
             row.convert_times(convert);

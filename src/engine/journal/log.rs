@@ -166,7 +166,17 @@ impl State {
         Ok(())
     }
 
+    /// The images that overlap the span, ready to be read as a whole.
+    pub(super) fn filed_images<'s>(
+        &'s mut self,
+        span: &'s Span,
+    ) -> impl Iterator<Item = &'s (Span, Image)> {
+        self.images.change_in(span, Image::file_recent);
+        self.images.overlapping(span)
+    }
+
     fn take(&mut self, span: &Span, routes: Router<'_>) -> Vec<(Span, Image)> {
+        self.images.change_in(span, Image::file_recent);
         self.images
             .take(span, |image, part| image.within(part, routes))
     }
@@ -203,10 +213,10 @@ impl State {
 
     /// See the table in the head of this file. `offset` turns the times of the section into those
     /// of this node.
-    fn apply(&mut self, mut section: Section, offset: i128, routes: Router<'_>) -> Outcome {
+    fn apply(&mut self, section: &mut Section, offset: i128, routes: Router<'_>) -> Outcome {
         match std::mem::replace(&mut section.start, Start::Previous) {
             Start::Previous => self.apply_next(section, offset, routes),
-            Start::Bases(bases) => self.apply_first(&section, &bases, offset, routes),
+            Start::Bases(bases) => self.apply_first(section, &bases, offset, routes),
             Start::Empty => self.apply_snapshot(section, offset, routes),
             Start::Forgotten => {
                 let known = self.images.spans_in(&section.span);
@@ -218,19 +228,19 @@ impl State {
         }
     }
 
-    fn apply_next(&mut self, section: Section, offset: i128, routes: Router<'_>) -> Outcome {
-        let (span, version) = (section.span.clone(), section.version);
+    fn apply_next(&mut self, section: &mut Section, offset: i128, routes: Router<'_>) -> Outcome {
+        let (span, version) = (&section.span, section.version);
         let previous = Version {
             number: version.number.saturating_sub(1),
             ..version
         };
-        if let Some(image) = self.images.get_mut(&span)
+        if let Some(image) = self.images.get_mut(span)
             && image.version == previous
         {
             image.offset = offset;
             // A cut that has read the key by itself has pinned its name.
             let mut led = (!section.ends.is_empty())
-                .then(|| self.led.get_mut(&span))
+                .then(|| self.led.get_mut(span))
                 .flatten();
             image.apply(section, routes.routing, |key| {
                 if let Some(led) = &mut led {
@@ -239,9 +249,9 @@ impl State {
             });
             return Outcome::Applied;
         }
-        let parts = self.bases(&span);
+        let parts = self.bases(span);
         if parts.iter().any(|part| part.version < previous)
-            || parts.is_empty() && !self.has_left(&span, version.epoch)
+            || parts.is_empty() && !self.has_left(span, version.epoch)
         {
             return Outcome::Gap;
         }
@@ -250,7 +260,8 @@ impl State {
         for part in parts.iter().filter(|part| part.version == previous) {
             for (own, mut image) in self.take(&part.span, routes) {
                 image.offset = offset;
-                image.apply(section.clone(), routes.routing, drop);
+                image.apply(&mut section.clone(), routes.routing, drop);
+                image.file_recent();
                 self.put(own.clone(), image.within(&own, routes));
                 outcome = Outcome::Applied;
             }
@@ -292,7 +303,7 @@ impl State {
 
     fn begin_epoch(
         &mut self,
-        section: Section,
+        mut section: Section,
         bases: &[Base],
         offset: i128,
         routes: Router<'_>,
@@ -329,14 +340,18 @@ impl State {
                 image.absorb(part, base.shift);
             }
         }
-        let span = section.span.clone();
         image.offset = offset;
-        image.apply(section, routes.routing, drop);
-        self.put(span, image);
+        image.apply(&mut section, routes.routing, drop);
+        self.put(section.span, image);
         Outcome::Applied
     }
 
-    fn apply_snapshot(&mut self, section: Section, offset: i128, routes: Router<'_>) -> Outcome {
+    fn apply_snapshot(
+        &mut self,
+        section: &mut Section,
+        offset: i128,
+        routes: Router<'_>,
+    ) -> Outcome {
         let (span, version) = (section.span.clone(), section.version);
         let images = self.images.overlapping(&span);
         let current = images.filter(|(_, image)| image.version >= version);
@@ -347,6 +362,7 @@ impl State {
         let mut image = Image::default();
         image.offset = offset;
         image.apply(section, routes.routing, drop);
+        image.file_recent();
         for part in outdated {
             self.take(&part, routes);
             if part == span {
@@ -394,10 +410,6 @@ impl State {
     /// that they expect. Only the section that is `awaited` may change them.
     fn deposed_by(&self, span: &Span, outcome: Outcome, is_awaited: bool) -> Vec<Span> {
         let awaited = self.in_flight.as_ref().filter(|_| is_awaited);
-        let is_undisturbed = awaited.is_some_and(|delta| delta.interrupted.iter().next().is_none());
-        if is_undisturbed && outcome == Outcome::Applied {
-            return vec![];
-        }
         let expected = |own: &Span| match own.within(span).zip(awaited) {
             Some((part, delta)) if delta.interrupted.overlapping(&part).next().is_none() => {
                 Outcome::Applied
@@ -423,7 +435,12 @@ fn gap_at(span: &Span, Version { epoch, number }: Version) -> ShardError {
 impl<L: Layout> JournalHandler<'_, L> {
     /// Applies a delta that has committed, or a snapshot. It was made `age` nanoseconds ago, or
     /// earlier.
-    pub(crate) fn apply(self, log: &Arc<Log>, delta: Delta, age: u64) -> Result<(), ShardError> {
+    pub(crate) fn apply(
+        self,
+        log: &Arc<Log>,
+        mut delta: Delta,
+        age: u64,
+    ) -> Result<(), ShardError> {
         let _postponed = postpone();
         let mut state = log.state.lock();
         if !delta.is_snapshot() && delta.index > state.sequence.next() {
@@ -443,23 +460,27 @@ impl<L: Layout> JournalHandler<'_, L> {
         let made = i128::from(self.engine.time.precise_now()) - i128::from(age);
         let is_own = delta.source.0 == log.origin;
         let is_awaited = is_own && delta.source.1 == state.cuts && state.in_flight.is_some();
+        let is_undisturbed = is_awaited
+            && (state.in_flight.iter()).all(|delta| delta.interrupted.iter().next().is_none());
         let (mut result, mut deposed) = (Ok(()), vec![]);
-        for section in delta.sections {
-            let (span, version) = (section.span.clone(), section.version);
+        for section in &mut delta.sections {
             let since_cut = made - i128::from(section.time);
             let outcome = state.apply(
                 section,
                 if is_own { 0 } else { since_cut },
                 self.node.routes,
             );
+            let (span, version) = (&section.span, section.version);
             if outcome == Outcome::Gap {
-                let later = state.gaps.take(&span, |known, _| *known).into_iter();
+                let later = state.gaps.take(span, |known, _| *known).into_iter();
                 let newest = later.map(|(_, known)| known).fold(version, Version::max);
                 state.gaps.insert(span.clone(), newest);
-                result = result.and(Err(gap_at(&span, version)));
+                result = result.and(Err(gap_at(span, version)));
             }
-            deposed.extend(state.deposed_by(&span, outcome, is_awaited));
-            self.purge_later(log, &mut state, Some(&span));
+            if !is_undisturbed || outcome != Outcome::Applied {
+                deposed.extend(state.deposed_by(span, outcome, is_awaited));
+            }
+            self.purge_later(log, &mut state, Some(span));
         }
         let deposed: Vec<_> = deposed
             .iter()
@@ -543,12 +564,13 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// All images. Fails after a gap or a damaged entry, which a replica that installs them would
     /// not know of.
     pub(crate) fn snapshot(self, log: &Log) -> Result<Delta, ShardError> {
-        let (state, now) = (log.state.lock(), self.engine.time.now());
+        let (mut state, now) = (log.state.lock(), self.engine.time.now());
         state.sequence.check_gap()?;
         state.sequence.check_last_entry()?;
         for (span, _) in state.gaps.iter() {
             state.check_gaps(span)?;
         }
+        state.images.values_mut().for_each(Image::file_recent);
         let images = state.images.iter();
         let images = images.map(|(own, image)| image.snapshot(own.clone(), now));
         let forgotten = state.forgotten.iter().map(|&(ref own, epoch)| {
@@ -566,7 +588,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// The images within a span. Another log will lead them, so it fails where a takeover would.
     pub(crate) fn snapshot_of(self, log: &Log, span: &Span) -> Result<Delta, ShardError> {
         self.node.routes.routing.check(span)?;
-        let (state, now) = (log.state.lock(), self.engine.time.now());
+        let (mut state, now) = (log.state.lock(), self.engine.time.now());
         state.check_gaps(span)?;
         state.sequence.check_last_entry()?;
         let part = |(own, image): &(Span, Image)| {
@@ -577,7 +599,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         Ok(Delta {
             format: state.format(),
-            sections: state.images.overlapping(span).filter_map(part).collect(),
+            sections: state.filed_images(span).filter_map(part).collect(),
             ..Delta::default()
         })
     }
@@ -612,9 +634,9 @@ impl<L: Layout> JournalHandler<'_, L> {
         state.format = snapshot.format;
         log.note_format(&state);
         let now = i128::from(self.engine.time.precise_now());
-        for section in snapshot.sections {
+        for mut section in snapshot.sections {
             let offset = now - i128::from(section.time);
-            state.apply(section, offset, self.node.routes);
+            state.apply(&mut section, offset, self.node.routes);
         }
         self.purge_later(log, &mut state, None);
         drop(state);

@@ -22,7 +22,7 @@ const CHANGE_SIZE: usize = 150;
 pub(crate) struct ShardCut<'c, L: Layout> {
     pub(super) journals: JournalHandler<'c, L>,
     pub(crate) span: &'c Span,
-    pub(super) image: &'c Image,
+    pub(super) image: &'c mut Image,
     pub(super) pins: &'c mut Pins,
     pub(super) reading: &'c mut Reading,
     /// About the bytes of the delta so far.
@@ -62,6 +62,11 @@ impl<L: Layout> ShardCut<'_, L> {
 
     pub(crate) fn has_read_nothing(&self) -> bool {
         self.reading.is_plain()
+    }
+
+    /// Called before the records are compared with those of the image.
+    pub(crate) fn file_recent(&mut self) {
+        self.image.file_recent();
     }
 
     /// Makes room for so many grants.
@@ -152,7 +157,7 @@ impl<L: Layout> ShardCut<'_, L> {
             // A record may have a lost lock whose position is forgotten.
             None if is_foreign() => return false,
             None => {
-                let (journals, image) = (self.journals, self.image);
+                let (journals, image) = (self.journals, &*self.image);
                 *self.size += journals.read_key_into(self.reading, image, self.pins, key, vec![]);
                 return false;
             }
@@ -184,7 +189,7 @@ impl<L: Layout> ShardCut<'_, L> {
     }
 
     fn record(&self, id: HolderId) -> Option<&Record> {
-        self.image.records.get(&transaction(id))
+        self.image.record(transaction(id))
     }
 
     /// The locks on that key that the image lists for the transaction, each with its tokens from

@@ -68,7 +68,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         if !routes.has_ranges() {
             return kept;
         }
-        for (_, image) in log.state.lock().images.overlapping(span) {
+        for (_, image) in log.state.lock().filed_images(span) {
             let now = image.time_at(engine.time.now());
             for (key, row) in image.rows().filter(|(key, _)| routes.needs_name(*key)) {
                 let _pin = engine.table.pin(key, row.name());
@@ -97,6 +97,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
         let (now, mut joined) = (engine.time.now(), Image::default());
         state.images.change_in(span, |image| {
+            image.file_recent();
             if let Some(time) = image.paused_at {
                 image.offset = i128::from(now) - i128::from(time);
             }

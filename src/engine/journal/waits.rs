@@ -18,6 +18,8 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use super::delta::{Header, Holder, shifted};
 use super::image::Image;
 use super::{JournalHandler, Log, State};
@@ -73,22 +75,25 @@ pub(super) struct Wait {
 
 /// The parts of a wait.
 #[derive(Default)]
-struct ByLog(Vec<(Arc<Log>, Vec<Wanted>)>);
+struct ByLog(SmallVec<[(Arc<Log>, Vec<Wanted>); 1]>);
+
+/// Journals, each with whether its inbox needs pruning.
+type Entered = SmallVec<[(Arc<Log>, bool); 1]>;
 
 impl ByLog {
-    #[inline]
-    fn add(&mut self, log: &Arc<Log>, wanted: Wanted) {
-        if let [(only, all)] = &mut self.0[..]
-            && Arc::ptr_eq(only, log)
-        {
-            return all.push(wanted);
-        }
+    #[inline(always)]
+    fn of(&mut self, log: &Arc<Log>) -> &mut Vec<Wanted> {
+        let is_first = self.0.first().is_some_and(|(own, _)| Arc::ptr_eq(own, log));
+        let at = if is_first { 0 } else { self.index_slow(log) };
+        &mut self.0[at].1
+    }
+
+    fn index_slow(&mut self, log: &Arc<Log>) -> usize {
         let found = (self.0).binary_search_by_key(&Arc::as_ptr(log), |(own, _)| Arc::as_ptr(own));
-        let at = found.unwrap_or_else(|at| {
-            self.0.insert(at, (Arc::clone(log), Vec::with_capacity(16)));
+        found.unwrap_or_else(|at| {
+            self.0.insert(at, (Arc::clone(log), Vec::with_capacity(12)));
             at
-        });
-        self.0[at].1.push(wanted);
+        })
     }
 }
 
@@ -167,9 +172,10 @@ impl Commit {
 impl State {
     /// The image at that position, once the first delta of its leader's epoch has committed. Before
     /// that, its deadlines have this replica's lag, which the other replicas don't grant.
-    fn confirmed_image(&self, position: &[u8]) -> Option<&Image> {
+    fn confirmed_image(&mut self, position: &[u8]) -> Option<&Image> {
         let (_, led) = self.led.find(position)?;
-        let (_, image) = self.images.find(position)?;
+        let (_, image) = self.images.find_mut(position)?;
+        image.file_recent();
         (image.version.epoch == led.epoch).then_some(image)
     }
 }
@@ -260,7 +266,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         );
         let is_active = core.state.lock().phase == Phase::Active;
         let is_durable = log.state.lock().confirmed_image(position).is_some_and(|image| {
-            let header = image.records.get(&holder).map(|record| &record.header);
+            let header = image.record(holder).map(|record| &record.header);
             lasts(image, lock, deadline)
                 && matches!(header, Some(&Header::Transaction { phase, .. }) if is_active || phase != Phase::Active)
         });
@@ -297,7 +303,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let _postponed = postpone();
         let mut by_log = ByLog::default();
         for (log, span, lock) in wanted {
-            by_log.add(log, Wanted::In(span.clone(), lock));
+            by_log.of(log).push(Wanted::In(span.clone(), lock));
         }
         let (commit, logs) = self.enter(by_log, u64::MAX);
         self.follow_waits(logs);
@@ -356,7 +362,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let _postponed = postpone();
         let (map, mut by_log) = (self.node.routes.map(), ByLog::default());
         for wanted in wanted {
-            let add = |log: Arc<Log>, part| by_log.add(&log, part);
+            let add = |log: Arc<Log>, part| by_log.of(&log).push(part);
             if let Err(why) = self.divide(&map, wanted, is_strict, add) {
                 return Commit::failed(why);
             }
@@ -371,12 +377,11 @@ impl<L: Layout> JournalHandler<'_, L> {
         commit
     }
 
-    /// Puts the parts of a wait into their inboxes. Returns the journals too, each with whether its
-    /// inbox needs pruning.
-    fn enter(self, by_log: ByLog, until: u64) -> (Arc<Commit>, Vec<(Arc<Log>, bool)>) {
+    /// Puts the parts of a wait into their inboxes.
+    fn enter(self, by_log: ByLog, until: u64) -> (Arc<Commit>, Entered) {
         let commit = Commit::new(by_log.0.len(), Ok(until));
         let since = self.engine.time.tick_of(self.engine.time.now());
-        let mut logs = vec![];
+        let mut logs = Entered::new();
         for (log, wanted) in by_log.0 {
             let mut inbox = log.inbox.lock();
             if inbox.is_stalled {
@@ -402,7 +407,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         (commit, logs)
     }
 
-    fn follow_waits(self, logs: Vec<(Arc<Log>, bool)>) {
+    fn follow_waits(self, logs: Entered) {
         let engine = self.engine;
         for (log, needs_pruning) in logs {
             if needs_pruning {

@@ -200,7 +200,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The same for a caller that knows that the shard is not exported.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn release_recorded(
         &self,
         now: u64,

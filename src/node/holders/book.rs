@@ -15,12 +15,12 @@ use smallvec::{SmallVec, smallvec};
 
 use super::ended::Ended;
 use super::record::{Lock, Record, Waiting};
+use super::record_map::RecordMap;
 use crate::engine::journal::Log;
 use crate::engine::{End, Ending, Ends, Engine};
 use crate::error::TransactionError;
 use crate::queue::{Acquired, Phase};
 use crate::routing::{ShardJournal, Span};
-use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Key, Mode};
 
@@ -52,7 +52,7 @@ pub(super) enum State {
 #[derive(Debug, Default)]
 pub(super) struct Book {
     pub(super) state: State,
-    pub(super) records: HashMap<HolderId, Record, RandomState>,
+    pub(super) records: RecordMap,
     /// Each with the spans that its session knows: those of the shards that it has asked in.
     pub(super) sessions: HashMap<HolderId, SmallVec<[Span; 1]>, RandomState>,
     pub(super) ends: Ends,
@@ -88,6 +88,32 @@ pub(super) struct Notes {
 }
 
 impl Notes {
+    #[inline(always)]
+    fn add(&mut self, id: HolderId, key: Key) {
+        if self.recent.len() == RECENT {
+            self.file_recent();
+        }
+        self.recent.push((key, id));
+        self.queue();
+    }
+
+    /// Takes back the note of a lock that no cut has read. Called after its release.
+    fn take_back(&mut self, id: HolderId, key: Key) {
+        if self.journal.is_cutting() {
+            return;
+        }
+        if let Some(at) = self.recent.iter().rposition(|note| *note == (key, id)) {
+            self.recent.swap_remove(at);
+        } else if let Some(holders) = self.keys.get_mut(&key) {
+            if let Some(at) = holders.iter().rposition(|own| *own == id) {
+                holders.swap_remove(at);
+            }
+            if holders.is_empty() {
+                self.keys.remove(&key);
+            }
+        }
+    }
+
     /// Moves the recent notes to the map.
     pub(super) fn file_recent(&mut self) {
         for (key, id) in self.recent.drain(..) {
@@ -196,11 +222,7 @@ impl Book {
     #[inline]
     pub(super) fn note(&mut self, id: HolderId, key: Key) {
         if let Some(notes) = &mut self.notes {
-            if notes.recent.len() == RECENT {
-                notes.file_recent();
-            }
-            notes.recent.push((key, id));
-            notes.queue();
+            notes.add(id, key);
         }
     }
 
@@ -213,32 +235,12 @@ impl Book {
         if std::mem::replace(&mut record.is_changed, true) {
             return;
         }
-        if notes.changed.len() > 2 * self.records.len() + 16 {
+        if notes.changed.len() == notes.changed.capacity() {
             notes.changed.retain(|id| self.records.contains_key(id));
+            notes.changed.reserve(notes.changed.len());
         }
         notes.changed.push(id);
         notes.queue();
-    }
-
-    /// Takes back the note of a lock that no cut has read. Called after its release.
-    fn unnote(&mut self, id: HolderId, key: Key) {
-        let Some(notes) = self
-            .notes
-            .as_mut()
-            .filter(|notes| !notes.journal.is_cutting())
-        else {
-            return;
-        };
-        if let Some(at) = notes.recent.iter().rposition(|note| *note == (key, id)) {
-            notes.recent.swap_remove(at);
-        } else if let Some(holders) = notes.keys.get_mut(&key) {
-            if let Some(at) = holders.iter().rposition(|own| *own == id) {
-                holders.swap_remove(at);
-            }
-            if holders.is_empty() {
-                notes.keys.remove(&key);
-            }
-        }
     }
 
     /// Makes a grant a lock of the record. It may be an upgrade.
@@ -324,45 +326,26 @@ impl Book {
         lock: &Lock,
         now: u64,
     ) -> Result<(), TransactionError> {
-        let release = || {
-            let is_in_table = lock.handle.queued_code().is_none();
-            if is_in_table && engine.release_recorded(now, lock.handle, lock.deadline, lock.token) {
-                return Ok(());
-            }
-            release_slow(engine, lock)
-        };
-        if self.notes.is_none() {
-            return release();
-        }
-        if lock.is_shipped {
-            self.note(id, lock.key);
-            let _recording = engine.record(lock.key);
-            return release();
-        }
-        let released = release();
-        if !matches!(released, Err(TransactionError::Moved { .. })) {
-            self.unnote(id, lock.key);
-        }
-        released
+        release(engine, self.notes.as_deref_mut(), id, lock, now)
     }
 
-    /// The same for a lock that the end of a commit has among its released ones. It was in force a
-    /// moment ago.
-    #[inline]
-    pub(super) fn release_committed(
-        &mut self,
-        engine: &Engine,
-        id: HolderId,
-        lock: &Lock,
-        now: u64,
-    ) {
-        let needs_note = |notes: &Notes| !lock.is_shipped_alone || notes.journal.writes_format_1();
-        if self.notes.as_deref().is_some_and(needs_note)
-            || !engine.release_recorded(now, lock.handle, lock.deadline, lock.token)
-        {
-            // An error says that it was revoked since.
-            let _ = self.release(engine, id, lock, now);
-        }
+    /// Releases the locks of a record that were in force a moment ago, and drops it. The end of its
+    /// commit has them among its released ones.
+    #[inline(always)]
+    pub(super) fn release_committed(&mut self, engine: &Engine, id: HolderId, now: u64) {
+        let mut notes = self.notes.as_deref_mut();
+        self.records.remove_after(&id, |record| {
+            for lock in record.locks() {
+                let needs_note =
+                    |notes: &Notes| !lock.is_shipped_alone || notes.journal.writes_format_1();
+                if notes.as_deref().is_some_and(needs_note)
+                    || !engine.release_recorded(now, lock.handle, lock.deadline, lock.token)
+                {
+                    // An error says that it was revoked since.
+                    let _ = release(engine, notes.as_deref_mut(), id, lock, now);
+                }
+            }
+        });
     }
 
     /// Lists an end for which the index has counted this book.
@@ -404,16 +387,13 @@ impl Book {
         if let Some(notes) = &mut self.notes {
             notes.ends.retain(|(until, _)| *until > now);
         }
-        shrink(&mut self.records);
-        if self.records.is_empty() {
-            self.records = HashMap::default();
-        }
+        self.records.shrink();
         self.ends.first_due()
     }
 
     /// Adds the part of an old book that is in the span of this new one.
     pub(super) fn absorb(&mut self, engine: &Engine, ended: &Ended, old: &Self, span: &Span) {
-        for (&id, record) in &old.records {
+        for (id, record) in old.records.iter() {
             let mut part = Record::new(Arc::clone(&record.core));
             part.absorb(engine, record, span);
             let is_idle = |record: &Record| record.locks().is_empty() && record.waiting().is_none();
@@ -432,7 +412,7 @@ impl Book {
             let is_changed = std::mem::take(&mut part.is_changed);
             match self.records.get_mut(&id) {
                 Some(known) => known.absorb(engine, &part, span),
-                None => _ = self.records.insert(id, part),
+                None => _ = self.records.insert_with(id, || part),
             }
             if is_changed {
                 self.note_changed(id);
@@ -469,6 +449,37 @@ impl Book {
         notes.ends.extend_from_slice(&old.ends);
         notes.queue();
     }
+}
+
+/// See [`Book::release`].
+#[inline(never)]
+fn release(
+    engine: &Engine,
+    notes: Option<&mut Notes>,
+    id: HolderId,
+    lock: &Lock,
+    now: u64,
+) -> Result<(), TransactionError> {
+    let release = || {
+        let is_in_table = lock.handle.queued_code().is_none();
+        if is_in_table && engine.release_recorded(now, lock.handle, lock.deadline, lock.token) {
+            return Ok(());
+        }
+        release_slow(engine, lock)
+    };
+    let Some(notes) = notes else {
+        return release();
+    };
+    if lock.is_shipped {
+        notes.add(id, lock.key);
+        let _recording = engine.record(lock.key);
+        return release();
+    }
+    let released = release();
+    if !matches!(released, Err(TransactionError::Moved { .. })) {
+        notes.take_back(id, lock.key);
+    }
+    released
 }
 
 #[inline(never)]

@@ -335,7 +335,7 @@ impl<'c> Call<'c> {
         shard: &Arc<Shard>,
         book: &'b mut Book,
     ) -> &'b mut Record {
-        book.records.entry(self.id).or_insert_with(|| {
+        book.records.get_or_insert_with(self.id, || {
             self.holder.shards.push(Arc::clone(shard));
             Record::new(Arc::clone(&self.holder.core))
         })
@@ -360,9 +360,8 @@ impl<'c> Call<'c> {
                     is_needed = true;
                 } else if book.records.contains_key(&self.id) {
                     book.catch_up(self.id);
-                    let before = book.records.len();
                     f(self, shard, book);
-                    is_needed |= book.records.len() == before;
+                    is_needed |= book.records.contains_key(&self.id);
                 }
             });
             is_needed
@@ -665,9 +664,9 @@ impl<'c> Call<'c> {
         for lock in record.locks() {
             if let Err(TransactionError::Moved { .. }) = self.release(shard, book, lock) {
                 self.note_away(shard, lock);
-                let rest = book.records.entry(self.id);
-                (rest.or_insert_with(|| Record::new(Arc::clone(&record.core))))
-                    .insert(lock.clone());
+                let new = || Record::new(Arc::clone(&record.core));
+                let rest = book.records.get_or_insert_with(self.id, new);
+                rest.insert(lock.clone());
             }
         }
     }

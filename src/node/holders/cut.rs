@@ -57,7 +57,9 @@ impl Book {
         if !notes.recent.is_empty() || !notes.changed.is_empty() {
             return false;
         }
-        notes.ends = cut.add_ends(std::mem::take(&mut notes.ends));
+        if !notes.ends.is_empty() {
+            notes.ends = cut.add_ends(std::mem::take(&mut notes.ends));
+        }
         notes.is_queued = !notes.ends.is_empty();
         cut.is_unfinished = notes.is_queued;
         true
@@ -65,6 +67,7 @@ impl Book {
 
     #[inline(never)]
     fn cut_slow(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
+        cut.file_recent();
         let mut changed = Changed::new();
         let is_done = self.read_notes(engine, cut, &mut changed);
         let Some(notes) = &mut self.notes else {

@@ -5,15 +5,13 @@
 //! Each returns `None` if the case is not simple. The general path then finds nothing changed that
 //! it would not have changed itself.
 
-use std::collections::hash_map::Entry;
-
 use smallvec::SmallVec;
 
 use super::book::{Book, Shard};
 use super::orders::{Address, Outcome};
 use super::record::{Lock, Record};
 use super::request::Asked;
-use super::{Holder, Plain};
+use super::{Holder, Plain, Stripe};
 use crate::engine::{End, Ending, Ends, Engine, fingerprint};
 use crate::queue::{LockName, Phase};
 use crate::sync::wake::postpone;
@@ -58,7 +56,12 @@ impl Address<'_> {
 
     /// A new transaction, unless it may have ended or has to be published.
     #[inline(never)]
-    fn begin_fast(&self, age: Option<u64>, now: u64) -> Option<Holder> {
+    fn begin_fast<'s>(
+        &self,
+        stripe: &'s mut Stripe,
+        age: Option<u64>,
+        now: u64,
+    ) -> Option<&'s mut Holder> {
         let (engine, holders) = (self.engine, self.holders);
         engine.time.renewal(now, self.ttl).ok()?;
         // This reads the generation, *then* the ends are read.
@@ -79,7 +82,7 @@ impl Address<'_> {
             has_age: age.is_some(),
         };
         holders.sweep_at(engine, kept_until);
-        Some(holder)
+        Some(stripe.entry(self.id).or_insert(holder))
     }
 
     /// The indices of the holder's shards that the call is for, if each part of it has a record and
@@ -91,8 +94,14 @@ impl Address<'_> {
             return None;
         }
         if let Some(span) = self.span {
+            let directory = self.holders.directory();
+            let around = || {
+                let (own, shard) = directory.find(span.start())?;
+                own.contains(span).then_some(shard)
+            };
+            let shard = directory.get(span).or_else(around)?;
             let mut first = shards.iter().take(End::FEW_LOCKS);
-            let at = first.position(|shard| shard.span.contains(span))?;
+            let at = first.position(|own| Arc::ptr_eq(own, shard))?;
             return Some(at..at + 1);
         }
         let journal = |shard: &Arc<Shard>| shard.journal.as_ref().map(Arc::as_ptr);
@@ -107,9 +116,9 @@ impl Address<'_> {
         let _postponed = postpone();
         let now = engine.time.now();
         let mut stripe = self.holders.stripe(self.id);
-        let holder = match stripe.entry(self.id) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(vacant) => vacant.insert(self.begin_fast(asked.age, now)?),
+        let holder = match stripe.get_mut(&self.id) {
+            Some(known) => known,
+            None => self.begin_fast(&mut stripe, asked.age, now)?,
         };
         if !self.is_plain(holder, now)
             || holder.plain.is_prepared
@@ -119,25 +128,30 @@ impl Address<'_> {
         }
         let routes = engine.shards().routes()?;
         let directory = self.holders.directory();
-        let (_, shard) = routes.at(key, asked.name(), |at| directory.find(at))??;
+        let (_, shard) = routes.find_in(&directory, key, asked.name())?;
         let mut book = shard.lock();
         if !book.is_serving() {
             return None;
         }
-        let entry = book.records.entry(self.id);
-        if matches!(&entry, Entry::Occupied(record) if record.get().get(key).is_some()) {
+        let record = book.records.get_mut(&self.id);
+        if record
+            .as_ref()
+            .is_some_and(|record| record.get(key).is_some())
+        {
             return None;
         }
-        let granted = asked.grant(engine, shard, &holder.core)?;
-        let steps = SmallVec::from_buf([(asked.step, mode)]);
-        let lock = match entry {
-            Entry::Occupied(record) => record.into_mut().insert(Lock::new(key, &granted, steps)),
-            Entry::Vacant(vacant) => {
-                holder.shards.push(Arc::clone(shard));
-                let core = Arc::clone(&holder.core);
-                let record = vacant.insert(Record::of(core, Lock::new(key, &granted, steps)));
-                &mut record.locks_mut()[0]
-            }
+        let granted = asked.grant_fast(engine, &holder.core, now);
+        let granted = granted.or_else(|| asked.grant(engine, shard, &holder.core))?;
+        let new = || Lock::new(key, &granted, SmallVec::from_buf([(asked.step, mode)]));
+        let lock = if let Some(record) = record {
+            record.insert(new())
+        } else {
+            holder.shards.push(Arc::clone(shard));
+            let core = Arc::clone(&holder.core);
+            let record = book
+                .records
+                .insert_with(self.id, || Record::of(core, new()));
+            &mut record.locks_mut()[0]
         };
         if shard.journal.is_some() {
             lock.name = asked
@@ -285,11 +299,7 @@ fn end_plain_record(
     if !book.is_serving() {
         return false;
     }
-    if let Some(record) = &book.records.remove(&end.id) {
-        for lock in record.locks() {
-            book.release_committed(engine, end.id, lock, now);
-        }
-    }
+    book.release_committed(engine, end.id, now);
     book.add_end(until, end);
     true
 }

@@ -198,7 +198,7 @@ impl Holders {
         let is_wounded = |record: &Record| record.core.check_running().is_err();
         let book = shard.lock();
         let wounded = book.records.iter().filter(|(_, record)| is_wounded(record));
-        let mut wounded: Vec<_> = wounded.map(|(&id, _)| id).collect();
+        let mut wounded: Vec<_> = wounded.map(|(id, _)| id).collect();
         drop(book);
         wounded.sort_unstable();
         for id in wounded {
@@ -206,7 +206,7 @@ impl Holders {
         }
         let (now, mut book) = (engine.time.now(), shard.lock());
         book.state = State::Exported;
-        let mut ids: Vec<_> = book.records.keys().copied().collect();
+        let mut ids: Vec<_> = book.records.iter().map(|(id, _)| id).collect();
         let mut saved = BTreeMap::new();
         ids.sort_unstable();
         for id in ids {
@@ -246,7 +246,7 @@ impl Holders {
                     self.ended.add_stray(end.id, &end.ending, until);
                 }
             }
-            for (id, record) in old.records {
+            for (id, record) in old.records.iter() {
                 let mut address = Record::new(Arc::clone(&record.core));
                 for lock in record.locks() {
                     if !engine.spaces().has_piece_of(lock.id()) {
@@ -258,7 +258,7 @@ impl Holders {
                     }
                 }
                 if !address.locks().is_empty() {
-                    book.records.insert(id, address);
+                    book.records.insert_with(id, || address);
                 }
             }
         }
@@ -335,7 +335,8 @@ impl Holders {
             shard.visit(|_, book| {
                 let mut own = book
                     .records
-                    .values()
+                    .iter()
+                    .map(|(_, record)| record)
                     .filter(|record| record.core.owner == owner);
                 let record =
                     own.find(|record| record.get(lock.0).is_some_and(|own| own.id() == lock));

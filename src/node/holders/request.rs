@@ -97,20 +97,40 @@ impl Asked {
         }
     }
 
-    /// Asks the table alone. The caller notes a grant in the book.
     #[inline(always)]
+    fn plain(&self, core: &TransactionCore) -> PlainRequest {
+        PlainRequest {
+            key: self.key,
+            owner: core.owner,
+            ttl: core.ttl,
+            at_least: 0,
+        }
+    }
+
+    /// Like [`grant`](Self::grant), for an exclusive lock that a short walk can grant.
+    #[inline(always)]
+    pub(super) fn grant_fast(
+        &self,
+        engine: &Engine,
+        core: &TransactionCore,
+        now: u64,
+    ) -> Option<Acquired> {
+        if self.mode != Mode::Exclusive {
+            return None;
+        }
+        let given = self.name().map_or(Given::Pinned, Given::Bytes);
+        engine.grant_recorded(now, &self.plain(core), given)
+    }
+
+    /// Asks the table alone. The caller notes a grant in the book.
+    #[inline(never)]
     pub(super) fn grant(
         &self,
         engine: &Engine,
         shard: &Shard,
         core: &TransactionCore,
     ) -> Option<Acquired> {
-        let plain = PlainRequest {
-            key: self.key,
-            owner: core.owner,
-            ttl: core.ttl,
-            at_least: 0,
-        };
+        let plain = self.plain(core);
         let _recording = shard.journal.as_ref().map(|_| engine.record(self.key));
         let given = self.name().map_or(Given::Pinned, Given::Bytes);
         match engine.queues().grant_plain(&plain, self.mode, given) {

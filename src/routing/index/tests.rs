@@ -35,7 +35,7 @@ proptest! {
         let index = Index::new(&map, 0, false);
         for position in positions.iter().map(whole).chain(bounds) {
             let gate = map.find(&position).map_or(Gate::UNKNOWN, |record| record.gate);
-            prop_assert_eq!(index.gate(&position), gate);
+            prop_assert_eq!(index.gates.get(&position), gate);
         }
     }
 }
