@@ -28,7 +28,7 @@ use tenure::{
     Acquire, FencingToken, HashSeed, KeyHash, Lease, LockManager, ManualClock, Mode, OwnerId,
 };
 
-use tenure_harness::by_id::{self, Coordinators, Leader, Spread};
+use tenure_harness::by_id::{self, Coordinators, Leader, Spread, Within};
 use tenure_harness::calls::{Call, Locks};
 use tenure_harness::measure::{Meter, Numbers};
 use tenure_harness::real::rows::{self, Loaded, Row};
@@ -108,7 +108,7 @@ const ROWS: [(&str, Row, u64, u64); 5] = [
 ];
 
 /// The transactions by id of the benchmark `node`, and whether they have a journal. Each is an
-/// operation `ROUTING_NAME`.
+/// operation `ROUTING_NAME`. `within_NAME` has the calls that name their shard, under `Ranges`.
 const BY_ID: [(&str, Spread, bool); 4] = [
     ("by_id", Spread::TenShards, false),
     ("by_id_one", Spread::OneShard, false),
@@ -211,8 +211,20 @@ fn entries() -> impl Iterator<Item = Entry> {
             name: format!("{}_{name}", prefix.to_lowercase()),
             repetitions: 20 * by_id::BATCH as u64,
             baseline: 0,
-            run: Box::new(move |times| transactions_by_id(routing, spread, has_journal, times)),
+            run: Box::new(move |times| {
+                let (leader, clock) = leader(routing, has_journal);
+                transactions_by_id(&leader, &leader, &clock, spread, times)
+            }),
         })
+    });
+    let within = BY_ID.map(|(name, spread, has_journal)| Entry {
+        name: format!("within_{name}"),
+        repetitions: 20 * by_id::BATCH as u64,
+        baseline: 0,
+        run: Box::new(move |times| {
+            let (leader, clock) = leader(Routing::Ranges, has_journal);
+            transactions_by_id(&Within::new(&leader), &leader, &clock, spread, times)
+        }),
     });
     let heartbeats = [("heartbeat_1k", false), ("heartbeat_1k_logged", true)];
     let heartbeats = heartbeats.map(|(name, has_journal)| Entry {
@@ -223,6 +235,7 @@ fn entries() -> impl Iterator<Item = Entry> {
     });
     headline
         .chain(by_id)
+        .chain(within)
         .chain(heartbeats)
         .chain(operations)
         .chain(calls("call", everyday::<LockManager>))
@@ -351,12 +364,17 @@ fn leader(routing: Routing, has_journal: bool) -> (Leader, ManualClock) {
     (leader, clock)
 }
 
-fn transactions_by_id(routing: Routing, spread: Spread, has_journal: bool, times: u64) -> Done {
-    let (leader, clock) = leader(routing, has_journal);
-    let mut coordinators = Coordinators::new(&leader, spread, Numbers::new(0, 1));
+fn transactions_by_id(
+    table: &impl by_id::Table,
+    leader: &Leader,
+    clock: &ManualClock,
+    spread: Spread,
+    times: u64,
+) -> Done {
+    let mut coordinators = Coordinators::new(leader, spread, Numbers::new(0, 1));
     let all_succeeded = Times(times / by_id::BATCH as u64).repeat(|| {
         clock.advance(LATER);
-        coordinators.run(&leader)
+        coordinators.run(table)
     });
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
 }

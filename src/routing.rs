@@ -41,8 +41,8 @@ pub(crate) use shuttle::sync::{RwLock as ShardedLock, RwLockReadGuard as Sharded
 
 pub use self::error::{NotServed, ShardError, ShardState};
 pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
-pub(crate) use self::index::LastIndex;
 use self::index::SharedIndex;
+pub(crate) use self::index::{KnownGate, LastIndex};
 pub(crate) use self::map::{Record, ShardJournal, ShardMap};
 pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;

@@ -134,8 +134,9 @@ impl Ends {
         generations.flat_map(|(until, ends)| ends.iter().map(move |end| (*until, end)))
     }
 
-    pub(crate) fn last(&self) -> Option<&Arc<End>> {
-        self.0.last()?.1.last()
+    /// The newest end of that generation.
+    pub(crate) fn last(&self, until: u64) -> Option<&Arc<End>> {
+        self.0.iter().rfind(|(time, _)| *time == until)?.1.last()
     }
 
     /// When the oldest generation goes.
@@ -152,12 +153,13 @@ impl Ends {
         Self(self.0.drain(..due).collect())
     }
 
-    /// Adds the ends of a neighboring shard, except those that it has already. Returns these.
+    /// Adds the ends of a neighboring shard, except those that it has for as long. Returns these.
     pub(crate) fn absorb(&mut self, other: &Self, convert: impl Fn(u64) -> u64) -> Vec<Arc<End>> {
-        let known: foldhash::HashSet<_> = self.iter().map(|(_, end)| Arc::as_ptr(end)).collect();
+        let known = self.iter().map(|(until, end)| (Arc::as_ptr(end), until));
+        let known: foldhash::HashMap<_, _> = known.collect();
         let mut repeated = vec![];
         for (until, end) in other.iter() {
-            if known.contains(&Arc::as_ptr(end)) {
+            if known.get(&Arc::as_ptr(end)) >= Some(&convert(until)) {
                 repeated.push(Arc::clone(end));
             } else {
                 self.push(convert(until), Arc::clone(end));

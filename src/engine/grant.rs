@@ -32,7 +32,7 @@ use super::Engine;
 use super::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
-use crate::routing::SlotGate;
+use crate::routing::{KnownGate, SlotGate};
 pub(crate) use crate::table::CHUNK;
 use crate::table::{
     Ask, Cell, ChainGrant, Checks, Given, Granted, LastStamp, Layout, Local, Stamp,
@@ -341,11 +341,13 @@ impl<L: Layout> Engine<L> {
         now: u64,
         plain: &PlainRequest,
         given: Given<'_>,
+        gate: &KnownGate,
     ) -> Option<Acquired> {
         let mut state = self.take_stamped(now, plain.ttl)?;
-        state.recorded = Some(plain.key);
-        let answer = self.ask_chain(&mut state, self.table.hash(plain.key), (plain, given));
-        state.recorded = None;
+        let hash = self.table.hash(plain.key);
+        let ask = plain.ask(hash, state.last.stamp.deadline, Mode::Exclusive);
+        let checks = Checks::Recorded(given, gate);
+        let answer = self.table.grant_if_free(&mut state, &ask, checks);
         match self.conclude(state, answer, false) {
             Ok(answer) => Some(answer.ok()?.0),
             Err(state) => {

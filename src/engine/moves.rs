@@ -461,9 +461,11 @@ impl<L: Layout> NodeHandler<'_, L> {
         engine.interventions.begin_counting();
         engine.forward().import_receipts(&export.holders.receipts);
         let open = self.open_gate(export.epochs.1);
+        let ids: Vec<_> = joined.iter().map(|(saved, _)| saved.id).collect();
         let arrival = Arrival {
             span,
             journal,
+            sessions: &ids,
             holders: &export.holders,
         };
         self.open_records(arrival, &|| {

@@ -69,6 +69,8 @@ pub(crate) trait Records<L: Layout>: Debug + Send + Sync {
 pub(crate) struct Arrival<'a> {
     pub(crate) span: &'a Span,
     pub(crate) journal: Option<&'a Arc<Log>>,
+    /// Those that have a record there.
+    pub(crate) sessions: &'a [HolderId],
     pub(crate) holders: &'a Holders,
 }
 

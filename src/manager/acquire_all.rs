@@ -567,6 +567,7 @@ impl MultiLease<'_> {
         Durable::of_guard(
             session.engine_ref().get(),
             &leases,
+            &[],
             session.core().deadline(),
             (Member::Guard(BY_TOKEN), Losses::Fail),
         )

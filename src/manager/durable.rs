@@ -109,14 +109,15 @@ pub(super) async fn outcome(
 }
 
 impl Durable {
-    /// Waits for locks on this node, which end at that tick at the latest.
-    pub(crate) fn new(engine: &Engine, locks: &[LockName], deadline: u64) -> Self {
+    /// Waits for locks on this node, which end at that tick at the latest, and for the changes in
+    /// these `spans`.
+    pub(crate) fn new(engine: &Engine, locks: &[LockName], spans: &[Span], deadline: u64) -> Self {
         let until = engine
             .time
             .nanos_until(deadline.min(engine.time.last_tick()), 0);
         let commit = match engine.node() {
             _ if engine.is_closed() => Err(DurableError::Closed),
-            Some(node) => Ok(node.journals().wait_for_all(locks, until)),
+            Some(node) => Ok(node.journals().wait_for_all(locks, spans, until)),
             None => Err(DurableError::NoJournal),
         };
         Self::of(engine, commit)
@@ -126,13 +127,14 @@ impl Durable {
     pub(super) fn of_guard(
         engine: &Engine,
         leases: &[LockName],
+        spans: &[Span],
         deadline: u64,
         (member, losses): (Member, Losses),
     ) -> Self {
         let forward = engine.forward();
         let has_left = |lease: &&LockName| forward.is_on() && engine.shards().is_exported(lease.0);
         let (remote, here): (Vec<_>, Vec<_>) = leases.iter().partition(has_left);
-        let mut durable = Self::new(engine, &here, deadline);
+        let mut durable = Self::new(engine, &here, spans, deadline);
         if let Some(&first) = remote.first() {
             let answers = forward.ask(remote, Op::Durable, member);
             match forward.patience() {

@@ -148,7 +148,8 @@ impl<'m> Session<'m> {
     ///
     /// Such a call fails with `NotServed` unless the node serves all of the span, and says nothing
     /// about leases on other nodes. The shards remember a close, also if no request of the session
-    /// has reached them yet.
+    /// has reached them yet. A heartbeat says `Over` if the session has expired in these shards, or
+    /// they have no record of it.
     pub fn within(mut self, span: impl Into<Span>) -> Self {
         self.span = Some(Box::new(span.into()));
         self
@@ -164,10 +165,15 @@ impl<'m> Session<'m> {
         if self.span.is_some() {
             records.check_served(engine, self.span.as_deref())?;
         }
-        let has_left = || self.span.is_none() && !self.core.book.lock().moved.is_empty();
-        if engine.sessions().is_served(&self.core) || has_left() {
+        let sessions = engine.sessions();
+        let is_known = match self.span.as_deref() {
+            Some(span) => sessions.is_served_in(&self.core, span),
+            None => sessions.is_served(&self.core) || !self.core.book.lock().moved.is_empty(),
+        };
+        if is_known {
             return Ok(());
         }
+        // The shard may have left just now.
         if !self.core.was_closed() {
             records.check_served(engine, self.span.as_deref())?;
         }
@@ -208,13 +214,14 @@ impl<'m> Session<'m> {
     }
 
     /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
-    /// has lapsed.
+    /// has lapsed, and for a session by id on a node that has no record of it.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let time = &self.engine.get().time;
         !self.engine.is_closed()
             && !self.core.is_over(time.tick_of(time.now()))
             && self.confirm(0).is_ok()
+            && self.check_known().is_ok()
     }
 
     fn confirm(&self, deadline: u64) -> Result<u64, SessionError> {
@@ -248,17 +255,27 @@ impl<'m> Session<'m> {
     /// left, and fails. Only for a [session by id](crate::Node::session_by_id) it answers for the
     /// others: ask each node that has a lease.
     pub fn durable(&self) -> Durable {
-        if let Err(error) = self.check_known() {
-            let error = match error {
-                SessionError::NotServed { state, epoch } => {
-                    DurableError::NotServed { state, epoch }
-                }
-                _ => DurableError::SessionOver,
-            };
-            return Durable::of(self.engine.get(), Err(error));
-        }
+        let durable = self.wait_for_journals();
+        // Afterwards: a shard that closes later fails the wait.
+        let error = match self.check_known() {
+            Ok(()) => return durable,
+            Err(SessionError::NotServed { state, epoch }) => {
+                DurableError::NotServed { state, epoch }
+            }
+            Err(_) => DurableError::SessionOver,
+        };
+        Durable::of(self.engine.get(), Err(error))
+    }
+
+    fn wait_for_journals(&self) -> Durable {
         let (engine, book) = (self.engine.get(), self.core.book.lock());
         let (mut leases, moved) = (book.all_leases(), book.moved.clone());
+        // A record has the deadline of the session, with or without a lease.
+        let spans = match self.span.as_deref() {
+            _ if !self.is_by_id => vec![],
+            Some(span) => vec![span.clone()],
+            None => book.spans.iter().cloned().collect(),
+        };
         drop(book);
         if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
             return Durable::of(engine, Err(DurableError::SessionOver));
@@ -279,6 +296,7 @@ impl<'m> Session<'m> {
         Durable::of_guard(
             engine,
             &leases,
+            &spans,
             self.core.deadline(),
             (Member::Guard(BY_TOKEN), Losses::AreSkipped),
         )
@@ -288,7 +306,8 @@ impl<'m> Session<'m> {
     /// deadline.
     ///
     /// Never shortens the session. Costs one compare-and-swap at most, whatever the number of
-    /// leases; lock-free. Call it about three times in a TTL.
+    /// leases; lock-free. Leases that have come by a move or a failover are renewed one by one.
+    /// Call it about three times in a TTL.
     ///
     /// Under an authority lease (a *term*), the session lasts for its TTL all the same, but the
     /// returned deadline is no later than the end of the term.

@@ -115,10 +115,11 @@ fn shared_end(one: &[u8], other: &[u8]) -> usize {
     let mut count = 0;
     for (one, other) in words {
         let difference = u64::from_le_bytes(*one) ^ u64::from_le_bytes(*other);
-        count += difference.leading_zeros() as usize / 8;
         if difference != 0 {
+            count += difference.leading_zeros() as usize / 8;
             break;
         }
+        count += 8;
     }
     count.min(u8::MAX.into())
 }

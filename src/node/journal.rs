@@ -402,7 +402,12 @@ impl Node {
             return Durable::of(engine, Err(DurableError::NotServed { state, epoch }));
         }
         let deadline = engine.transactions().deadline(raw, token.get());
-        Durable::new(engine, &[(raw, token.get())], deadline.unwrap_or(u64::MAX))
+        Durable::new(
+            engine,
+            &[(raw, token.get())],
+            &[],
+            deadline.unwrap_or(u64::MAX),
+        )
     }
 
     /// Waits until all that this node has done in `span` so far is durable: releases, too.

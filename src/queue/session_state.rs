@@ -64,7 +64,7 @@ pub(crate) struct Book {
     pub(crate) number: Option<u64>,
     /// It was opened by its id, and has no guard on this node.
     pub(crate) is_by_id: bool,
-    /// The tick at which its coordinator has closed it, if it had expired before.
+    /// The tick at which its coordinator has last closed it, if it was over before.
     pub(crate) closed_late: Option<u64>,
     /// The TTL that its coordinator has named, if that is longer than its own. One that has arrived
     /// after its expiry has only the time for which it is remembered.

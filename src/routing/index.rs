@@ -15,12 +15,14 @@
 //!
 //! Making an index takes time for each shard. So after a change, grants search the map itself until
 //! that has cost about as much. A series of changes then does not make an index for each.
+//!
+//! A caller that knows the shard of its key keeps a [`KnownGate`] instead, by the same rules.
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::span_tree::SpanTree;
-use super::{Gate, Routes, ShardMap};
+use super::{Gate, Routes, ShardMap, Span};
 use crate::sync::{AtomicUsize, Mutex, Ordering};
 use crate::types::Key;
 
@@ -46,6 +48,51 @@ pub(super) struct SharedIndex {
 /// The index that a thread used last.
 #[derive(Debug, Default)]
 pub(crate) struct LastIndex(RefCell<Option<Arc<Index>>>);
+
+/// The gate of one shard at one generation, for grants that note their keys by themselves.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KnownGate {
+    generation: u64,
+    gate: Gate,
+}
+
+impl Default for KnownGate {
+    fn default() -> Self {
+        Self {
+            generation: 0,
+            gate: Gate::UNKNOWN,
+        }
+    }
+}
+
+impl KnownGate {
+    /// The gate, unless it may have changed.
+    #[inline(always)]
+    pub(crate) fn get(&self, routes: &Routes) -> Option<Gate> {
+        (self.generation == routes.generation()).then_some(self.gate)
+    }
+
+    /// Makes it the present gate of that shard.
+    #[inline(always)]
+    pub(crate) fn refresh(&mut self, routes: &Routes, span: &Span) {
+        if self.get(routes).is_none() {
+            self.refresh_slow(routes, span);
+        }
+    }
+
+    #[cold]
+    fn refresh_slow(&mut self, routes: &Routes, span: &Span) {
+        let map = routes.map();
+        self.generation = routes.generation();
+        self.gate = match map.find(span.start()) {
+            // With an index by shard, the table has to note each key.
+            Some(record) if record.span == *span && !routes.indexes_shards => {
+                record.grant_gate().noting()
+            }
+            _ => Gate::UNKNOWN,
+        };
+    }
+}
 
 impl Index {
     fn new(map: &ShardMap, generation: u64, notes_keys: bool) -> Self {

@@ -26,21 +26,46 @@ pub(crate) struct SpanMap<T> {
 #[derive(Debug)]
 struct Index {
     by_position: SpanTree<Option<u32>>,
-    /// By [`Span::identity`].
-    by_identity: foldhash::HashMap<u64, u32>,
+    /// Each [`Span::identity`] with its rank, at its [`bucket`] or in the first hole behind that.
+    by_identity: Box<[Option<(u64, u32)>]>,
     has_slots: bool,
+}
+
+#[inline(always)]
+fn bucket(identity: u64, buckets: usize) -> usize {
+    let hash = identity.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let hash = (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    ((u128::from(hash) * buckets as u128) >> 64) as usize
 }
 
 impl Index {
     fn new(spans: &[&Span]) -> Box<Self> {
         let ranks = || spans.iter().copied().zip(0..);
+        let mut by_identity = vec![None; 3 * spans.len()].into_boxed_slice();
+        for (span, rank) in ranks() {
+            let first = bucket(span.identity(), by_identity.len());
+            // Without a hole, it is found by its position.
+            if let Some(hole) = by_identity[first..].iter_mut().find(|own| own.is_none()) {
+                *hole = Some((span.identity(), rank));
+            }
+        }
         Box::new(Self {
             by_position: SpanTree::new(ranks().map(|(span, rank)| (span, Some(rank))), None),
-            by_identity: ranks()
-                .map(|(span, rank)| (span.identity(), rank))
-                .collect(),
+            by_identity,
             has_slots: spans.iter().all(|span| span.as_slots().is_some()),
         })
+    }
+
+    #[inline(always)]
+    fn rank_of_clone(&self, span: &Span) -> Option<u32> {
+        let mut at = bucket(span.identity(), self.by_identity.len());
+        loop {
+            let (identity, rank) = (*self.by_identity.get(at)?)?;
+            if identity == span.identity() {
+                return Some(rank);
+            }
+            at += 1;
+        }
     }
 
     #[inline]
@@ -101,11 +126,11 @@ impl<T> SpanMap<T> {
     }
 
     /// The number of spans before exactly that one. It is quickest for a clone of the map's own.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn rank_of(&self, span: &Span) -> Option<usize> {
         let index = self.index.get();
-        match index.and_then(|index| index.by_identity.get(&span.identity())) {
-            Some(&rank) => Some(rank as usize),
+        match index.and_then(|index| index.rank_of_clone(span)) {
+            Some(rank) => Some(rank as usize),
             None => self.rank_of_slow(span),
         }
     }
@@ -234,3 +259,6 @@ impl<T> SpanMap<T> {
         taken
     }
 }
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

@@ -53,6 +53,7 @@ impl<L: Layout> Table<L> {
                 let notes = matches!(checks, Checks::Inlined);
                 self.pass(local, (ask, routes.fast_gate(ask.key)), counter, notes)?
             }
+            (Checks::Recorded(_, gate), Some(routes)) => gate.get(routes)?.token(counter)?,
             (Checks::All(given), Some(routes)) => {
                 let gate = self.gate_for(routes, local, (ask.key, given), counter);
                 gate.token(counter).or_else(|| match local.recorded {

@@ -1,7 +1,7 @@
 //! The arguments of a grant.
 
 use super::cell::Contents;
-use crate::routing::SlotGate;
+use crate::routing::{KnownGate, SlotGate};
 use crate::types::{Key, Mode};
 
 /// A request for a grant.
@@ -54,8 +54,8 @@ pub(crate) enum Given<'n> {
 
 /// How a grant finds its gate. It is a constant where the grant is inlined.
 ///
-/// All variants but the last make no function call, and give up if they would need one. Even a call
-/// that is never made would cost the caller registers.
+/// All variants but the last two make no function call, and give up if they would need one. Even a
+/// call that is never made would cost the caller registers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Checks<'r> {
     /// The table has no gates.
@@ -70,4 +70,6 @@ pub(crate) enum Checks<'r> {
     /// Like `Inlined`, with a call or a lock if necessary. Only such a grant labels its cell
     /// (rule P).
     All(Given<'r>),
+    /// Like `All`, for an exclusive lock by id. Its record knows the gate, and notes the key.
+    Recorded(Given<'r>, &'r KnownGate),
 }

@@ -230,13 +230,15 @@ impl<L: Layout> Table<L> {
             }
             Err(_) => return ChainGrant::Neither,
         };
-        if let Checks::All(given) = checks
+        if let Checks::All(given) | Checks::Recorded(given, _) = checks
             && self.has_names()
             && (local.free.peek().is_none() || !self.label(local, local.free.top(), ask.key, given))
         {
             return ChainGrant::Neither;
         }
-        debug_assert!(matches!(checks, Checks::All(_)) || !self.labels_all());
+        debug_assert!(
+            matches!(checks, Checks::All(_) | Checks::Recorded(..)) || !self.labels_all()
+        );
         let version = word.version() + 1;
         // Rule N: after the load of the bucket.
         let Some(token) = self.admit(local, (ask, checks), (version, array.base + version)) else {
@@ -296,6 +298,24 @@ impl<L: Layout> Table<L> {
                     Err(is_valid.then_some(held))
                 })
             },
+        )
+    }
+
+    /// The same without the refusal.
+    #[inline(always)]
+    pub(crate) fn grant_if_free(
+        &self,
+        local: &mut Local,
+        ask: &Ask,
+        checks: Checks<'_>,
+    ) -> ChainGrant<'_> {
+        self.grant_with(
+            local,
+            ask,
+            |local| local.last.stamp,
+            checks,
+            #[inline(always)]
+            |_, _, word| self.walk_short::<false>(word, ask, |_, _, _| Err(None)),
         )
     }
 

@@ -5,6 +5,7 @@
 //! applies its deltas after the prepares, and after the commits.
 
 mod peer;
+mod within;
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +14,7 @@ use tenure::node::{Journal, Routing, Span};
 use tenure::{Builder, Confirmation, FencingToken, HolderId, KeyHash, Mode, Node};
 
 pub use self::peer::Peer;
+pub use self::within::Within;
 use crate::measure::Numbers;
 use crate::nodes::{self, Long, Name, OWNER, SHARDS, TTL, shard_of};
 
@@ -34,8 +36,11 @@ pub enum Spread {
     OneShard,
 }
 
-/// The rows of one transaction, and the number of the first one's shard.
-type Rows = ([Long; ROWS], u32);
+/// The rows of one transaction, in the order of their shards.
+pub struct Rows {
+    names: [Long; ROWS],
+    shards: [u32; ROWS],
+}
 
 /// A lock table that serves transactions by id.
 pub trait Table {
@@ -45,11 +50,11 @@ pub trait Table {
     /// `home` is the shard of the row, if all rows of the transaction are in one.
     fn lock(&self, id: HolderId, step: u64, row: &[u8], home: Option<u32>) -> Option<FencingToken>;
     /// Checks the locks.
-    fn prepare(&self, id: HolderId, rows: &[Long], tokens: &[FencingToken]) -> Self::Prepared;
+    fn prepare(&self, id: HolderId, rows: &Rows, tokens: &[FencingToken]) -> Self::Prepared;
     /// Whether that has succeeded.
     fn is_prepared(prepared: Self::Prepared) -> bool;
     /// Releases the locks, and says whether they were in force.
-    fn commit(&self, id: HolderId, rows: &[Long], tokens: &[FencingToken]) -> bool;
+    fn commit(&self, id: HolderId, rows: &Rows, tokens: &[FencingToken]) -> bool;
     /// Commits all changes to the log, if there is one.
     fn replicate(&self) {}
 }
@@ -133,9 +138,9 @@ impl Table for Leader {
     }
 
     #[inline]
-    fn prepare(&self, id: HolderId, rows: &[Long], tokens: &[FencingToken]) -> Confirmation {
+    fn prepare(&self, id: HolderId, rows: &Rows, tokens: &[FencingToken]) -> Confirmation {
         let part = self.node.transaction_by_id(id, TTL);
-        part.prepare(named(rows, tokens))
+        part.prepare(named(&rows.names, tokens))
     }
 
     #[inline]
@@ -144,9 +149,9 @@ impl Table for Leader {
     }
 
     #[inline]
-    fn commit(&self, id: HolderId, rows: &[Long], tokens: &[FencingToken]) -> bool {
+    fn commit(&self, id: HolderId, rows: &Rows, tokens: &[FencingToken]) -> bool {
         let part = self.node.transaction_by_id(id, TTL);
-        part.commit(named(rows, tokens)).wait().is_ok()
+        part.commit(named(&rows.names, tokens)).wait().is_ok()
     }
 
     fn replicate(&self) {
@@ -180,10 +185,14 @@ impl Coordinators {
                 Spread::TenShards => 0,
                 Spread::OneShard => leader.shard_of(number),
             };
-            let gathered: &mut Vec<Long> = &mut by_shard[shard as usize];
-            gathered.push(Long::of(number));
-            if let Ok(all) = gathered.as_slice().try_into() {
-                rows.push((all, shard));
+            let gathered = &mut by_shard[shard as usize];
+            gathered.push(number);
+            if let Ok(mut all) = <[u64; ROWS]>::try_from(gathered.as_slice()) {
+                all.sort_by_key(|&number| leader.shard_of(number));
+                rows.push(Rows {
+                    names: all.map(Long::of),
+                    shards: all.map(|number| leader.shard_of(number)),
+                });
                 gathered.clear();
             }
         }
@@ -205,9 +214,9 @@ impl Coordinators {
             std::array::from_fn(|at| HolderId::new(at as u64 + 2, self.numbers.draw()));
         let mut tokens = [[FencingToken::MIN; ROWS]; BATCH];
         for step in 0..ROWS {
-            for (at, (rows, shard)) in batch.iter().enumerate() {
-                let home = (self.spread == Spread::OneShard).then_some(*shard);
-                let row = black_box(rows[step].as_slice());
+            for (at, rows) in batch.iter().enumerate() {
+                let home = (self.spread == Spread::OneShard).then_some(rows.shards[0]);
+                let row = black_box(rows.names[step].as_slice());
                 match table.lock(ids[at], step as u64 + 1, row, home) {
                     Some(token) => tokens[at][step] = token,
                     None => return false,
@@ -215,10 +224,10 @@ impl Coordinators {
             }
         }
         let prepared: [_; BATCH] =
-            std::array::from_fn(|at| table.prepare(ids[at], &batch[at].0, &tokens[at]));
+            std::array::from_fn(|at| table.prepare(ids[at], &batch[at], &tokens[at]));
         table.replicate();
         let has_committed = prepared.into_iter().all(T::is_prepared)
-            && (0..BATCH).all(|at| table.commit(ids[at], &batch[at].0, &tokens[at]));
+            && (0..BATCH).all(|at| table.commit(ids[at], &batch[at], &tokens[at]));
         table.replicate();
         has_committed
     }

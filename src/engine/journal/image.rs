@@ -75,6 +75,19 @@ impl Record {
         }
     }
 
+    /// Until when it is kept without a live lock. No change of the record comes with the expiry of
+    /// a lock by id, and a late call has to find that loss for a TTL.
+    pub(super) fn remembered_until(&self) -> u64 {
+        if self
+            .locks
+            .iter()
+            .all(|(_, listing)| listing.steps.is_empty())
+        {
+            return self.kept_until;
+        }
+        self.kept_until.saturating_add(nanos(self.ttl))
+    }
+
     pub(super) fn released(&self) -> Vec<(u64, Vec<Bounds>)> {
         self.released
             .as_deref()
@@ -213,7 +226,7 @@ impl Image {
     }
 
     /// Takes the content out of a section, and applies it. It may have keys of other shards. Passes
-    /// the keys that an end frees to `freed`.
+    /// the keys of the rows that an end frees to `freed`.
     pub(super) fn apply(
         &mut self,
         section: &mut Section,
@@ -228,7 +241,7 @@ impl Image {
         }
         if !section.ends.is_empty() {
             for (until, end) in std::mem::take(&mut section.ends) {
-                if !self.end_recent(&end, &mut freed) {
+                if !self.end_recent(&end) {
                     self.end(&end, &mut freed);
                 }
                 self.ends.push(until, end);
@@ -370,6 +383,7 @@ impl Image {
     pub(super) fn purge(&mut self, now: u64) {
         if self.ends.first_due().is_some_and(|due| due <= now) {
             self.ends.take_due(now);
+            self.recent.shrink_to_fit();
         }
         if self
             .purge_at
@@ -396,13 +410,20 @@ impl Image {
                 record.kept_until = last.max(now).saturating_add(nanos(record.ttl).max(1));
                 return true;
             }
+            if record.remembered_until() > now {
+                return true;
+            }
             for &(key, _) in record.locks.keys() {
                 self.listed.remove(key, holder);
             }
             false
         });
         let earliest = now.saturating_add(PURGE_PAUSE * records.len() as u64);
-        let first = records.values().map(|record| record.kept_until).min();
+        let next_check = |record: &Record| match record.kept_until {
+            later if later > now => later,
+            _ => record.remembered_until(),
+        };
+        let first = records.values().map(next_check).min();
         self.purge_at = first.map(|first| first.max(earliest));
         if records.is_empty() {
             self.listed = Listed::default();

@@ -238,15 +238,16 @@ impl State {
             && image.version == previous
         {
             image.offset = offset;
+            let mut freed = vec![];
+            image.apply(section, routes.routing, |key| freed.push(key));
             // A cut that has read the key by itself has pinned its name.
-            let mut led = (!section.ends.is_empty())
-                .then(|| self.led.get_mut(span))
-                .flatten();
-            image.apply(section, routes.routing, |key| {
-                if let Some(led) = &mut led {
-                    led.pins.remove(&key);
+            if !freed.is_empty()
+                && let Some(led) = self.led.get_mut(&section.span)
+            {
+                for key in &freed {
+                    led.pins.remove(key);
                 }
-            });
+            }
             return Outcome::Applied;
         }
         let parts = self.bases(span);

@@ -71,7 +71,11 @@ impl<L: Layout> ShardCut<'_, L> {
 
     /// Makes room for so many grants.
     pub(crate) fn reserve(&mut self, grants: usize) {
-        self.reading.grants.reserve_exact(grants);
+        debug_assert!(self.reading.grants.is_empty());
+        if grants > 0 {
+            self.reading.grants = self.image.spare_list();
+            self.reading.grants.reserve(grants);
+        }
     }
 
     /// The keys that were read before, of leases and of ranges.

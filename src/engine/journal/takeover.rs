@@ -273,7 +273,8 @@ impl Parts {
             let last = deadlines
                 .max()
                 .map(|last| last.saturating_add(nanos(record.ttl)));
-            let kept_for = self.until(record.kept_until.max(last.unwrap_or(0)));
+            let last = last.unwrap_or_else(|| record.remembered_until());
+            let kept_for = self.until(record.kept_until.max(last));
             let now = self.now;
             let is_live =
                 |lock: &LockName| image.deadline(*lock).is_some_and(|deadline| deadline > now);

@@ -60,6 +60,8 @@ enum Wanted {
     At(Vec<u8>, LockName),
     /// A lock with these positions, or else all changes there.
     In(Span, Option<LockName>),
+    /// A lock in the record of that shard. After a split, only some of its parts have the lock.
+    Recorded(Span, LockName),
 }
 
 /// The part of a wait that one journal answers.
@@ -100,7 +102,7 @@ impl ByLog {
 impl Wanted {
     fn lock(&self) -> Option<LockName> {
         match *self {
-            Self::At(_, lock) => Some(lock),
+            Self::At(_, lock) | Self::Recorded(_, lock) => Some(lock),
             Self::In(_, lock) => lock,
         }
     }
@@ -108,7 +110,7 @@ impl Wanted {
     fn overlaps(&self, span: &Span) -> bool {
         match self {
             Self::At(position, _) => span.has(position),
-            Self::In(own, _) => own.overlaps(span),
+            Self::In(own, _) | Self::Recorded(own, _) => own.overlaps(span),
         }
     }
 }
@@ -201,9 +203,14 @@ impl Log {
 }
 
 impl<L: Layout> JournalHandler<'_, L> {
-    /// Waits for locks, each of which needs a shard here with a journal. The answer is no later
-    /// than the reading `until`.
-    pub(crate) fn wait_for_all(self, locks: &[LockName], until: u64) -> Arc<Commit> {
+    /// Waits for locks, each of which needs a shard here with a journal, and for the changes in the
+    /// journals of these `spans`. The answer is no later than the reading `until`.
+    pub(crate) fn wait_for_all(
+        self,
+        locks: &[LockName],
+        spans: &[Span],
+        until: u64,
+    ) -> Arc<Commit> {
         let unlocated = |lock: LockName| match self.engine.shards().check_token(lock.1) {
             Err(refusal) if lock.0.space_of_lock().is_some() => {
                 CommitFailure::NotServed(refusal, Some(lock))
@@ -219,7 +226,10 @@ impl<L: Layout> JournalHandler<'_, L> {
             wanted.ok_or_else(|| unlocated(lock))
         };
         match locks.iter().map(locate).collect() {
-            Ok(wanted) => self.wait(wanted, until, true),
+            Ok(wanted) => {
+                let changes = spans.iter().map(|span| Wanted::In(span.clone(), None));
+                self.wait(wanted, changes.collect(), until)
+            }
             Err(why) => Commit::failed(why),
         }
     }
@@ -227,7 +237,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Waits for those of the locks that are in shards with a journal.
     pub(crate) fn wait_for_journaled(self, locks: &[LockName]) -> Arc<Commit> {
         let wanted = locks.iter().filter_map(|&lock| self.locate(lock));
-        self.wait(wanted.collect(), u64::MAX, false)
+        self.wait(vec![], wanted.collect(), u64::MAX)
     }
 
     /// `None` if the lock's position is forgotten.
@@ -303,7 +313,10 @@ impl<L: Layout> JournalHandler<'_, L> {
         let _postponed = postpone();
         let mut by_log = ByLog::default();
         for (log, span, lock) in wanted {
-            by_log.of(log).push(Wanted::In(span.clone(), lock));
+            by_log.of(log).push(match lock {
+                Some(lock) => Wanted::Recorded(span.clone(), lock),
+                None => Wanted::In(span.clone(), None),
+            });
         }
         let (commit, logs) = self.enter(by_log, u64::MAX);
         self.follow_waits(logs);
@@ -312,7 +325,7 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// Waits for all changes in a span.
     pub(crate) fn flush(self, span: Span) -> Arc<Commit> {
-        self.wait(vec![Wanted::In(span, None)], u64::MAX, true)
+        self.wait(vec![Wanted::In(span, None)], vec![], u64::MAX)
     }
 
     /// Passes each part of the target to `add`, with its journal. If it `is_strict`, all parts need
@@ -341,7 +354,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             }
             // An empty range excludes nothing, and is in no image.
             Wanted::In(span, _) if span.is_empty() => return Ok(()),
-            Wanted::In(span, _) => span,
+            Wanted::In(span, _) | Wanted::Recorded(span, _) => span,
         };
         let records = || map.overlapping(&span).filter(is_served);
         for record in records() {
@@ -358,10 +371,13 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
     }
 
-    fn wait(self, wanted: Vec<Wanted>, until: u64, is_strict: bool) -> Arc<Commit> {
+    /// The `optional` targets count only as far as they are in shards with a journal.
+    fn wait(self, required: Vec<Wanted>, optional: Vec<Wanted>, until: u64) -> Arc<Commit> {
         let _postponed = postpone();
         let (map, mut by_log) = (self.node.routes.map(), ByLog::default());
-        for wanted in wanted {
+        let required = required.into_iter().map(|wanted| (wanted, true));
+        let optional = optional.into_iter().map(|wanted| (wanted, false));
+        for (wanted, is_strict) in required.chain(optional) {
             let add = |log: Arc<Log>, part| by_log.of(&log).push(part);
             if let Err(why) = self.divide(&map, wanted, is_strict, add) {
                 return Commit::failed(why);
@@ -488,52 +504,56 @@ fn closed(epoch: u64, lock: Option<LockName>) -> CommitFailure {
 }
 
 /// Until when the images have a lock.
+#[inline]
 fn durable_until(state: &State, wanted: &Wanted, now: u64) -> Result<u64, CommitFailure> {
-    let lock = wanted.lock();
-    match wanted {
+    let image = match wanted {
         Wanted::At(position, _) => {
-            let is_led = state.led.find(position).is_some();
             let image = state.images.find(position).map(|(_, image)| image);
-            durable_until_in(image.into_iter(), is_led, lock, now)
-        }
-        Wanted::In(span, _) => {
-            if let Some(image) = state
-                .images
-                .get(span)
-                .filter(|_| state.led.get(span).is_some())
-            {
-                return durable_until_in([image].into_iter(), true, lock, now);
+            if state.led.find(position).is_none() {
+                let epoch = image.map_or(0, |image| image.version.epoch);
+                return Err(closed(epoch, wanted.lock()));
             }
-            let led = state.led.overlapping(span).map(|(own, _)| own);
-            let is_led = span.without_all(led).is_empty();
-            let images = state.images.overlapping(span).map(|(_, image)| image);
-            durable_until_in(images, is_led, lock, now)
+            image
         }
-    }
-}
-
-fn durable_until_in<'s>(
-    images: impl Iterator<Item = &'s Image>,
-    is_led: bool,
-    lock: Option<LockName>,
-    now: u64,
-) -> Result<u64, CommitFailure> {
-    if !is_led {
-        let epoch = images.map(|image| image.version.epoch).max();
-        return Err(closed(epoch.unwrap_or(0), lock));
-    }
-    let Some(lock) = lock else {
+        Wanted::In(span, _) | Wanted::Recorded(span, _) => match state.images.get(span) {
+            Some(image) if state.led.rank_of(span).is_some() => Some(image),
+            _ => deciding_image(state, span, wanted)?,
+        },
+    };
+    let Some(lock) = wanted.lock() else {
         return Ok(u64::MAX);
     };
-    let deadlines = images.map(|image| {
-        // A late copy of a request may have upgraded it, and no caller has got the new token.
-        let upgraded = || image.deadline_of_upgrade(lock);
-        Some(shifted(
-            image.deadline(lock).or_else(upgraded)?,
-            image.offset,
-        ))
-    });
+    let deadline = image.and_then(|image| deadline_in(image, lock));
+    deadline
+        .filter(|&deadline| deadline > now)
+        .ok_or(CommitFailure::Lost(lock))
+}
+
+/// Of the images in a span, that in which the lock ends first.
+#[cold]
+fn deciding_image<'s>(
+    state: &'s State,
+    span: &'s Span,
+    wanted: &Wanted,
+) -> Result<Option<&'s Image>, CommitFailure> {
+    let images = state.images.overlapping(span).map(|(_, image)| image);
+    if !state.led.covers(span) {
+        let epoch = images.map(|image| image.version.epoch).max();
+        return Err(closed(epoch.unwrap_or(0), wanted.lock()));
+    }
+    let deadline = |image: &&Image| deadline_in(image, wanted.lock()?);
+    let is_in_all = matches!(wanted, Wanted::In(..));
+    let relevant = images.filter(|image| is_in_all || deadline(image).is_some());
     // `None` is the least.
-    let first = deadlines.min().flatten().filter(|&deadline| deadline > now);
-    first.ok_or(CommitFailure::Lost(lock))
+    Ok(relevant.min_by_key(deadline))
+}
+
+/// On this node's clock.
+#[inline]
+fn deadline_in(image: &Image, lock: LockName) -> Option<u64> {
+    // A late copy of a request may have upgraded it, and no caller has got the new token.
+    let deadline = image
+        .deadline(lock)
+        .or_else(|| image.deadline_of_upgrade(lock))?;
+    Some(shifted(deadline, image.offset))
 }

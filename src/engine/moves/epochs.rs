@@ -29,6 +29,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         let arrival = Arrival {
             span,
             journal,
+            sessions: &[],
             holders: &Holders::default(),
         };
         self.open_records(arrival, &|| {

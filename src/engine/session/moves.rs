@@ -135,6 +135,25 @@ impl<L: Layout> SessionHandler<'_, L> {
         false
     }
 
+    /// The same for the shards of a span.
+    pub(crate) fn is_served_in(self, core: &SessionCore, span: &Span) -> bool {
+        let has_guard = !core.book.lock().is_by_id;
+        match (core.member(), self.engine.records()) {
+            (Member::Session(id), Some(records)) => has_guard || records.serves_session(id, span),
+            _ => true,
+        }
+    }
+
+    /// Drops the records of a session in all shards.
+    fn forget_records(self, id: HolderId, core: &SessionCore) {
+        let spans = std::mem::take(&mut core.book.lock().spans);
+        if let Some(records) = self.engine.records() {
+            for span in &spans {
+                records.forget_session(id, span);
+            }
+        }
+    }
+
     /// The id of a session. It gets one now if it has none.
     pub(crate) fn id_of(self, core: &Arc<SessionCore>) -> HolderId {
         let id = self.future_id(core);
@@ -220,13 +239,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                 if !ids.get(&id).is_some_and(|known| Arc::ptr_eq(known, &core)) {
                     return;
                 }
-                let spans = std::mem::take(&mut core.book.lock().spans);
-                for (records, span) in spans
-                    .iter()
-                    .filter_map(|span| Some((engine.records()?, span)))
-                {
-                    records.forget_session(id, span);
-                }
+                engine.sessions().forget_records(id, &core);
                 ids.remove(&id);
                 shrink(&mut ids);
             });
@@ -352,7 +365,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let (has_id, is_by_id) = (book.number.is_some(), book.is_by_id);
         let keys = (has_id && !is_by_id).then(|| book.keys());
         let tick = self.engine.time.tick_of(self.engine.time.now());
-        if is_by_id && core.is_over(tick) && !core.was_closed() {
+        if is_by_id && core.is_over(tick) {
             book.closed_late = Some(tick);
         }
         drop(book);
@@ -409,6 +422,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// Joins a record to its session here. The leases are there, and the gate is still closed.
+    /// `None` if the shard drops the record.
     pub(in crate::engine) fn import(
         self,
         saved: &SavedSession,
@@ -443,9 +457,19 @@ impl<L: Layout> SessionHandler<'_, L> {
             new.book.lock().is_by_id = true;
             if has_expired {
                 self.end(&new, true);
+            } else if let Some(expired) = &known
+                && !saved.remaining.is_zero()
+            {
+                // The shards in which it has expired stay without it.
+                self.forget_records(saved.id, expired);
             }
             Some(self.give_id(saved.id, &new, known.as_ref()))
         })?;
+        // It lives on in other shards, and stays over in this one.
+        if has_expired && !core.is_over(tick) {
+            core.book.lock().spans.retain(|own| !span.contains(own));
+            return None;
+        }
         // Before the gate opens, or a late request would be granted.
         if saved.remaining.is_zero() && !core.was_closed() {
             // It may have expired here.

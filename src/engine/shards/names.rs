@@ -13,6 +13,12 @@ impl<L: Layout> ShardHandler<'_, L> {
         self.table.has_names()
     }
 
+    /// Whether it keeps the name of that key.
+    #[inline(always)]
+    pub(crate) fn wants_name_of(self, key: Key) -> bool {
+        self.table.labels_all() || self.table.needs_name(key)
+    }
+
     /// Whether the table may want the bytes of that name. For an integer the check is free.
     #[inline(always)]
     pub(crate) fn may_pin(self, named: &impl ToKey) -> bool {

@@ -128,3 +128,22 @@ fn shuttle_no_takeover_undoes_a_durable_commit() {
         }
     });
 }
+
+/// The book has a copy of its gate from before the freeze.
+///
+/// Has found: a grant trusts that copy without its generation.
+#[test]
+fn shuttle_a_lock_by_id_is_refused_by_a_freeze_or_exported() {
+    check(|| {
+        let spans = [Span::from(0..2)];
+        let (a, keys) = with_two_slots(&spans);
+        let (b, _) = with_two_slots(&[]);
+        let coordinator =
+            a.spawn(move |a| keys.map(|key| a.by_id(1).try_lock(key, Mode::Exclusive)));
+        assert_eq!(a.shards().freeze(&spans), Ok(()));
+        let export = a.shards().export(&spans[0], 2).expect("frozen");
+        assert_eq!(b.shards().import(&export), Ok(()));
+        let granted = join(coordinator).iter().flatten().count();
+        assert_eq!(b.locks.len(), granted, "I1");
+    });
+}

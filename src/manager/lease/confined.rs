@@ -259,6 +259,7 @@ impl Lease<'_> {
         Durable::of_guard(
             engine,
             &[self.lock_name()],
+            &[],
             deadline,
             (self.member(), Losses::Fail),
         )

@@ -132,11 +132,12 @@ impl<'n> TransactionPart<'n> {
     /// The call fails with [`NotServed`](TransactionError::NotServed) unless the node serves all of
     /// the span. Otherwise its answer is final for these shards, and says nothing about others.
     /// They remember a rollback or an end, also if no request of the transaction has reached them
-    /// yet. An abort or a rollback frees the transaction's other locks on this node too.
+    /// yet. A call covers each of these shards as a whole, also one that has merged with others. An
+    /// abort or a rollback frees the transaction's other locks on this node too.
     ///
-    /// A heartbeat or a `prepare` takes time in the number of the span's locks. An end or a
-    /// rollback also visits the transaction's other shards on the node: for thousands of them, name
-    /// one span that has many.
+    /// A call takes time in the number of the transaction's locks in these shards. So make one for
+    /// each shard, not for each key. An end or a rollback also visits the transaction's other
+    /// shards on the node: for thousands of them, name one span that has many.
     ///
     /// Without a span, a node that has no record of the transaction can't know whether another one
     /// has. It says `NotServed`, unless it serves all keys.
@@ -293,7 +294,7 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// [`Ended`](TransactionError::Ended) if a commit has succeeded and left no lock on this node,
+    /// [`Ended`](TransactionError::Ended) if a commit has come first, and has left no lock here,
     /// [`NotServed`](TransactionError::NotServed) and [`Moved`](TransactionError::Moved).
     pub fn abort(&self) -> Confirmation {
         Confirmation::new(self.address.engine, self.address.abort(), true)

@@ -20,7 +20,7 @@ use crate::engine::journal::Log;
 use crate::engine::{End, Ending, Ends, Engine};
 use crate::error::TransactionError;
 use crate::queue::{Acquired, Phase};
-use crate::routing::{ShardJournal, Span};
+use crate::routing::{KnownGate, ShardJournal, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Key, Mode};
 
@@ -52,6 +52,7 @@ pub(super) enum State {
 #[derive(Debug, Default)]
 pub(super) struct Book {
     pub(super) state: State,
+    pub(super) gate: KnownGate,
     pub(super) records: RecordMap,
     /// Each with the spans that its session knows: those of the shards that it has asked in.
     pub(super) sessions: HashMap<HolderId, SmallVec<[Span; 1]>, RandomState>,
@@ -198,11 +199,15 @@ impl Shard {
     }
 
     /// Whether the lead of its records has ended. A close sets this, *then* a later lead may begin.
+    #[inline]
     pub(in crate::node) fn has_left(self: &Arc<Self>) -> bool {
+        self.is_gone() && self.has_left_slow()
+    }
+
+    #[cold]
+    fn has_left_slow(self: &Arc<Self>) -> bool {
         let mut has_left = false;
-        if self.is_gone() {
-            self.visit(|_, book| has_left |= matches!(book.state, State::Left));
-        }
+        self.visit(|_, book| has_left |= matches!(book.state, State::Left));
         has_left
     }
 
@@ -219,7 +224,7 @@ impl Book {
     }
 
     /// Notes that the transaction's lock on that key has begun, changed or ended.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note(&mut self, id: HolderId, key: Key) {
         if let Some(notes) = &mut self.notes {
             notes.add(id, key);
@@ -374,11 +379,6 @@ impl Book {
         is_new
     }
 
-    /// Whether the last end that it has listed is of that transaction.
-    pub(super) fn has_just_ended(&self, id: HolderId) -> bool {
-        self.ends.last().is_some_and(|end| end.id == id)
-    }
-
     /// Drops the ends whose time is up, and returns when the next ones are.
     pub(super) fn sweep(&mut self, ended: &Ended, now: u64) -> Option<u64> {
         for (_, end) in self.ends.take_due(now).iter() {
@@ -398,9 +398,7 @@ impl Book {
             part.absorb(engine, record, span);
             let is_idle = |record: &Record| record.locks().is_empty() && record.waiting().is_none();
             // Each part refuses the late requests of steps that were rolled back.
-            let has_past =
-                part.released().next().is_some() || !record.core.state.lock().undone.is_empty();
-            if is_idle(&part) && !is_idle(record) && !has_past {
+            if is_idle(&part) && !is_idle(record) && !part.has_past() {
                 continue;
             }
             // Its heartbeat was for these locks only.

@@ -581,11 +581,14 @@ impl<'c> Call<'c> {
             return Ok(());
         };
         let released = self.release(shard, book, &lock);
+        // Then a forwarded call has the step, unless it is for another piece of a range. A
+        // coordinator that still names the token counts on an entry that a failover has lost.
+        let is_rolled_back = lock.is_rolled_back(&self.holder.core.state.lock().undone);
         if let Some(record) = book.records.get_mut(&self.id) {
             if let Err(TransactionError::Moved { .. }) = released {
                 self.note_away(shard, &lock);
                 record.insert(lock);
-            } else {
+            } else if !is_rolled_back || lock.extent().is_some_and(|own| is_divided(shard, own)) {
                 // A lost lock too: it is no loss any more.
                 record.add_released(lock.names().map(fingerprint));
             }
@@ -744,7 +747,7 @@ impl<'c> Call<'c> {
                 kept = kept.max(deadline.map_or(0, |deadline| deadline + 1));
                 has_locks = true;
             }
-            if has_locks || record.released().next().is_some() {
+            if has_locks || record.has_past() {
                 kept = kept.max(renew_until.min(time.after(tick + 1, core.ttl)));
             }
         });

@@ -129,10 +129,11 @@ impl Address<'_> {
         let routes = engine.shards().routes()?;
         let directory = self.holders.directory();
         let (_, shard) = routes.find_in(&directory, key, asked.name())?;
-        let mut book = shard.lock();
+        let book = &mut *shard.lock();
         if !book.is_serving() {
             return None;
         }
+        book.gate.refresh(&routes, &shard.span);
         let record = book.records.get_mut(&self.id);
         if record
             .as_ref()
@@ -140,17 +141,19 @@ impl Address<'_> {
         {
             return None;
         }
-        let granted = asked.grant_fast(engine, &holder.core, now);
+        let granted = asked.grant_fast(engine, &holder.core, &book.gate, now);
         let granted = granted.or_else(|| asked.grant(engine, shard, &holder.core))?;
-        let new = || Lock::new(key, &granted, SmallVec::from_buf([(asked.step, mode)]));
+        let steps = SmallVec::from_buf([(asked.step, mode)]);
         let lock = if let Some(record) = record {
-            record.insert(new())
+            record.insert(Lock::new(key, &granted, steps))
         } else {
             holder.shards.push(Arc::clone(shard));
             let core = Arc::clone(&holder.core);
-            let record = book
-                .records
-                .insert_with(self.id, || Record::of(core, new()));
+            let record = book.records.insert_with(
+                self.id,
+                #[inline(always)]
+                || Record::of(core, Lock::new(key, &granted, steps)),
+            );
             &mut record.locks_mut()[0]
         };
         if shard.journal.is_some() {
@@ -208,7 +211,7 @@ impl Address<'_> {
         };
         match engine.journals().filter(|_| shards[0].journal.is_some()) {
             Some(journals) if prepared.is_some() => {
-                outcome.commit = Some(journals.wait_for_records(logged.into_iter()));
+                outcome.commit = Some(journals.wait_for_records(logged.iter().copied()));
                 // A shard that closes later fails the wait.
                 (!shards.iter().any(Shard::has_left)).then_some(())?;
             }

@@ -26,8 +26,8 @@ impl Holders {
         let shard = Shard::new(arrival.span.clone(), arrival.journal.cloned());
         let (transactions, now) = (engine.transactions(), engine.time.now());
         let mut book = shard.lock();
-        let sessions = arrival.holders.sessions.iter();
-        let recorded = sessions.map(|saved| (saved.id, smallvec![shard.span.clone()]));
+        let sessions = arrival.sessions.iter();
+        let recorded = sessions.map(|&id| (id, smallvec![shard.span.clone()]));
         book.sessions.extend(recorded);
         let mut aborted = vec![];
         for (left, end) in arrival.holders.ends.iter() {

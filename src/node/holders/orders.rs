@@ -531,8 +531,19 @@ impl Call<'_> {
         released
     }
 
+    /// Whether a shard in the scope has a commit that found no loss in its record.
+    fn has_committed_in(&self, scope: Scope<'_>) -> bool {
+        let is_commit = |end: &End| end.ending == Ending::Committed && !end.is_stray;
+        !self.ends_in(scope, is_commit).is_empty()
+    }
+
     pub(super) fn commit(&mut self, scope: Scope<'_>, named: Named<'_>) -> Answer {
-        self.check_not_aborted()?;
+        // The abort of other shards does not change the answer to a repeat.
+        if let Err(aborted) = self.check_not_aborted()
+            && (scope.span.is_none() || !self.has_committed_in(scope))
+        {
+            return Err(aborted);
+        }
         let kept = self.set_prepared();
         if let Err(aborted @ TransactionError::Aborted { .. }) = kept {
             return Err(aborted);
@@ -701,7 +712,8 @@ impl Call<'_> {
         let is_new = scope.span.is_some() || !self.ends.iter().any(|end| !end.is_stray);
         for listed in found.iter().flatten().filter(|_| is_new) {
             listed.visit(|_, book| {
-                if book.is_serving() && !book.has_just_ended(self.id) {
+                let has_end = book.ends.last(until).is_some_and(|end| end.id == self.id);
+                if book.is_serving() && !has_end {
                     book.list_end(&self.holders.ended, until, self.id, Ending::Committed);
                 }
             });
@@ -732,8 +744,7 @@ impl Call<'_> {
         let mut has_record = false;
         self.each_record(None, |_, _, book| has_record |= book.is_serving());
         // After a commit that has failed, or that was for other shards, the rest is aborted.
-        let has_succeeded = self.ends.iter().any(|end| end.ending == Ending::Committed);
-        if has_succeeded && !has_record && !self.is_aborted_by_coordinator() {
+        if !has_record && !self.is_aborted_by_coordinator() && self.has_committed_in(scope) {
             return Err(TransactionError::Ended);
         }
         let is_known = has_record || self.ends.iter().any(|end| !end.is_stray);

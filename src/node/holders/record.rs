@@ -426,6 +426,11 @@ impl Record {
         self.rare.iter().flat_map(|rare| &rare.released).copied()
     }
 
+    /// Whether it has given up a lock, or its transaction a step.
+    pub(super) fn has_past(&self) -> bool {
+        self.released().next().is_some() || !self.core.state.lock().undone.is_empty()
+    }
+
     pub(super) fn has_released(&self, lock: LockName) -> bool {
         let rare = self.rare.as_ref();
         rare.is_some_and(|rare| rare.released.contains(&fingerprint(lock)))

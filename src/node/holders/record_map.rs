@@ -6,22 +6,28 @@ use super::record::Record;
 use crate::sync::shrink::shrink;
 use crate::types::HolderId;
 
-/// A search among so many records is quicker than a hash.
+/// One for each byte of the tags.
 const FEW: usize = 8;
+const LOW_BITS: u64 = 0x0101_0101_0101_0101;
+const HIGH_BITS: u64 = LOW_BITS << 7;
+
+/// Seven bits of a hash, and the high bit. Ids with equal tags only take a little longer.
+#[inline(always)]
+fn tag_of(id: &HolderId) -> u64 {
+    (id.owner().0.rotate_left(32) ^ id.number()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 57 | 0x80
+}
 
 /// Each record is in one of the two collections. A node with many shards has few records in most.
 #[derive(Debug, Default)]
 pub(super) struct RecordMap {
     /// A record that goes leaves a hole, so that no other one has to move.
     few: Vec<Option<(HolderId, Record)>>,
+    /// A byte for each of these: the tag of its id, or 0 for a hole.
+    tags: u64,
     others: foldhash::HashMap<HolderId, Record>,
 }
 
 impl RecordMap {
-    pub(super) fn len(&self) -> usize {
-        self.few.iter().flatten().count() + self.others.len()
-    }
-
     pub(super) fn iter(&self) -> impl Iterator<Item = (HolderId, &Record)> {
         let few = self.few.iter().flatten().map(|(id, record)| (*id, record));
         few.chain(self.others.iter().map(|(id, record)| (*id, record)))
@@ -34,16 +40,16 @@ impl RecordMap {
 
     #[inline(always)]
     pub(super) fn get(&self, id: &HolderId) -> Option<&Record> {
-        match self.few.iter().flatten().find(|(own, _)| own == id) {
-            Some((_, record)) => Some(record),
+        match self.position(id) {
+            Some(at) => Some(&self.few[at].as_ref()?.1),
             None => self.others.get(id),
         }
     }
 
     #[inline(always)]
     pub(super) fn get_mut(&mut self, id: &HolderId) -> Option<&mut Record> {
-        match self.few.iter_mut().flatten().find(|(own, _)| own == id) {
-            Some((_, record)) => Some(record),
+        match self.position(id) {
+            Some(at) => Some(&mut self.few[at].as_mut()?.1),
             None if self.others.is_empty() => None,
             None => self.others.get_mut(id),
         }
@@ -61,19 +67,23 @@ impl RecordMap {
         new: impl FnOnce() -> Record,
     ) -> &mut Record {
         debug_assert!(!self.contains_key(&id), "one record for each holder");
-        let hole = self.few.iter().position(Option::is_none);
-        match hole.or_else(|| self.add_hole()) {
-            Some(at) => &mut self.few[at].get_or_insert_with(|| (id, new())).1,
-            None => self.others.entry(id).or_insert_with(new),
+        let at = (!self.tags & HIGH_BITS).trailing_zeros() as usize / 8;
+        if at == self.few.len() && !self.add_holes() {
+            return self.others.entry(id).or_insert(new());
+        }
+        self.tags |= tag_of(&id) << (8 * at);
+        match &mut self.few[at] {
+            Some((_, record)) => record,
+            hole => &mut hole.insert((id, new())).1,
         }
     }
 
-    #[inline(never)]
-    fn add_hole(&mut self) -> Option<usize> {
-        let at = Some(self.few.len()).filter(|&len| len < FEW)?;
-        self.few.reserve_exact(1);
-        self.few.push(None);
-        Some(at)
+    #[cold]
+    fn add_holes(&mut self) -> bool {
+        let more = self.few.len().max(1).min(FEW - self.few.len());
+        self.few.reserve_exact(more);
+        self.few.extend((0..more).map(|_| None));
+        more > 0
     }
 
     pub(super) fn get_or_insert_with(
@@ -90,12 +100,29 @@ impl RecordMap {
 
     #[inline(always)]
     fn position(&self, id: &HolderId) -> Option<usize> {
-        (self.few.iter()).position(|entry| matches!(entry, Some((own, _)) if own == id))
+        // Sets the high bit of each byte that has the tag, and of a few others.
+        let differences = self.tags ^ (tag_of(id) * LOW_BITS);
+        let mut candidates = differences.wrapping_sub(LOW_BITS) & !differences & HIGH_BITS;
+        while candidates != 0 {
+            let at = candidates.trailing_zeros() as usize / 8;
+            if matches!(&self.few[at], Some((own, _)) if own == id) {
+                return Some(at);
+            }
+            candidates &= candidates - 1;
+        }
+        None
+    }
+
+    /// The place of a record, which the caller empties.
+    #[inline(always)]
+    fn untag(&mut self, at: usize) -> &mut Option<(HolderId, Record)> {
+        self.tags &= !(0xff << (8 * at));
+        &mut self.few[at]
     }
 
     pub(super) fn remove(&mut self, id: &HolderId) -> Option<Record> {
         match self.position(id) {
-            Some(at) => Some(self.few[at].take()?.1),
+            Some(at) => Some(self.untag(at).take()?.1),
             None => self.others.remove(id),
         }
     }
@@ -109,7 +136,7 @@ impl RecordMap {
             f(record);
         }
         match at {
-            Some(at) => self.few[at] = None,
+            Some(at) => *self.untag(at) = None,
             None => _ = self.others.remove(id),
         }
     }
@@ -117,7 +144,7 @@ impl RecordMap {
     /// Gives back the memory of records that have gone.
     pub(super) fn shrink(&mut self) {
         shrink(&mut self.others);
-        if self.len() == 0 {
+        if self.tags == 0 && self.others.is_empty() {
             *self = Self::default();
         }
     }

@@ -23,7 +23,7 @@ use crate::manager::{InSpace, enter_request};
 use crate::queue::{
     Acquired, Age, Entered, PlainRequest, Request, TransactionCore, WaitPolicy, Waiter, Work,
 };
-use crate::routing::Span;
+use crate::routing::{KnownGate, Span};
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
 use crate::table::{FIRST_ENTRY, Given, table_can_hold};
@@ -113,13 +113,17 @@ impl Asked {
         &self,
         engine: &Engine,
         core: &TransactionCore,
+        gate: &KnownGate,
         now: u64,
     ) -> Option<Acquired> {
-        if self.mode != Mode::Exclusive {
-            return None;
-        }
-        let given = self.name().map_or(Given::Pinned, Given::Bytes);
-        engine.grant_recorded(now, &self.plain(core), given)
+        let given = match self.name() {
+            _ if self.mode != Mode::Exclusive => return None,
+            Some(name) => Given::Bytes(name),
+            // The table may have a name of this key, or two.
+            None if engine.shards().wants_name_of(self.key) => return None,
+            None => Given::Nameless,
+        };
+        engine.grant_recorded(now, &self.plain(core), given, gate)
     }
 
     /// Asks the table alone. The caller notes a grant in the book.

@@ -160,16 +160,10 @@ impl Writer {
             Start::Empty => self.put([2]),
             Start::Forgotten => self.put([3]),
         }
-        self.list(&section.rows, Self::row);
-        self.list(&section.ranges, |out, (lock, range)| {
-            out.option(range.as_ref(), Self::range);
-            if range.is_none() {
-                out.lock(*lock);
-            }
-        });
-        self.number(section.holders.len() as u64);
-        for change in &section.holders {
-            self.holder(change, &section.rows, written);
+        if self.is_compact && section.is_plain() {
+            self.put([0; 3]);
+        } else {
+            self.changes(section, written);
         }
         debug_assert!(self.is_compact || section.grants.is_empty() && section.ends.is_empty());
         if self.is_compact {
@@ -181,6 +175,22 @@ impl Writer {
                 out.number(*until);
                 out.end(end, written);
             });
+        }
+    }
+
+    /// The lists of a section's rows, locks in spaces, and holders.
+    #[inline(never)]
+    fn changes<'d>(&mut self, section: &'d Section, written: &mut Written<'d>) {
+        self.list(&section.rows, Self::row);
+        self.list(&section.ranges, |out, (lock, range)| {
+            out.option(range.as_ref(), Self::range);
+            if range.is_none() {
+                out.lock(*lock);
+            }
+        });
+        self.number(section.holders.len() as u64);
+        for change in &section.holders {
+            self.holder(change, &section.rows, written);
         }
     }
 

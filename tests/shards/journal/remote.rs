@@ -457,3 +457,132 @@ fn a_log_keeps_its_format_until_it_is_raised() {
     let unknown = group.journals[0].set_format(3);
     assert!(matches!(unknown, Err(ShardError::Format { found: 3, .. })));
 }
+
+#[test]
+fn a_token_is_lost_if_only_an_entry_that_a_failover_has_lost_was_to_keep_it() {
+    for is_repeated in [false, true] {
+        for group in groups() {
+            let token = lock(&group[0], 1, 1).unwrap();
+            group.commit(0);
+            assert_eq!(lock(&group[0], 1, 2), Ok(token));
+            group.take_over(1, 2);
+            durably(&group, 1, part(&group[1], 1).rollback(1..2));
+            drop(group[1].try_acquire(LONG_NAME, 2, TTL).unwrap());
+            if is_repeated {
+                lock(&group[1], 1, 2).unwrap();
+            }
+            let (part, named) = (part(&group[1], 1), [(LONG_NAME, token)]);
+            let key = group[1].key(LONG_NAME);
+            for call in [part.prepare(named), part.commit(named)] {
+                assert_eq!(call.now(), Some(Err(TransactionError::Lost { key, token })));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_holder_does_not_grow_with_the_locks_that_it_has_rolled_back() {
+    for group in groups() {
+        let mut sizes = vec![];
+        for step in 1..100 {
+            lock(&group[0], 1, step).unwrap();
+            group.commit(0);
+            durably(&group, 0, part(&group[0], 1).rollback(step..step + 1));
+            sizes.push(group.journals[1].snapshot().unwrap().len());
+        }
+        assert!(sizes[98] < sizes[0] + 8, "{sizes:?}");
+    }
+}
+
+#[test]
+fn the_next_leader_knows_for_a_ttl_that_a_lock_has_expired() {
+    for seconds in [31, 35, 58] {
+        for group in groups() {
+            let token = lock(&group[0], 1, 1).unwrap();
+            group.net.pass(seconds, || _ = group.commit(0));
+            group.take_over(1, 2);
+            assert_eq!(lock(&group[1], 1, 2), Err(AcquireError::Lapsed { token }));
+        }
+    }
+}
+
+#[test]
+fn a_follower_sends_an_abort_elsewhere_after_it_has_refused_a_commit() {
+    for group in groups() {
+        lock(&group[0], 1, 1).unwrap();
+        group.commit(0);
+        for call in [part(&group[1], 1).commit(NONE), part(&group[1], 1).abort()] {
+            assert_eq!(call.wait().unwrap_err().remedy(), Remedy::Elsewhere);
+        }
+    }
+}
+
+#[test]
+fn the_heartbeat_of_a_session_without_a_lease_becomes_durable() {
+    for group in groups() {
+        drop(session(&group[0]).try_acquire(LONG_NAME).unwrap());
+        group.net.pass(20, || _ = group.commit(0));
+        let deadline = session(&group[0]).keep_alive().unwrap();
+        let durable = session(&group[0]).durable();
+        assert_eq!(durable.now(), None);
+        group.commit(0);
+        assert_eq!(durable.now(), Some(Ok(deadline)));
+
+        assert!(!session(&group[2]).is_live(), "a follower does not know");
+        group.take_over(1, 2);
+        group.net.pass(25, || ());
+        assert!(session(&group[1]).is_live());
+    }
+}
+
+/// From a few records and grants in a shard, which are kept in lists, to many.
+#[test]
+fn any_number_of_transactions_in_a_shard_keep_their_own_locks_through_a_failover() {
+    for count in [1, 8, 9, 64, 65, 300] {
+        for group in groups() {
+            let name = |owner: u64| format!("{LONG_NAME}/{owner}");
+            let take = |owner, row| part(&group[0], owner).try_lock(name(row), Mode::Exclusive);
+            let mut held: Vec<_> = (0..count)
+                .map(|row| (row, row, take(row, row).unwrap()))
+                .collect();
+            group.commit(0);
+            // A third commits. In the same delta, the keys of another third pass on.
+            for (owner, row, token) in held.iter_mut().filter(|held| held.1 % 3 > 0) {
+                let commit = part(&group[0], *owner).commit([(name(*row), *token)]);
+                assert_eq!(commit.wait(), Ok(()));
+                if *row % 3 == 2 {
+                    *owner += count;
+                    *token = take(*owner, *row).unwrap();
+                }
+            }
+            group.commit(0);
+            assert_eq!(group.counts(), [group[0].len(); 3]);
+
+            group.take_over(1, 2);
+            for (owner, row, token) in held {
+                assert_eq!(group[1].validate(name(row), token).is_ok(), row % 3 != 1);
+                let commit = part(&group[1], owner).commit([(name(row), token)]);
+                assert_eq!(commit.wait(), Ok(()));
+            }
+            group.commit(1);
+            assert_eq!(group.counts(), [0; 3]);
+        }
+    }
+}
+
+#[test]
+fn a_step_of_any_size_reaches_the_next_leader() {
+    let group = Group::new(HASHED, ALL);
+    let steps = (2..u64::BITS).flat_map(|bit| [(1 << bit) - 1, 1 << bit]);
+    for step in steps.clone() {
+        let part = part(&group[0], 1).at_step(step);
+        part.try_lock(step, Mode::Exclusive).unwrap();
+    }
+    group.commit(0);
+    group.take_over(1, 2);
+    for step in steps {
+        assert!(group[1].holder(step).unwrap().is_some());
+        part(&group[1], 1).rollback(step..step + 1).wait().unwrap();
+        assert_eq!(group[1].holder(step), Ok(None));
+    }
+}

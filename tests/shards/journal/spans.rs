@@ -1,6 +1,6 @@
 //! Calls by id that name a span, on a node with several shards.
 
-use tenure::Prevention;
+use tenure::{Prevention, SessionError};
 
 use super::remote::{ABORTED, NONE, groups, lock, part, session};
 use super::*;
@@ -169,5 +169,80 @@ fn a_delta_repeats_no_steps_and_no_rollbacks() {
     for (steps, left) in [(0..299, 1), (300..601, 1), (299..300, 0)] {
         assert_eq!(part(&group[1], 1).rollback(steps).wait(), Ok(()));
         assert_eq!(group[1].len(), left);
+    }
+}
+
+#[test]
+fn a_prepare_keeps_its_locks_if_the_shard_splits_during_its_wait() {
+    let [left, right] = halves();
+    for is_revoked in [false, true] {
+        for group in groups().filter(|group| group.span.as_keys().is_some()) {
+            let (part, space) = (part(&group[0], 1), group[0].space("s"));
+            part.try_lock("a", Mode::Exclusive).unwrap();
+            part.try_lock("z", Mode::Exclusive).unwrap();
+            for range in ["b".."c", "d".."x"] {
+                part.try_lock_byte_range(&space, range, Mode::Shared)
+                    .unwrap();
+            }
+            let prepare = part.prepare(NONE);
+            group[0].split(&left, &right, 2).unwrap();
+            if is_revoked {
+                group[0].revoke("z").unwrap();
+            }
+            group.commit(0);
+            let remedy = prepare.wait().err().map(|error| error.remedy());
+            assert_eq!(remedy, is_revoked.then_some(Remedy::Over));
+        }
+    }
+}
+
+#[test]
+fn a_merge_keeps_the_later_of_two_aborts() {
+    let (net, [left, right]) = (with_halves(), halves());
+    part(&net[0], 1).within(&left).abort().wait().unwrap();
+    net.pass(25, || ());
+    part(&net[0], 1).within(&right).abort().wait().unwrap();
+    net[0].merge(&left, &right, 2).unwrap();
+    net.pass(25, || ());
+    assert_eq!(part(&net[0], 1).try_lock("z", Mode::Shared), ABORTED);
+}
+
+#[test]
+fn a_commit_in_one_shard_and_an_abort_in_another_keep_their_answers() {
+    let (net, [left, right]) = (with_halves(), halves());
+    let here = part(&net[0], 1);
+    let token = here.try_lock("a", Mode::Exclusive).unwrap();
+    for _ in 0..2 {
+        assert_eq!(here.within(&left).commit([("a", token)]).wait(), Ok(()));
+        assert_eq!(here.within(&right).abort().wait(), Ok(()));
+    }
+    net.hand_over(&right, 0, 1);
+    assert_eq!(part(&net[1], 1).try_lock("z", Mode::Shared), ABORTED);
+}
+
+#[test]
+fn a_session_stays_over_in_a_shard_that_meets_one_where_it_lives() {
+    for (from, to) in [(0, 1), (1, 0)] {
+        let (net, halves) = (with_halves(), halves());
+        net.hand_over(&halves[1], 0, 1);
+        let _ = session(&net[0]).try_acquire("a").unwrap().detach();
+        let token = session(&net[1]).try_acquire("z").unwrap().detach();
+        net.pass(40, || _ = session(&net[1]).keep_alive().unwrap());
+        net.hand_over(&halves[from], from, to);
+
+        let heartbeats = halves.map(|half| session(&net[to]).within(half).keep_alive().map(drop));
+        assert_eq!(heartbeats, [Err(SessionError::Over), Ok(())]);
+        net[to].validate("z", token).unwrap();
+    }
+}
+
+#[test]
+fn each_close_of_a_session_is_remembered_for_a_ttl() {
+    let (net, halves) = (with_halves(), halves());
+    for half in halves.iter().chain(&halves) {
+        assert_eq!(session(&net[0]).within(half).close(), Ok(()));
+        net.pass(25, || ());
+        let late = session(&net[0]).try_acquire("z");
+        assert_eq!(late.unwrap_err(), AcquireError::SessionOver);
     }
 }

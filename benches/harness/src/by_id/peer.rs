@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tenure::node::Routing;
 use tenure::{FencingToken, HolderId};
 
-use super::{OUT, ROWS, Table};
+use super::{OUT, ROWS, Rows, Table};
 use crate::measure::Numbers;
 use crate::nodes::{Long, Name, SHARDS, boundaries};
 use crate::peer::{self, Guard, Slot, UNLIMITED};
@@ -83,7 +83,7 @@ impl Table for Peer<'_> {
     }
 
     #[inline]
-    fn prepare(&self, id: HolderId, _: &[Long], tokens: &[FencingToken]) -> bool {
+    fn prepare(&self, id: HolderId, _: &Rows, tokens: &[FencingToken]) -> bool {
         let holders = self.stripe(id).lock();
         let held = holders.get(&id).into_iter().flatten();
         held.map(|(_, guard)| guard.token())
@@ -96,7 +96,7 @@ impl Table for Peer<'_> {
     }
 
     #[inline]
-    fn commit(&self, id: HolderId, _: &[Long], _: &[FencingToken]) -> bool {
+    fn commit(&self, id: HolderId, _: &Rows, _: &[FencingToken]) -> bool {
         let locks = self.stripe(id).lock().remove(&id);
         locks.is_some_and(|locks| locks.into_iter().all(|(_, guard)| guard.release()))
     }

@@ -4,7 +4,8 @@
 //! To *file* a grant is to make a row and a record of it. All grants are filed before any other
 //! change, and before rows or records are read.
 //!
-//! No two recent grants have one key, and none has the key of a row.
+//! No two recent grants have one key, and none has the key of a row. No cut has read such a key, so
+//! the journal has no pin of its name.
 
 use std::time::Duration;
 
@@ -49,7 +50,7 @@ impl Image {
     /// Applies the end of a transaction that has only recent grants, if it frees them all.
     /// Otherwise it changes nothing.
     #[inline]
-    pub(super) fn end_recent(&mut self, end: &End, freed: &mut impl FnMut(Key)) -> bool {
+    pub(super) fn end_recent(&mut self, end: &End) -> bool {
         let holder = Holder {
             id: end.id,
             is_session: false,
@@ -60,16 +61,16 @@ impl Image {
         {
             return false;
         }
-        self.recent.retain(|grant| {
-            if grant.to.id == end.id {
-                freed(grant.lock.0);
-            }
-            grant.to.id != end.id
-        });
-        if self.recent.is_empty() {
-            self.recent = vec![];
-        }
+        self.recent.retain(|grant| grant.to.id != end.id);
         true
+    }
+
+    /// An empty list for the next grants. It has the memory of the last ones, if those have ended.
+    pub(in crate::engine::journal) fn spare_list(&mut self) -> Vec<Grant> {
+        if self.recent.is_empty() {
+            return std::mem::take(&mut self.recent);
+        }
+        vec![]
     }
 
     pub(in crate::engine::journal) fn file_recent(&mut self) {
