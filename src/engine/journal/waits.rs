@@ -93,7 +93,7 @@ impl ByLog {
     fn index_slow(&mut self, log: &Arc<Log>) -> usize {
         let found = (self.0).binary_search_by_key(&Arc::as_ptr(log), |(own, _)| Arc::as_ptr(own));
         found.unwrap_or_else(|at| {
-            self.0.insert(at, (Arc::clone(log), Vec::with_capacity(12)));
+            self.0.insert(at, (Arc::clone(log), vec![]));
             at
         })
     }
@@ -312,8 +312,12 @@ impl<L: Layout> JournalHandler<'_, L> {
     ) -> Arc<Commit> {
         let _postponed = postpone();
         let mut by_log = ByLog::default();
+        let mut expected = wanted.size_hint().0;
         for (log, span, lock) in wanted {
-            by_log.of(log).push(match lock {
+            let own = by_log.of(log);
+            // Most waits have one journal.
+            own.reserve_exact(std::mem::take(&mut expected));
+            own.push(match lock {
                 Some(lock) => Wanted::Recorded(span.clone(), lock),
                 None => Wanted::In(span.clone(), None),
             });

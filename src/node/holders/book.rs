@@ -9,8 +9,9 @@
 //! | left | are forwarded. No directory has the book: it lives as long as a holder lists it | |
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::hash::BuildHasher;
 
-use foldhash::fast::RandomState;
+use foldhash::fast::{FixedState, RandomState};
 use smallvec::{SmallVec, smallvec};
 
 use super::ended::Ended;
@@ -31,6 +32,8 @@ const RECENT: usize = 64;
 #[derive(Debug)]
 pub(in crate::node) struct Shard {
     pub(super) span: Span,
+    /// The [`hash_of_start`] of its span.
+    pub(super) start: u64,
     pub(super) journal: Option<Arc<Log>>,
     /// Set when it no longer serves its records under this span.
     is_gone: AtomicBool,
@@ -133,6 +136,12 @@ impl Notes {
     }
 }
 
+/// Tells most spans apart without a comparison of their bytes.
+#[inline]
+pub(super) fn hash_of_start(span: &Span) -> u64 {
+    FixedState::default().hash_one(span.start())
+}
+
 impl Shard {
     pub(super) fn new(span: Span, journal: Option<Arc<Log>>) -> Arc<Self> {
         let notes = journal.clone().map(|journal| Notes {
@@ -150,6 +159,7 @@ impl Shard {
             ..Book::default()
         };
         Arc::new(Self {
+            start: hash_of_start(&span),
             span,
             journal,
             is_gone: AtomicBool::new(false),

@@ -57,6 +57,14 @@ impl Ended {
         Arc::clone(listed)
     }
 
+    /// The same without the search for an equal one, if it has locks that no other end has.
+    pub(super) fn list_new(&self, end: &Arc<End>, lists: u32) {
+        end.listings.store(lists, Relaxed);
+        let hash = |end: &Arc<End>| self.hasher.hash_one(end.id);
+        let mut stripe = self.stripes[stripe_of(end.id)].lock();
+        stripe.insert_unique(hash(end), Arc::clone(end), hash);
+    }
+
     /// Counts one list less. True if that was the last.
     pub(super) fn unlist(&self, end: &Arc<End>) -> bool {
         let mut stripe = self.stripes[stripe_of(end.id)].lock();

@@ -7,7 +7,7 @@
 
 use smallvec::SmallVec;
 
-use super::book::{Book, Shard};
+use super::book::{Book, Shard, hash_of_start};
 use super::orders::{Address, Outcome};
 use super::record::{Lock, Record};
 use super::request::Asked;
@@ -94,14 +94,10 @@ impl Address<'_> {
             return None;
         }
         if let Some(span) = self.span {
-            let directory = self.holders.directory();
-            let around = || {
-                let (own, shard) = directory.find(span.start())?;
-                own.contains(span).then_some(shard)
-            };
-            let shard = directory.get(span).or_else(around)?;
-            let mut first = shards.iter().take(End::FEW_LOCKS);
-            let at = first.position(|own| Arc::ptr_eq(own, shard))?;
+            let start = hash_of_start(span);
+            let first = || shards.iter().take(End::FEW_LOCKS);
+            let same = first().position(|shard| shard.start == start && shard.span == *span);
+            let at = same.or_else(|| first().position(|shard| shard.span.contains(span)))?;
             return Some(at..at + 1);
         }
         let journal = |shard: &Arc<Shard>| shard.journal.as_ref().map(Arc::as_ptr);
@@ -250,10 +246,10 @@ impl Address<'_> {
             .get_mut(&self.id)
             .filter(|holder| self.is_plain(holder, now))?;
         let scope = self.plain_scope(holder, now)?;
-        let new = Arc::new(self.end_if_in_force(&holder.shards[scope.clone()], named, now)?);
+        let end = Arc::new(self.end_if_in_force(&holder.shards[scope.clone()], named, now)?);
         let until = Ends::generation(now, holder.core.ttl);
         self.holders.sweep_after(engine, until);
-        let end = ended.list(&new, scope.len() as u32);
+        ended.list_new(&end, scope.len() as u32);
         let mut done = scope.start;
         while done < scope.end && end_plain_record(engine, &holder.shards[done], (until, &end), now)
         {
@@ -262,18 +258,22 @@ impl Address<'_> {
         for _ in done..scope.end {
             ended.unlist(&end);
         }
-        let mut shards = std::mem::take(&mut holder.shards);
-        if done - scope.start < shards.len() {
-            let committed = shards.drain(scope.start..done).collect();
-            holder.shards = std::mem::replace(&mut shards, committed);
-            holder.plain.is_prepared = true;
-            holder.core.state.lock().phase = Phase::Prepared;
+        let has_journal = holder.shards[scope.start].journal.is_some();
+        let mut shards = vec![];
+        if done - scope.start < holder.shards.len() {
+            let committed = holder.shards.drain(scope.start..done);
+            if has_journal {
+                shards = committed.collect();
+            }
+            if !std::mem::replace(&mut holder.plain.is_prepared, true) {
+                holder.core.state.lock().phase = Phase::Prepared;
+            }
         } else {
+            if has_journal {
+                shards = std::mem::take(&mut holder.shards);
+            }
             // No other thread knows its core, and it has no timer.
             stripe.remove(&self.id);
-        }
-        if shards.first().is_some_and(|shard| shard.journal.is_none()) {
-            shards.clear();
         }
         (done == scope.end).then(|| Outcome {
             shards,
