@@ -240,6 +240,22 @@ impl<L: Layout> ShardCut<'_, L> {
         ))
     }
 
+    /// The keys that were read and on which the image lists a guard's lock that is over, each with
+    /// its transaction.
+    pub(crate) fn ends_of_guards(&self) -> impl Iterator<Item = (HolderId, Key)> {
+        let holders = self
+            .reading
+            .holders
+            .iter()
+            .filter(|(holder, _)| !holder.is_session);
+        let keys =
+            holders.flat_map(|(holder, touched)| touched.keys.iter().map(|&key| (holder.id, key)));
+        keys.filter(|&(id, key)| {
+            self.listed(id, key)
+                .any(|(lock, _)| !self.reading.is_live(lock, self.image))
+        })
+    }
+
     /// Leaves these transactions to the records. The cut treats all others as those of guards.
     pub(crate) fn claim(&mut self, is_by_id: impl Fn(Holder) -> bool) {
         if self.reading.unwatched.is_empty() && self.reading.holders.is_empty() {

@@ -119,7 +119,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let until = time.after(time.tick_of(time.now()) + 1, max_hold);
         let mut state = core.state.lock();
         state.renew_until = until;
-        state.forwards_renewals = !state.locks.is_empty() || state.is_by_id;
+        state.forwards_renewals |= !state.locks.is_empty();
         drop(state);
         self.note_all(core);
         self.maintain(core);

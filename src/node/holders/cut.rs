@@ -81,6 +81,16 @@ impl Book {
             ends = std::mem::take(&mut notes.ends);
             ends.sort_by_key(|(_, end)| end.id);
         }
+        // A guard may have given up a lock just before its `detach`.
+        for (id, key) in cut.ends_of_guards() {
+            if self
+                .records
+                .get(&id)
+                .is_some_and(|record| record.get(key).is_none())
+            {
+                changed.push((id, Some(key)));
+            }
+        }
         changed.sort_unstable();
         changed.dedup();
         for own in changed.chunk_by(|one, next| one.0 == next.0) {

@@ -246,6 +246,10 @@ impl Call<'_> {
             Op::Release { .. } if needed.is_none() => {
                 // A lost lock stays, so that a repeat and the guard's commit find the loss.
                 if let Err(lost @ TransactionError::Lost { .. }) = self.check(lock) {
+                    // A range that has lost one piece may still have others here.
+                    if lock.extent().is_some() {
+                        let _ = transactions.release(key, token);
+                    }
                     return Err(lost);
                 }
                 return self.give_up(shard, book, key).map(|()| ENDLESS);

@@ -282,6 +282,7 @@ impl Call<'_> {
             return;
         }
         state.age = state.age.or(asked.age);
+        state.forwards_renewals |= max_hold.is_some() && !self.holder.shards.is_empty();
         drop(state);
         if max_hold.is_some() || self.engine.detector.prevents() {
             self.publish();

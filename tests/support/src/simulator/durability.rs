@@ -392,7 +392,17 @@ impl World {
         let committed = self.logs().committed.clone();
         for unit in trial.units.clone() {
             let moment = &committed[unit].moment;
-            for lock in &moment.locks {
+            // After a merge, an end that either half has committed frees the locks of both.
+            let has_ended = |lock: &Lock| {
+                let is_over = |id| {
+                    self.spec
+                        .groups
+                        .get(&id)
+                        .is_none_or(|group| group.has_ended)
+                };
+                trial.units.len() > 1 && lock.group.is_some_and(is_over)
+            };
+            for lock in moment.locks.iter().filter(|lock| !has_ended(lock)) {
                 let deadline = trial.find(lock).map_or(now, |(_, deadline)| deadline);
                 assert!(
                     lock.unit != unit || !is_certain(lock, now) || deadline >= lock.deadline(),

@@ -504,15 +504,14 @@ impl World {
                         world.renew(None, (member.id, None), length, answer);
                     }
                 };
-                let is_certain = is_live == Some(true) && reach.must_confirm;
-                renew(
-                    self,
-                    if is_certain {
-                        Answer::Done
-                    } else {
-                        Answer::Unconfirmed
-                    },
-                );
+                if is_live == Some(true) && reach.must_confirm {
+                    renew(self, Answer::Done);
+                } else if guard.is_none() {
+                    // One that fails may renew the locks that are not lost.
+                    for lock in self.spec.locks_of(id) {
+                        lock.doubt.renewal = lock.doubt.renewal.max(length);
+                    }
+                }
                 let answer = self.repeat_prepare(|| match &guard {
                     Some(guard) if self.spec.setting.has_journals => {
                         let mut guard = guard.borrow_mut();

@@ -300,6 +300,44 @@ impl Spec {
         waits: Waits,
         counts: impl Fn(&Request) -> bool,
     ) -> bool {
+        self.is_in_cycle_by(start, waits, counts, |other, lock| self.holds(other, lock))
+    }
+
+    /// The same if the cycle needs the rule that a lock which `has_left` its guard also waits for
+    /// the other transactions of its owner.
+    fn is_in_cycle_of_owners(
+        &self,
+        start: &Request,
+        counts: impl Fn(&Request) -> bool,
+        has_left: impl Fn(&Lock) -> bool,
+    ) -> bool {
+        let joins = |other: &Request, lock: &Lock| {
+            let groups = self
+                .transaction(other.group)
+                .zip(self.transaction(lock.group));
+            groups.is_some_and(|(one, another)| one != another)
+                && other.owner == lock.owner
+                && has_left(lock)
+        };
+        let leads = |other: &Request, lock: &Lock| self.holds(other, lock) || joins(other, lock);
+        let is_in_cycle =
+            |request: &Request| self.is_in_cycle_by(request, Waits::Possible, &counts, leads);
+        let members = || self.requests.iter().filter(|other| is_in_cycle(other));
+        let needs_rule = |from: &Request| {
+            let mut locks = self.holders_against(from).into_iter();
+            locks.any(|lock| lock.owner != from.owner && members().any(|other| joins(other, lock)))
+        };
+        self.setting.prevention.is_none() && is_in_cycle(start) && members().any(needs_rule)
+    }
+
+    /// `leads` says whether the end of a lock waits for a request.
+    fn is_in_cycle_by(
+        &self,
+        start: &Request,
+        waits: Waits,
+        counts: impl Fn(&Request) -> bool,
+        leads: impl Fn(&Request, &Lock) -> bool,
+    ) -> bool {
         let (mut next, mut seen) = (vec![start], BTreeSet::new());
         while let Some(from) = next.pop() {
             let mut holders = self.holders_against(from);
@@ -309,7 +347,7 @@ impl Spec {
             let of_holders = self
                 .requests
                 .iter()
-                .filter(|other| holders.iter().any(|lock| self.holds(other, lock)));
+                .filter(|other| holders.iter().any(|lock| leads(other, lock)));
             let blockers = of_holders.chain(self.waiters_before(from, waits));
             next.extend(
                 blockers.filter(|other| other.may_wait && counts(other) && seen.insert(other.id)),
@@ -332,6 +370,7 @@ impl Spec {
                 .requests
                 .iter()
                 .any(|other| is_foreign(other) && is_in_cycle(other))
+            || self.is_in_cycle_of_owners(start, |_| true, |_| true)
     }
 
     /// Adds a request. In a space it has to pass the waiters if one in its way waits for a lock of
@@ -549,6 +588,7 @@ impl Spec {
         all.requests.extend(self.stranded.iter().filter(goes_on));
         all.is_in_cycle(request, Waits::Possible, is_older)
             && all.stuck(Waits::Possible, |_| true).contains(&request.id)
+            || all.is_in_cycle_of_owners(request, is_older, |lock| lock.has_moved)
     }
 
     fn waiters_of(&self, target: Target) -> impl Iterator<Item = &Request> {
