@@ -165,12 +165,12 @@ impl<'m> Session<'m> {
         if self.span.is_some() {
             records.check_served(engine, self.span.as_deref())?;
         }
-        let sessions = engine.sessions();
-        let is_known = match self.span.as_deref() {
-            Some(span) => sessions.is_served_in(&self.core, span),
-            None => sessions.is_served(&self.core) || !self.core.book.lock().moved.is_empty(),
-        };
-        if is_known {
+        let has_left = || self.span.is_none() && !self.core.book.lock().moved.is_empty();
+        if engine
+            .sessions()
+            .is_served_in(&self.core, self.span.as_deref())
+            || has_left()
+        {
             return Ok(());
         }
         // The shard may have left just now.
@@ -616,7 +616,7 @@ impl<'m> Session<'m> {
             return Ok(());
         };
         let has_left = || !self.core.book.lock().moved.is_empty();
-        if self.span.is_none() && (engine.sessions().is_served(&self.core) || has_left()) {
+        if self.span.is_none() && (engine.sessions().is_served_in(&self.core, None) || has_left()) {
             return Ok(());
         }
         records.check_served(engine, self.span.as_deref())?;

@@ -61,7 +61,7 @@ use foldhash::fast::{FixedState, RandomState};
 pub(super) use self::book::Shard;
 use self::book::State;
 use self::ended::Ended;
-pub(super) use self::orders::{Address, Named, Outcome};
+pub(super) use self::orders::{Address, CLOSED, Named, Outcome};
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 use crate::engine::Engine;
 use crate::queue::TransactionCore;

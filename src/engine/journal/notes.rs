@@ -281,7 +281,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     }
 
     /// Notes a range in all its shards. The caller has postponed wakers.
-    pub(super) fn note_joined(self, space: Key, lock: LockName) {
+    pub(super) fn note_in_all_shards(self, space: Key, lock: LockName) {
         let Some(span) = self.engine.forward().span_of(lock) else {
             return;
         };

@@ -170,7 +170,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             .iter()
             .filter(|range| !range.parts.is_empty())
         {
-            self.note_joined(range.space, range.name());
+            self.note_in_all_shards(range.space, range.name());
         }
         log.wake_cutters();
         opened

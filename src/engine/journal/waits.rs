@@ -281,7 +281,14 @@ impl<L: Layout> JournalHandler<'_, L> {
                 && matches!(header, Some(&Header::Transaction { phase, .. }) if is_active || phase != Phase::Active)
         });
         if !is_durable {
+            // The lock too: a takeover has rounded its deadline up.
+            let _postponed = postpone();
+            match self.engine.spaces().of(key) {
+                Some(space) => self.note_in_all_shards(space.name, lock),
+                None => log.inbox.lock().add_keys([key]),
+            }
             transactions.note(&core, [lock]);
+            log.wake_cutters();
         }
         is_durable
     }

@@ -114,7 +114,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// Whether the session has a guard here, or a record in a shard that this node serves.
-    pub(crate) fn is_served(self, core: &SessionCore) -> bool {
+    fn is_served(self, core: &SessionCore) -> bool {
         let book = core.book.lock();
         let Some((records, number)) = self.engine.records().zip(book.number) else {
             return true;
@@ -135,13 +135,27 @@ impl<L: Layout> SessionHandler<'_, L> {
         false
     }
 
-    /// The same for the shards of a span.
-    pub(crate) fn is_served_in(self, core: &SessionCore, span: &Span) -> bool {
-        let has_guard = !core.book.lock().is_by_id;
-        match (core.member(), self.engine.records()) {
-            (Member::Session(id), Some(records)) => has_guard || records.serves_session(id, span),
-            _ => true,
+    /// The same for the shards of a span, or else for all. If the answer is no, it takes time in
+    /// the number of the session's leases.
+    pub(crate) fn is_served_in(self, core: &Arc<SessionCore>, span: Option<&Span>) -> bool {
+        let has_record = || match (span, core.member(), self.engine.records()) {
+            (Some(span), Member::Session(id), Some(records)) if core.book.lock().is_by_id => {
+                records.serves_session(id, span)
+            }
+            _ => self.is_served(core),
+        };
+        if has_record() {
+            return true;
         }
+        // A request that began before its shard opened has got its lease without a record.
+        let book = core.book.lock();
+        let mut leases = book.all_leases();
+        leases.retain(|lease| !book.moved.contains(lease));
+        drop(book);
+        for (key, _) in leases {
+            self.record_at(core, key, None);
+        }
+        has_record()
     }
 
     /// Drops the records of a session in all shards.

@@ -18,6 +18,19 @@ impl<L: Layout> SpaceHandler<'_, L> {
         });
     }
 
+    /// Whether a cut would find that lock now. Its shard may be exported.
+    pub(crate) fn is_present(self, name: LockName) -> bool {
+        self.of(name.0).is_some_and(|space| {
+            self.with(&space, |locked| {
+                locked
+                    .state
+                    .table
+                    .get(name)
+                    .is_some_and(|lock| !lock.has_left())
+            })
+        })
+    }
+
     /// The locks whose notes `take` returns, as they are at that moment. Their times are readings
     /// of the clock.
     pub(in crate::engine) fn read_for_journal<T>(

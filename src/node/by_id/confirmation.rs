@@ -11,8 +11,7 @@ use crate::engine::journal::{Commit, CommitFailure};
 use crate::engine::ticks::ENDLESS;
 use crate::engine::{self, Answers, Engine};
 use crate::error::TransactionError;
-use crate::node::holders::{Outcome, Shard};
-use crate::routing::ShardState;
+use crate::node::holders::{CLOSED, Outcome, Shard};
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
@@ -57,6 +56,7 @@ impl Confirmation {
     /// Only the node that serves a lock can say that its end is durable. So a commit, an abort or a
     /// rollback that had to be forwarded fails with [`NotServed`](TransactionError::NotServed), as
     /// does one whose shard closes first. Repeat it on the node that serves the shard.
+    /// [`Moving`](TransactionError::Moving) says that another piece of a range is on its way.
     /// [`Stalled`](TransactionError::Stalled) says that the log commits nothing.
     pub fn durable(mut self) -> Self {
         let Ok(outcome) = &mut self.outcome else {
@@ -68,13 +68,14 @@ impl Confirmation {
             let wanted = logged.map(|(log, span)| (log, span, None));
             outcome.commit = Some(journals.wait_for_records(wanted));
         }
-        let is_forwarded = outcome.has_gone_beyond && self.engine.journals().is_some();
         // A shard that closes later fails the wait.
-        if is_forwarded && self.is_end || shards.iter().any(Shard::has_left) {
-            self.outcome = Err(TransactionError::NotServed {
-                state: ShardState::Closed,
-                epoch: 0,
-            });
+        if shards.iter().any(Shard::has_left) {
+            self.outcome = Err(CLOSED);
+        } else if let Some(&why) = outcome.why_not_durable.as_deref()
+            && self.is_end
+            && self.engine.journals().is_some()
+        {
+            self.outcome = Err(why);
         }
         self
     }

@@ -63,8 +63,8 @@ pub(super) struct Call<'c> {
     pub(super) is_prepared: bool,
     /// The locks for which the call has to be forwarded.
     pub(super) away: Vec<Away>,
-    /// It was forwarded to shards for which it waits in no journal.
-    pub(super) has_gone_beyond: bool,
+    /// Set if it was forwarded to shards for which it waits in no journal.
+    pub(super) why_not_durable: Option<TransactionError>,
     /// The ranges that it has released, of which other records may have pieces.
     divided: Vec<LockName>,
 }
@@ -175,7 +175,7 @@ impl<'c> Call<'c> {
             ends: vec![],
             is_prepared: false,
             away: vec![],
-            has_gone_beyond: false,
+            why_not_durable: None,
             divided: vec![],
         }
     }

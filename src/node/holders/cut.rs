@@ -408,9 +408,7 @@ fn has_range_as(
     let mut listed = cut.listed(id, key).map(|(own, _)| own);
     match lock.map(Lock::id) {
         Some(lock) => cut.has_range(lock) || listed.any(|own| own == lock),
-        // One that a guard has resumed stays in its space.
-        None => !listed.any(|own: LockName| {
-            cut.has_range(own) && engine.transactions().deadline(own.0, own.1).is_none()
-        }),
+        // One that a guard has resumed stays in its space, also during a hand-over.
+        None => !listed.any(|own: LockName| cut.has_range(own) && !engine.spaces().is_present(own)),
     }
 }

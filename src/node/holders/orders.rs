@@ -28,9 +28,15 @@ use crate::queue::LockName;
 use crate::routing::{NotServed, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Wanted;
-use crate::types::HolderId;
+use crate::types::{FencingToken, HolderId};
 
 type Names = SmallVec<[LockName; 16]>;
+
+/// The error for a shard that has left, whatever its epoch was.
+pub(in crate::node) const CLOSED: TransactionError = TransactionError::NotServed {
+    state: ShardState::Closed,
+    epoch: 0,
+};
 
 /// The locks on which a coordinator counts.
 #[derive(Clone, Copy)]
@@ -48,8 +54,8 @@ pub(in crate::node) struct Outcome {
     pub(in crate::node) until: Option<u64>,
     /// For the locks that have left.
     pub(in crate::node) answers: Option<Arc<Answers>>,
-    /// Some of these are not in the `shards`.
-    pub(in crate::node) has_gone_beyond: bool,
+    /// Set if some of these are not in the `shards`.
+    pub(in crate::node) why_not_durable: Option<Box<TransactionError>>,
     /// The shards with a journal whose changes the call relies on.
     pub(in crate::node) shards: Vec<Arc<Shard>>,
     /// The wait for these.
@@ -124,7 +130,7 @@ impl Address<'_> {
         let ttl = self.engine.time.nearest_ttl(self.ttl);
         let answer = self.holders.call(self.engine, self.id, ttl, |call| {
             let mut outcome = f(call, scope)?;
-            outcome.has_gone_beyond = call.has_gone_beyond;
+            outcome.why_not_durable = call.why_not_durable.map(Box::new);
             Ok(outcome)
         });
         // A shard that has left during the call may have missed it.
@@ -188,7 +194,19 @@ impl Call<'_> {
             (self.away).retain(|away| span.has(&away.route.0) && (away.is_leaving || finds_losses));
         }
         let is_beyond = |away: &Away| away.is_leaving || scope.span.is_none();
-        self.has_gone_beyond |= self.away.iter().any(is_beyond);
+        if let Some(&Away {
+            lock: (key, token), ..
+        }) = self.away.iter().find(|away| is_beyond(away))
+        {
+            self.why_not_durable = Some(match scope.span {
+                // The span is served. The range has a further piece, which is on its way.
+                Some(_) => TransactionError::Moving {
+                    key,
+                    token: FencingToken::granted(token),
+                },
+                None => CLOSED,
+            });
+        }
         self.forward(op)
     }
 
@@ -372,11 +390,7 @@ impl Call<'_> {
         // A shard that closes later fails the wait.
         let left = survey.logged.iter().find(|(shard, _)| shard.has_left());
         if let Some((_, lock)) = left {
-            let closed = TransactionError::NotServed {
-                state: ShardState::Closed,
-                epoch: 0,
-            };
-            return Err(lock.map_or(closed, |(key, token)| moved(key, token)));
+            return Err(lock.map_or(CLOSED, |(key, token)| moved(key, token)));
         }
         Ok(Outcome {
             until,

@@ -171,13 +171,20 @@ impl Call<'_> {
         let adopted = Lock::adopted(self.engine, lock, Steps::new());
         let span = adopted.span(self.engine);
         let _ranges = self.note_range(&adopted);
-        shard.visit(|shard, book| {
-            let is_there = span.as_ref().is_none_or(|span| span.overlaps(&shard.span));
-            if is_there && book.is_serving() {
-                self.add_lock(shard, book, adopted.clone());
-                book.note(self.id, key);
-            }
-        });
+        // The end of a range releases all its pieces here, so each of their shards has to know it.
+        let shards = match adopted.extent() {
+            Some(extent) if !extent.is_empty() => self.holders.shards_in(extent),
+            _ => vec![Arc::clone(shard)],
+        };
+        for shard in shards {
+            shard.visit(|shard, book| {
+                let is_there = span.as_ref().is_none_or(|span| span.overlaps(&shard.span));
+                if is_there && book.is_serving() {
+                    self.add_lock(shard, book, adopted.clone());
+                    book.note(self.id, key);
+                }
+            });
+        }
         core.state.lock().renew_at = 0;
     }
 

@@ -104,10 +104,9 @@ impl Records<Wide> for Holders {
 
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span> {
         let directory = self.directory();
-        let is_new = |(_, shard): &&(Span, Arc<super::Shard>)| {
-            let mut book = shard.lock();
-            book.is_serving() && book.add_session(id, &shard.span)
-        };
+        // Also in a shard that is exported: the request may wait there for a thaw.
+        let is_new =
+            |(span, shard): &&(Span, Arc<super::Shard>)| shard.lock().add_session(id, span);
         let new = directory.overlapping(span).filter(is_new);
         new.map(|(span, _)| span.clone()).collect()
     }

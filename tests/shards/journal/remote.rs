@@ -586,3 +586,64 @@ fn a_step_of_any_size_reaches_the_next_leader() {
         assert_eq!(group[1].holder(step), Ok(None));
     }
 }
+
+#[test]
+fn a_lock_that_a_guard_gives_up_just_before_its_detach_is_no_loss() {
+    for group in groups() {
+        let mut guard = group[0].transaction(1, TTL).with_age(1);
+        guard.try_lock("given up", Mode::Exclusive).unwrap();
+        let token = guard.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+        group.commit(0);
+        assert_eq!(guard.unlock("given up"), Ok(true));
+        let id = guard.detach();
+        group.commit(0);
+        group.take_over(1, 2);
+        let part = group[1].transaction_by_id(id, TTL);
+        assert_eq!(part.commit([(LONG_NAME, token)]).wait(), Ok(()));
+    }
+}
+
+#[test]
+fn a_session_is_known_where_its_request_began_before_the_lead() {
+    for group in groups() {
+        let request = session(&group[1]).acquire(LONG_NAME);
+        group.take_over(1, 2);
+        let _lease = request.wait().unwrap();
+        assert!(session(&group[1]).within(&group.span).keep_alive().is_ok());
+    }
+}
+
+#[test]
+fn a_forwarded_prepare_succeeds_after_a_takeover_between_two_ticks() {
+    for group in Group::of_each_routing() {
+        let mut guard = group[0].transaction(1, TTL).with_age(1);
+        guard.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+        guard
+            .try_lock_byte_range(&group[0].space("s"), "a".."z", Mode::Shared)
+            .unwrap();
+        let delta = group.journals[0].cut().unwrap();
+        group.net.clock.advance(Duration::from_micros(300));
+        group.apply(&delta);
+        group.take_over(1, 2);
+        assert!(guard.prepare().is_err(), "it needs a delta");
+        group.commit(1);
+        assert_eq!(guard.prepare(), Ok(()));
+    }
+}
+
+#[test]
+fn a_range_that_is_resumed_just_before_a_hand_over_leaves_its_former_transaction() {
+    for group in groups() {
+        let space = group[0].space("s");
+        let token = part(&group[0], 1).try_lock_byte_range(&space, "a".."z", Mode::Exclusive);
+        let (key, token) = (space.byte_key("a".."z"), token.unwrap());
+        group.commit(0);
+        let mut guard = group[0].transaction(1, TTL).with_age(1);
+        guard.resume([(key, token)]).unwrap();
+        drop(group.journals[0].hand_over(&group.span).unwrap());
+        group.commit(0);
+        group.take_over(1, 2);
+        assert_eq!(part(&group[1], 1).abort().wait(), Ok(()));
+        assert!(group[1].validate(key, token).is_ok(), "I1");
+    }
+}

@@ -246,3 +246,30 @@ fn each_close_of_a_session_is_remembered_for_a_ttl() {
         assert_eq!(late.unwrap_err(), AcquireError::SessionOver);
     }
 }
+
+#[test]
+fn each_half_of_a_split_in_the_log_knows_a_session() {
+    let [_, right] = halves();
+    for group in groups().filter(|group| group.span.as_keys().is_some()) {
+        let _ = session(&group[0]).try_acquire("a").unwrap().detach();
+        drop(session(&group[0]).try_acquire("z").unwrap());
+        group.commit(0);
+        group.journals[1].lead(&right, 2).unwrap();
+        assert!(session(&group[1]).within(&right).keep_alive().is_ok());
+    }
+}
+
+#[test]
+fn a_guard_commits_a_range_whose_outer_pieces_are_on_its_own_node() {
+    let net = Net::new(Routing::Ranges, Span::keys("", ""));
+    let mut guard = net[0].transaction(1, TTL);
+    guard
+        .try_lock_byte_range(&net[0].space("s"), "a".."z", Mode::Shared)
+        .unwrap();
+    let pieces = [("", "h"), ("h", "p"), ("p", "")].map(|(start, end)| Span::keys(start, end));
+    net[0].split(Span::keys("", "p"), &pieces[2], 2).unwrap();
+    net[0].split(&pieces[0], &pieces[1], 3).unwrap();
+    net.hand_over(&pieces[1], 0, 1);
+    assert_eq!(guard.commit(), Ok(()));
+    assert_eq!(net.lens(), [0; 3]);
+}

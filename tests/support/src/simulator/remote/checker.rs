@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use tenure::{FencingToken, Prevention};
+use tenure::{FencingToken, Key, Prevention};
 
 use super::plan::Setting;
 use super::wire::{
@@ -60,6 +60,8 @@ struct Record {
     asks: Vec<Ask>,
     /// By position: the end of the whole holder.
     closes: [Option<Tick>; POSITIONS],
+    /// The locks that its commits have called lost. Each was judged once.
+    losses: BTreeSet<(Key, FencingToken)>,
 }
 
 enum Event {
@@ -185,6 +187,7 @@ impl Checker {
         self.history.push((now, Event::Sent(request.clone(), to)));
         let holder = request.holder;
         let record = self.holders.entry(holder.owner).or_insert(Record {
+            losses: BTreeSet::new(),
             holder,
             asks: vec![],
             closes: Default::default(),
@@ -235,7 +238,6 @@ impl Checker {
                 self.listed(target, listed, asked, reply);
             }
             (Answer::Refused(error), _) => self.check_refusal(request, error, asked, reply),
-
             _ => {}
         }
     }

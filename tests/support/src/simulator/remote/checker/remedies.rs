@@ -101,6 +101,13 @@ impl Checker {
 
     /// A commit has released the locks, and says that one was not in force.
     pub(super) fn check_commit(&mut self, request: &Request, error: &Error, reply: &Reply) {
+        // Each further commit in that shard gets the same answer.
+        if let Error::Transaction(TransactionError::Lost { key, token }) = *error
+            && let Some(record) = self.holders.get_mut(&request.holder.owner)
+            && !record.losses.insert((key, token))
+        {
+            return;
+        }
         if !self.may_be_over(request, error, reply) {
             self.fail(
                 &[request.holder.owner],
