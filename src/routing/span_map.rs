@@ -39,7 +39,7 @@ fn bucket(identity: u64, buckets: usize) -> usize {
 }
 
 impl Index {
-    fn new(spans: &[&Span]) -> Box<Self> {
+    fn new(spans: &[&Span]) -> Self {
         let ranks = || spans.iter().copied().zip(0..);
         let mut by_identity = vec![None; 3 * spans.len()].into_boxed_slice();
         for (span, rank) in ranks() {
@@ -49,11 +49,11 @@ impl Index {
                 *hole = Some((span.identity(), rank));
             }
         }
-        Box::new(Self {
+        Self {
             by_position: SpanTree::new(ranks().map(|(span, rank)| (span, Some(rank))), None),
             by_identity,
             has_slots: spans.iter().all(|span| span.as_slots().is_some()),
-        })
+        }
     }
 
     #[inline(always)]
@@ -119,7 +119,7 @@ impl<T> SpanMap<T> {
     fn rank_at_slow(&self, position: &[u8]) -> Option<usize> {
         if self.searches.fetch_add(1, Relaxed) == INDEX_COST + self.entries.len() {
             let spans: Vec<_> = self.iter().map(|(span, _)| span).collect();
-            self.index.get_or_init(|| Index::new(&spans));
+            self.index.get_or_init(|| Box::new(Index::new(&spans)));
         }
         let rank = self.count_before(position);
         (self.entries.get(rank)?.0.start() <= position).then_some(rank)

@@ -214,11 +214,11 @@ impl Coordinators {
             std::array::from_fn(|at| HolderId::new(at as u64 + 2, self.numbers.draw()));
         let mut tokens = [[FencingToken::MIN; ROWS]; BATCH];
         for step in 0..ROWS {
-            for (at, rows) in batch.iter().enumerate() {
+            for ((rows, &id), tokens) in batch.iter().zip(&ids).zip(&mut tokens) {
                 let home = (self.spread == Spread::OneShard).then_some(rows.shards[0]);
                 let row = black_box(rows.names[step].as_slice());
-                match table.lock(ids[at], step as u64 + 1, row, home) {
-                    Some(token) => tokens[at][step] = token,
+                match table.lock(id, step as u64 + 1, row, home) {
+                    Some(token) => tokens[step] = token,
                     None => return false,
                 }
             }
