@@ -52,6 +52,10 @@ impl<L: Layout> ForwardHandler<'_, L> {
             let record = map.find(&call.position);
             let record =
                 record.filter(|record| is_here(record.gate.state()) && record.exported_for == 0)?;
+            // With a token of a later epoch, this node has been deposed, and does not know it yet.
+            if record.journal.is_some() && call.lock.1 > routes.last_token(record.gate.epoch()) {
+                return None;
+            }
             journal = Log::of(record).filter(|_| matches!(call.op, Op::Prepare | Op::Durable));
             let own = time.has_shard_terms().then(|| record.term());
             let term = time.safe_tick().min(own.unwrap_or(ENDLESS));

@@ -647,3 +647,20 @@ fn a_range_that_is_resumed_just_before_a_hand_over_leaves_its_former_transaction
         assert!(group[1].validate(key, token).is_ok(), "I1");
     }
 }
+
+#[test]
+fn a_deposed_leader_leaves_a_forwarded_call_for_a_later_lock_to_its_successors() {
+    for group in Group::of_each_routing() {
+        // The first node hears of neither.
+        for (leader, epoch) in [(1, 2), (2, 3)] {
+            group.journals[leader].lead(&group.span, epoch).unwrap();
+            lock(&group[leader], 1, 1).unwrap();
+            while let Some(delta) = group.journals[leader].cut() {
+                for journal in &group.journals[1..] {
+                    journal.apply(&delta).unwrap();
+                }
+            }
+        }
+        assert_eq!(part(&group[1], 1).keep_alive().now(), Some(Ok(())));
+    }
+}

@@ -202,7 +202,8 @@ impl World {
             && !self.is_left_out(target)
             && units.iter().all(|unit| unit.shard == units[0].shard))
         .then_some(())?;
-        if self.clients[at].is_none() {
+        let is_new = self.clients[at].is_none();
+        if is_new {
             self.begin(at, node, begin);
         }
         let client = self.clients[at].as_ref()?;
@@ -300,6 +301,11 @@ impl World {
         let mut trial = self.spec.clone();
         trial.ask(request);
         if self.subject == Subject::Moves && trial.is_in_unspecified_cycle(trial.request(caller)?) {
+            // The run without moves does not get this step, so it begins no transaction.
+            if is_new {
+                self.clients[at] = None;
+                self.spec.groups.remove(&id);
+            }
             return None;
         }
         if request.may_wait && trial.is_kept_out(trial.request(caller)?) {
