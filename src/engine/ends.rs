@@ -88,6 +88,10 @@ impl PartialEq for End {
 
 impl Eq for End {}
 
+/// A generation is stored in lists of so many ends. They take half of the memory of an ended
+/// transaction, and a list that grew would leave holes in the heap.
+const CHUNK: usize = 256;
+
 /// The ends of a shard, in *generations* that are dropped together. Times are in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ends(Vec<(u64, Vec<Arc<End>>)>);
@@ -115,17 +119,15 @@ impl Ends {
 
     #[inline(never)]
     fn push_slow(&mut self, until: u64, end: Arc<End>) {
-        let found = self.0.binary_search_by_key(&until, |(time, _)| *time);
-        let at = found.unwrap_or_else(|at| {
-            self.0.insert(at, (until, vec![]));
-            at
-        });
-        let ends = &mut self.0[at].1;
-        // These lists are half of the memory of an ended transaction, so long ones do not double.
-        if ends.len() == ends.capacity() {
-            ends.reserve_exact(ends.len().clamp(4, 32).max(ends.len() / 4));
-        }
-        ends.push(end);
+        let at = self.0.partition_point(|(time, _)| *time <= until);
+        let last = self.0[..at].last_mut().filter(|(time, _)| *time == until);
+        let mut chunk = match last {
+            Some((_, ends)) if ends.len() < CHUNK => return ends.push(end),
+            Some(_) => Vec::with_capacity(CHUNK),
+            None => vec![],
+        };
+        chunk.push(end);
+        self.0.insert(at, (until, chunk));
     }
 
     /// Each end, with the time until which it is remembered.
@@ -136,7 +138,9 @@ impl Ends {
 
     /// The newest end of that generation.
     pub(crate) fn last(&self, until: u64) -> Option<&Arc<End>> {
-        self.0.iter().rfind(|(time, _)| *time == until)?.1.last()
+        let at = self.0.partition_point(|(time, _)| *time <= until);
+        let (_, ends) = self.0[..at].last().filter(|(time, _)| *time == until)?;
+        ends.last()
     }
 
     /// When the oldest generation goes.

@@ -86,7 +86,9 @@ impl Listings {
     pub(super) fn retain(&mut self, mut keep: impl FnMut(LockName, &Listing) -> bool) {
         self.only.take_if(|(lock, listing)| !keep(*lock, listing));
         if let Some(all) = &mut self.all {
-            all.retain(|lock, listing| keep(*lock, listing));
+            // Mostly none stays, and this is quicker than a removal of each.
+            let old = std::mem::take(&mut **all).into_iter();
+            all.extend(old.filter(|(lock, listing)| keep(*lock, listing)));
         }
     }
 }

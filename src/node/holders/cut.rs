@@ -12,19 +12,25 @@
 
 use smallvec::SmallVec;
 
-use super::book::Book;
+use super::book::{Book, Notes};
 use super::record::{Lock, Record};
+use super::record_map::RecordMap;
 use crate::engine::journal::{
     Grantee, Header, Holder, HolderChange, Home, Likely, Listing, ShardCut,
 };
 use crate::engine::ticks::nanos;
 use crate::engine::{Engine, fingerprint};
 use crate::queue::{LockName, Phase};
+use crate::sync::shrink::shrink;
 use crate::table::Wide;
 use crate::types::{HolderId, Key, Mode};
 
 /// A transaction whose record has changed, with a key if that is the change.
 type Changed = Vec<(HolderId, Option<Key>)>;
+
+/// More noted keys than a few deltas take are left to the slow path. The fast one visits them all
+/// for each delta.
+const MANY_KEYS: usize = 16_384;
 
 impl Book {
     pub(super) fn cut(&mut self, engine: &Engine, cut: &mut ShardCut<'_, Wide>) {
@@ -42,11 +48,14 @@ impl Book {
         let Some(notes) = self
             .notes
             .as_mut()
-            .filter(|notes| is_simple && notes.keys.is_empty())
+            .filter(|notes| is_simple && notes.keys.len() <= MANY_KEYS)
         else {
             return false;
         };
         cut.reserve(notes.recent.len());
+        if !notes.keys.is_empty() {
+            add_filed_grants(engine, cut, notes, &mut self.records);
+        }
         notes.recent.retain(|&(key, id)| {
             let record = self.records.get_mut(&id);
             !record.is_some_and(|record| record.add_grant(engine, cut, id, key))
@@ -54,7 +63,7 @@ impl Book {
         notes
             .changed
             .retain(|id| self.records.get(id).is_some_and(|record| record.is_changed));
-        if !notes.recent.is_empty() || !notes.changed.is_empty() {
+        if !notes.recent.is_empty() || !notes.keys.is_empty() || !notes.changed.is_empty() {
             return false;
         }
         if !notes.ends.is_empty() {
@@ -155,7 +164,7 @@ impl Book {
             }
         }
         let is_done = keys.is_empty();
-        crate::sync::shrink::shrink(&mut keys);
+        shrink(&mut keys);
         if let Some(notes) = &mut self.notes {
             for (key, ids) in std::mem::replace(&mut notes.keys, keys) {
                 notes.keys.entry(key).or_default().extend(ids);
@@ -319,9 +328,28 @@ impl Book {
     }
 }
 
+/// The fast path of a busy shard, whose notes are in a map.
+#[inline(never)]
+fn add_filed_grants(
+    engine: &Engine,
+    cut: &mut ShardCut<'_, Wide>,
+    notes: &mut Notes,
+    records: &mut RecordMap,
+) {
+    notes.file_recent();
+    notes.keys.retain(|&key, ids| match ids[..] {
+        [id] if !cut.is_full() => {
+            let record = records.get_mut(&id);
+            !record.is_some_and(|record| record.add_grant(engine, cut, id, key))
+        }
+        _ => true,
+    });
+    shrink(&mut notes.keys);
+}
+
 impl Record {
     /// Adds its new lock on that key to the cut as a grant, if it is that simple.
-    #[inline]
+    #[inline(always)]
     fn add_grant(
         &mut self,
         engine: &Engine,
@@ -339,8 +367,9 @@ impl Record {
             is_prepared: state.phase == Phase::Prepared,
         };
         drop(state);
-        // Each of its locks is read in this cut, with the deadline that it has now.
-        let is_new = self.is_changed && self.locks().iter().all(|lock| !lock.is_shipped);
+        // Each of its locks is read in this round, with the deadline that it has then.
+        let is_new =
+            is_plain && self.is_changed && self.locks().iter().all(|lock| !lock.is_shipped);
         let Some(lock) = self
             .get_mut(key)
             .filter(|lock| is_plain && !lock.is_shipped && lock.rare.is_none())
