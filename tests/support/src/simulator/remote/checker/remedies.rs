@@ -195,8 +195,10 @@ impl Checker {
         let mut ends = self.setting.positions_of(own).map(|at| ask.ends[at]);
         let has_ended = ends.all(|end| end.is_some_and(|end| end < reply.began));
         let is_same_lock = if named.is_empty() {
-            // A repeat that has got a later token has replaced the first grant.
-            target.is_none_or(|target| target == own) && ask.token() < Some(token)
+            // A repeat that got a later token before this call has replaced the first grant.
+            let was_granted = ask.claim.is_some_and(|claim| claim.granted < reply.began);
+            let is_replaced = was_granted && ask.token() >= Some(token);
+            target.is_none_or(|target| target == own) && !is_replaced
         } else {
             named.iter().any(|named| named.lock.target == own)
         };
