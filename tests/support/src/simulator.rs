@@ -35,7 +35,8 @@
 //!   old order.
 //! - No node sees a cycle that spans several, and without ages the victim of a cycle is not
 //!   specified. A lock that would close such a cycle is left out. If one forms in another way, the
-//!   comparison ends there. So it is with a cycle through a permit, which a timer finds.
+//!   comparison ends there. So it is with a cycle that a timer finds: through a permit, or through
+//!   two transactions of one owner.
 //! - It is not specified which of several younger holders of permits is wounded. The comparison
 //!   ends there too.
 //!
@@ -68,6 +69,7 @@
 //! - A trial takeover need not have a lock that its node renews, or that may have been released. It
 //!   compares the mode only of a lock with one entry. A lock that had expired at the last cut may
 //!   last for the lag.
+//! - Nor need it have the lock of a holder that has ended since, if its shard may have merged.
 //! - The specification can't go back in time. So after a failover without a flush, the new leader
 //!   and the holders are checked, and the comparison starts that shard afresh. A transaction that
 //!   has asked for a lock there may be over. The remote callers go on with what is left.
