@@ -65,6 +65,9 @@ pub(super) struct Call<'c> {
     pub(super) away: Vec<Away>,
     /// Set if it was forwarded to shards for which it waits in no journal.
     pub(super) why_not_durable: Option<TransactionError>,
+    /// It is a rollback from a node that names no steps, as release 0.2.0 does. That node still
+    /// asks for the locks afterwards.
+    pub(super) keeps_tokens: bool,
     /// The ranges that it has released, of which other records may have pieces.
     divided: Vec<LockName>,
 }
@@ -176,6 +179,7 @@ impl<'c> Call<'c> {
             is_prepared: false,
             away: vec![],
             why_not_durable: None,
+            keeps_tokens: false,
             divided: vec![],
         }
     }
@@ -581,14 +585,15 @@ impl<'c> Call<'c> {
             return Ok(());
         };
         let released = self.release(shard, book, &lock);
-        // Then a forwarded call has the step, unless it is for another piece of a range. A
-        // coordinator that still names the token counts on an entry that a failover has lost.
-        let is_rolled_back = lock.is_rolled_back(&self.holder.core.state.lock().undone);
+        // After a rollback, the step answers a forwarded call, unless that is for another piece of
+        // a range. A coordinator that still names the token counts on an entry that was lost.
+        let is_forgotten =
+            !self.keeps_tokens && lock.is_rolled_back(&self.holder.core.state.lock().undone);
         if let Some(record) = book.records.get_mut(&self.id) {
             if let Err(TransactionError::Moved { .. }) = released {
                 self.note_away(shard, &lock);
                 record.insert(lock);
-            } else if !is_rolled_back || lock.extent().is_some_and(|own| is_divided(shard, own)) {
+            } else if !is_forgotten || lock.extent().is_some_and(|own| is_divided(shard, own)) {
                 // A lost lock too: it is no loss any more.
                 record.add_released(lock.names().map(fingerprint));
             }

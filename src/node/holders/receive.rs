@@ -114,6 +114,7 @@ impl Call<'_> {
                 )
             }
             Op::Rollback(first, end) if was_running => {
+                self.keeps_tokens = forwarded.steps.is_empty();
                 self.record_in_all(scope.shards);
                 self.undo(&(first..end));
                 Ok(ENDLESS)
