@@ -174,8 +174,8 @@ pub enum AcquireError {
     },
     /// The transaction is [prepared](crate::Transaction::prepare), so it takes no further lock.
     Prepared,
-    /// The range lies in more than one shard of this [`Node`](crate::Node). Each shard has tokens
-    /// of its own.
+    /// The range lies in shards with different epochs, or only in part on this
+    /// [`Node`](crate::Node). No one token fits all of it, so lock the part in each shard.
     AcrossShards,
     /// The node routes by [ranges](crate::node::Routing::Ranges), and the key has no bytes: it is a
     /// tuple, a negative number, or the [`Key`] of a long name.
@@ -636,7 +636,7 @@ impl fmt::Display for AcquireError {
             ),
             Self::Prepared => f.write_str("the transaction is prepared, and takes no more locks: commit or restart it"),
             Self::AcrossShards => f.write_str(
-                "the range lies in several shards: lock a part of it in each, by the spans that `route` returns",
+                "the range lies in shards of different epochs or nodes: lock a part of it in each, by the spans that `route` returns",
             ),
             Self::BackwardsRange => f.write_str(
                 "the range ends before it begins, so a lock on it would exclude nothing: swap its bounds, or write \

@@ -41,6 +41,7 @@ const EVENTS: &[&str] = &[
     "takeover",
     "crash",
     "range over several units",
+    "range over several shards",
     "late lock by id",
     "prepare",
     "rollback after a move",

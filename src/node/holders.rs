@@ -8,6 +8,7 @@
 //! | `ended.rs` | the index of the transactions that have ended |
 //! | `call.rs` | a call for one transaction, and the operations on one of its locks |
 //! | `request.rs` | a request for a lock |
+//! | `across.rs` | a request for a range that lies in several shards |
 //! | `orders.rs` | heartbeat, rollback, prepare, commit and abort |
 //! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `receive.rs` | calls that another node has forwarded |
@@ -34,8 +35,9 @@
 //! In their order: the stripe of a holder; `ranges`; the directory; the book of a shard; then the
 //! locks of the engine, or a stripe of the ends. The cut of a journal takes `ranges` and books
 //! under its own state, and no stripe of holders. A thread holds one book at a time, but for a
-//! split or merge. Wakers are postponed throughout.
+//! split, a merge, or a range in several shards. Wakers are postponed throughout.
 
+mod across;
 mod book;
 mod call;
 mod cut;

@@ -2,6 +2,7 @@
 
 mod deltas;
 mod deposed;
+mod divided;
 mod elections;
 mod entries;
 mod holders;

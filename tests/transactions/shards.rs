@@ -139,25 +139,81 @@ fn a_range_is_lost_if_a_part_has_ended_elsewhere() {
 }
 
 #[test]
-fn a_range_is_asked_for_within_one_open_shard() {
+fn a_range_is_upgraded_and_entered_again_after_a_split() {
+    let (low, high) = halves();
+    for (half, moved, kept) in [(&low, "d", "s"), (&high, "s", "d")] {
+        let [here, there] = nodes_by_range();
+        let ((mut work, shared), space) = (scan(&here), here.space("names"));
+        let read = |node: &Node, name| {
+            (node.transaction(9, HOUR)).try_lock_bytes(&node.space("names"), name, Shared)
+        };
+        here.split(&low, &high, 2).unwrap();
+        let savepoint = work.savepoint();
+        work.try_lock_byte_range(&space, "c".."t", Exclusive)
+            .unwrap();
+        work.rollback_to(savepoint);
+        let other = read(&here, moved).unwrap();
+        let tokens = [Exclusive, Shared]
+            .map(|mode| work.try_lock_byte_range(&space, "c".."t", mode).unwrap());
+        assert!([shared, other, tokens[0], tokens[1]].is_sorted(), "I2");
+
+        move_shard(&here, &there, half, 3);
+        for (node, name) in [(&here, kept), (&there, moved)] {
+            assert!(matches!(read(node, name), Err(AcquireError::Held { .. })));
+            node.release(space.byte_key("c".."t"), tokens[1]).unwrap();
+            assert!(read(node, name).unwrap() > tokens[1], "I2");
+        }
+    }
+}
+
+#[test]
+fn a_waiter_outlasts_a_split_and_the_freeze_of_a_half() {
+    let ([node, _], (low, high)) = (nodes_by_range(), halves());
+    let ((reader, token), mut writer) = (scan(&node), node.transaction(2, HOUR));
+    let space = node.space("names");
+    let mut waits = Task::pending(writer.lock_byte_range(&space, "c".."t", Exclusive));
+    node.split(&low, &high, 2).unwrap();
+    node.freeze(&high).unwrap();
+    drop(reader);
+    assert_eq!(waits.poll(), None);
+    node.thaw(&high, 2).unwrap();
+    assert!(waits.poll().unwrap().unwrap() > token);
+}
+
+/// I2: no token is in the order of both epochs.
+#[test]
+fn a_range_in_two_epochs_is_upgraded_part_by_part() {
+    let ([node, _], (low, high)) = (nodes_by_range(), halves());
+    let ((mut work, _), space) = (scan(&node), node.space("names"));
+    node.split(&low, &high, 2).unwrap();
+    node.raise_epoch(&high, 3).unwrap();
+    let mut lock = |range| work.try_lock_byte_range(&space, range, Exclusive);
+    assert_eq!(lock("c".."t"), Err(AcquireError::AcrossShards));
+    lock("c".."m").unwrap();
+    let last = lock("m".."t").unwrap();
+    node.raise_epoch(&low, 3).unwrap();
+    assert!(lock("c".."t").unwrap() > last);
+}
+
+#[test]
+fn a_range_is_asked_for_in_open_shards() {
     let ([node, _], (low, high)) = (nodes_by_range(), halves());
     node.split(&low, &high, 2).unwrap();
     let (mut work, space) = (node.transaction(1, HOUR), node.space("names"));
-    assert_eq!(
-        work.try_lock_byte_range(&space, "c".."t", Shared),
-        Err(AcquireError::AcrossShards)
-    );
     node.freeze(&high).unwrap();
     work.try_lock_byte_range(&space, "c".."m", Shared).unwrap();
     let refusal = AcquireError::NotServed {
         state: ShardState::Frozen,
         epoch: 2,
     };
-    assert_eq!(
-        work.try_lock_byte_range(&space, "m".."t", Shared),
-        Err(refusal)
-    );
+    for range in ["m".."t", "c".."t"] {
+        assert_eq!(
+            work.try_lock_byte_range(&space, range, Shared),
+            Err(refusal.clone())
+        );
+    }
     node.thaw(&high, 2).unwrap();
+    work.try_lock_byte_range(&space, "c".."t", Shared).unwrap();
     work.try_lock_byte_range(&space, "m".."t", Shared).unwrap();
     let holders = node.shard(&high).holders(space.byte_key("m".."t"));
     assert_eq!(holders.map(|holders| holders.len()), Ok(1));

@@ -101,7 +101,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             Err(BadTtl::NoAuthority) if waits_for_authority => {}
             // A caller that should ask another node gets that error.
             Err(BadTtl::NoAuthority) => {
-                return Err(match self.gate(&ask.interval, false) {
+                return Err(match self.gate(&ask.interval) {
                     Err(error) if error.remedy() == Remedy::Elsewhere => error,
                     _ => AcquireError::AuthorityLost,
                 });
@@ -153,7 +153,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let (base, plain) = (self.base, &request.plain);
         let deadline = self.deadline(ask, plain.ttl);
         let mut deadline = deadline.map_err(|bad| plain.refused(Some(bad)))?;
-        let gate = self.gate(&ask.interval, true)?;
+        let gate = self.gate(&ask.interval)?;
         if let Some(token) = request.upgrade {
             let old = self.state.table.get((plain.key, token));
             let old = old.filter(|lock| !lock.was_transferred && lock.parts.is_none());

@@ -142,14 +142,14 @@ fn used_in(table: &RangeTable, part: &Interval) -> Option<Point> {
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
-    /// Fails unless the interval is in one open shard. From then on, a freeze of that shard finds
+    /// Fails unless the interval can get a token. From then on, a freeze of any of its shards finds
     /// this space.
     #[inline]
     pub(super) fn enter_shard(&mut self, interval: &Interval) -> Result<(), AcquireError> {
         // First, so that a request that is refused leaves no region.
-        self.gate(interval, false)?;
+        self.gate(interval)?;
         if self.add_region(interval) {
-            self.gate(interval, false)?;
+            self.gate(interval)?;
         }
         Ok(())
     }

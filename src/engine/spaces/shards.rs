@@ -1,10 +1,13 @@
 //! Spaces on a node.
 //!
 //! With slots, a space is in the shard of its name, and moves as a whole. With ranges of keys, each
-//! position is in the shard of its bytes. A range is granted within one shard, since its token has
-//! that shard's epoch. A split touches no lock: a range then simply lies in two shards. An export
-//! takes the part of it that is in its shard, under the same key and token, and the close of the
-//! shard cuts that part off here.
+//! position is in the shard of its bytes. A split touches no lock: a range then simply lies in two
+//! shards. An export takes the part of it that is in its shard, under the same key and token, and
+//! the close of the shard cuts that part off here.
+//!
+//! A range is granted over several shards if their gates are equal, so that each would give it the
+//! same token. No token fits two epochs: it would be below earlier grants in the shard with the
+//! higher epoch, or above later grants in the other.
 //!
 //! Each change of a lock reads the gates and marks of its shards under the lock of the space. An
 //! export marks its shard, *then* takes that lock. So a change that has succeeded is in the export.
@@ -54,6 +57,20 @@ fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
         gates.push(record.gate);
     }
     (gates, next >= interval.end)
+}
+
+/// The open gate that all shards of the interval have.
+#[cold]
+fn common_gate(routes: Router<'_>, interval: &Interval) -> Result<Gate, AcquireError> {
+    let (gates, is_covered) = gates(routes, interval);
+    let first = *gates.first().ok_or(UNKNOWN)?;
+    first.check()?;
+    let frozen = first.with_state(ShardState::Frozen);
+    if !is_covered || gates.iter().any(|gate| ![first, frozen].contains(gate)) {
+        return Err(AcquireError::AcrossShards);
+    }
+    gates.into_iter().try_for_each(Gate::check)?;
+    Ok(first)
 }
 
 /// Whether this node answers for a piece of the interval: its shard is open, or frozen and not
@@ -212,6 +229,15 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self.with(space, |locked| locked.check_known(key))
     }
 
+    /// Fails unless the shards of the interval can give it a token.
+    pub(crate) fn check_gates(
+        self,
+        space: &SpaceCore,
+        interval: &Interval,
+    ) -> Result<(), AcquireError> {
+        self.with(space, |locked| locked.gate(interval).map(drop))
+    }
+
     /// The number of locks and of waiters in the span.
     pub(crate) fn count(self, span: &Span) -> (usize, usize) {
         let (mut locks, mut waiters) = (0, 0);
@@ -262,13 +288,8 @@ impl<L: Layout> LockedSpace<'_, L> {
         gate.map_or(Ok(()), |gate| self.base.terms().check_read(gate, term_end))
     }
 
-    /// The open gate that gives a lock on the interval its token; none on a plain manager. A waiter
-    /// `may_straddle` shards with equal gates: its shard was split during the wait.
-    pub(super) fn gate(
-        &self,
-        interval: &Interval,
-        may_straddle: bool,
-    ) -> Result<Option<Gate>, AcquireError> {
+    /// The open gate that gives a lock on the interval its token; none on a plain manager.
+    pub(super) fn gate(&self, interval: &Interval) -> Result<Option<Gate>, AcquireError> {
         let Some(routes) = self.ranges() else {
             let gate = self.routes().map(|routes| routes.gate(self.space.name));
             gate.map(Gate::check).transpose()?;
@@ -276,12 +297,10 @@ impl<L: Layout> LockedSpace<'_, L> {
         };
         let (gate, is_within) = first_gate(routes, interval)?;
         gate.check()?;
-        let is_one = || {
-            let (gates, is_covered) = gates(routes, interval);
-            is_covered && gates.iter().all(|other| *other == gate)
-        };
-        let fits = is_within || may_straddle && is_one();
-        fits.then_some(Some(gate)).ok_or(AcquireError::AcrossShards)
+        if !is_within {
+            return common_gate(routes, interval).map(Some);
+        }
+        Ok(Some(gate))
     }
 
     /// Counts a lock for the limit of the shard in which it begins, unless it is counted. False if

@@ -43,9 +43,9 @@ use crate::types::{FencingToken, HashSeed, Interval, Key, Mode, ToKey};
 /// # On a node
 ///
 /// With slots, a space is in the shard of its name, and moves with it. Under
-/// [`Routing::Ranges`](crate::node::Routing::Ranges), each position is in the shard of its bytes,
-/// and a range has to be within one shard when it is asked for. A later split divides it: each part
-/// moves with its shard, under the same key and token.
+/// [`Routing::Ranges`](crate::node::Routing::Ranges), each position is in the shard of its bytes.
+/// A range may lie in several shards of the node that have the same epoch, as the halves of a split
+/// do. Each part moves with its shard, under the same key and token.
 ///
 /// # Cost
 ///

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 
+use super::across::FurtherBooks;
 use super::book::{Book, Place, Shard, State};
 use super::call::Call;
 use super::orders::Address;
@@ -61,7 +62,8 @@ pub(in crate::node) struct Asked {
 #[derive(Debug)]
 pub(in crate::node) struct Pending {
     waiting: Arc<Waiting>,
-    shard: Arc<Shard>,
+    /// Those whose records have noted the waiter.
+    shards: SmallVec<[Arc<Shard>; 1]>,
 }
 
 /// The result of an attempt.
@@ -75,7 +77,7 @@ pub(in crate::node) enum Progress {
     Again,
 }
 
-type Attempt = Result<Progress, AcquireError>;
+pub(super) type Attempt = Result<Progress, AcquireError>;
 
 impl Pending {
     pub(in crate::node) fn waiter(&self) -> &Arc<Waiter> {
@@ -253,6 +255,14 @@ impl Call<'_> {
                 State::Replaced(_) => continue,
                 _ => return Err(self.refusal(asked)),
             }
+            if let Some(extent) = self.extent_beyond(&shard, asked) {
+                drop(book);
+                match self.ask_across(&extent, asked, may_wait) {
+                    Some(attempt) => return attempt,
+                    None => continue,
+                }
+            }
+            let further = &mut FurtherBooks::default();
             let token = match self.ask_table(&shard, &mut book, asked) {
                 Some(token) => token,
                 None if !self.holder.is_published => {
@@ -260,7 +270,7 @@ impl Call<'_> {
                     self.publish();
                     continue;
                 }
-                None => match self.ask_queue(&shard, &mut book, asked, may_wait) {
+                None => match self.ask_queue((&shard, &mut book), further, asked, may_wait) {
                     Ok(Progress::Granted(token)) => token.get(),
                     other => {
                         drop(book);
@@ -382,10 +392,10 @@ impl Call<'_> {
     }
 
     /// A repeat, an upgrade, a range, or a key that is in use.
-    fn ask_queue(
+    pub(super) fn ask_queue(
         &mut self,
-        shard: &Arc<Shard>,
-        book: &mut Book,
+        (shard, book): (&Arc<Shard>, &mut Book),
+        further: &mut FurtherBooks<'_>,
         asked: &Asked,
         may_wait: bool,
     ) -> Attempt {
@@ -437,12 +447,16 @@ impl Call<'_> {
         if self.is_prepared {
             return Err(AcquireError::Prepared);
         }
+        self.check_further(further, &request)?;
         let held = request
             .upgrade
             .and_then(|token| engine.transactions().mode_of(key, token));
         let entered = self.enter(request, asked, may_wait)?;
         if let Some(held) = held {
             self.keep_guarded_mode(book, key, held);
+            for (_, book) in &mut further.books {
+                self.keep_guarded_mode(book, key, held);
+            }
         }
         let span = self.span_of(asked).unwrap_or_else(|| shard.span.clone());
         match entered {
@@ -452,6 +466,10 @@ impl Call<'_> {
                     _ => Place::Key(self.name_of(asked)),
                 };
                 book.enter(self.id, key, &granted, step, place);
+                for (shard, book) in &mut further.books {
+                    self.record_in(shard, book);
+                    book.enter(self.id, key, &granted, step, Place::InSpace(&span));
+                }
                 Ok(Progress::Granted(FencingToken::granted(granted.token)))
             }
             Entered::Waiting(waiter) => {
@@ -461,14 +479,25 @@ impl Call<'_> {
                     span,
                     name: self.name_of(asked),
                 });
-                self.record_in(shard, book)
-                    .set_waiting(Some(Arc::clone(&waiting)));
-                book.waiting.insert((key, self.id));
+                let shards = SmallVec::new();
+                let mut pending = Pending { waiting, shards };
+                self.wait_in(shard, book, &mut pending);
+                for (shard, book) in &mut further.books {
+                    self.wait_in(shard, book, &mut pending);
+                }
                 self.holder.turn = Some(vec![]);
-                let shard = Arc::clone(shard);
-                Ok(Progress::Waits(Pending { waiting, shard }))
+                Ok(Progress::Waits(pending))
             }
         }
+    }
+
+    /// Notes the waiter in the record of that shard.
+    #[inline]
+    fn wait_in(&mut self, shard: &Arc<Shard>, book: &mut Book, pending: &mut Pending) {
+        self.record_in(shard, book)
+            .set_waiting(Some(Arc::clone(&pending.waiting)));
+        book.waiting.insert((pending.waiter().key(), self.id));
+        pending.shards.push(Arc::clone(shard));
     }
 
     fn plain(&self, key: Key) -> PlainRequest {
@@ -481,7 +510,7 @@ impl Call<'_> {
     }
 
     /// The smallest span that has the lock.
-    fn span_of(&self, asked: &Asked) -> Option<Span> {
+    pub(super) fn span_of(&self, asked: &Asked) -> Option<Span> {
         match &asked.target {
             Target::InSpace(place) => self
                 .engine
@@ -555,14 +584,14 @@ impl Call<'_> {
     }
 
     /// A wound or an end may be the cause of any refusal.
-    fn explain_refusal(&mut self, error: AcquireError, step: u64) -> AcquireError {
+    pub(super) fn explain_refusal(&mut self, error: AcquireError, step: u64) -> AcquireError {
         self.take_any_abort();
         self.check_request(step).err().unwrap_or(error)
     }
 
     /// Applies wait-die or wound-wait to the waiters of a new lock, which may wound this one.
     #[inline]
-    fn answer(&mut self, key: Key, token: u64, step: u64) -> Attempt {
+    pub(super) fn answer(&mut self, key: Key, token: u64, step: u64) -> Attempt {
         if self.holder.is_published {
             let core = &self.holder.core;
             if let Some(rank) = core.rank() {
@@ -583,7 +612,7 @@ impl Call<'_> {
         }
         let granted = waiter.untaken().map(|granted| granted.token);
         let (id, key, mut answer) = (self.id, waiter.key(), None);
-        pending.shard.visit(|shard, book| {
+        let mut finish_in = |shard: &Arc<Shard>, book: &mut Book| {
             let own = book.records.get(&id).and_then(|record| record.waiting());
             if own.is_some_and(|own| Arc::ptr_eq(own, waiting)) {
                 book.stop_waiting(id, waiting);
@@ -602,7 +631,10 @@ impl Call<'_> {
             } else if answer.is_none() {
                 answer = Some(checked.map(Some));
             }
-        });
+        };
+        for shard in &pending.shards {
+            shard.visit(&mut finish_in);
+        }
         // The record has it now, or has given it up.
         let refusal = waiter.take().and_then(Result::err);
         let error = match (answer, refusal) {

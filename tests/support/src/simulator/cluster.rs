@@ -381,9 +381,17 @@ impl Cluster {
                 state,
                 node: shard.node,
                 shard: shard.units.start,
+                epoch: self.epoch_of(shard),
                 former,
             }
         })
+    }
+
+    /// The epoch at which its node has the shard, or 0.
+    fn epoch_of(&self, shard: &Shard) -> u64 {
+        let node = self.network().nodes.get(shard.node).cloned();
+        let info = node.and_then(|node| node.shard(self.layout.span(&shard.units)).info());
+        info.map_or(0, |info| info.epoch)
     }
 }
 

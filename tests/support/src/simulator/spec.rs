@@ -118,6 +118,7 @@ pub(crate) struct Unit {
     pub(crate) node: usize,
     /// The first unit of its shard.
     pub(crate) shard: usize,
+    pub(crate) epoch: u64,
     /// The old node, until it has closed the shard.
     pub(crate) former: Option<usize>,
 }
@@ -202,6 +203,12 @@ impl Lock {
 }
 
 impl Spec {
+    /// Whether one token fits all of the target.
+    pub(crate) fn is_in_one_epoch(&self, target: Target) -> bool {
+        let mut pairs = self.units_of(target).windows(2);
+        pairs.all(|pair| (pair[0].node, pair[0].epoch) == (pair[1].node, pair[1].epoch))
+    }
+
     pub(crate) fn new(setting: Setting) -> Self {
         Self {
             setting,

@@ -198,10 +198,14 @@ impl World {
             self.node_of(target),
             self.spec.units_of(target),
         );
+        let is_in_one_shard = units.iter().all(|unit| unit.shard == units[0].shard);
+        // A new epoch of one shard would end the wait, which it does not in a run without moves.
+        let may_cross =
+            self.spec.is_in_one_epoch(target) && (!waits || self.subject == Subject::Faults);
         (!self.waiters.contains_key(&caller)
             && !self.is_left_out(target)
-            && units.iter().all(|unit| unit.shard == units[0].shard))
-        .then_some(())?;
+            && (is_in_one_shard || may_cross))
+            .then_some(())?;
         let is_new = self.clients[at].is_none();
         if is_new {
             self.begin(at, node, begin);
@@ -319,6 +323,7 @@ impl World {
             self.spec.units_of(target).len() > 1,
             "range over several units",
         );
+        self.note_if(!is_in_one_shard, "range over several shards");
         let call = self.lock_call(at, request)?;
         self.submit(request, Step::Lock(at, begin, target, mode, waits), call);
         Some(())

@@ -646,10 +646,7 @@ impl Spec {
             }
             Answer::Over => self.has_lapsed(request),
             Answer::Unconfirmed => request.may_be_unconfirmed,
-            Answer::Invalid => self
-                .units_of(request.target)
-                .windows(2)
-                .any(|pair| pair[0].shard != pair[1].shard),
+            Answer::Invalid => !self.is_in_one_epoch(request.target),
             Answer::Done => false,
         };
         is_allowed.then_some(next)

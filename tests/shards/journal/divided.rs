@@ -1,0 +1,86 @@
+//! Ranges by id that lie in two shards, with and without a journal.
+
+use tenure::PartLock;
+
+use super::*;
+
+const READER: u64 = 1;
+const RIVAL: u64 = 2;
+
+/// The halves, each with a position of the range.
+fn halves() -> [(Span, &'static str); 2] {
+    [(Span::keys("", "m"), "d"), (Span::keys("m", ""), "s")]
+}
+
+fn lock(node: &Node, owner: u64, step: u64, mode: Mode) -> PartLock<'_> {
+    let part = node
+        .transaction_by_id(HolderId::new(owner, 1), TTL)
+        .at_step(step);
+    part.lock_byte_range(&node.space("names"), "c".."t", mode)
+}
+
+fn probe(node: &Node, position: &str, mode: Mode) -> Result<FencingToken, AcquireError> {
+    (node.transaction(9, TTL)).try_lock_bytes(&node.space("names"), position, mode)
+}
+
+fn is_refused(node: &Node, position: &str, mode: Mode) -> bool {
+    matches!(probe(node, position, mode), Err(AcquireError::Held { .. }))
+}
+
+/// Shares the range at step 1, splits its shard, and upgrades it at step 2.
+fn upgrade_after_a_split(node: &Node, waits: bool) -> FencingToken {
+    let shared = lock(node, READER, 1, Mode::Shared).try_now().unwrap();
+    let [(low, _), (high, _)] = halves();
+    node.split(low, high, 2).unwrap();
+    let upgrade = || lock(node, READER, 2, Mode::Exclusive).upgrading(shared);
+    let token = if waits {
+        lock(node, RIVAL, 1, Mode::Shared).try_now().unwrap();
+        let mut waiter = Task::pending(upgrade());
+        drop(node.transaction_by_id(HolderId::new(RIVAL, 1), TTL).abort());
+        waiter.poll().unwrap().unwrap()
+    } else {
+        upgrade().try_now().unwrap()
+    };
+    assert!(token > shared, "I2");
+    assert_eq!(upgrade().try_now(), Ok(token));
+    token
+}
+
+/// The next node of a half has the upgrade, with both its steps.
+fn check_half(node: &Node, (half, position): &(Span, &str), token: FencingToken) {
+    let part = node
+        .transaction_by_id(HolderId::new(READER, 1), TTL)
+        .within(half);
+    assert!(is_refused(node, position, Mode::Shared), "I1");
+    part.rollback(2..3).wait().unwrap();
+    assert!(probe(node, position, Mode::Shared).unwrap() > token, "I2");
+    assert!(is_refused(node, position, Mode::Exclusive), "I1");
+    part.abort().wait().unwrap();
+    probe(node, position, Mode::Exclusive).unwrap();
+}
+
+#[test]
+fn an_upgrade_after_a_split_moves_with_either_half() {
+    for waits in [false, true] {
+        for half in halves() {
+            let net = Net::new(Routing::Ranges, &Span::keys("", ""));
+            let token = upgrade_after_a_split(&net[0], waits);
+            move_shard(&net[0], &net[1], &half.0, 3);
+            check_half(&net[1], &half, token);
+        }
+    }
+}
+
+#[test]
+fn an_upgrade_after_a_split_survives_the_failover_of_either_half() {
+    for waits in [false, true] {
+        for half in halves() {
+            let group = Group::new(Routing::Ranges, Span::keys("", ""));
+            let token = upgrade_after_a_split(&group[0], waits);
+            group.commit(0);
+            group.journals[1].lead(&half.0, 3).unwrap();
+            group.commit(1);
+            check_half(&group[1], &half, token);
+        }
+    }
+}
