@@ -11,6 +11,7 @@ mod export;
 mod forward;
 pub(crate) mod holders;
 mod journal;
+mod log;
 mod message;
 mod moves;
 mod served;
@@ -27,6 +28,7 @@ pub(crate) use self::by_id::{confirmation, lock, part};
 pub use self::export::Export;
 pub use self::forward::Forwarded;
 pub use self::journal::{Journal, JournalShard, NextDelta, RaftEpochs};
+pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Proposal};
 pub use self::served::Served;
 pub use self::shard::Shard;
 use crate::engine::{NodeHandler, ShardCounts};
@@ -89,6 +91,7 @@ use crate::types::{Key, OwnerId, ToKey};
 pub struct Node {
     locks: LockManager,
     holders: Arc<holders::Holders>,
+    logs: Arc<log::Directory>,
     routing: Routing,
     name: Arc<str>,
     fingerprint: u128,
@@ -149,12 +152,29 @@ impl Node {
         node.expect("the builder gives the engine its routes")
     }
 
-    /// The handler for a call that changes shards.
-    fn changer(&self) -> Result<NodeHandler<'_, Wide>, ShardError> {
+    /// The handler for a call that changes the shards in these spans.
+    fn changer(&self, spans: &[Span]) -> Result<NodeHandler<'_, Wide>, ShardError> {
         if self.is_managed {
             return Err(ShardError::Managed);
         }
+        if spans.iter().any(|span| self.logs.manages(span)) {
+            return Err(ShardError::ManagedByLog);
+        }
         Ok(self.handler())
+    }
+
+    /// The same for a call that opens a shard without a journal. Beside a log's shards, a
+    /// transaction would take its locks there for durable.
+    fn opener(&self) -> Result<NodeHandler<'_, Wide>, ShardError> {
+        if !self.logs.is_empty() {
+            return Err(ShardError::ManagedByLog);
+        }
+        self.changer(&[])
+    }
+
+    /// A quarter of the tokens of an epoch. A shard with fewer left needs a higher epoch soon.
+    fn token_reserve(&self) -> u64 {
+        (1 << 63) / (self.max_epoch() + 1) / 4
     }
 
     /// The same node for the user of a cluster. This handle and its clones change no shard.

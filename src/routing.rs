@@ -39,6 +39,7 @@ pub(crate) use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard};
 #[cfg(tenure_shuttle)]
 pub(crate) use shuttle::sync::{RwLock as ShardedLock, RwLockReadGuard as ShardedLockReadGuard};
 
+pub(crate) use self::error::FIRST_LOG_FORMAT;
 pub use self::error::{NotServed, ShardError, ShardState};
 pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
 use self::index::SharedIndex;

@@ -176,6 +176,7 @@ impl NodeBuilder {
             fingerprint: seed.derive(&identity.concat()).get(),
             holders: Holders::attach(locks.engine(), self.routing),
             locks,
+            logs: std::sync::Arc::default(),
             routing: self.routing,
             name: self.cluster.into(),
             is_managed: false,

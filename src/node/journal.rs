@@ -130,6 +130,10 @@ impl Journal {
         }
     }
 
+    pub(super) fn log(&self) -> &Arc<Log> {
+        &self.0.log
+    }
+
     fn handler(&self) -> JournalHandler<'_, Wide> {
         self.0.node.handler().journals()
     }
@@ -181,7 +185,7 @@ impl Journal {
         self.0.log.paused()
     }
 
-    fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
+    pub(super) fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
         let own = self.0.last_cut.lock().take_if(|(own, _)| own == bytes);
         if let Some((_, delta)) = own {
             debug_assert_eq!(
@@ -213,8 +217,9 @@ impl Journal {
     /// epoch there, or a higher one. The error of [`apply`](Self::apply) if it lacks an entry.
     /// [`NoAuthority`](ShardError::NoAuthority) and [`OutOfMemory`](ShardError::OutOfMemory).
     pub fn lead(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        let changer = self.0.node.changer()?;
-        changer.lead(&self.0.log, &span.into(), epoch)
+        let span = &span.into();
+        let changer = self.0.node.changer(std::slice::from_ref(span))?;
+        changer.lead(&self.0.log, span, epoch)
     }
 
     /// Closes all shards that the journal leads. Call it when the node is no longer the leader of
@@ -414,6 +419,10 @@ impl Node {
     ///
     /// The span may have any part of any shards that journals lead here. To flush one key, pass its
     /// [`span_of`](Self::span_of).
+    ///
+    /// With a [`LogReplica`](super::LogReplica) it always takes a commit. So it also confirms the
+    /// answers that this node has given in the span: no other node had taken over, and no failover
+    /// brings a lock back that had expired.
     pub fn flush(&self, span: impl Into<Span>) -> Flush {
         Flush::new(self.locks.engine(), span.into())
     }

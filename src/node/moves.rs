@@ -1,5 +1,7 @@
 //! The methods of a node that change its shards.
 
+use std::slice::from_ref;
+
 use super::{Export, Node, ShardError, Span};
 
 /// # Changing shards
@@ -18,7 +20,9 @@ use super::{Export, Node, ShardError, Span};
 /// [`NotInState`](ShardError::NotInState) otherwise.
 ///
 /// On [the node of a cluster](super::cluster::Cluster::node) they all fail with
-/// [`Managed`](ShardError::Managed): ask the cluster for the change.
+/// [`Managed`](ShardError::Managed): ask the cluster for the change. For the shards of a
+/// [`LogReplica`](super::LogReplica) they fail with [`ManagedByLog`](ShardError::ManagedByLog), and
+/// so does any `open` or `import` on its node.
 impl Node {
     /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of
     /// the shards.
@@ -32,7 +36,7 @@ impl Node {
     /// [`StaleEpoch`](ShardError::StaleEpoch) if a part of the span has had that epoch here, or a
     /// higher one. [`Overlaps`](ShardError::Overlaps) if a part of it is open or frozen.
     pub fn open(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        self.changer()?.open(&span.into(), epoch)
+        self.opener()?.open(&span.into(), epoch)
     }
 
     /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end,
@@ -54,7 +58,7 @@ impl Node {
     ///
     /// Those of [`close`](Self::close) for any of them. Then none is closed.
     pub fn close_all(&self, spans: &[Span]) -> Result<(), ShardError> {
-        self.changer()?.close(spans)
+        self.changer(spans)?.close(spans)
     }
 
     /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters
@@ -72,7 +76,8 @@ impl Node {
     /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above the shard's.
     pub fn raise_epoch(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         let span = &span.into();
-        self.changer()?.reshape([span], [span], span, epoch)
+        self.changer(from_ref(span))?
+            .reshape([span], [span], span, epoch)
     }
 
     /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters
@@ -104,8 +109,8 @@ impl Node {
         epoch: u64,
     ) -> Result<(), ShardError> {
         let (left, right) = (&left.into(), &right.into());
-        let whole = &join(left, right)?;
-        self.changer()?
+        let whole = &left.join_or_fail(right)?;
+        self.changer(from_ref(whole))?
             .reshape([whole], [left, right], whole, epoch)
     }
 
@@ -124,8 +129,8 @@ impl Node {
         epoch: u64,
     ) -> Result<(), ShardError> {
         let (left, right) = (&left.into(), &right.into());
-        let whole = &join(left, right)?;
-        self.changer()?
+        let whole = &left.join_or_fail(right)?;
+        self.changer(from_ref(whole))?
             .reshape([left, right], [whole], whole, epoch)
     }
 
@@ -153,7 +158,7 @@ impl Node {
     ///
     /// Those of [`freeze`](Self::freeze) for any of them.
     pub fn freeze_all(&self, spans: &[Span]) -> Result<(), ShardError> {
-        self.changer()?.freeze(spans)
+        self.changer(spans)?.freeze(spans)
     }
 
     /// Returns the leases of a frozen shard, for an [import](Self::import) at `next_epoch`. It may
@@ -171,7 +176,8 @@ impl Node {
     /// [`NotInState`](ShardError::NotInState) if it is not frozen.
     /// [`StaleEpoch`](ShardError::StaleEpoch) if `next_epoch` is not above the shard's.
     pub fn export(&self, span: impl Into<Span>, next_epoch: u64) -> Result<Export, ShardError> {
-        let shard = self.changer()?.export(&span.into(), next_epoch)?;
+        let span = &span.into();
+        let shard = self.changer(from_ref(span))?.export(span, next_epoch)?;
         Ok(Export::new(self.fingerprint, shard))
     }
 
@@ -187,7 +193,8 @@ impl Node {
     /// [`NotInState`](ShardError::NotInState) if it is not frozen, and
     /// [`StaleEpoch`](ShardError::StaleEpoch).
     pub fn thaw(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
-        self.changer()?.thaw(&span.into(), epoch)
+        let span = &span.into();
+        self.changer(from_ref(span))?.thaw(span, epoch)
     }
 
     /// Opens the shard of an export at `epoch`, with its leases. Takes time in their number.
@@ -211,7 +218,7 @@ impl Node {
     /// - [`Malformed`](ShardError::Malformed), [`NoAuthority`](ShardError::NoAuthority) and
     ///   [`OutOfMemory`](ShardError::OutOfMemory).
     pub fn import(&self, export: &Export, epoch: u64) -> Result<(), ShardError> {
-        let changer = self.changer()?;
+        let changer = self.opener()?;
         if export.fingerprint != self.fingerprint {
             return Err(ShardError::ForeignExport);
         }
@@ -224,10 +231,4 @@ impl Node {
         }
         changer.import(&export.shard)
     }
-}
-
-fn join(left: &Span, right: &Span) -> Result<Span, ShardError> {
-    let reason = "it is empty, or does not start where the left span ends";
-    left.join(right)
-        .ok_or_else(|| ShardError::bad_span(right, reason))
 }

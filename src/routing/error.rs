@@ -145,6 +145,21 @@ pub enum ShardError {
     /// The node belongs to a [`Cluster`](crate::node::cluster::Cluster), which alone changes its
     /// shards.
     Managed,
+    /// A [`LogReplica`](crate::node::LogReplica) alone changes these shards, and no shard opens
+    /// without a journal on its node.
+    ManagedByLog,
+}
+
+/// The formats of a journal from this one on are those of a `LogReplica`.
+pub(crate) const FIRST_LOG_FORMAT: u32 = 101;
+
+impl Span {
+    /// Like [`join`](Self::join), for the arguments of a split or a merge.
+    pub(crate) fn join_or_fail(&self, right: &Self) -> Result<Self, ShardError> {
+        let reason = "it is empty, or does not start where the left span ends";
+        self.join(right)
+            .ok_or_else(|| ShardError::bad_span(right, reason))
+    }
 }
 
 impl ShardError {
@@ -178,7 +193,8 @@ impl fmt::Display for NotServed {
                  shard, with a kind of key that the routing takes (for ranges: a long name itself, not its `Key`)",
             ),
             (_, 0) => f.write_str(
-                "the key's shard has never been open on this node: open it, or ask the node that serves it",
+                "the key's shard has never been open on this node: open it, or ask the node that serves it (with a \
+                 `LogReplica`, see its `check`)",
             ),
             (ShardState::Open, epoch) => write!(
                 f,
@@ -250,6 +266,9 @@ impl fmt::Display for ShardError {
                  open the shard without its leases"
             ),
             Self::NotAnExport => f.write_str("the bytes are no export: pass those of `Export::to_bytes`"),
+            Self::Format { found: FIRST_LOG_FORMAT, .. } => f.write_str(
+                "the bytes are those of a `LogReplica`: give this node one too, in place of its `Journal`",
+            ),
             Self::Format { found, known } => write!(
                 f,
                 "the export or delta has format {found}, and this version reads formats 1 to {known}: upgrade this node"
@@ -272,6 +291,10 @@ impl fmt::Display for ShardError {
             Self::Managed => f.write_str(
                 "a cluster manages the shards of this node: call `split`, `merge`, `move_shard` or `leave` of the \
                  `Cluster`, and join `with_journal` for durable locks",
+            ),
+            Self::ManagedByLog => f.write_str(
+                "a log manages the shards of this node: give the span to a `LogReplica`, and call its `split`, `merge`, \
+                 `move_to` or `hand_over`",
             ),
             Self::NoAuthority => f.write_str("the node's term is over: call `extend_term` first"),
             Self::NoShardTerms => f.write_str("the shards of this node have no terms: build it `with_shard_terms`"),

@@ -81,7 +81,7 @@ impl Span {
         self.as_keys().and_then(|_| self.split_at(key.as_ref()))
     }
 
-    fn split_at(&self, at: &[u8]) -> Option<(Self, Self)> {
+    pub(crate) fn split_at(&self, at: &[u8]) -> Option<(Self, Self)> {
         (at > self.start() && self.has(at))
             .then(|| (self.like(self.start(), at), self.like(at, self.end())))
     }

@@ -223,6 +223,25 @@ impl<T> SpanMap<T> {
         *self.searches.get_mut() = 0;
     }
 
+    /// `None` unless the spans are in their order, and apart.
+    pub(crate) fn of_sorted(entries: Vec<(Span, T)>) -> Option<Self> {
+        let are_apart =
+            entries.is_sorted_by(|one, next| one.0 < next.0 && !one.0.overlaps(&next.0));
+        are_apart.then(|| Self {
+            entries: entries.into_iter().map(Box::new).collect(),
+            ..Self::default()
+        })
+    }
+
+    pub(crate) fn overlaps(&self, span: &Span) -> bool {
+        self.overlapping(span).next().is_some()
+    }
+
+    /// The parts of the span that are in no entry.
+    pub(crate) fn missing(&self, span: &Span) -> Vec<Span> {
+        span.without_all(self.overlapping(span).map(|(own, _)| own))
+    }
+
     /// Adds an entry that overlaps no other.
     pub(crate) fn insert(&mut self, span: Span, value: T) {
         debug_assert!(self.ranks_in(&span).is_empty());

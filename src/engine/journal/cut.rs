@@ -2,7 +2,7 @@
 //!
 //! A *round* takes all notes of one moment. It is one cut, or several if its keys would make too
 //! long a delta. The waits that began before a round end when its last delta is applied, or at once
-//! if nothing differs.
+//! if nothing differs. A flush that has to prove the lead gets an empty delta then.
 //!
 //! Each key is read under the lock of its queue. Each space is read under its lock, and only then
 //! are its notes taken. So a delta never has a lock without the end of one that blocked it, or the
@@ -61,6 +61,8 @@ pub(super) struct Round {
     sessions: Vec<Arc<SessionCore>>,
     /// The shards whose records have notes.
     records: Vec<Span>,
+    /// It does not end before one of its deltas has been applied.
+    pub(super) needs_commit: bool,
 }
 
 /// The readings of a cut, by shard.
@@ -80,7 +82,7 @@ struct Output {
 }
 
 impl Round {
-    fn is_done(&self) -> bool {
+    fn is_read(&self) -> bool {
         self.keys.is_empty()
             && self.spaces.is_empty()
             && self.sessions.is_empty()
@@ -119,6 +121,9 @@ impl<L: Layout> JournalHandler<'_, L> {
                 state.round = Some(self.begin_round(log, &state.led));
             }
             sections = self.read_next(log, state);
+            if (state.round.as_ref()).is_some_and(|round| round.needs_commit && round.is_read()) {
+                break;
+            }
         }
         state.cuts += 1;
         let mut keys = vec![];
@@ -166,15 +171,16 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     fn begin_round(self, log: &Log, led: &SpanMap<Led>) -> Round {
         // First: a wait that counts on this round has left its notes before.
-        let number = {
+        let (number, needs_commit) = {
             let mut inbox = log.inbox.lock();
             inbox.rounds += 1;
-            inbox.rounds
+            (inbox.rounds, std::mem::take(&mut inbox.needs_commit))
         };
         self.collect();
         let mut inbox = log.inbox.lock();
         let mut round = Round {
             number,
+            needs_commit,
             keys: inbox.take_keys(),
             spaces: inbox.spaces.keys().copied().collect(),
             records: std::mem::take(&mut inbox.records),
@@ -188,7 +194,10 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// Ends the waits of a round that has nothing left to read. No delta is in flight.
     pub(super) fn end_round_if_done(self, log: &Log, state: &mut State) {
-        if let Some(round) = state.round.take_if(|round| round.is_done()) {
+        if let Some(round) = state
+            .round
+            .take_if(|round| round.is_read() && !round.needs_commit)
+        {
             self.end_waits(log, state, round.number);
         }
     }

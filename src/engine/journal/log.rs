@@ -21,7 +21,7 @@ use super::notes::Inbox;
 use super::row::Row;
 use super::sequence::Edges;
 use super::{JournalHandler, Led, Log, State};
-use crate::routing::{Record, Router, ShardError, ShardJournal, Span};
+use crate::routing::{Record, Router, ShardError, ShardJournal, Span, SpanMap};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::table::Layout;
@@ -37,6 +37,13 @@ pub(crate) struct Summary {
     pub(crate) version: Version,
     pub(crate) locks: usize,
     pub(crate) is_led: bool,
+}
+
+/// A span that a journal has, or has forgotten.
+#[derive(Debug)]
+pub(crate) struct KnownSpan {
+    pub(crate) epoch: u64,
+    pub(crate) has_left: bool,
 }
 
 /// Of a section with several parts, the greatest counts.
@@ -73,6 +80,47 @@ impl Log {
             is_led: state.led.overlapping(span).next().is_some(),
         };
         state.images.iter().map(summary).collect()
+    }
+
+    pub(crate) fn known_spans(&self) -> SpanMap<KnownSpan> {
+        let state = self.state.lock();
+        let mut spans = SpanMap::default();
+        for (span, image) in state.images.iter() {
+            spans.insert(
+                span.clone(),
+                KnownSpan {
+                    epoch: image.version.epoch,
+                    has_left: false,
+                },
+            );
+        }
+        for &(ref span, epoch) in state.forgotten.iter() {
+            spans.insert(
+                span.clone(),
+                KnownSpan {
+                    epoch,
+                    has_left: true,
+                },
+            );
+        }
+        spans
+    }
+
+    /// Notes that this node's clock is ahead of the leader's of these shards and epochs by `offset`
+    /// at most. An image of an earlier epoch may have the times of another clock.
+    pub(crate) fn limit_offsets<'s>(
+        &self,
+        shards: impl Iterator<Item = &'s (Span, u64)>,
+        offset: i128,
+    ) {
+        let mut state = self.state.lock();
+        for (span, epoch) in shards {
+            state.images.change_in(span, |image| {
+                if image.version.epoch == *epoch {
+                    image.offset = image.offset.min(offset);
+                }
+            });
+        }
     }
 
     /// Keeps the journal from leading until it has applied that entry, or a new one.
@@ -489,6 +537,9 @@ impl<L: Layout> JournalHandler<'_, L> {
             .collect();
         if is_awaited {
             state.in_flight = None;
+            if let Some(round) = &mut state.round {
+                round.needs_commit = false;
+            }
             self.note_commit(log);
             self.end_round_if_done(log, &mut state);
         }

@@ -68,6 +68,10 @@ pub(super) struct Inbox {
     pub(super) records: Vec<Span>,
     /// The number of rounds that have begun.
     pub(super) rounds: u64,
+    /// A flush waits for a delta even if nothing has changed, and so proves the lead.
+    pub(super) flushes_commit: bool,
+    /// Such a flush counts on the next round.
+    pub(super) needs_commit: bool,
     /// The oldest first.
     pub(super) waits: VecDeque<Wait>,
     pub(super) timeout: Duration,
@@ -215,7 +219,7 @@ impl Log {
         cores.map(|cores| 1 + cores.len()).sum::<usize>() + inbox.waits.len()
     }
 
-    pub(super) fn wake_cutters(&self) {
+    pub(crate) fn wake_cutters(&self) {
         let wakers = self.inbox.lock().take_cutters();
         wake_all(wakers);
     }

@@ -187,6 +187,10 @@ impl Log {
         self.inbox.lock().timeout = timeout;
     }
 
+    pub(crate) fn let_flushes_commit(&self) {
+        self.inbox.lock().flushes_commit = true;
+    }
+
     pub(in crate::engine) fn fail_waits_in(&self, span: &Span, refusal: NotServed) {
         let mut wakers = vec![];
         let mut inbox = self.inbox.lock();
@@ -329,7 +333,7 @@ impl<L: Layout> JournalHandler<'_, L> {
                 None => Wanted::In(span.clone(), None),
             });
         }
-        let (commit, logs) = self.enter(by_log, u64::MAX);
+        let (commit, logs) = self.enter(by_log, u64::MAX, false);
         self.follow_waits(logs);
         commit
     }
@@ -386,6 +390,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     fn wait(self, required: Vec<Wanted>, optional: Vec<Wanted>, until: u64) -> Arc<Commit> {
         let _postponed = postpone();
         let (map, mut by_log) = (self.node.routes.map(), ByLog::default());
+        let is_flush = matches!(required[..], [Wanted::In(_, None)]);
         let required = required.into_iter().map(|wanted| (wanted, true));
         let optional = optional.into_iter().map(|wanted| (wanted, false));
         for (wanted, is_strict) in required.chain(optional) {
@@ -398,14 +403,14 @@ impl<L: Layout> JournalHandler<'_, L> {
             let keys = wanted.iter().filter_map(|wanted| Some(wanted.lock()?.0));
             log.inbox.lock().add_keys(keys);
         }
-        let (commit, logs) = self.enter(by_log, until);
+        let (commit, logs) = self.enter(by_log, until, is_flush);
         drop(map);
         self.follow_waits(logs);
         commit
     }
 
     /// Puts the parts of a wait into their inboxes.
-    fn enter(self, by_log: ByLog, until: u64) -> (Arc<Commit>, Entered) {
+    fn enter(self, by_log: ByLog, until: u64, is_flush: bool) -> (Arc<Commit>, Entered) {
         let commit = Commit::new(by_log.0.len(), Ok(until));
         let since = self.engine.time.tick_of(self.engine.time.now());
         let mut logs = Entered::new();
@@ -420,6 +425,7 @@ impl<L: Layout> JournalHandler<'_, L> {
                     let remaining = inbox.waits.len();
                     inbox.waits.reserve(remaining);
                 }
+                inbox.needs_commit |= is_flush && inbox.flushes_commit;
                 inbox.waits.push_back(Wait {
                     round,
                     since,

@@ -121,7 +121,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     /// Fails unless a shard can have that epoch after the `known` one.
-    pub(in crate::engine) fn check_epoch(self, epoch: u64, known: u64) -> Result<(), ShardError> {
+    pub(crate) fn check_epoch(self, epoch: u64, known: u64) -> Result<(), ShardError> {
         let max = self.routes.max_epoch();
         if !(1..=max).contains(&epoch) {
             return Err(ShardError::BadEpoch { epoch, max });

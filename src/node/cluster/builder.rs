@@ -305,9 +305,8 @@ impl ClusterBuilder {
         }
         let (node, spans) = build(self.node, self.shards, self.first_epoch)?;
         // A new epoch has about half of its range left, or more.
-        let quarter_of_an_epoch = (1 << 63) / (node.max_epoch() + 1) / 4;
         let shared = Arc::new(Shared {
-            token_reserve: self.token_reserve.unwrap_or(quarter_of_an_epoch),
+            token_reserve: self.token_reserve.unwrap_or(node.token_reserve()),
             writer: has_writer.then(|| Arc::new(Writer::new(Journal::in_format_1(&node)))),
             node,
             address: self.address.into(),

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Verifies the protocols of clusters and their servers: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a
 # shard that moves between servers, shard_move.pml that of node::cluster, leader.pml, restore.pml and forwarding.pml those of
-# a group.
+# a group, claim.pml that of node::LogReplica.
 # Then breaks one step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
 # Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name. JOBS=n runs so
 # many at once, each with up to 2.5 GB; the default is 2.
@@ -74,6 +74,17 @@ check fails M_waiter_of_a_closed_pipe_is_served -DWAITER_STAYS
 check fails M_snapshot_skips_a_receipt -DNO_GAP
 check fails M_old_pipes_stay_open -DSTAYS_OPEN
 check fails M_sent_again_before_the_log_tells -DNO_WAIT
+
+model=claim
+check holds claims
+if [ -n "${FULL:-}" ]; then
+    check holds claims_longer -DENTRIES=5 -DPROPOSALS=5
+fi
+check fails M_claim_opens_before_it_commits -DOPENS_AT_ONCE
+check fails M_claim_is_known_by_the_name_of_its_node -DBY_NAME
+check fails M_claim_after_a_skipped_entry -DSKIPS
+check fails M_claim_of_a_span_that_has_left -DCLAIMS_WHAT_LEFT
+check fails M_claim_lets_late_steps_through -DANY_STEP -DENTRIES=5 -DPROPOSALS=5
 
 model=quorum_renewal
 check holds renewal

@@ -1,0 +1,353 @@
+//! A journal that runs its own protocol, on any log that delivers its entries in one order.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file, `builder.rs`, `next.rs`, `change.rs`, `error.rs` | the public API |
+//! | `entry.rs`, `format.rs` | the entries, and their bytes |
+//! | `state.rs`, `transit.rs` | the replicated state besides the locks |
+//! | `replica.rs`, `setup.rs`, `shared.rs` | one replica: its role, options, lock and alarms |
+//! | `candidate.rs`, `lead.rs`, `proposal.rs` | what it proposes, and when it repeats that |
+//! | `serving.rs`, `requests.rs`, `shipments.rs` | the leader's shards, and their changes |
+//! | `directory.rs` | the logs of one node |
+//!
+//! # Roles
+//!
+//! The log decides who leads. The embedder's word only makes a replica propose a *claim*. A leader's
+//! entries are *steps*: the journal's deltas, and the changes of shards.
+//!
+//! | role | event | becomes |
+//! |---|---|---|
+//! | follower | `elected` | a candidate, with a new nonce |
+//! | candidate | applies a claim with its nonce, which has an effect | the leader: shards open |
+//! | leader | applies another claim with an effect, or a snapshot | a candidate that stands by |
+//! | leader | its step does not commit in time | a candidate |
+//! | any | `deposed` | a follower |
+//!
+//! A leader that becomes anything else closes its shards, and never uses its nonce again.
+//!
+//! # Why no mistake about the lead gives a durable lock a second holder
+//!
+//! 1. A replica applies each index in turn. So all have the same state at each index.
+//! 2. A claim raises the epoch of each shard, and one replica at most takes it for its own. That one
+//!    has applied all earlier entries, since it applies the claim after them.
+//! 3. A step names the claim or step before it, and has no effect after any other. So the next claim
+//!    voids all steps of the former leader that are under way, whatever that one believes.
+//! 4. A lock is durable only by a step with an effect (`engine/journal.rs`). So the next leader has
+//!    it.
+//! 5. A span and its locks leave the state in one step. Only a move brings that span back.
+//!
+//! `tests/model/clusters/claim.pml` checks these.
+
+mod builder;
+mod candidate;
+mod change;
+mod directory;
+mod entry;
+mod error;
+mod format;
+mod lead;
+mod next;
+mod proposal;
+mod replica;
+mod requests;
+mod serving;
+mod setup;
+mod shared;
+mod shipments;
+mod state;
+mod transit;
+
+use std::fmt;
+use std::sync::Arc;
+
+pub use self::builder::LogBuilder;
+pub use self::change::Change;
+pub(super) use self::directory::Directory;
+pub use self::error::LogError;
+pub use self::next::NextProposal;
+pub use self::proposal::Proposal;
+use self::replica::Replica;
+use self::requests::Request;
+use self::shared::Shared;
+use super::{Node, Span};
+
+/// One node's replica of the locks in a replicated log of yours.
+///
+/// It has four calls: [`elected`](Self::elected), [`next_proposal`](Self::next_proposal),
+/// [`apply`](Self::apply), and [`snapshot`](Self::snapshot) or [`install`](Self::install). It opens
+/// and closes the log's shards on the node, makes their epochs, and repeats lost proposals. It has
+/// no thread, and does no I/O.
+///
+/// On any log that delivers its entries in one order, no mistake about who leads gives a
+/// [durable](Node::durable) lock a second holder. The manual has
+/// [a complete example, and your duties](crate::manual::replication).
+///
+/// Cheap to clone. Dropping the last clone closes the shards that it leads.
+///
+/// # Cost
+///
+/// A grant also writes its key to a list of its thread. One entry has the changes of all shards,
+/// and at rest there are none. A lock that comes and goes between two entries is in neither. Each
+/// replica keeps a copy of each lock in memory. A takeover takes one commit, and time in the number
+/// of locks.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::{LogReplica, Node, Routing};
+///
+/// let routing = Routing::Hashed { slots: 16 };
+/// let (a, b) = (Node::new("bank", routing)?, Node::new("bank", routing)?);
+/// let replicas = [LogReplica::new(&a, 1, 0..16)?, LogReplica::new(&b, 1, 0..16)?];
+/// let mut index = 0;
+/// let mut commit = |leader: &LogReplica| {
+///     while let Some(proposal) = leader.next_proposal().now() {
+///         index += 1; // your log commits it here
+///         for replica in &replicas {
+///             replica.apply(index, proposal.bytes()).expect("it is the next entry");
+///         }
+///     }
+/// };
+///
+/// replicas[0].elected(0);
+/// commit(&replicas[0]);
+/// let token = a.try_acquire("alice", 1, Duration::from_secs(30))?.detach();
+/// let durable = a.durable("alice", token);
+/// commit(&replicas[0]);
+/// durable.wait()?;
+///
+/// replicas[1].elected(1);
+/// commit(&replicas[1]);
+/// b.validate("alice", token)?;
+/// assert!(a.shards().is_empty());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+pub struct LogReplica(Arc<Shared>);
+
+impl LogReplica {
+    /// Creates the node's replica of the log with that id, which
+    /// [begins with](LogBuilder::shards) one shard.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LogBuilder::build`].
+    pub fn new(node: &Node, log: u64, shard: impl Into<Span>) -> Result<Self, LogError> {
+        Self::builder(node, log).shards([shard]).build()
+    }
+
+    /// Returns a builder for a replica with other options, or for a log that begins without shards.
+    pub fn builder(node: &Node, log: u64) -> LogBuilder {
+        LogBuilder::new(node, log)
+    }
+
+    /// Says that this node should lead the log. `name` is your number for the node, which
+    /// [`leader`](Self::leader) then returns on all replicas.
+    ///
+    /// The replica proposes a claim, and opens the shards when it applies that. It need not have
+    /// applied all entries, and it is safe if the election was a mistake. Further calls change
+    /// nothing until [`deposed`](Self::deposed).
+    ///
+    /// If a later claim displaces it, it stands by, and takes over again when that leader is
+    /// silent. So for a log without elections, call this once on each node. A log at rest then gets
+    /// a small entry from each of them, once in the [patience](LogBuilder::patience).
+    pub fn elected(&self, name: u64) {
+        self.0.elect(name);
+    }
+
+    /// Says that this node should no longer lead. It closes the shards, and proposes nothing more.
+    ///
+    /// This only frees the waiters sooner: the next claim closes the shards too, and so does a
+    /// timeout. Further calls change nothing.
+    pub fn deposed(&self) {
+        self.0.with(Replica::depose);
+    }
+
+    /// Waits for the next entry that the replica wants to have in a log. Call it in a loop on each
+    /// replica, and propose each result to [its log](Proposal::log).
+    ///
+    /// Await the result, or call its `wait` or `now`. Ignore a proposal that fails: it comes again.
+    /// A follower has none. A change that a caller waits for is proposed at once, and any other
+    /// within a few ticks of the node's clock.
+    pub fn next_proposal(&self) -> NextProposal {
+        NextProposal {
+            shared: Arc::clone(&self.0),
+            number: None,
+        }
+    }
+
+    /// Applies the entry that has committed at that index. Call it on each replica, for each index
+    /// from 1 on. **For an entry of your own, pass no bytes.**
+    ///
+    /// So the replica notices each entry that it has missed. An index that it has had changes
+    /// nothing. A claim or a move takes time in the number of its locks.
+    ///
+    /// # Errors
+    ///
+    /// [`Gap`](LogError::Gap), [`Diverged`](LogError::Diverged),
+    /// [`NotAnEntry`](LogError::NotAnEntry), [`WrongLog`](LogError::WrongLog), and
+    /// [`Shard`](LogError::Shard) for bytes that are damaged or of another cluster. The replica
+    /// stays at its index then, and makes nothing durable until it has got the right entry.
+    pub fn apply(&self, index: u64, entry: &[u8]) -> Result<(), LogError> {
+        let apply = |replica: &mut Replica, setup: &_| replica.apply(setup, index, entry);
+        if entry.is_empty() {
+            self.0.with(apply)
+        } else {
+            self.0.change(apply)
+        }
+    }
+
+    /// Returns all that was applied, for [`install`](Self::install). It replaces the entries so far.
+    ///
+    /// It stops no grant, but `apply` waits for it.
+    ///
+    /// # Errors
+    ///
+    /// The error of an earlier [`apply`](Self::apply), if that has cast doubt on the state.
+    pub fn snapshot(&self) -> Result<Vec<u8>, LogError> {
+        self.0.with(|replica, setup| replica.snapshot(setup))
+    }
+
+    /// Puts a snapshot in place of all entries up to `index`. Apply the later ones next.
+    ///
+    /// The snapshot may be that of any replica, and may have been taken after further entries.
+    ///
+    /// # Errors
+    ///
+    /// [`Gap`](LogError::Gap) if it was taken before that index.
+    /// [`NotASnapshot`](LogError::NotASnapshot), [`WrongLog`](LogError::WrongLog), and
+    /// [`Shard`](LogError::Shard) for bytes that are damaged or of another cluster. Nothing has
+    /// changed then.
+    pub fn install(&self, index: u64, snapshot: &[u8]) -> Result<(), LogError> {
+        self.0
+            .change(|replica, setup| replica.install(setup, index, snapshot))
+    }
+}
+
+/// # Changing shards
+///
+/// Call these on the leader, which makes one change after the other. A crash leaves each either
+/// made or not made, and no shard frozen. So after an error, repeat the call on the leader: one that
+/// was made already succeeds.
+///
+/// They fail with [`NotLeader`](LogError::NotLeader), with the errors of [`check`](Self::check), and
+/// with [`NoSuchShard`](LogError::NoSuchShard), [`OtherLog`](LogError::OtherLog) or
+/// [`Shard`](LogError::Shard) for a span that does not fit.
+impl LogReplica {
+    /// Splits a shard into these two parts. Its leases, guards and waiters continue, and no call is
+    /// refused meanwhile.
+    pub fn split(&self, left: impl Into<Span>, right: impl Into<Span>) -> Change {
+        self.request(Request::Split(left.into(), right.into()))
+    }
+
+    /// Merges two adjacent shards of this log, in the same way.
+    pub fn merge(&self, left: impl Into<Span>, right: impl Into<Span>) -> Change {
+        self.request(Request::Merge(left.into(), right.into()))
+    }
+
+    /// Moves a shard, or a part of one, to the log with that id, with all its locks. The result
+    /// resolves when that log has it.
+    ///
+    /// The two logs need no node in common: they talk by [proposals](Proposal::log). The span is
+    /// served until the target's leader has answered. Then it is frozen, for about three commits
+    /// and two more for each further 500 KiB of locks. Its locks do not age on their way. Once it
+    /// has left, each leader of this log goes on with the move.
+    pub fn move_to(&self, span: impl Into<Span>, log: u64) -> Change {
+        self.request(Request::Move {
+            span: span.into(),
+            to: log,
+        })
+    }
+
+    /// Prepares a planned change of the leader, which keeps the locks that no caller has waited
+    /// for, too. Await the result, and then transfer the lead of your log.
+    ///
+    /// It freezes all shards, and commits their changes. A replica that [stands by](Self::elected)
+    /// takes over at once. If none does in [time](LogBuilder::patience), the shards thaw.
+    pub fn hand_over(&self) -> Change {
+        self.request(Request::HandOver)
+    }
+
+    /// Waits until this replica leads, all its shards are open, and no earlier change has any of
+    /// them frozen.
+    pub fn ready(&self) -> Change {
+        self.request(Request::Ready)
+    }
+
+    fn request(&self, request: Request) -> Change {
+        let (change, reply) = Change::new(&self.0.setup.node);
+        self.0.change(|replica, _| replica.request(request, reply));
+        change
+    }
+}
+
+/// # Queries
+///
+/// They tell what this replica has applied, and wait for an `apply` that is under way.
+impl LogReplica {
+    /// Returns the index of the last entry, or 0.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.0.with(|replica, _| replica.state.applied)
+    }
+
+    /// Returns the name that the last leader has passed to [`elected`](Self::elected).
+    #[must_use]
+    pub fn leader(&self) -> Option<u64> {
+        self.0.with(|replica, _| replica.state.leader)
+    }
+
+    /// Returns `true` if this replica leads, as far as it knows.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.0.with(|replica, _| replica.is_leader())
+    }
+
+    /// Returns the spans of the log's shards, in their order.
+    #[must_use]
+    pub fn shards(&self) -> Vec<Span> {
+        self.0
+            .with(|replica, setup| replica.state.shards.spans_in(&setup.whole()))
+    }
+
+    /// Returns `true` if the log has no shard, and all that have left it have arrived. You can
+    /// delete it then, unless you have begun a move to it.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.with(|replica, _| {
+            replica.state.shards.iter().next().is_none() && replica.state.departures.is_empty()
+        })
+    }
+
+    /// Says why the replica can't do its work. Call it from a health check, or when callers get
+    /// `NotServed` or `Stalled` for long.
+    ///
+    /// # Errors
+    ///
+    /// Each [`LogError`] names the duty that was left out, or the obstacle. A follower is in order
+    /// once the log has had a leader.
+    pub fn check(&self) -> Result<(), LogError> {
+        self.0.with(|replica, setup| replica.check(setup))
+    }
+}
+
+impl fmt::Debug for LogReplica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogReplica")
+            .field("log", &self.0.setup.id)
+            .finish_non_exhaustive()
+    }
+}
+
+/// # Logs
+impl Node {
+    /// Returns the [leader](LogReplica::leader) of the log in which the span begins, if this node
+    /// has a replica of that log. It waits for no replica.
+    #[must_use]
+    pub fn leader_of(&self, span: impl Into<Span>) -> Option<u64> {
+        let span = span.into();
+        self.routing.check(&span).ok()?;
+        self.logs.leader_of(&span)
+    }
+}

@@ -1,0 +1,139 @@
+//! The options of a log's replica.
+
+use std::time::Duration;
+
+use super::LogReplica;
+use super::error::LogError;
+use super::proposal::TIMEOUT;
+use super::replica::Replica;
+use super::setup::Setup;
+use super::shared::Shared;
+use crate::node::{Journal, Node};
+use crate::routing::{ShardError, ShardState, Span};
+
+/// The options of a [`LogReplica`], made by [`LogReplica::builder`].
+#[must_use = "a builder does nothing until `build`"]
+#[derive(Debug)]
+pub struct LogBuilder {
+    node: Node,
+    id: u64,
+    spans: Vec<Span>,
+    patience: Duration,
+    after_index: u64,
+    above_epoch: Option<u64>,
+    pub(super) token_reserve: u64,
+}
+
+impl LogBuilder {
+    pub(super) fn new(node: &Node, id: u64) -> Self {
+        Self {
+            node: node.clone(),
+            id,
+            spans: vec![],
+            patience: Duration::from_secs(1),
+            after_index: 0,
+            above_epoch: None,
+            token_reserve: node.token_reserve(),
+        }
+    }
+
+    /// Sets the shards that the log begins with. Default: none, for a log that gets its shards by
+    /// [moves](LogReplica::move_to).
+    ///
+    /// Pass the same ones on each replica and at each start, whatever has become of them. A claim
+    /// adds only the keys that the log has never had.
+    ///
+    /// **No other log may begin with any of these keys.** A node can check that only for the logs
+    /// of which it has replicas.
+    pub fn shards(mut self, spans: impl IntoIterator<Item = impl Into<Span>>) -> Self {
+        self.spans = spans.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the time within which your log commits an entry, even on a bad day. Default: 1 s. It
+    /// counts as 1 ms at least and a day at most, on the node's clock. No value is unsafe.
+    ///
+    /// | after so many times the patience | |
+    /// |---|---|
+    /// | a quarter, and then up to 1 | a proposal is repeated |
+    /// | 2 | an [elected](LogReplica::elected) replica takes over from a silent leader |
+    /// | 3 | a [hand-over](LogReplica::hand_over) is taken back |
+    /// | 10 | waits fail, and a leader without a commit closes its shards |
+    pub fn patience(mut self, patience: Duration) -> Self {
+        self.patience = patience.clamp(Duration::from_millis(1), Duration::from_secs(86_400));
+        self
+    }
+
+    /// Begins after that index, for a log that is older than its locks. Default: 0.
+    ///
+    /// This is a constant of the log: no entry up to there may be a proposal. It is not the index
+    /// that you have applied before a restart. For that, [`install`](LogReplica::install) a
+    /// snapshot.
+    pub fn after_index(mut self, index: u64) -> Self {
+        self.after_index = index;
+        self
+    }
+
+    /// Lets the [shards](Self::shards) begin above that epoch, so that their tokens are above those
+    /// from before this log. Pass the highest epoch that you have ever given one of them, or more.
+    ///
+    /// A log with the deltas of a [`Journal`] needs it, since a leader may have granted tokens
+    /// without a commit.
+    pub fn above_epoch(mut self, epoch: u64) -> Self {
+        self.above_epoch = Some(epoch);
+        self
+    }
+
+    /// Builds the replica. It has applied nothing, and is not elected.
+    ///
+    /// # Errors
+    ///
+    /// - [`Duplicate`](LogError::Duplicate) and [`OtherLog`](LogError::OtherLog) if another replica
+    ///   on the node was given that id, or one of the keys.
+    /// - [`Unjournaled`](LogError::Unjournaled) if the node has a shard without a journal.
+    /// - [`Shard`](LogError::Shard) if a span or the epoch is out of range, two spans overlap, or
+    ///   the node is that of a cluster.
+    pub fn build(mut self) -> Result<LogReplica, LogError> {
+        let node = self.node.changer(&[])?;
+        node.check_epoch(self.above_epoch.unwrap_or(0).saturating_add(1), 0)?;
+        for span in &self.spans {
+            self.node.routing.check(span)?;
+        }
+        self.spans.sort_unstable();
+        if let Some([_, span]) = self
+            .spans
+            .windows(2)
+            .find(|pair| pair[0].overlaps(&pair[1]))
+        {
+            return Err(ShardError::bad_span(span, "it overlaps another one").into());
+        }
+        // Beside a replica, no such shard can have opened.
+        if self.node.logs.is_empty() {
+            let map = node.routes.map();
+            let mut served = map
+                .iter()
+                .filter(|record| record.gate.state() != ShardState::Closed);
+            if let Some(record) = served.find(|record| record.journal.is_none()) {
+                return Err(LogError::Unjournaled {
+                    span: record.span.clone(),
+                });
+            }
+        }
+        self.node.logs.add(self.id, &self.spans)?;
+        let journal = Journal::new(&self.node);
+        journal.set_timeout(self.patience * TIMEOUT);
+        journal.log().let_flushes_commit();
+        let setup = Setup {
+            node: self.node,
+            journal,
+            id: self.id,
+            spans: self.spans,
+            above_epoch: self.above_epoch,
+            patience: self.patience,
+            token_reserve: self.token_reserve,
+        };
+        let mut replica = Replica::default();
+        replica.state.applied = self.after_index;
+        Ok(LogReplica(Shared::new(setup, replica)))
+    }
+}

@@ -1,0 +1,162 @@
+//! A replica that was told that it is elected, and does not lead.
+//!
+//! After its election it claims the log until it has won once. If another claim displaces it, and
+//! it is not told that it was deposed, it *stands by*: it claims again only when the leader has left
+//! a probe unanswered. So two replicas that both believe in their election do not take turns, and
+//! the log is never left to one that has stopped.
+
+use std::hash::{BuildHasher, RandomState};
+
+use super::entry::{Body, Claim};
+use super::error::LogError;
+use super::proposal::{Proposal, Repeated, Timer};
+use super::setup::Setup;
+use super::state::State;
+use crate::routing::Span;
+use crate::types::Timestamp;
+
+/// The wait for the answer to a probe doubles so many times at most.
+const MOST_DOUBLINGS: u64 = 6;
+
+pub(super) struct Candidate {
+    pub(super) name: u64,
+    pub(super) nonce: u64,
+    stage: Stage,
+    pending: Option<Repeated>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Elected,
+    /// Its own lead has ended, since a step did not commit. It knows of no later lead.
+    TimedOut,
+    /// It has applied no claim or step since then.
+    Quiet(Timestamp),
+    /// It has applied a probe then, and no claim or step since.
+    Probed(Timestamp),
+}
+
+impl Candidate {
+    fn new(name: u64, stage: Stage) -> Self {
+        let nonce = RandomState::new().hash_one(name);
+        Self {
+            name,
+            nonce,
+            stage,
+            pending: None,
+        }
+    }
+
+    pub(super) fn elected(name: u64) -> Self {
+        Self::new(name, Stage::Elected)
+    }
+
+    pub(super) fn timed_out(name: u64) -> Self {
+        Self::new(name, Stage::TimedOut)
+    }
+
+    pub(super) fn displaced(name: u64, now: Timestamp) -> Self {
+        Self::new(name, Stage::Quiet(now))
+    }
+
+    pub(super) fn stands_by(&self) -> bool {
+        matches!(self.stage, Stage::Quiet(_) | Stage::Probed(_))
+    }
+
+    /// Another replica's claim has had an effect, or a journal's delta.
+    pub(super) fn note_claim(&mut self, now: Timestamp) {
+        self.pending = None;
+        if self.stage != Stage::Elected {
+            self.stage = Stage::Quiet(now);
+        }
+    }
+
+    pub(super) fn note_step(&mut self, now: Timestamp) {
+        if self.stands_by() {
+            self.note_claim(now);
+        }
+    }
+
+    pub(super) fn note_probe(&mut self, now: Timestamp) {
+        if let Stage::Quiet(_) = self.stage {
+            self.stage = Stage::Probed(now);
+            self.pending = None;
+        }
+    }
+
+    pub(super) fn proposal(
+        &mut self,
+        setup: &Setup,
+        state: &State,
+        timer: &mut Timer,
+    ) -> Option<Proposal> {
+        if self.pending.is_none() {
+            let body = self.next_entry(setup, state, timer)?;
+            self.pending = Some(Repeated::new(setup.proposal(body), timer));
+        }
+        self.pending.as_mut()?.take(timer)
+    }
+
+    fn next_entry(&self, setup: &Setup, state: &State, timer: &mut Timer) -> Option<Body<'static>> {
+        match self.stage {
+            Stage::Quiet(since) if !state.has_yielded => {
+                let is_due = timer.has_passed(since, setup.patience);
+                return is_due.then_some(Body::Probe(state.tip));
+            }
+            Stage::Probed(since) if !state.has_yielded => {
+                // A takeover of many locks may take longer than the patience, on each replica.
+                let patience = setup.patience * (1 << state.silent_leads.min(MOST_DOUBLINGS));
+                if !timer.has_passed(since, patience) {
+                    return None;
+                }
+            }
+            _ => {}
+        }
+        let (spans, above) = new_shards(setup, state).ok()?;
+        Some(Body::Claim(Claim {
+            tip: state.tip,
+            leads: state.leads,
+            is_urgent: !self.stands_by(),
+            nonce: self.nonce,
+            name: self.name,
+            spans,
+            above,
+        }))
+    }
+
+    pub(super) fn check(&self, setup: &Setup, state: &State) -> Result<(), LogError> {
+        new_shards(setup, state)?;
+        let has_timed_out = |pending: &Repeated| pending.has_timed_out(setup.patience);
+        if self.stage == Stage::TimedOut || self.pending.as_ref().is_some_and(has_timed_out) {
+            return Err(LogError::NotCommitted);
+        }
+        Ok(())
+    }
+}
+
+/// The shards that a claim adds to the log, and the epoch above which they begin.
+///
+/// Before the first claim, the log may have the deltas of a `Journal`. Their shards come first.
+fn new_shards(setup: &Setup, state: &State) -> Result<(Vec<Span>, u64), LogError> {
+    let mut above = setup.above_epoch.unwrap_or(0);
+    let mut spans: Vec<_> = setup
+        .spans
+        .iter()
+        .flat_map(|span| state.never_had(span))
+        .collect();
+    let mut continued = vec![];
+    if state.leads == 0 {
+        let known = setup.journal.log().known_spans();
+        spans = spans.iter().flat_map(|span| known.missing(span)).collect();
+        for (span, known) in known.iter().filter(|(_, known)| !known.has_left) {
+            // A leader may have granted tokens in an epoch of which no delta has committed.
+            setup.above_epoch.ok_or(LogError::UnknownEpoch)?;
+            above = above.max(known.epoch);
+            continued.push(span.clone());
+        }
+    }
+    spans.retain(|span| setup.node.logs.check_free(setup.id, span).is_ok());
+    spans.append(&mut continued);
+    spans.sort_unstable();
+    Ok((spans, above))
+}

@@ -1,0 +1,123 @@
+//! The logs that have a replica on one node: their spans and their leaders.
+//!
+//! The replicas lag by different amounts. So of two logs that list a span, that with the higher
+//! epoch counts.
+
+use std::collections::BTreeMap;
+
+use super::error::LogError;
+use super::state::State;
+use crate::routing::{Span, SpanMap};
+use crate::sync::Mutex;
+
+/// No other lock is taken under this one.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Directory(Mutex<Logs>);
+
+#[derive(Debug, Default)]
+struct Logs {
+    /// By the id of the log.
+    leaders: BTreeMap<u64, Option<u64>>,
+    /// The spans that the replicas were built with, and the ids of their logs.
+    given: SpanMap<u64>,
+    owners: SpanMap<Owner>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Owner {
+    log: u64,
+    /// The span has had this one there.
+    epoch: u64,
+}
+
+impl Directory {
+    pub(super) fn add(&self, log: u64, spans: &[Span]) -> Result<(), LogError> {
+        let mut logs = self.0.lock();
+        if logs.leaders.contains_key(&log) {
+            return Err(LogError::Duplicate { log });
+        }
+        let mut taken = spans.iter().flat_map(|span| logs.given.overlapping(span));
+        if let Some((span, log)) = taken.next().cloned() {
+            return Err(LogError::OtherLog { span, log });
+        }
+        drop(taken);
+        logs.leaders.insert(log, None);
+        for span in spans {
+            logs.given.insert(span.clone(), log);
+        }
+        Ok(())
+    }
+
+    /// The log's spans stay known: it may live on with other replicas.
+    pub(super) fn remove(&self, log: u64, given: &[Span]) {
+        let mut logs = self.0.lock();
+        logs.leaders.remove(&log);
+        for span in given {
+            logs.given.remove(span);
+        }
+    }
+
+    /// Notes the leader of a log, and what it knows about the span.
+    pub(super) fn update(&self, log: u64, state: &State, span: &Span) {
+        let mut logs = self.0.lock();
+        logs.leaders.insert(log, state.leader);
+        for &(ref span, epoch) in state.shards.overlapping(span) {
+            logs.put(span, Owner { log, epoch });
+        }
+        for (span, left) in state.left.overlapping(span) {
+            if let Some(log) = left.to {
+                let epoch = left.epoch.saturating_add(1);
+                logs.put(span, Owner { log, epoch });
+            }
+        }
+    }
+
+    /// Fails if another log has a part of the span.
+    pub(super) fn check_free(&self, log: u64, span: &Span) -> Result<(), LogError> {
+        let logs = self.0.lock();
+        let other = logs
+            .owners
+            .overlapping(span)
+            .find(|(_, owner)| owner.log != log);
+        other.map_or(Ok(()), |(span, owner)| {
+            Err(LogError::OtherLog {
+                span: span.clone(),
+                log: owner.log,
+            })
+        })
+    }
+
+    pub(in crate::node) fn is_empty(&self) -> bool {
+        self.0.lock().leaders.is_empty()
+    }
+
+    /// Whether a log has a part of the span, as long as the node has any replica.
+    pub(in crate::node) fn manages(&self, span: &Span) -> bool {
+        let logs = self.0.lock();
+        !logs.leaders.is_empty() && logs.owners.overlaps(span)
+    }
+
+    /// The leader of the log in which the span begins.
+    pub(in crate::node) fn leader_of(&self, span: &Span) -> Option<u64> {
+        let logs = self.0.lock();
+        let (_, owner) = logs.owners.find(span.start())?;
+        *logs.leaders.get(&owner.log)?
+    }
+}
+
+impl Logs {
+    fn put(&mut self, span: &Span, owner: Owner) {
+        if let Some(known) = self.owners.get_mut(span) {
+            *known = std::cmp::max_by_key(owner, *known, |owner| owner.epoch);
+            return;
+        }
+        let later = self
+            .owners
+            .overlapping(span)
+            .filter(|(_, known)| known.epoch >= owner.epoch);
+        for part in span.without_all(later.map(|(span, _)| span)) {
+            self.owners.take(&part, |known, _| *known);
+            self.owners.insert(part, owner);
+        }
+    }
+}

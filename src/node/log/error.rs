@@ -1,0 +1,174 @@
+//! The errors of a log's replica.
+
+use std::fmt;
+
+use crate::routing::{ShardError, Span};
+
+/// The reason why a [`LogReplica`](crate::node::LogReplica) has refused a call, or can't do its work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LogError {
+    /// An entry was skipped, or a snapshot was not installed.
+    #[non_exhaustive]
+    Gap {
+        /// The index that has to come next.
+        expected: u64,
+        /// The index that was passed.
+        found: u64,
+    },
+    /// The replicas have not applied the same entries.
+    #[non_exhaustive]
+    Diverged {
+        /// The index of the entry that shows it.
+        index: u64,
+    },
+    /// The bytes are no entry of a `LogReplica`.
+    NotAnEntry,
+    /// The bytes are no snapshot of a `LogReplica`, or of a [`Journal`](crate::node::Journal).
+    NotASnapshot,
+    /// The entry or snapshot belongs to another log.
+    #[non_exhaustive]
+    WrongLog {
+        /// The id of that log.
+        log: u64,
+    },
+    /// The node has a replica of that log already.
+    #[non_exhaustive]
+    Duplicate {
+        /// The id of the log.
+        log: u64,
+    },
+    /// The span belongs to another log.
+    #[non_exhaustive]
+    OtherLog {
+        /// The span.
+        span: Span,
+        /// The id of that log.
+        log: u64,
+    },
+    /// The log has no shard that fits the call.
+    #[non_exhaustive]
+    NoSuchShard {
+        /// The span that was passed.
+        span: Span,
+    },
+    /// A shard without a journal is open on the node. A transaction would take its locks there for
+    /// durable.
+    #[non_exhaustive]
+    Unjournaled {
+        /// Its span.
+        span: Span,
+    },
+    /// This replica does not lead the log. If its lead has ended during a change, that change is
+    /// either made in full or not at all.
+    #[non_exhaustive]
+    NotLeader {
+        /// The name of the last replica that has claimed the log, if there is one.
+        leader: Option<u64>,
+    },
+    /// No caller has asked this replica for its proposals, for ten times its patience.
+    NotProposed,
+    /// A proposal has not come back, for ten times the patience.
+    NotCommitted,
+    /// A proposal for another log was put into this one.
+    #[non_exhaustive]
+    Misrouted {
+        /// The id of the log that it was for.
+        log: u64,
+    },
+    /// The target of a move has not answered, for ten times the patience.
+    #[non_exhaustive]
+    Unanswered {
+        /// The id of that log.
+        log: u64,
+        /// If so, the move continues by itself. Otherwise nothing has moved.
+        has_left: bool,
+    },
+    /// The log has the deltas of a [`Journal`](crate::node::Journal), and the replica was built
+    /// without [`above_epoch`](crate::node::LogBuilder::above_epoch).
+    UnknownEpoch,
+    /// The bytes are damaged or foreign, or the node has refused a change of its shards.
+    Shard(ShardError),
+}
+
+impl From<ShardError> for LogError {
+    fn from(error: ShardError) -> Self {
+        Self::Shard(error)
+    }
+}
+
+impl fmt::Display for LogError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Gap { expected, found } => write!(
+                f,
+                "the next index is {expected}, not {found}: `apply` each index from 1 on, with no bytes for an entry of \
+                 your own, or `install` the snapshot that replaces them"
+            ),
+            Self::Diverged { index } => write!(
+                f,
+                "entry {index} shows that the replicas have not applied the same entries: `apply` only what has \
+                 committed, and all of it, and start the faulty replica again from a sound snapshot"
+            ),
+            Self::NotAnEntry => f.write_str(
+                "the bytes are no proposal of a `LogReplica`: pass those unchanged, and no bytes for an entry of your own",
+            ),
+            Self::NotASnapshot => {
+                f.write_str("the bytes are no snapshot: pass those of `LogReplica::snapshot`")
+            }
+            Self::WrongLog { log } => write!(
+                f,
+                "the bytes belong to log {log}: give all replicas of a log the same id, and propose to the log that \
+                 `Proposal::log` names"
+            ),
+            Self::Duplicate { log } => write!(
+                f,
+                "the node has a replica of log {log} already: clone that one, or give each log an id of its own"
+            ),
+            Self::OtherLog { span, log } => write!(
+                f,
+                "log {log} has {span}: give each key to one log at first, and bring it to another one by `move_to`"
+            ),
+            Self::NoSuchShard { span } => write!(
+                f,
+                "the log has no shard for {span}: see `LogReplica::shards`, and merge or move shards first"
+            ),
+            Self::Unjournaled { span } => write!(
+                f,
+                "the shard of {span} is open without a journal: close it and give it to a log, or use another node for it"
+            ),
+            Self::NotLeader { leader: None } => {
+                f.write_str("no replica has claimed the log: call `elected` on one of them")
+            }
+            Self::NotLeader { leader: Some(leader) } => write!(
+                f,
+                "this replica does not lead the log, which {leader} has claimed last: repeat the call on the leader, or \
+                 call `elected`"
+            ),
+            Self::NotProposed => f.write_str(
+                "the replica's proposals are not taken: call `next_proposal` in a loop, and propose each one",
+            ),
+            Self::NotCommitted => f.write_str(
+                "the replica's proposals do not come back: check that they reach the log, and that this replica gets \
+                 each entry by `apply`, its own too",
+            ),
+            Self::Misrouted { log } => write!(
+                f,
+                "a proposal for log {log} was put into this one: propose to the log that `Proposal::log` names"
+            ),
+            Self::Unanswered { log, has_left } => write!(
+                f,
+                "log {log} does not answer, and {}: check that it has a leader, and that each proposal reaches the log \
+                 that `Proposal::log` names",
+                if *has_left { "the move continues when it does" } else { "nothing has moved" }
+            ),
+            Self::UnknownEpoch => f.write_str(
+                "the log was led by `Journal::lead`: build the replica with `above_epoch`, and the highest epoch that \
+                 you have given its shards",
+            ),
+            Self::Shard(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for LogError {}

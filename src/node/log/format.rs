@@ -1,0 +1,440 @@
+//! The bytes of the entries and snapshots of a log: format 101.
+//!
+//! They are compact frames (`node/bytes.rs`) with the magic of a journal's deltas, whose formats
+//! count from 1. So a replica that still calls `Journal::apply` does not take them for the
+//! embedder's own entries: it fails, and refuses to lead.
+//!
+//! A frame has the fingerprint of the cluster `u128`, the id of the log `u64`, a kind `u8`, and:
+//!
+//! | kind | content |
+//! |---|---|
+//! | 0, claim | tip, leads, flag of urgency, nonce, name, list of spans, epoch |
+//! | 1, probe | tip |
+//! | 2, step | tip, time, action |
+//! | 3, message | the peer that sends it, and the message |
+//! | 4, snapshot | the fields of [`State`] in their order, and the journal's snapshot |
+//!
+//! An action or a message is the index of its variant `u8`, and its fields in their order. Numbers
+//! are `u64`, a flag is a byte, a map is a sorted list of pairs, and bytes are a string that shares
+//! nothing.
+
+use super::entry::{Action, Attempt, Body, Claim, Entry, Message, Peer, Piece, Receipt, Step, Tip};
+use super::error::LogError;
+use super::state::{Left, State};
+use super::transit::{Arrival, Departure};
+use crate::node::Node;
+use crate::node::bytes::{Frame, Reader, Writer};
+use crate::routing::{FIRST_LOG_FORMAT, Routing, ShardError, Span, SpanMap};
+
+const FRAME: Frame = Frame {
+    magic: *b"tenureJD",
+    known: FIRST_LOG_FORMAT,
+    compact_from: FIRST_LOG_FORMAT,
+};
+const SNAPSHOT: u8 = 4;
+/// Enough for the fields of a step, and the frame.
+const OVERHEAD: usize = 112;
+
+pub(super) struct Snapshot<'b> {
+    pub(super) log: u64,
+    pub(super) state: State,
+    pub(super) locks: &'b [u8],
+}
+
+/// Whether the bytes are those of a `Journal`.
+pub(super) fn is_of_journal(bytes: &[u8]) -> bool {
+    let format = bytes
+        .strip_prefix(&FRAME.magic)
+        .and_then(<[u8]>::first_chunk);
+    format.is_some_and(|format| u32::from_le_bytes(*format) < FIRST_LOG_FORMAT)
+}
+
+/// The checksum at the end of a frame. It is zero for an entry without bytes.
+pub(super) fn checksum_of(bytes: &[u8]) -> u64 {
+    bytes.last_chunk().copied().map_or(0, u64::from_le_bytes)
+}
+
+fn begin(node: &Node, log: u64, length: usize) -> Writer {
+    let mut out = Writer::new(FRAME, FRAME.known, OVERHEAD + length);
+    out.put(node.fingerprint.to_le_bytes());
+    out.number(log);
+    out
+}
+
+pub(super) fn write_entry(node: &Node, entry: &Entry<'_>) -> Vec<u8> {
+    let length = match &entry.body {
+        Body::Step(Step {
+            action: Action::Delta(bytes),
+            ..
+        }) => bytes.len(),
+        _ => 0,
+    };
+    let mut out = begin(node, entry.log, length);
+    match &entry.body {
+        Body::Claim(claim) => {
+            out.put([0]);
+            write_tip(&mut out, claim.tip);
+            out.number(claim.leads);
+            out.put([claim.is_urgent.into()]);
+            out.number(claim.nonce);
+            out.number(claim.name);
+            out.list(&claim.spans, Writer::span);
+            out.number(claim.above);
+        }
+        Body::Probe(tip) => {
+            out.put([1]);
+            write_tip(&mut out, *tip);
+        }
+        Body::Step(step) => {
+            out.put([2]);
+            write_tip(&mut out, step.tip);
+            out.number(step.time);
+            write_action(&mut out, &step.action);
+        }
+        Body::Message(from, message) => {
+            out.put([3]);
+            write_peer(&mut out, *from);
+            write_message(&mut out, message);
+        }
+    }
+    let bytes = out.finish();
+    debug_assert_eq!(read_entry(node, &bytes).as_ref(), Ok(entry));
+    bytes
+}
+
+fn write_tip(out: &mut Writer, tip: Tip) {
+    out.number(tip.count);
+    out.number(tip.digest);
+}
+
+fn write_peer(out: &mut Writer, peer: Peer) {
+    out.number(peer.id);
+    out.number(peer.identity);
+}
+
+fn write_attempt(out: &mut Writer, attempt: Attempt) {
+    out.number(attempt.departure);
+    out.number(attempt.lead);
+}
+
+fn write_action(out: &mut Writer, action: &Action<'_>) {
+    match action {
+        Action::Stay => out.put([0]),
+        Action::Delta(bytes) => {
+            out.put([1]);
+            out.whole_string(bytes);
+        }
+        Action::Split(left, right) => {
+            out.put([2]);
+            out.span(left);
+            out.span(right);
+        }
+        Action::Merge(left, right) => {
+            out.put([3]);
+            out.span(left);
+            out.span(right);
+        }
+        Action::Raise { span, above } => {
+            out.put([4]);
+            out.span(span);
+            out.number(*above);
+        }
+        Action::Yield => out.put([5]),
+        Action::Leave { span, to } => {
+            out.put([6]);
+            out.span(span);
+            write_peer(out, *to);
+        }
+    }
+}
+
+fn write_message(out: &mut Writer, message: &Message<'_>) {
+    match message {
+        Message::Offer { nonce } => {
+            out.put([0]);
+            out.number(*nonce);
+        }
+        Message::Accept { nonce } => {
+            out.put([1]);
+            out.number(*nonce);
+        }
+        Message::Piece(piece) => {
+            out.put([2]);
+            out.number(piece.recipient);
+            write_attempt(out, piece.attempt);
+            out.number(piece.offset);
+            out.whole_string(piece.bytes);
+            out.option(piece.shard.as_ref(), |out, (span, epoch)| {
+                out.span(span);
+                out.number(*epoch);
+            });
+        }
+        Message::Receipt(receipt) => {
+            out.put([3]);
+            out.number(receipt.recipient);
+            write_attempt(out, receipt.attempt);
+            out.option(receipt.missing_from, Writer::number);
+        }
+    }
+}
+
+pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8]) -> Vec<u8> {
+    let mut out = begin(node, log, locks.len());
+    out.put([SNAPSHOT]);
+    out.number(state.applied);
+    write_tip(&mut out, state.tip);
+    out.number(state.leads);
+    out.number(state.identity);
+    out.option(state.leader, Writer::number);
+    out.number(state.silent_leads);
+    out.put([state.has_yielded.into()]);
+    out.list(
+        &state.shards.iter().collect::<Vec<_>>(),
+        |out, (span, epoch)| {
+            out.span(span);
+            out.number(*epoch);
+        },
+    );
+    out.list(
+        &state.left.iter().collect::<Vec<_>>(),
+        |out, (span, left)| {
+            out.span(span);
+            out.option(left.to, Writer::number);
+            out.number(left.epoch);
+        },
+    );
+    out.list(
+        &Vec::from_iter(&state.departures),
+        |out, (to, departure)| {
+            write_peer(out, **to);
+            out.number(departure.number);
+            out.span(&departure.span);
+            out.number(departure.epoch);
+            out.whole_string(&departure.locks);
+        },
+    );
+    out.list(&Vec::from_iter(&state.arrivals), |out, (from, arrival)| {
+        out.number(**from);
+        write_attempt(out, arrival.attempt);
+        out.option(arrival.pieces.as_deref(), Writer::whole_string);
+    });
+    out.whole_string(locks);
+    out.finish()
+}
+
+/// Time and memory are linear in the number of bytes.
+pub(super) fn read_entry<'b>(node: &Node, bytes: &'b [u8]) -> Result<Entry<'b>, LogError> {
+    let parser = Parser::new(node, bytes)?.filter(|parser| parser.kind != SNAPSHOT);
+    let mut parser = parser.ok_or(LogError::NotAnEntry)?;
+    let body = parser.body();
+    Ok(Entry {
+        log: parser.log,
+        body: parser.finish(body)?,
+    })
+}
+
+pub(super) fn read_snapshot<'b>(node: &Node, bytes: &'b [u8]) -> Result<Snapshot<'b>, LogError> {
+    let parser = Parser::new(node, bytes)?.filter(|parser| parser.kind == SNAPSHOT);
+    let mut parser = parser.ok_or(LogError::NotASnapshot)?;
+    let snapshot = parser.snapshot();
+    Ok(parser.finish(snapshot)?)
+}
+
+/// Each method returns `None` if the bytes end, or are not of that form.
+struct Parser<'b> {
+    reader: Reader<'b>,
+    routing: Routing,
+    log: u64,
+    kind: u8,
+}
+
+impl<'b> Parser<'b> {
+    /// `None` if the bytes are no such frame.
+    fn new(node: &Node, bytes: &'b [u8]) -> Result<Option<Self>, ShardError> {
+        let mut reader = match Reader::new(bytes, FRAME) {
+            Ok((_, reader)) => reader,
+            Err(ShardError::NotAnExport) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        if reader.take() != Some(node.fingerprint.to_le_bytes()) {
+            return Err(ShardError::ForeignExport);
+        }
+        let head = reader.number().zip(reader.take());
+        Ok(head.map(|(log, [kind])| Self {
+            reader,
+            routing: node.routing,
+            log,
+            kind,
+        }))
+    }
+
+    fn finish<T>(&self, read: Option<T>) -> Result<T, ShardError> {
+        let read = read.filter(|_| self.reader.len() == 0);
+        read.ok_or_else(|| ShardError::malformed("no replica writes such fields"))
+    }
+
+    fn number(&mut self) -> Option<u64> {
+        self.reader.number()
+    }
+
+    fn flag(&mut self) -> Option<bool> {
+        Some(self.reader.option(|_| Some(()))?.is_some())
+    }
+
+    fn span(&mut self) -> Option<Span> {
+        self.reader
+            .span()
+            .filter(|span| self.routing.check(span).is_ok())
+    }
+
+    fn list<T, C: FromIterator<T>>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<C> {
+        (0..self.number()?).map(|_| read(self)).collect()
+    }
+
+    fn by_span<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<SpanMap<T>> {
+        let pairs: Vec<_> = self.list(|parser| Some((parser.span()?, read(parser)?)))?;
+        SpanMap::of_sorted(pairs)
+    }
+
+    fn tip(&mut self) -> Option<Tip> {
+        Some(Tip {
+            count: self.number()?,
+            digest: self.number()?,
+        })
+    }
+
+    fn peer(&mut self) -> Option<Peer> {
+        Some(Peer {
+            id: self.number()?,
+            identity: self.number()?,
+        })
+    }
+
+    fn attempt(&mut self) -> Option<Attempt> {
+        Some(Attempt {
+            departure: self.number()?,
+            lead: self.number()?,
+        })
+    }
+
+    fn body(&mut self) -> Option<Body<'b>> {
+        Some(match self.kind {
+            0 => Body::Claim(Claim {
+                tip: self.tip()?,
+                leads: self.number()?,
+                is_urgent: self.flag()?,
+                nonce: self.number()?,
+                name: self.number()?,
+                spans: self.by_span(|_| Some(()))?.spans_in(&self.routing.whole()),
+                above: self.number()?,
+            }),
+            1 => Body::Probe(self.tip()?),
+            2 => Body::Step(Step {
+                tip: self.tip()?,
+                time: self.number()?,
+                action: self.action()?,
+            }),
+            3 => Body::Message(self.peer()?, self.message()?),
+            _ => return None,
+        })
+    }
+
+    fn action(&mut self) -> Option<Action<'b>> {
+        Some(match self.reader.take()? {
+            [0] => Action::Stay,
+            [1] => Action::Delta(self.reader.whole_string()?),
+            [2] => Action::Split(self.span()?, self.span()?),
+            [3] => Action::Merge(self.span()?, self.span()?),
+            [4] => Action::Raise {
+                span: self.span()?,
+                above: self.number()?,
+            },
+            [5] => Action::Yield,
+            [6] => Action::Leave {
+                span: self.span()?,
+                to: self.peer()?,
+            },
+            _ => return None,
+        })
+    }
+
+    fn message(&mut self) -> Option<Message<'b>> {
+        Some(match self.reader.take()? {
+            [0] => Message::Offer {
+                nonce: self.number()?,
+            },
+            [1] => Message::Accept {
+                nonce: self.number()?,
+            },
+            [2] => Message::Piece(Piece {
+                recipient: self.number()?,
+                attempt: self.attempt()?,
+                offset: self.number()?,
+                bytes: self.reader.whole_string()?,
+                shard: if self.flag()? {
+                    Some((self.span()?, self.number()?))
+                } else {
+                    None
+                },
+            }),
+            [3] => Message::Receipt(Receipt {
+                recipient: self.number()?,
+                attempt: self.attempt()?,
+                missing_from: self.reader.option(Reader::number)?,
+            }),
+            _ => return None,
+        })
+    }
+
+    fn left(&mut self) -> Option<Left> {
+        Some(Left {
+            to: self.reader.option(Reader::number)?,
+            epoch: self.number()?,
+        })
+    }
+
+    fn departure(&mut self) -> Option<Departure> {
+        Some(Departure {
+            number: self.number()?,
+            span: self.span()?,
+            epoch: self.number()?,
+            locks: self.reader.whole_string()?.to_vec(),
+        })
+    }
+
+    fn arrival(&mut self) -> Option<Arrival> {
+        Some(Arrival {
+            attempt: self.attempt()?,
+            pieces: self
+                .reader
+                .option(Reader::whole_string)?
+                .map(<[u8]>::to_vec),
+        })
+    }
+
+    fn snapshot(&mut self) -> Option<Snapshot<'b>> {
+        let state = State {
+            applied: self.number()?,
+            tip: self.tip()?,
+            leads: self.number()?,
+            identity: self.number()?,
+            leader: self.reader.option(Reader::number)?,
+            silent_leads: self.number()?,
+            has_yielded: self.flag()?,
+            shards: self.by_span(Self::number)?,
+            left: self.by_span(Self::left)?,
+            departures: self.list(|parser| Some((parser.peer()?, parser.departure()?)))?,
+            arrivals: self.list(|parser| Some((parser.number()?, parser.arrival()?)))?,
+        };
+        let has_spans = state.shards.iter().next().is_some() || state.left.iter().next().is_some();
+        let is_in_both = |(span, _): &(Span, Left)| state.shards.overlaps(span);
+        if state.leads == 0 && has_spans || state.left.iter().any(is_in_both) {
+            return None;
+        }
+        Some(Snapshot {
+            log: self.log,
+            state,
+            locks: self.reader.whole_string()?,
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! One replica: its role, and what it proposes. `replica/apply.rs` has the effects of entries.
+
+mod apply;
+
+use std::collections::VecDeque;
+
+use super::candidate::Candidate;
+use super::change::Reply;
+use super::error::LogError;
+use super::lead::Lead;
+use super::proposal::{Proposal, TIMEOUT, Timer};
+use super::requests::{Request, Requests};
+use super::setup::Setup;
+use super::state::State;
+
+/// The replica is inspected once in so many times its patience, while it is elected.
+pub(super) const INSPECTION: u32 = 2;
+/// So many inspections make a timeout.
+const INSPECTIONS: u32 = TIMEOUT / INSPECTION;
+
+#[derive(Default)]
+pub(super) struct Replica {
+    pub(super) state: State,
+    role: Role,
+    requests: Requests,
+    /// The checksums of the last entries, to compare them with their repeats.
+    recent: VecDeque<u64>,
+    /// The error of the next entry.
+    refused: Option<LogError>,
+    /// An index that has come with two different entries. Only a snapshot mends that.
+    diverged: Option<u64>,
+    /// A log whose proposal has come here, and that has not been heard since.
+    misrouted: Option<u64>,
+    /// This node's clock when it applied the last step, less the leader's when it made that.
+    clock_offset: Option<i128>,
+    /// The number of inspections since it was last asked for a proposal.
+    unasked: u32,
+    /// The number of inspections in a row that have found a shard closed, or an entry refused.
+    blocked: u32,
+}
+
+#[derive(Default)]
+enum Role {
+    #[default]
+    Follower,
+    Candidate(Candidate),
+    Leader(Box<Lead>),
+}
+
+impl Replica {
+    pub(super) fn is_elected(&self) -> bool {
+        !matches!(self.role, Role::Follower)
+    }
+
+    pub(super) fn is_leader(&self) -> bool {
+        matches!(self.role, Role::Leader(_))
+    }
+
+    pub(super) fn elect(&mut self, name: u64) {
+        debug_assert!(!self.is_elected());
+        self.role = Role::Candidate(Candidate::elected(name));
+        self.unasked = 0;
+    }
+
+    pub(super) fn depose(&mut self, setup: &Setup) {
+        self.step_down(setup, Role::Follower, &self.not_leader());
+    }
+
+    /// Closes its shards, and fails its requests.
+    fn step_down(&mut self, setup: &Setup, next: Role, why: &LogError) {
+        if let Role::Leader(_) = std::mem::replace(&mut self.role, next) {
+            setup.journal.resign();
+        }
+        std::mem::take(&mut self.requests).fail(why);
+        self.misrouted = None;
+    }
+
+    fn not_leader(&self) -> LogError {
+        LogError::NotLeader {
+            leader: self.state.leader,
+        }
+    }
+
+    pub(super) fn request(&mut self, request: Request, reply: Reply) {
+        match &self.role {
+            Role::Follower => reply.send(Err(self.not_leader())),
+            Role::Candidate(candidate) if candidate.stands_by() => {
+                reply.send(Err(self.not_leader()));
+            }
+            _ => self.requests.push(request, reply),
+        }
+    }
+
+    pub(super) fn proposal(&mut self, setup: &Setup, timer: &mut Timer) -> Option<Proposal> {
+        self.unasked = 0;
+        self.check_history().ok()?;
+        if let Role::Leader(lead) = &self.role
+            && lead.has_timed_out(setup)
+        {
+            let next = Role::Candidate(Candidate::timed_out(lead.name));
+            let why = self.refused.clone().unwrap_or(LogError::NotCommitted);
+            self.step_down(setup, next, &why);
+        }
+        match &mut self.role {
+            Role::Follower => None,
+            Role::Candidate(candidate) => candidate.proposal(setup, &self.state, timer),
+            Role::Leader(lead) => lead.proposal(setup, &self.state, &mut self.requests, timer),
+        }
+    }
+
+    /// Fails the requests if the replica is stuck. This needs no call of the embedder.
+    pub(super) fn inspect(&mut self, setup: &Setup) {
+        self.unasked = self.unasked.saturating_add(1);
+        let mut result = self.check_proposals(setup);
+        if let Err(error) = self.check_obstacles() {
+            self.blocked = self.blocked.saturating_add(1);
+            if self.blocked >= INSPECTIONS {
+                result = Err(error);
+            }
+        } else {
+            self.blocked = 0;
+        }
+        if let Err(error) = result {
+            self.requests.fail(&error);
+        }
+    }
+
+    pub(super) fn check(&self, setup: &Setup) -> Result<(), LogError> {
+        self.check_obstacles()?;
+        self.check_proposals(setup)?;
+        if let Some(log) = self.misrouted {
+            return Err(LogError::Misrouted { log });
+        }
+        self.requests.shipments.check(setup)?;
+        if self.state.leader.is_none() && !self.is_elected() {
+            return Err(self.not_leader());
+        }
+        let mut missing = setup
+            .spans
+            .iter()
+            .flat_map(|span| self.state.never_had(span));
+        match missing.next().filter(|_| self.state.leads > 0) {
+            Some(span) => {
+                setup.node.logs.check_free(setup.id, &span)?;
+                Err(LogError::NoSuchShard { span })
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn check_history(&self) -> Result<(), LogError> {
+        self.diverged
+            .map_or(Ok(()), |index| Err(LogError::Diverged { index }))
+    }
+
+    fn check_obstacles(&self) -> Result<(), LogError> {
+        self.check_history()?;
+        if let Role::Leader(lead) = &self.role
+            && let Some(obstacle) = lead.serving.obstacle()
+        {
+            return Err(obstacle.clone().into());
+        }
+        self.refused.clone().map_or(Ok(()), Err)
+    }
+
+    fn check_proposals(&self, setup: &Setup) -> Result<(), LogError> {
+        match &self.role {
+            Role::Follower => Ok(()),
+            _ if self.unasked >= INSPECTIONS => Err(LogError::NotProposed),
+            Role::Candidate(candidate) => candidate.check(setup, &self.state),
+            Role::Leader(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,377 @@
+//! The effect of an entry or a snapshot on a replica. An entry that fails can be applied again.
+
+use super::{Replica, Role};
+use crate::engine::journal::FORMAT;
+use crate::node::log::candidate::Candidate;
+use crate::node::log::entry::{Action, Body, Claim, Entry, Message, Peer, Piece, Receipt, Step};
+use crate::node::log::error::LogError;
+use crate::node::log::format::{self, Snapshot};
+use crate::node::log::lead::Lead;
+use crate::node::log::setup::Setup;
+use crate::node::log::state::{Left, State};
+use crate::routing::{ShardError, Span};
+
+/// A repeat of one of so many last entries is compared with it.
+const RECENT: usize = 128;
+
+impl Replica {
+    pub(in crate::node::log) fn apply(
+        &mut self,
+        setup: &Setup,
+        index: u64,
+        bytes: &[u8],
+    ) -> Result<(), LogError> {
+        self.check_history()?;
+        let expected = self.state.applied.saturating_add(1);
+        let result = if index > expected || index == 0 && !bytes.is_empty() {
+            Err(LogError::Gap {
+                expected,
+                found: index,
+            })
+        } else if index <= self.state.applied {
+            return self.compare_repeat(setup, index, bytes);
+        } else {
+            self.apply_next(setup, index, bytes)
+        };
+        if let Err(error) = result {
+            // The first one is the cause of the gaps that follow.
+            self.refused.get_or_insert_with(|| error.clone());
+            return Err(error);
+        }
+        self.refused = None;
+        self.state.applied = index;
+        if self.recent.len() == RECENT {
+            self.recent.pop_back();
+        }
+        self.recent.push_front(format::checksum_of(bytes));
+        Ok(())
+    }
+
+    fn compare_repeat(&mut self, setup: &Setup, index: u64, bytes: &[u8]) -> Result<(), LogError> {
+        let age = usize::try_from(self.state.applied - index).unwrap_or(usize::MAX);
+        if self
+            .recent
+            .get(age)
+            .is_none_or(|&first| first == format::checksum_of(bytes))
+        {
+            return Ok(());
+        }
+        let error = LogError::Diverged { index };
+        self.diverged = Some(index);
+        self.stand_by(setup, &error);
+        Err(error)
+    }
+
+    /// Ends the lead, since another replica has it, or may have.
+    fn stand_by(&mut self, setup: &Setup, why: &LogError) {
+        let now = setup.node.now();
+        match &mut self.role {
+            Role::Follower => {}
+            Role::Candidate(candidate) => {
+                candidate.note_claim(now);
+                if candidate.stands_by() {
+                    self.requests.fail(why);
+                }
+            }
+            Role::Leader(lead) => {
+                let next = Role::Candidate(Candidate::displaced(lead.name, now));
+                self.step_down(setup, next, why);
+            }
+        }
+    }
+
+    fn apply_next(&mut self, setup: &Setup, index: u64, bytes: &[u8]) -> Result<(), LogError> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        if format::is_of_journal(bytes) {
+            return Ok(self.apply_bare_delta(setup, bytes)?);
+        }
+        let Entry { log, body } = format::read_entry(&setup.node, bytes)?;
+        let checksum = format::checksum_of(bytes);
+        match body {
+            Body::Message(from, message) if log == setup.id => {
+                self.apply_message(setup, from, &message)?;
+            }
+            Body::Message(from, _) => {
+                if from.id == setup.id && self.is_leader() {
+                    self.misrouted = Some(log);
+                }
+            }
+            _ if log != setup.id => return Err(LogError::WrongLog { log }),
+            Body::Claim(Claim { tip, .. }) | Body::Step(Step { tip, .. }) | Body::Probe(tip)
+                if !self.state.agrees_with(tip) =>
+            {
+                return Err(LogError::Diverged { index });
+            }
+            Body::Claim(claim) if self.state.admits(&claim) => {
+                self.apply_claim(setup, &claim, checksum);
+            }
+            Body::Step(step) if step.tip == self.state.tip => {
+                self.apply_step(setup, &step, checksum)?;
+            }
+            Body::Probe(tip) if tip == self.state.tip => match &mut self.role {
+                Role::Follower => {}
+                Role::Candidate(candidate) => candidate.note_probe(setup.node.now()),
+                Role::Leader(lead) => lead.is_probed = true,
+            },
+            // It is late, or a repeat.
+            Body::Claim(_) | Body::Step(_) | Body::Probe(_) => {}
+        }
+        Ok(())
+    }
+
+    /// A delta that a `Journal` has cut. After the first claim it is that of a deposed leader.
+    fn apply_bare_delta(&mut self, setup: &Setup, bytes: &[u8]) -> Result<(), ShardError> {
+        if self.state.leads > 0 {
+            // It may also be an entry whose format is damaged.
+            return setup.journal.read(bytes).map(drop);
+        }
+        setup.journal.apply(bytes)?;
+        self.stand_by(setup, &self.not_leader());
+        Ok(())
+    }
+
+    fn apply_claim(&mut self, setup: &Setup, claim: &Claim, checksum: u64) {
+        if self.state.leads == 0 && !self.continue_journal(setup, claim) {
+            return;
+        }
+        self.age_locks(setup, &setup.whole());
+        self.clock_offset = None;
+        self.state.begin_lead(claim);
+        self.state.extend_chain(checksum);
+        setup.publish(&self.state, &setup.whole());
+        match &self.role {
+            Role::Candidate(candidate) if candidate.nonce == claim.nonce => {
+                // Each replica that reads a claim reads that format.
+                setup.journal.log().choose_format(FORMAT);
+                self.role = Role::Leader(Box::new(Lead::begin(setup, &self.state, claim.name)));
+            }
+            _ => self.stand_by(setup, &self.not_leader()),
+        }
+    }
+
+    /// Prepares for the first claim. False if that has overlooked a shard or an epoch of the
+    /// journal's deltas: its replica makes another one.
+    fn continue_journal(&mut self, setup: &Setup, claim: &Claim) -> bool {
+        let known = setup.journal.log().known_spans();
+        let is_claimed = |span: &Span| {
+            let first = claim
+                .spans
+                .partition_point(|own| own < span && !own.overlaps(span));
+            span.without_all(&claim.spans[first..]).is_empty()
+        };
+        let mut present = known.iter().filter(|(_, known)| !known.has_left);
+        if !present.all(|(span, known)| known.epoch <= claim.above && is_claimed(span)) {
+            return false;
+        }
+        for (span, known) in known.iter().filter(|(_, known)| known.has_left) {
+            self.state.left.insert(
+                span.clone(),
+                Left {
+                    to: None,
+                    epoch: known.epoch,
+                },
+            );
+        }
+        true
+    }
+
+    fn apply_step(
+        &mut self,
+        setup: &Setup,
+        step: &Step<'_>,
+        checksum: u64,
+    ) -> Result<(), ShardError> {
+        if self.state.leads == 0 || !self.state.allows(&step.action) {
+            return Err(ShardError::malformed(
+                "it changes a shard that the log lacks",
+            ));
+        }
+        // A reading that lags would take time off the locks.
+        let now = setup.node.precise_now();
+        self.clock_offset = Some(i128::from(now.as_nanos()) - i128::from(step.time));
+        match &step.action {
+            Action::Stay => {}
+            Action::Delta(delta) => setup.journal.apply(delta)?,
+            Action::Split(left, right) => {
+                self.reshape(setup, &left.join_or_fail(right)?, &[left, right]);
+            }
+            Action::Merge(left, right) => {
+                let whole = &left.join_or_fail(right)?;
+                self.reshape(setup, whole, &[whole]);
+            }
+            Action::Raise { span, above } => {
+                self.age_locks(setup, span);
+                self.state.raise(span, *above);
+            }
+            Action::Yield => self.state.has_yielded = true,
+            Action::Leave { span, to } => {
+                self.age_locks(setup, span);
+                let locks = setup.journal.snapshot_of(span)?;
+                // Without memory to close the shard, it stays frozen. Its locks have left anyway.
+                let _ = setup.journal.forget(span);
+                self.state.leave(span, *to, locks);
+                setup.publish(&self.state, span);
+            }
+        }
+        self.state.silent_leads = 0;
+        self.state.extend_chain(checksum);
+        match &mut self.role {
+            Role::Follower => {}
+            Role::Candidate(candidate) => candidate.note_step(now),
+            Role::Leader(lead) => {
+                lead.note_step(setup, &self.state, &step.action);
+                self.requests.note_step(&step.action, now);
+            }
+        }
+        Ok(())
+    }
+
+    fn reshape(&mut self, setup: &Setup, whole: &Span, spans: &[&Span]) {
+        self.age_locks(setup, whole);
+        self.state.reshape(whole, spans);
+    }
+
+    /// Counts the time of the locks in a span from the leader's last step, and not from the last
+    /// delta of their own shard. So a replica that has applied its log in a rush revives no lock
+    /// that had expired by that step. Called before epochs change, and before locks are read.
+    fn age_locks(&self, setup: &Setup, span: &Span) {
+        if let Some(offset) = self.clock_offset {
+            setup
+                .journal
+                .log()
+                .limit_offsets(self.state.shards.overlapping(span), offset);
+        }
+    }
+
+    fn apply_message(
+        &mut self,
+        setup: &Setup,
+        from: Peer,
+        message: &Message<'_>,
+    ) -> Result<(), ShardError> {
+        self.misrouted.take_if(|log| *log == from.id);
+        let is_recipient = |identity| self.state.leads > 0 && identity == self.state.identity;
+        match *message {
+            Message::Offer { nonce } => self.answer(setup, from, Message::Accept { nonce }),
+            Message::Accept { nonce } => self.requests.note_accept(from, nonce),
+            Message::Piece(ref piece) if is_recipient(piece.recipient) => {
+                self.apply_piece(setup, from, piece)?;
+            }
+            Message::Receipt(ref receipt) if is_recipient(receipt.recipient) => {
+                self.apply_receipt(from, receipt);
+            }
+            Message::Piece(_) | Message::Receipt(_) => {}
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, setup: &Setup, to: Peer, message: Message<'_>) {
+        if let Role::Leader(lead) = &mut self.role {
+            lead.answer(setup.message(&self.state, to.id, message));
+        }
+    }
+
+    fn apply_piece(
+        &mut self,
+        setup: &Setup,
+        from: Peer,
+        piece: &Piece<'_>,
+    ) -> Result<(), ShardError> {
+        let arrival = self.state.arrivals.entry(from.identity).or_default();
+        // If so, it is a repeat, or two logs were given these keys.
+        let is_here = piece
+            .shard
+            .as_ref()
+            .is_some_and(|(span, _)| self.state.shards.overlaps(span));
+        let has_arrived = !is_here && arrival.add(piece, |locks| setup.journal.apply(locks))?;
+        let receipt = Receipt {
+            recipient: from.identity,
+            attempt: arrival.attempt,
+            missing_from: arrival.pieces.as_ref().map(|pieces| pieces.len() as u64),
+        };
+        if has_arrived && let Some((span, epoch)) = &piece.shard {
+            self.state.arrive(span, *epoch);
+            setup.publish(&self.state, span);
+            if let Role::Leader(lead) = &mut self.role {
+                lead.serving.open(setup, &self.state, span);
+            }
+        }
+        self.answer(setup, from, Message::Receipt(receipt));
+        Ok(())
+    }
+
+    fn apply_receipt(&mut self, from: Peer, receipt: &Receipt) {
+        let departure = self.state.departures.get(&from);
+        if departure.is_none_or(|departure| departure.number != receipt.attempt.departure) {
+            return;
+        }
+        match receipt.missing_from {
+            Some(offset) if receipt.attempt.lead == self.state.leads => {
+                self.requests.shipments.note_received(from, offset);
+            }
+            Some(_) => {}
+            None => {
+                self.state.departures.remove(&from);
+                self.requests.shipments.note_arrived(from);
+            }
+        }
+    }
+
+    pub(in crate::node::log) fn snapshot(&self, setup: &Setup) -> Result<Vec<u8>, LogError> {
+        self.check_history()?;
+        self.age_locks(setup, &setup.whole());
+        let locks = setup.journal.snapshot()?;
+        Ok(format::write_snapshot(
+            &setup.node,
+            setup.id,
+            &self.state,
+            &locks,
+        ))
+    }
+
+    pub(in crate::node::log) fn install(
+        &mut self,
+        setup: &Setup,
+        index: u64,
+        bytes: &[u8],
+    ) -> Result<(), LogError> {
+        let Snapshot { log, state, locks } = if format::is_of_journal(bytes) {
+            let state = State {
+                applied: index,
+                ..State::default()
+            };
+            Snapshot {
+                log: setup.id,
+                state,
+                locks: bytes,
+            }
+        } else {
+            format::read_snapshot(&setup.node, bytes)?
+        };
+        if log != setup.id {
+            return Err(LogError::WrongLog { log });
+        }
+        if state.applied < index {
+            return Err(LogError::Gap {
+                expected: state.applied + 1,
+                found: index.saturating_add(1),
+            });
+        }
+        match setup.journal.install(locks) {
+            // It is installed, and the shards stay frozen.
+            Ok(()) | Err(ShardError::OutOfMemory) => {}
+            Err(ShardError::NotADelta) => return Err(LogError::NotASnapshot),
+            Err(error) => return Err(error.into()),
+        }
+        self.state = state;
+        self.recent.clear();
+        self.refused = None;
+        self.diverged = None;
+        self.clock_offset = None;
+        setup.publish(&self.state, &setup.whole());
+        self.stand_by(setup, &self.not_leader());
+        Ok(())
+    }
+}

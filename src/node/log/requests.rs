@@ -1,0 +1,366 @@
+//! The splits, merges, hand-overs and moves that a leader was asked for. It makes one at a time.
+//!
+//! None of this is replicated. Each request takes effect by one step, so the next leader finds it
+//! either made or not begun, and opens the shards that this one had frozen. (A move first splits its
+//! span off, and such a split stays.)
+
+use std::collections::VecDeque;
+
+use super::change::Reply;
+use super::entry::{Action, Message, Peer};
+use super::error::LogError;
+use super::proposal::{Proposal, Repeated, Timer};
+use super::setup::Setup;
+use super::shipments::Shipments;
+use super::state::State;
+use crate::manager::Flush;
+use crate::routing::Span;
+use crate::types::Timestamp;
+
+/// A hand-over is taken back after so many times the patience without a claim.
+const HAND_OVER: u32 = 3;
+
+pub(super) enum Request {
+    /// Changes nothing.
+    Ready,
+    Split(Span, Span),
+    Merge(Span, Span),
+    HandOver,
+    Move {
+        span: Span,
+        to: u64,
+    },
+}
+
+#[derive(Default)]
+pub(super) struct Requests {
+    queue: VecDeque<(Request, Reply)>,
+    /// That of the first one.
+    stage: Stage,
+    pub(super) shipments: Shipments,
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    New,
+    Offered {
+        nonce: u64,
+        offer: Repeated,
+    },
+    Accepted(Peer),
+    /// The shards in the span are frozen. The step follows when their changes have committed.
+    Flushing {
+        span: Span,
+        flushes: Vec<Flush>,
+        then: Action<'static>,
+    },
+    Yielded(Timestamp),
+    /// Its last step is under way.
+    Ending,
+}
+
+/// The result of a look at the first request.
+enum Next {
+    Step(Action<'static>),
+    /// It has reached another stage, or has left the queue.
+    Again,
+    Wait,
+}
+
+impl Requests {
+    pub(super) fn push(&mut self, request: Request, reply: Reply) {
+        self.queue.push_back((request, reply));
+    }
+
+    pub(super) fn has_frozen_shards(&self) -> bool {
+        matches!(
+            self.stage,
+            Stage::Flushing { .. } | Stage::Yielded(_) | Stage::Ending
+        )
+    }
+
+    /// Fails all callers. A request that has frozen shards is still brought to its end.
+    pub(super) fn fail(&mut self, error: &LogError) {
+        for (_, reply) in &self.queue {
+            reply.send(Err(error.clone()));
+        }
+        self.shipments.fail(error);
+        if self.has_frozen_shards() {
+            self.queue.truncate(1);
+        } else {
+            self.queue.clear();
+            self.stage = Stage::New;
+        }
+    }
+
+    /// The next proposal for another log.
+    pub(super) fn message(
+        &mut self,
+        setup: &Setup,
+        state: &State,
+        timer: &mut Timer,
+    ) -> Option<Proposal> {
+        if let Stage::Offered { offer, .. } = &mut self.stage
+            && let Some(offer) = offer.take(timer)
+        {
+            return Some(offer);
+        }
+        self.shipments.proposal(setup, state, timer)
+    }
+
+    pub(super) fn note_accept(&mut self, from: Peer, answered: u64) {
+        if let Some((Request::Move { to, .. }, _)) = self.queue.front()
+            && *to == from.id
+            && matches!(self.stage, Stage::Offered { nonce, .. } if nonce == answered)
+        {
+            self.stage = Stage::Accepted(from);
+        }
+    }
+
+    /// Called when the leader's step has had its effect.
+    pub(super) fn note_step(&mut self, action: &Action<'_>, now: Timestamp) {
+        let (Stage::Ending, Some((_, reply))) = (&self.stage, self.queue.front()) else {
+            return;
+        };
+        match action {
+            Action::Yield => {
+                reply.send(Ok(()));
+                self.stage = Stage::Yielded(now);
+            }
+            Action::Leave { to, .. } => self.await_arrival(*to),
+            _ => self.finish(Ok(())),
+        }
+    }
+
+    fn finish(&mut self, result: Result<(), LogError>) {
+        self.stage = Stage::New;
+        if let Some((_, reply)) = self.queue.pop_front() {
+            reply.send(result);
+        }
+    }
+
+    fn await_arrival(&mut self, to: Peer) {
+        self.stage = Stage::New;
+        if let Some((_, reply)) = self.queue.pop_front() {
+            self.shipments.watch(to, reply);
+        }
+    }
+
+    /// The next step, which the caller proposes. No other one is under way.
+    pub(super) fn step(
+        &mut self,
+        setup: &Setup,
+        state: &State,
+        timer: &mut Timer,
+    ) -> Option<Action<'static>> {
+        while !self.queue.is_empty() {
+            match self.advance(setup, state, timer) {
+                Ok(Next::Step(action)) => return Some(action),
+                Ok(Next::Again) => {}
+                Ok(Next::Wait) => break,
+                Err(error) => self.finish(Err(error)),
+            }
+        }
+        None
+    }
+
+    fn advance(
+        &mut self,
+        setup: &Setup,
+        state: &State,
+        timer: &mut Timer,
+    ) -> Result<Next, LogError> {
+        match (&self.stage, &self.queue[0].0) {
+            (Stage::New, _) => self.begin(setup, state, timer),
+            (Stage::Offered { offer, .. }, &Request::Move { to, .. })
+                if offer.has_timed_out(setup.patience) =>
+            {
+                Err(unanswered(to))
+            }
+            (&Stage::Accepted(to), Request::Move { span, .. }) => {
+                self.send_off(setup, state, span.clone(), to)
+            }
+            (Stage::Flushing { .. }, _) => Ok(self.after_flushes()),
+            (&Stage::Yielded(since), _) if timer.has_passed(since, setup.patience * HAND_OVER) => {
+                Ok(self.thaw(setup.whole(), Ok(())))
+            }
+            _ => Ok(Next::Wait),
+        }
+    }
+
+    /// A request that the state fulfils already succeeds. So a caller can repeat it on the next
+    /// leader.
+    fn begin(&mut self, setup: &Setup, state: &State, timer: &Timer) -> Result<Next, LogError> {
+        let (action, reverse, whole) = match &self.queue[0].0 {
+            Request::Ready => {
+                self.finish(Ok(()));
+                return Ok(Next::Again);
+            }
+            Request::HandOver => return self.freeze(setup, state, setup.whole(), Action::Yield),
+            &Request::Move { ref span, to } => {
+                return self.offer(setup, state, &span.clone(), to, timer);
+            }
+            request @ (Request::Split(left, right) | Request::Merge(left, right)) => {
+                let whole = left.join_or_fail(right)?;
+                let split = Action::Split(left.clone(), right.clone());
+                let merge = Action::Merge(left.clone(), right.clone());
+                match request {
+                    Request::Split(..) => (split, merge, whole),
+                    _ => (merge, split, whole),
+                }
+            }
+        };
+        setup.node.routing.check(&whole)?;
+        if state.allows(&reverse) {
+            self.finish(Ok(()));
+            return Ok(Next::Again);
+        }
+        if !state.allows(&action) {
+            return Err(absent(state, &whole));
+        }
+        check_epochs(setup, state, &whole)?;
+        self.stage = Stage::Ending;
+        Ok(Next::Step(action))
+    }
+
+    fn offer(
+        &mut self,
+        setup: &Setup,
+        state: &State,
+        span: &Span,
+        to: u64,
+        timer: &Timer,
+    ) -> Result<Next, LogError> {
+        setup.node.routing.check(span)?;
+        let has_left = state.left.covers(span)
+            && state
+                .left
+                .overlapping(span)
+                .all(|(_, left)| left.to == Some(to));
+        if has_left || to == setup.id && state.shards.covers(span) {
+            let mut departures = state.departures.iter();
+            match departures.find(|(peer, own)| peer.id == to && own.span.overlaps(span)) {
+                Some((&peer, _)) => self.await_arrival(peer),
+                None => self.finish(Ok(())),
+            }
+            return Ok(Next::Again);
+        }
+        shard_around(state, span)?;
+        let nonce = state.tip.digest;
+        let offer = Repeated::new(setup.message(state, to, Message::Offer { nonce }), timer);
+        self.stage = Stage::Offered { nonce, offer };
+        Ok(Next::Wait)
+    }
+
+    /// Splits the span off, and then freezes it.
+    fn send_off(
+        &mut self,
+        setup: &Setup,
+        state: &State,
+        span: Span,
+        to: Peer,
+    ) -> Result<Next, LogError> {
+        if self.shipments.has_timed_out(setup, to) {
+            return Err(unanswered(to.id));
+        }
+        if state.departures.contains_key(&to) {
+            return Ok(Next::Wait);
+        }
+        let shard = shard_around(state, &span)?;
+        if let Some((left, right)) = shard
+            .split_at(span.start())
+            .or_else(|| shard.split_at(span.end()))
+        {
+            check_epochs(setup, state, shard)?;
+            return Ok(Next::Step(Action::Split(left, right)));
+        }
+        self.freeze(setup, state, span.clone(), Action::Leave { span, to })
+    }
+
+    /// Freezes the shards in a span, so that also the locks commit for which no caller has waited.
+    fn freeze(
+        &mut self,
+        setup: &Setup,
+        state: &State,
+        span: Span,
+        then: Action<'static>,
+    ) -> Result<Next, LogError> {
+        check_epochs(setup, state, &span)?;
+        let shards = state.shards.spans_in(&span);
+        let hand_over = |()| {
+            shards
+                .iter()
+                .map(|shard| setup.journal.hand_over(shard))
+                .collect()
+        };
+        Ok(
+            match setup.node.handler().freeze(&shards).and_then(hand_over) {
+                Ok(flushes) => {
+                    self.stage = Stage::Flushing {
+                        span,
+                        flushes,
+                        then,
+                    };
+                    Next::Again
+                }
+                Err(error) => self.thaw(span, Err(error.into())),
+            },
+        )
+    }
+
+    fn after_flushes(&mut self) -> Next {
+        match std::mem::replace(&mut self.stage, Stage::Ending) {
+            Stage::Flushing {
+                span,
+                flushes,
+                then,
+            } if flushes.iter().all(|flush| flush.now().is_some()) => {
+                if flushes.iter().all(|flush| flush.now() == Some(Ok(()))) {
+                    Next::Step(then)
+                } else {
+                    self.thaw(span, Err(LogError::NotCommitted))
+                }
+            }
+            waiting => {
+                self.stage = waiting;
+                Next::Wait
+            }
+        }
+    }
+
+    /// Takes the first request back, with that result for its caller.
+    fn thaw(&mut self, span: Span, result: Result<(), LogError>) -> Next {
+        self.queue[0].1.send(result);
+        self.stage = Stage::Ending;
+        Next::Step(Action::Raise { span, above: 0 })
+    }
+}
+
+fn unanswered(log: u64) -> LogError {
+    LogError::Unanswered {
+        log,
+        has_left: false,
+    }
+}
+
+/// Fails unless the shards in the span could still thaw, and then be claimed.
+fn check_epochs(setup: &Setup, state: &State, span: &Span) -> Result<(), LogError> {
+    let needed = state.epoch_of(span).saturating_add(3);
+    Ok(setup.node.handler().check_epoch(needed, 0)?)
+}
+
+fn shard_around<'s>(state: &'s State, span: &Span) -> Result<&'s Span, LogError> {
+    let shard = state.shards.find(span.start()).map(|(shard, _)| shard);
+    shard
+        .filter(|shard| shard.contains(span))
+        .ok_or_else(|| absent(state, span))
+}
+
+fn absent(state: &State, span: &Span) -> LogError {
+    let mut left = state.left.overlapping(span);
+    match left.find_map(|(span, left)| Some((span.clone(), left.to?))) {
+        Some((span, log)) => LogError::OtherLog { span, log },
+        None => LogError::NoSuchShard { span: span.clone() },
+    }
+}

@@ -1,0 +1,58 @@
+//! The parts of a replica that never change.
+
+use std::time::Duration;
+
+use super::entry::{Body, Entry, Message, Peer};
+use super::format;
+use super::proposal::Proposal;
+use super::state::State;
+use crate::node::{Journal, Node};
+use crate::routing::Span;
+
+pub(super) struct Setup {
+    pub(super) node: Node,
+    pub(super) journal: Journal,
+    pub(super) id: u64,
+    /// The shards that the log begins with, in their order.
+    pub(super) spans: Vec<Span>,
+    pub(super) above_epoch: Option<u64>,
+    pub(super) patience: Duration,
+    /// A shard with fewer tokens left gets a higher epoch.
+    pub(super) token_reserve: u64,
+}
+
+impl Setup {
+    pub(super) fn whole(&self) -> Span {
+        self.node.routing.whole()
+    }
+
+    pub(super) fn proposal(&self, body: Body<'_>) -> Proposal {
+        self.proposal_for(self.id, body)
+    }
+
+    /// A proposal for another log.
+    pub(super) fn message(&self, state: &State, to: u64, message: Message<'_>) -> Proposal {
+        let from = Peer {
+            id: self.id,
+            identity: state.identity,
+        };
+        self.proposal_for(to, Body::Message(from, message))
+    }
+
+    fn proposal_for(&self, log: u64, body: Body<'_>) -> Proposal {
+        let bytes = format::write_entry(&self.node, &Entry { log, body });
+        Proposal { log, bytes }
+    }
+
+    /// Tells the node what the log knows about the span.
+    pub(super) fn publish(&self, state: &State, span: &Span) {
+        self.node.logs.update(self.id, state, span);
+    }
+}
+
+impl Drop for Setup {
+    fn drop(&mut self) {
+        self.journal.resign();
+        self.node.logs.remove(self.id, &self.spans);
+    }
+}

@@ -1,0 +1,125 @@
+//! The lock around a replica, and its alarms.
+//!
+//! That lock comes before all others of the node, and wakers run after it is free again. An alarm
+//! only wakes the callers that wait for a proposal, or fails requests. So the thread that turns the
+//! wheel opens and closes no shard, and waits for no thread that does.
+
+use std::sync::Arc;
+
+use super::proposal::{Proposal, Timer};
+use super::replica::{INSPECTION, Replica};
+use super::setup::Setup;
+use crate::sync::Mutex;
+use crate::sync::wake::postpone;
+use crate::types::Timestamp;
+
+pub(super) struct Shared {
+    pub(super) setup: Setup,
+    locked: Mutex<Locked>,
+}
+
+struct Locked {
+    replica: Replica,
+    /// The time of the last alarm for a proposal.
+    wakes_at: Option<Timestamp>,
+    /// The alarm for an inspection is set.
+    is_inspected: bool,
+}
+
+impl Shared {
+    pub(super) fn new(setup: Setup, replica: Replica) -> Arc<Self> {
+        let locked = Mutex::new(Locked {
+            replica,
+            wakes_at: None,
+            is_inspected: false,
+        });
+        Arc::new(Self { setup, locked })
+    }
+
+    pub(super) fn with<R>(&self, call: impl FnOnce(&mut Replica, &Setup) -> R) -> R {
+        let _postponed = postpone();
+        call(&mut self.locked.lock().replica, &self.setup)
+    }
+
+    /// The same for a call after which there may be a proposal.
+    pub(super) fn change<R>(&self, call: impl FnOnce(&mut Replica, &Setup) -> R) -> R {
+        self.with(|replica, setup| {
+            let result = call(replica, setup);
+            if replica.is_elected() {
+                setup.journal.log().wake_cutters();
+            }
+            result
+        })
+    }
+
+    pub(super) fn elect(self: &Arc<Self>, name: u64) {
+        let _postponed = postpone();
+        let mut locked = self.locked.lock();
+        if locked.replica.is_elected() {
+            return;
+        }
+        locked.replica.elect(name);
+        if !std::mem::replace(&mut locked.is_inspected, true) {
+            self.inspect_later();
+        }
+        self.setup.journal.log().wake_cutters();
+    }
+
+    pub(super) fn proposal(self: &Arc<Self>) -> Option<Proposal> {
+        let _postponed = postpone();
+        let mut locked = self.locked.lock();
+        let mut timer = Timer {
+            now: self.setup.node.now(),
+            patience: self.setup.patience,
+            next: None,
+        };
+        let proposal = locked.replica.proposal(&self.setup, &mut timer);
+        let set = locked.wakes_at.filter(|&set| set > timer.now);
+        if let Some(next) = timer.next.filter(|&next| set.is_none_or(|set| next < set)) {
+            locked.wakes_at = Some(next);
+            self.alarm(next, |_| {});
+        }
+        proposal
+    }
+
+    fn inspect_later(self: &Arc<Self>) {
+        let due = self
+            .setup
+            .node
+            .now()
+            .saturating_add(self.setup.patience * INSPECTION);
+        self.alarm(due, |shared| {
+            if let Some(mut locked) = shared.locked.try_lock() {
+                locked.is_inspected = locked.replica.is_elected();
+                if !locked.is_inspected {
+                    return;
+                }
+                locked.replica.inspect(&shared.setup);
+            }
+            shared.inspect_later();
+        });
+    }
+
+    /// Runs the job after that time, and wakes the callers that wait for a proposal.
+    fn alarm(self: &Arc<Self>, due: Timestamp, job: fn(&Arc<Self>)) {
+        let engine = self.setup.node.locks.engine();
+        let tick = engine.time.tick_of(due.as_nanos()).saturating_add(1);
+        let shared = Arc::downgrade(self);
+        engine.expiry().alarm(tick, move |engine| {
+            let Some(shared) = shared.upgrade() else {
+                return;
+            };
+            let _postponed = postpone();
+            // So that a coarse clock is not behind the wheel.
+            engine.time.precise_now();
+            job(&shared);
+            shared.setup.journal.log().wake_cutters();
+        });
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.with(Replica::depose);
+    }
+}

@@ -1,0 +1,90 @@
+//! The leader's work on the shards that have left: it sends their pieces (`transit.rs`).
+
+use std::collections::BTreeMap;
+
+use super::change::Reply;
+use super::entry::{Message, Peer};
+use super::error::LogError;
+use super::proposal::{Proposal, Repeated, Timer};
+use super::setup::Setup;
+use super::state::State;
+
+/// One for each departure in the state, by its target.
+#[derive(Default)]
+pub(super) struct Shipments(BTreeMap<Peer, Shipment>);
+
+#[derive(Default)]
+struct Shipment {
+    /// The target has confirmed the bytes before it.
+    offset: u64,
+    piece: Option<Repeated>,
+    callers: Vec<Reply>,
+}
+
+impl Shipments {
+    pub(super) fn proposal(
+        &mut self,
+        setup: &Setup,
+        state: &State,
+        timer: &mut Timer,
+    ) -> Option<Proposal> {
+        state.departures.iter().find_map(|(&to, departure)| {
+            let shipment = self.0.entry(to).or_default();
+            let piece = shipment.piece.get_or_insert_with(|| {
+                let piece = departure.piece(to, state.leads, shipment.offset);
+                Repeated::new(setup.message(state, to.id, Message::Piece(piece)), timer)
+            });
+            if piece.has_timed_out(setup.patience) {
+                for caller in shipment.callers.drain(..) {
+                    caller.send(Err(unanswered(to)));
+                }
+            }
+            piece.take(timer)
+        })
+    }
+
+    /// Answers the caller when the shard for that target has arrived.
+    pub(super) fn watch(&mut self, to: Peer, caller: Reply) {
+        self.0.entry(to).or_default().callers.push(caller);
+    }
+
+    pub(super) fn note_received(&mut self, to: Peer, offset: u64) {
+        if let Some(shipment) = self.0.get_mut(&to).filter(|own| own.offset < offset) {
+            shipment.offset = offset;
+            shipment.piece = None;
+        }
+    }
+
+    pub(super) fn note_arrived(&mut self, to: Peer) {
+        for caller in self.0.remove(&to).unwrap_or_default().callers {
+            caller.send(Ok(()));
+        }
+    }
+
+    pub(super) fn fail(&mut self, error: &LogError) {
+        for caller in self
+            .0
+            .values_mut()
+            .flat_map(|shipment| shipment.callers.drain(..))
+        {
+            caller.send(Err(error.clone()));
+        }
+    }
+
+    pub(super) fn has_timed_out(&self, setup: &Setup, to: Peer) -> bool {
+        let piece = self.0.get(&to).and_then(|shipment| shipment.piece.as_ref());
+        piece.is_some_and(|piece| piece.has_timed_out(setup.patience))
+    }
+
+    pub(super) fn check(&self, setup: &Setup) -> Result<(), LogError> {
+        let silent = self.0.keys().find(|&&to| self.has_timed_out(setup, to));
+        silent.map_or(Ok(()), |&to| Err(unanswered(to)))
+    }
+}
+
+fn unanswered(to: Peer) -> LogError {
+    LogError::Unanswered {
+        log: to.id,
+        has_left: true,
+    }
+}

@@ -1,0 +1,146 @@
+//! The replicated state of a log besides its locks. It follows from the entries alone.
+
+use std::collections::BTreeMap;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::entry::{Action, Claim, Peer, Tip};
+use super::transit::{Arrival, Departure};
+use crate::routing::{Span, SpanMap};
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    /// The index of the last entry.
+    pub(super) applied: u64,
+    pub(super) tip: Tip,
+    /// The number of claims that have had an effect.
+    pub(super) leads: u64,
+    /// The nonce of the first of them.
+    pub(super) identity: u64,
+    /// The name in the last one.
+    pub(super) leader: Option<u64>,
+    /// The number of claims since the last step.
+    pub(super) silent_leads: u64,
+    pub(super) has_yielded: bool,
+    /// With their epochs.
+    pub(super) shards: SpanMap<u64>,
+    /// The spans that have left, and have not come back.
+    pub(super) left: SpanMap<Left>,
+    /// By the target.
+    pub(super) departures: BTreeMap<Peer, Departure>,
+    /// By the identity of the source.
+    pub(super) arrivals: BTreeMap<u64, Arrival>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Left {
+    /// The id of the target, unless a `Journal` has forgotten the span.
+    pub(super) to: Option<u64>,
+    /// Its last one here.
+    pub(super) epoch: u64,
+}
+
+impl State {
+    /// Whether a replica that has applied the same entries can have had that tip.
+    pub(super) fn agrees_with(&self, tip: Tip) -> bool {
+        tip.count < self.tip.count || tip == self.tip
+    }
+
+    pub(super) fn extend_chain(&mut self, checksum: u64) {
+        self.tip = Tip {
+            count: self.tip.count.saturating_add(1),
+            digest: xxh3_64_with_seed(&checksum.to_le_bytes(), self.tip.digest),
+        };
+    }
+
+    /// Of the claims that replace one lead, only the first has an effect.
+    pub(super) fn admits(&self, claim: &Claim) -> bool {
+        claim.leads == self.leads && (claim.is_urgent || claim.tip == self.tip)
+    }
+
+    pub(super) fn begin_lead(&mut self, claim: &Claim) {
+        if self.leads == 0 {
+            self.identity = claim.nonce;
+        }
+        self.leads = self.leads.saturating_add(1);
+        self.silent_leads = self.silent_leads.saturating_add(1);
+        self.leader = Some(claim.name);
+        self.has_yielded = false;
+        for span in &claim.spans {
+            for part in self.never_had(span) {
+                self.shards.insert(part, claim.above);
+            }
+        }
+        for epoch in self.shards.values_mut() {
+            *epoch = epoch.saturating_add(1);
+        }
+    }
+
+    /// The parts of the span that neither are in the log nor have left it.
+    pub(super) fn never_had(&self, span: &Span) -> Vec<Span> {
+        let absent = self.shards.missing(span);
+        absent
+            .iter()
+            .flat_map(|part| self.left.missing(part))
+            .collect()
+    }
+
+    /// Whether the log has the shards that the action changes.
+    pub(super) fn allows(&self, action: &Action<'_>) -> bool {
+        let has = |span: &Span| self.shards.get(span).is_some();
+        match action {
+            Action::Split(left, right) => left.join(right).is_some_and(|whole| has(&whole)),
+            Action::Merge(left, right) => left.join(right).is_some() && has(left) && has(right),
+            Action::Leave { span, to } => has(span) && !self.departures.contains_key(to),
+            Action::Stay | Action::Delta(_) | Action::Raise { .. } | Action::Yield => true,
+        }
+    }
+
+    /// The highest epoch in the span.
+    pub(super) fn epoch_of(&self, span: &Span) -> u64 {
+        let epochs = self.shards.overlapping(span).map(|(_, epoch)| *epoch);
+        epochs.max().unwrap_or(0)
+    }
+
+    /// Replaces the shards in `whole` by these, at the next epoch.
+    pub(super) fn reshape(&mut self, whole: &Span, spans: &[&Span]) {
+        let epoch = self.epoch_of(whole).saturating_add(1);
+        self.shards.remove(whole);
+        for &span in spans {
+            self.shards.insert(span.clone(), epoch);
+        }
+    }
+
+    /// It skips an epoch: a frozen shard counts as exported for the next one.
+    pub(super) fn raise(&mut self, span: &Span, above: u64) {
+        self.has_yielded = false;
+        self.shards.change_in(span, |epoch| {
+            *epoch = epoch.saturating_add(1).max(above).saturating_add(1);
+        });
+    }
+
+    pub(super) fn leave(&mut self, span: &Span, to: Peer, locks: Vec<u8>) {
+        let epoch = self.epoch_of(span);
+        self.shards.remove(span);
+        self.left.insert(
+            span.clone(),
+            Left {
+                to: Some(to.id),
+                epoch,
+            },
+        );
+        let departure = Departure {
+            number: self.tip.count,
+            span: span.clone(),
+            epoch,
+            locks,
+        };
+        self.departures.insert(to, departure);
+    }
+
+    /// Adds a shard that had that epoch in its former log.
+    pub(super) fn arrive(&mut self, span: &Span, epoch: u64) {
+        self.left.take(span, |left, _| *left);
+        self.shards.insert(span.clone(), epoch.saturating_add(1));
+    }
+}
