@@ -8,6 +8,7 @@ use super::proposal::TIMEOUT;
 use super::replica::Replica;
 use super::setup::Setup;
 use super::shared::Shared;
+use crate::engine::journal::FORMAT;
 use crate::node::{Journal, Node};
 use crate::routing::{ShardError, ShardState, Span};
 
@@ -21,6 +22,7 @@ pub struct LogBuilder {
     patience: Duration,
     after_index: u64,
     above_epoch: Option<u64>,
+    delta_format: u32,
     pub(super) token_reserve: u64,
 }
 
@@ -33,6 +35,7 @@ impl LogBuilder {
             patience: Duration::from_secs(1),
             after_index: 0,
             above_epoch: None,
+            delta_format: FORMAT,
             token_reserve: node.token_reserve(),
         }
     }
@@ -84,6 +87,14 @@ impl LogBuilder {
         self
     }
 
+    /// Lets the simulator run the deltas that a `Journal` writes beside release 0.2.0. No part of
+    /// what versions promise.
+    #[doc(hidden)]
+    pub fn delta_format(mut self, format: u32) -> Self {
+        self.delta_format = format;
+        self
+    }
+
     /// Builds the replica. It has applied nothing, and is not elected.
     ///
     /// # Errors
@@ -119,10 +130,12 @@ impl LogBuilder {
                 });
             }
         }
-        self.node.logs.add(self.id, &self.spans)?;
         let journal = Journal::new(&self.node);
+        // Each replica that reads a claim reads the newest deltas.
+        journal.set_format(self.delta_format)?;
         journal.set_timeout(self.patience * TIMEOUT);
         journal.log().let_flushes_commit();
+        self.node.logs.add(self.id, &self.spans)?;
         let setup = Setup {
             node: self.node,
             journal,

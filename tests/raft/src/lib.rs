@@ -74,17 +74,9 @@ impl Replica {
     }
 
     fn add_committed(&mut self, entries: Vec<Entry>) {
-        for Entry {
-            index, term, data, ..
-        } in entries
-        {
-            self.ready.push_back((
-                index,
-                Committed::Entry {
-                    term,
-                    bytes: data.to_vec(),
-                },
-            ));
+        for Entry { index, data, .. } in entries {
+            self.ready
+                .push_back((index, Committed::Entry(data.to_vec())));
         }
     }
 
@@ -194,9 +186,8 @@ impl Log for RaftGroup {
         }
     }
 
-    fn term_led(&self, node: usize) -> Option<u64> {
-        let raft = &self.replicas[node].raft.raft;
-        (raft.state == StateRole::Leader).then_some(raft.term)
+    fn is_leader(&self, node: usize) -> bool {
+        self.replicas[node].raft.raft.state == StateRole::Leader
     }
 
     fn propose(&mut self, node: usize, entry: Vec<u8>) {
@@ -204,11 +195,11 @@ impl Log for RaftGroup {
         let _ = self.replicas[node].raft.propose(vec![], entry);
     }
 
-    fn next(&mut self, node: usize) -> Option<Committed> {
+    fn next(&mut self, node: usize) -> Option<(u64, Committed)> {
         let replica = &mut self.replicas[node];
         let (index, committed) = replica.ready.pop_front()?;
         replica.applied = index;
-        Some(committed)
+        Some((index, committed))
     }
 
     fn compact(&mut self, node: usize, state: Vec<u8>) {

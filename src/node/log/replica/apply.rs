@@ -1,7 +1,6 @@
 //! The effect of an entry or a snapshot on a replica. An entry that fails can be applied again.
 
 use super::{Replica, Role};
-use crate::engine::journal::FORMAT;
 use crate::node::log::candidate::Candidate;
 use crate::node::log::entry::{Action, Body, Claim, Entry, Message, Peer, Piece, Receipt, Step};
 use crate::node::log::error::LogError;
@@ -143,8 +142,6 @@ impl Replica {
         setup.publish(&self.state, &setup.whole());
         match &self.role {
             Role::Candidate(candidate) if candidate.nonce == claim.nonce => {
-                // Each replica that reads a claim reads that format.
-                setup.journal.log().choose_format(FORMAT);
                 self.role = Role::Leader(Box::new(Lead::begin(setup, &self.state, claim.name)));
             }
             _ => self.stand_by(setup, &self.not_leader()),

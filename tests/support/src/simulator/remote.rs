@@ -14,6 +14,7 @@
 //! | `checker.rs` | the rules |
 //! | `host.rs`, `server.rs`, `member.rs` | a process: its handlers, and its replica of each log |
 //! | `log.rs`, `arbiter.rs` | the interface of a log, and the simulator's own one |
+//! | `liar.rs` | the embedder's mistakes about the lead and the proposals |
 //!
 //! `tests/raft` runs the same on `raft-rs`.
 
@@ -22,6 +23,7 @@ mod callers;
 mod checker;
 mod client;
 mod host;
+mod liar;
 mod log;
 mod member;
 mod network;
@@ -35,13 +37,14 @@ use std::rc::Rc;
 use std::task::Waker;
 
 use fastrand::Rng;
+use tenure::node::{Change, LogReplica, Span};
 
 pub use self::arbiter::Arbiter;
 use self::checker::Checker;
 use self::client::{Client, Shared};
 use self::host::Host;
+use self::liar::Liar;
 pub use self::log::{Committed, Links, Log};
-use self::member::{Entry, Purpose};
 use self::network::{Message, Network};
 pub use self::plan::{Fault, Plan, Setting, Victim};
 use self::server::MAX_HOLD;
@@ -70,6 +73,8 @@ pub const EVENTS: &[&str] = &[
     "merge",
     "move to another log",
     "call forwarded",
+    "proposal of a false leader",
+    "old proposal repeated",
 ];
 
 struct World<L> {
@@ -78,7 +83,9 @@ struct World<L> {
     callers: Vec<Pin<Box<dyn Future<Output = ()>>>>,
     hosts: Vec<Host>,
     /// By group.
-    logs: Vec<L>,
+    logs: Vec<Liar<L>>,
+    /// The splits, merges and moves that have no outcome yet, each with its event.
+    changes: Vec<(&'static str, Change)>,
     /// By group: its leaders in their order.
     leaders: Vec<Vec<usize>>,
     rng: Rng,
@@ -97,10 +104,10 @@ pub fn run<L: Log>(plan: &Plan) -> (Notes, u64) {
     let auditor = world.new_client();
     world.callers.push(Box::pin(auditor.audit()));
     world.finish("no transaction gets all locks after the faults");
-    for at in 0..world.hosts.len() {
-        world.take_notes(at);
+    let mut checker = world.shared.checker.borrow_mut();
+    for log in &mut world.logs {
+        checker.notes.append(&mut log.notes);
     }
-    let checker = world.shared.checker.borrow();
     (checker.notes.clone(), checker.digest())
 }
 
@@ -116,11 +123,16 @@ impl<L: Log> World<L> {
                 .map(|at| Host::start(setting, at, 0, &mut rng))
                 .collect(),
             logs: (0..setting.groups)
-                .map(|_| L::new(setting.nodes, rng.fork()))
+                .map(|_| Liar::new(setting.nodes, rng.fork()))
                 .collect(),
+            changes: vec![],
             leaders: vec![vec![]; setting.groups],
             rng,
         };
+        for log in &mut world.logs {
+            log.hides_depositions = setting.hides_depositions;
+            log.mistakes = setting.mistakes;
+        }
         for _ in 0..setting.coordinators {
             let client = world.new_client();
             world.callers.push(Box::pin(client.coordinate()));
@@ -151,16 +163,6 @@ impl<L: Log> World<L> {
             .mention(self.shared.now(), event);
     }
 
-    fn take_notes(&mut self, at: usize) {
-        for member in &mut self.hosts[at].members {
-            self.shared
-                .checker
-                .borrow_mut()
-                .notes
-                .append(&mut member.notes);
-        }
-    }
-
     fn is_running(&self, node: usize) -> bool {
         self.shared.network.borrow().links.is_running(node)
     }
@@ -188,11 +190,17 @@ impl<L: Log> World<L> {
         for at in running {
             self.work(at);
         }
+        for (event, change) in std::mem::take(&mut self.changes) {
+            match change.now() {
+                Some(Ok(())) => self.note(event),
+                Some(Err(error)) => self.mention(format!("{event} fails: {error}")),
+                None => self.changes.push((event, change)),
+            }
+        }
         let mut leaders = self.shared.leaders.borrow_mut();
         for (position, nodes) in leaders.iter_mut().enumerate() {
             nodes.clear();
-            nodes
-                .extend((0..self.hosts.len()).filter(|&at| self.group_led(at, position).is_some()));
+            nodes.extend((0..self.hosts.len()).filter(|&at| self.hosts[at].server.has(position)));
             if nodes.len() > 1 {
                 self.note("two nodes lead");
             }
@@ -220,13 +228,13 @@ impl<L: Log> World<L> {
         for reply in self.hosts[at].serve(&mut self.rng) {
             self.send(&Message::Reply(reply));
         }
-        let before = self.hosts[at].terms();
+        let before = self.hosts[at].leads();
         self.hosts[at].replicate(&mut self.logs, &mut self.rng);
-        for (group, term) in self.hosts[at].terms().into_iter().enumerate() {
-            match term {
-                _ if term == before[group] => {}
-                Some(term) => {
-                    self.mention(format!("node {at} leads group {group} in term {term}"));
+        for (group, leads) in self.hosts[at].leads().into_iter().enumerate() {
+            match leads {
+                _ if leads == before[group] => {}
+                true => {
+                    self.mention(format!("node {at} leads group {group}"));
                     if self.leaders[group]
                         .iter()
                         .rev()
@@ -237,7 +245,7 @@ impl<L: Log> World<L> {
                     }
                     self.leaders[group].push(at);
                 }
-                None => self.mention(format!("node {at} resigns from group {group}")),
+                false => self.mention(format!("node {at} resigns from group {group}")),
             }
         }
         while let Ok(call) = self.hosts[at].forwarded.try_recv() {
@@ -259,12 +267,6 @@ impl<L: Log> World<L> {
         }
     }
 
-    /// The group in which the node takes itself for the leader of that position.
-    fn group_led(&self, at: usize, position: usize) -> Option<usize> {
-        let mut members = self.hosts[at].members.iter();
-        members.position(|member| member.lead.is_some() && member.state.has(position))
-    }
-
     fn node_of(&self, victim: Victim) -> Option<usize> {
         match victim {
             Victim::Node(node) => Some(node),
@@ -272,15 +274,50 @@ impl<L: Log> World<L> {
         }
     }
 
-    /// A running node that takes itself for the leader of a position, and that group.
-    fn leader_of(&self, position: usize) -> Option<(usize, usize)> {
-        let mut running = (0..self.hosts.len()).filter(|&at| self.is_running(at));
-        running.find_map(|at| Some((at, self.group_led(at, position)?)))
+    /// A running replica that takes itself for the leader of a position, its group, and the shard.
+    fn leader_of(&self, position: usize) -> Option<(&LogReplica, usize, Span)> {
+        let span = self.setting.span(&(position..position + 1));
+        let running = (0..self.hosts.len()).filter(|&at| self.is_running(at));
+        let members = running.flat_map(|at| self.hosts[at].members.iter().enumerate());
+        members
+            .filter(|(_, member)| member.replica.is_leader())
+            .find_map(|(group, member)| {
+                let shard = member
+                    .replica
+                    .shards()
+                    .into_iter()
+                    .find(|shard| shard.contains(&span))?;
+                Some((&member.replica, group, shard))
+            })
     }
 
-    fn propose_at(&mut self, position: usize, entry: &Entry) -> Option<()> {
-        let (at, group) = self.leader_of(position)?;
-        self.hosts[at].members[group].propose(&mut self.logs[group], entry);
+    /// Asks the leader of the position for a split, a merge or a move.
+    fn reshape(&mut self, position: usize, fault: Fault) -> Option<()> {
+        let (replica, group, shard) = self.leader_of(position)?;
+        let change = match fault {
+            Fault::Move { to, .. } if to == group => return None,
+            Fault::Move { to, is_alone, .. } => {
+                let span = if is_alone {
+                    self.setting.span(&(position..position + 1))
+                } else {
+                    shard
+                };
+                ("move to another log", replica.move_to(span, to as u64))
+            }
+            Fault::SplitBefore(_) => {
+                let halves = shard.split_at_key(Setting::bound(position));
+                let (left, right) = halves.or_else(|| shard.split_at_slot(position as u32))?;
+                ("split", replica.split(left, right))
+            }
+            _ => {
+                let left = replica
+                    .shards()
+                    .into_iter()
+                    .find(|left| left.join(&shard).is_some())?;
+                ("merge", replica.merge(left, shard))
+            }
+        };
+        self.changes.push(change);
         Some(())
     }
 
@@ -305,7 +342,7 @@ impl<L: Log> World<L> {
                 let at = self
                     .node_of(Victim::LeaderOf(group))
                     .filter(|&at| self.is_running(at))?;
-                self.hosts[at].members[group].hand_over(Purpose::Transfer { to }, now);
+                self.hosts[at].members[group].hand_over(to);
             }
             Fault::Kill(victim, ticks) => {
                 let at = self.node_of(victim)?;
@@ -329,26 +366,19 @@ impl<L: Log> World<L> {
                 self.hosts[node].members[group].compact(&mut self.logs[group]);
             }
             Fault::Compact { .. } => return None,
-            Fault::SplitBefore(position) => {
-                self.propose_at(position, &Entry::SplitBefore(position))?;
+            Fault::SplitBefore(position)
+            | Fault::MergeBefore(position)
+            | Fault::Move { position, .. } => {
+                self.reshape(position, fault)?;
             }
-            Fault::MergeBefore(position) => {
-                self.propose_at(position, &Entry::MergeBefore(position))?;
-            }
-            Fault::Move {
-                position,
-                to,
-                is_planned: false,
+            Fault::Lie { group, node, ticks } => self.logs[group].leads_until[node] = now + ticks,
+            Fault::Lag {
+                group,
+                victim,
+                ticks,
             } => {
-                self.propose_at(position, &Entry::Leave { position, to })?;
-            }
-            Fault::Move {
-                position,
-                to,
-                is_planned: true,
-            } => {
-                let (at, group) = self.leader_of(position)?;
-                self.hosts[at].members[group].hand_over(Purpose::Leave { position, to }, now);
+                let node = self.node_of(victim)?;
+                self.logs[group].lags_until[node] = now + ticks;
             }
         }
         Some(())
@@ -361,10 +391,9 @@ impl<L: Log> World<L> {
     }
 
     fn kill(&mut self, at: usize) {
-        if self.hosts[at].terms().iter().any(Option::is_some) {
+        if self.hosts[at].leads().contains(&true) {
             self.note("leader killed");
         }
-        self.take_notes(at);
         self.hosts[at] = Host::start(self.setting, at, self.shared.now(), &mut self.rng);
         for log in &mut self.logs {
             log.restart(at);
@@ -374,6 +403,11 @@ impl<L: Log> World<L> {
     fn calm_down(&mut self) {
         self.mention("the faults stop".to_owned());
         self.shared.is_calm.set(true);
+        // The lies about the lead go on.
+        for log in &mut self.logs {
+            log.mistakes = 0;
+            log.lags_until.fill(0);
+        }
         let links = &mut self.shared.network.borrow_mut().links;
         links.stopped_until.fill(0);
         links.cut_off_until.fill(0);
@@ -381,11 +415,12 @@ impl<L: Log> World<L> {
         links.repeats = 0;
     }
 
-    /// Runs until no caller is left. They may have to wait for the locks of one that has crashed.
+    /// Runs until no caller and no change is left. Callers may have to wait for the locks of one
+    /// that has crashed.
     fn finish(&mut self, fault: &str) {
         let limit: Tick = (MAX_HOLD + 9) * self.setting.ttl;
         for _ in 0..limit {
-            if self.callers.is_empty() {
+            if self.callers.is_empty() && self.changes.is_empty() {
                 return;
             }
             self.tick();

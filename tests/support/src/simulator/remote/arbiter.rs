@@ -12,8 +12,7 @@ use super::wire::Tick;
 const ELECTION_TIMEOUT: Tick = 8;
 
 pub struct Arbiter {
-    /// With their terms.
-    entries: Vec<(u64, Vec<u8>)>,
+    entries: Vec<Vec<u8>>,
     term: u64,
     leader: usize,
     /// The last tick at which the leader had a majority.
@@ -65,7 +64,7 @@ impl Arbiter {
             .extract_if(.., |(arrival, _)| *arrival <= self.now)
         {
             if proposal.term == self.term || self.rng.u8(..3) == 0 {
-                self.entries.push((self.term, proposal.bytes));
+                self.entries.push(proposal.bytes);
             }
         }
     }
@@ -110,7 +109,7 @@ impl Log for Arbiter {
     fn tick(&mut self, links: &Links) {
         self.now = links.now;
         self.commit_arrivals(links);
-        let leads = self.term_led(self.leader) == Some(self.term);
+        let leads = self.replicas[self.leader].term_led == Some(self.term);
         if leads && self.has_majority(links, self.leader) {
             self.heard = self.now;
         }
@@ -123,27 +122,26 @@ impl Log for Arbiter {
         }
     }
 
-    fn term_led(&self, node: usize) -> Option<u64> {
-        self.replicas[node].term_led
+    fn is_leader(&self, node: usize) -> bool {
+        self.replicas[node].term_led.is_some()
     }
 
     fn propose(&mut self, node: usize, bytes: Vec<u8>) {
-        if let Some(term) = self.term_led(node) {
-            self.proposed.push(Proposal { node, term, bytes });
-        }
+        let term = self.replicas[node].term_led.unwrap_or(self.term);
+        self.proposed.push(Proposal { node, term, bytes });
     }
 
-    fn next(&mut self, node: usize) -> Option<Committed> {
+    fn next(&mut self, node: usize) -> Option<(u64, Committed)> {
         let replica = &mut self.replicas[node];
         if let Some((length, state)) = &replica.snapshot
             && *length > replica.applied
         {
             replica.applied = *length;
-            return Some(Committed::Snapshot(state.clone()));
+            return Some((*length as u64, Committed::Snapshot(state.clone())));
         }
-        let (term, bytes) = self.entries[..replica.known].get(replica.applied)?.clone();
+        let bytes = self.entries[..replica.known].get(replica.applied)?.clone();
         replica.applied += 1;
-        Some(Committed::Entry { term, bytes })
+        Some((replica.applied as u64, Committed::Entry(bytes)))
     }
 
     fn compact(&mut self, node: usize, state: Vec<u8>) {
@@ -162,13 +160,13 @@ impl Log for Arbiter {
         self.term += 1;
         self.leader = node;
         self.heard = self.now;
-        self.entries.push((self.term, vec![]));
+        self.entries.push(vec![]);
         self.replicas[node].term_led = Some(self.term);
         self.replicas[node].deaf_until = 0;
     }
 
     fn transfer(&mut self, from: usize, to: usize) {
-        if self.term_led(from) == Some(self.term) {
+        if self.replicas[from].term_led == Some(self.term) {
             self.elect(to);
         }
     }

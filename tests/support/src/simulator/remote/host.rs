@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::sync::mpsc::{self, Receiver};
 
 use fastrand::Rng;
-use tenure::node::Forwarded;
+use tenure::node::{Forwarded, LogReplica};
 use tenure::{HashSeed, ManualClock, Node};
 
 use super::log::Log;
-use super::member::{Entry, Member};
+use super::member::Member;
 use super::plan::{Setting, TICK, duration};
 use super::server::Server;
-use super::wire::{Answer, Reply, Request, Tick};
+use super::wire::{Answer, POSITIONS, Reply, Request, Tick};
 use crate::setup::on;
 use crate::task::Task;
 
@@ -58,8 +58,16 @@ impl Host {
         if setting.forwards {
             node.forward_with(duration(PATIENCE), move |call| _ = courier.send(call));
         }
-        let members = (0..setting.groups).map(|group| Member::new(setting, group, at, &node));
-        let members = members.collect();
+        let member = |group: usize| {
+            let share =
+                group * POSITIONS / setting.groups..(group + 1) * POSITIONS / setting.groups;
+            let replica = LogReplica::builder(&node, group as u64)
+                .shards([setting.span(&share)])
+                .patience(duration(setting.patience))
+                .delta_format(setting.format);
+            Member::new(at, replica.build().unwrap())
+        };
+        let members = (0..setting.groups).map(member).collect();
         let server = Server::new(setting, node);
         server.now.set(now);
         Self {
@@ -122,47 +130,29 @@ impl Host {
         replies
     }
 
-    /// The term of each log that it leads.
-    pub(super) fn terms(&self) -> Vec<Option<u64>> {
-        let term = |member: &Member| Some(member.lead.as_ref()?.term);
-        self.members.iter().map(term).collect()
+    /// Whether it leads each log.
+    pub(super) fn leads(&self) -> Vec<bool> {
+        self.members
+            .iter()
+            .map(|member| member.replica.is_leader())
+            .collect()
     }
 
     /// Applies what has committed, and proposes what is new.
     pub(super) fn replicate(&mut self, logs: &mut [impl Log], rng: &mut Rng) {
-        let server = &self.server;
-        let now = server.now.get();
-        let terms = self.terms();
+        let leads = self.leads();
         for (member, log) in self.members.iter_mut().zip(&mut *logs) {
             member.follow(log);
+            member.transfer_if_ready(log);
         }
-        for (member, log) in self.members.iter_mut().zip(&mut *logs) {
-            member.work(log, now, rng.u8(..100) >= self.setting.sloth / 2);
-            if let Some(lead) = member.lead.as_ref().filter(|_| server.asked.get() == now) {
-                member.propose(
-                    log,
-                    &Entry::Barrier {
-                        term: lead.term,
-                        tick: now,
-                    },
-                );
+        for member in &self.members {
+            if rng.u8(..100) >= self.setting.sloth / 2 {
+                member.propose(logs);
             }
         }
-        for (member, log) in self.members.iter().zip(logs) {
-            for other in &self.members {
-                member.carry_moves(other, log, now);
-            }
+        if self.leads() != leads {
+            self.server.generation.set(self.server.generation.get() + 1);
         }
-        if self.terms() != terms {
-            server.generation.set(server.generation.get() + 1);
-        }
-        let leads = self
-            .members
-            .iter()
-            .filter_map(|member| member.lead.as_ref());
-        server
-            .confirmed
-            .set(leads.map(|lead| lead.confirmed).min().unwrap_or(0));
     }
 }
 

@@ -5,22 +5,20 @@ use fastrand::Rng;
 use super::wire::Tick;
 
 /// One log with a replica on each node. Time passes only by [`tick`](Self::tick).
-///
-/// A leader's first entry in its term is empty.
 pub trait Log {
     fn new(nodes: usize, rng: Rng) -> Self;
 
     /// Lets the running replicas work for one tick, and carries their messages.
     fn tick(&mut self, links: &Links);
 
-    /// The term in which the node takes itself for the leader.
-    fn term_led(&self, node: usize) -> Option<u64>;
+    /// Whether the node takes itself for the leader.
+    fn is_leader(&self, node: usize) -> bool;
 
-    /// The entry may be lost.
+    /// A follower passes the entry on. It may be lost.
     fn propose(&mut self, node: usize, entry: Vec<u8>);
 
-    /// The next thing that the node has to apply.
-    fn next(&mut self, node: usize) -> Option<Committed>;
+    /// The next thing that the node has to apply, with its index.
+    fn next(&mut self, node: usize) -> Option<(u64, Committed)>;
 
     /// Replaces all that the node has applied by that state.
     fn compact(&mut self, node: usize, state: Vec<u8>);
@@ -34,7 +32,7 @@ pub trait Log {
 }
 
 pub enum Committed {
-    Entry { term: u64, bytes: Vec<u8> },
+    Entry(Vec<u8>),
     Snapshot(Vec<u8>),
 }
 

@@ -49,6 +49,11 @@ pub struct Setting {
     pub names_spans: bool,
     /// Of the journals. Half of those callers are in a cluster that has yet to raise it.
     pub format: u32,
+    /// Of the replicas.
+    pub patience: Tick,
+    /// See `liar.rs` for these two.
+    pub hides_depositions: bool,
+    pub mistakes: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -84,11 +89,23 @@ pub enum Fault {
     },
     SplitBefore(usize),
     MergeBefore(usize),
-    /// The shard of a position moves to another log, with or without a hand-over.
+    /// A position moves to another log, alone or with the rest of its shard.
     Move {
         position: usize,
         to: usize,
-        is_planned: bool,
+        is_alone: bool,
+    },
+    /// For so many ticks, the node is told that it leads.
+    Lie {
+        group: usize,
+        node: usize,
+        ticks: Tick,
+    },
+    /// For so many ticks, the node applies nothing.
+    Lag {
+        group: usize,
+        victim: Victim,
+        ticks: Tick,
     },
 }
 
@@ -132,6 +149,9 @@ impl Decoder<'_> {
             misroutes: self.pick(&[0, 2, 10]),
             names_spans: seed % 3 > 0,
             format: if seed % 6 == 0 { 1 } else { 2 },
+            patience: self.pick(&[4, 12, 20]),
+            hides_depositions: self.pick(&[false, false, true]),
+            mistakes: self.pick(&[0, 3, 15]),
         }
     }
 
@@ -170,10 +190,16 @@ impl Decoder<'_> {
             8 => Fault::Compact { group, node },
             9 => Fault::SplitBefore(position),
             10 => Fault::MergeBefore(position),
+            11 => Fault::Lie { group, node, ticks },
+            12 => Fault::Lag {
+                group,
+                victim,
+                ticks,
+            },
             _ => Fault::Move {
                 position,
                 to: group,
-                is_planned: self.pick(&[false, true]),
+                is_alone: self.pick(&[false, true]),
             },
         }
     }
@@ -185,7 +211,7 @@ impl Plan {
         let setting = decoder.setting();
         // Each plan has a mix of its own, so that a few kinds of faults meet often.
         let mut kinds = vec![0, 1];
-        for kind in 0..12 {
+        for kind in 0..14 {
             kinds.extend(vec![kind; decoder.pick(&[0, 1, 1, 3])]);
         }
         let longest_pause = decoder.pick(&[20, 50, 50]);

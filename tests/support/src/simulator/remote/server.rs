@@ -1,14 +1,11 @@
-//! The handler of a remote caller's request on a node: the calls that the manual teaches.
+//! The handler of a remote caller's request on a node: the calls by id and by token.
 //!
 //! A grant, a `prepare`, a time until which a lock is durable, and a durable end in a span are
 //! replied as they are. All other answers may be those of a deposed leader. So the handler
-//! *confirms* them as a database confirms a read: it flushes the shards, and waits for a barrier in
-//! each log that the node leads.
+//! *confirms* them as a database confirms a read: it flushes the node's shards.
 
 use std::cell::Cell;
-use std::future::poll_fn;
 use std::ops::{Bound, Range};
-use std::task::Poll;
 
 use tenure::node::{Routing, Span};
 use tenure::{
@@ -16,6 +13,7 @@ use tenure::{
     ShardState, Space, Timestamp, TransactionError, TransactionPart,
 };
 
+use super::client::join_all;
 use super::plan::{Setting, TICK, duration};
 use super::wire::{Answer, Call, Error, Holder, Kind, Listed, Lock, POSITIONS, Target, Tick};
 
@@ -32,10 +30,6 @@ pub(super) struct Server {
     pub(super) now: Cell<Tick>,
     /// Changes when the node begins or ends the lead of a log.
     pub(super) generation: Cell<u64>,
-    /// The last tick at which a handler has asked for barriers.
-    pub(super) asked: Cell<Tick>,
-    /// The node has led all its logs at that tick.
-    pub(super) confirmed: Cell<Tick>,
 }
 
 /// What a node serves at one moment.
@@ -92,8 +86,6 @@ impl Server {
             node,
             now: Cell::new(0),
             generation: Cell::new(0),
-            asked: Cell::new(0),
-            confirmed: Cell::new(0),
         }
     }
 
@@ -158,6 +150,12 @@ impl Server {
         }
     }
 
+    /// Whether the position's shard is open or frozen here.
+    pub(super) fn has(&self, position: usize) -> bool {
+        let shard = self.node.route(&self.rows[position]);
+        shard.is_some_and(|shard| shard.state != ShardState::Closed)
+    }
+
     fn standing(&self, positions: &Range<usize>) -> Standing {
         let mut epochs = [0; POSITIONS];
         let are_open = positions.clone().all(|position| {
@@ -178,18 +176,10 @@ impl Server {
         if before.epochs.is_none() {
             return false;
         }
-        let flush = self.node.flush(self.setting.span(positions));
-        let asked = self.now.get();
-        let barrier = poll_fn(|context| {
-            if self.confirmed.get() >= asked || self.generation.get() != before.generation {
-                return Poll::Ready(());
-            }
-            self.asked.set(self.now.get());
-            context.waker().wake_by_ref();
-            Poll::Pending
-        });
-        barrier.await;
-        flush.await.is_ok() && self.standing(positions) == before
+        // An answer may also tell of a wound or a loss in another shard.
+        let shards = self.node.shards().into_iter();
+        let flushes = join_all(shards.map(|shard| self.node.flush(shard.span)));
+        flushes.await.iter().all(Result::is_ok) && self.standing(positions) == before
     }
 
     async fn carry_out(&self, holder: Holder, call: &Call) -> Result<Answer, Error> {
