@@ -9,17 +9,16 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::protocol::{Access, Action, Answer, Held, Refusal, Reply, Request, Status};
-use crate::raft::network::{Call, Link};
+use crate::network::{CALL_TIMEOUT, Network};
+use crate::protocol::{Access, Action, Answer, Call, Entry, Held, Refusal, Reply, Request, Status};
 use crate::rows::{Change, Intent, Row};
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) struct Client {
-    links: Vec<Link>,
+    network: Network,
     /// The node that has last answered for keys with that first byte.
     leaders: HashMap<Option<u8>, usize>,
 }
@@ -31,7 +30,7 @@ fn unexpected<T>(answer: &Answer) -> Result<T, Refusal> {
 impl Client {
     pub(crate) fn new(addresses: &[SocketAddr]) -> Self {
         Self {
-            links: addresses.iter().copied().map(Link::new).collect(),
+            network: Network::new(addresses),
             leaders: HashMap::new(),
         }
     }
@@ -50,16 +49,18 @@ impl Client {
             Instant::now(),
         );
         while start.elapsed() < GIVE_UP_AFTER {
-            for _ in 0..self.links.len() {
-                if let Ok(Ok(replies)) =
-                    timeout(CALL_TIMEOUT, self.links[*leader].call::<Vec<Reply>>(&call)).await
+            for _ in 0..self.network.nodes() {
+                if let Ok(replies) = self
+                    .network
+                    .call::<Vec<Reply>>(*leader, &call, CALL_TIMEOUT)
+                    .await
                     && !replies
                         .iter()
                         .any(|reply| matches!(reply, Err(Refusal::Elsewhere)))
                 {
                     return replies.into_iter().collect();
                 }
-                *leader = (*leader + 1) % self.links.len();
+                *leader = (*leader + 1) % self.network.nodes();
             }
             sleep(Duration::from_millis(20)).await;
         }
@@ -108,11 +109,18 @@ impl Client {
 
     /// Splits the shard of the group `from` at `key`, and moves its right half into a group that
     /// has no keys yet.
-    pub(crate) async fn split(&mut self, key: &str, from: usize, group: usize) -> Reply {
-        match self.call(key, Action::Split { group: from }).await? {
-            Answer::Snapshot(snapshot) => self.call(key, Action::Take { group, snapshot }).await,
-            other => unexpected(&other),
-        }
+    pub(crate) async fn split(&mut self, key: &str, from: u64, to: u64) -> Reply {
+        let append = |group, entry| Action::Append { group, entry };
+        let table = match self
+            .call(key, append(from, Entry::Give(key.into())))
+            .await?
+        {
+            Answer::Table(table) => table,
+            other => return unexpected(&other),
+        };
+        let keys = table.keys.clone();
+        self.call(key, append(to, Entry::Take(table))).await?;
+        self.call(key, Action::MoveLocks { keys, from, to }).await
     }
 
     /// Returns whether the transaction of that record has committed. The first proposal for a

@@ -3,6 +3,7 @@
 mod client;
 mod load;
 mod locks;
+mod network;
 mod proof;
 mod protocol;
 mod raft;

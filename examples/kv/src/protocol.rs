@@ -1,16 +1,36 @@
 //! The requests of clients, the replies of nodes, and the entries of the logs.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tenure::node::Span;
 
-use crate::rows::{Change, Row};
+use crate::raft::RaftCall;
+use crate::rows::{Change, Row, Table};
 
 /// The TTL of all locks. It has to outlast an election.
 pub(crate) const TTL: Duration = Duration::from_secs(30);
+
+/// A message to a node.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Call {
+    Raft {
+        group: u64,
+        call: RaftCall,
+    },
+    /// A proposal of `tenure` for the log of that group. Only its leader appends it.
+    Proposal {
+        group: u64,
+        bytes: Bytes,
+    },
+    /// They run concurrently, and get one list of replies.
+    Requests(Vec<Request>),
+    /// The node runs a round of the benchmark on its own tasks.
+    Bench(Round),
+}
 
 /// A request to the leader of the shard that has `key`. Repeating it is harmless.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,14 +74,14 @@ pub(crate) enum Action {
         id: u64,
     },
     Change(Change),
-    /// Splits the shard at the key. The keys from there on leave its group, as a [`ShardSnapshot`].
-    Split {
-        group: usize,
+    Append {
+        group: u64,
+        entry: Entry,
     },
-    /// Gives a shard to a group that has no keys yet.
-    Take {
-        group: usize,
-        snapshot: ShardSnapshot,
+    MoveLocks {
+        keys: Keys,
+        from: u64,
+        to: u64,
     },
     Status,
     Contender(Contender),
@@ -88,7 +108,7 @@ pub(crate) enum Answer {
     Done,
     Token(u64),
     Row(Row),
-    Snapshot(ShardSnapshot),
+    Table(Table),
     Status(Status),
 }
 
@@ -111,15 +131,14 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// The leader of a shard, and the times from its election until its first commit and until it
-/// served the shard.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+/// The leader of the group that has a key's locks.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) node: usize,
-    pub(crate) group: usize,
+    pub(crate) group: u64,
     pub(crate) term: u64,
-    pub(crate) until_commit: Duration,
-    pub(crate) until_served: Duration,
+    /// The time from its election until it served the locks.
+    pub(crate) takeover: Duration,
 }
 
 /// The keys `start..end`. An empty `end` means no limit.
@@ -135,26 +154,23 @@ impl Keys {
     }
 }
 
-/// A shard on its way from one group's log to another's.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ShardSnapshot {
-    pub(crate) keys: Keys,
-    pub(crate) epoch: u64,
-    pub(crate) locks: Bytes,
-    pub(crate) rows: BTreeMap<String, Row>,
+impl From<&Keys> for Span {
+    fn from(keys: &Keys) -> Self {
+        Self::keys(&keys.start, &keys.end)
+    }
 }
 
 /// An entry of a group's log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Entry {
     Noop,
-    /// A delta of the journal.
+    /// A proposal of `tenure`.
     Locks(Bytes),
     Change(String, Change),
-    Split(String),
-    /// The shard that starts at this key leaves the group.
+    /// The rows from this key on leave the group.
     Give(String),
-    Take(ShardSnapshot),
+    /// A group without rows gets these.
+    Take(Table),
     Contender(String, Contender),
 }
 

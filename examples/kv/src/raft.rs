@@ -2,7 +2,7 @@
 
 mod log;
 mod machine;
-pub(crate) mod network;
+mod network;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,15 +14,15 @@ use anyhow::Result;
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
 use openraft::metrics::RaftServerMetrics;
-use openraft::vote::leader_id_std::CommittedLeaderId;
-use openraft::{Config, ReadPolicy, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy};
 
 use self::log::Log;
 use self::machine::Machine;
 pub(crate) use self::machine::StateMachine;
 use self::network::Peers;
+pub(crate) use self::network::RaftCall;
 use self::types::Types;
-use crate::protocol::{Answer, Entry, Refusal, Reply};
+use crate::protocol::{Entry, Refusal, Reply};
 
 mod types {
     use crate::protocol::{Entry, Reply};
@@ -70,7 +70,7 @@ impl Raft {
     /// Starts a group's replica from its files, or founds the group.
     pub(crate) async fn start(
         options: Options<'_>,
-        number: usize,
+        number: u64,
         group: Arc<dyn StateMachine>,
     ) -> Result<Self> {
         let Timing {
@@ -87,8 +87,6 @@ impl Raft {
             max_in_snapshot_log_to_keep: options.snapshot_interval / 10,
             enable_pre_vote: Some(true),
             backoff: Some("10ms 20ms ...40ms".to_owned()),
-            // A node that has restarted needs a new term: its epoch must not be used twice.
-            enable_leader_restore: Some(false),
             ..Config::default()
         };
         let file = |kind| options.directory.join(format!("{kind}-{number}"));
@@ -109,7 +107,7 @@ impl Raft {
         )
         .await?;
         let members: BTreeSet<u64> = (0..options.addresses.len() as u64).collect();
-        if options.id as usize == number % members.len() && !raft.is_initialized().await? {
+        if options.id == number % members.len() as u64 && !raft.is_initialized().await? {
             raft.initialize(members).await?;
         }
         Ok(Self(raft))
@@ -143,28 +141,12 @@ impl Raft {
             .await;
     }
 
-    /// Appends the entry as the leader of `term`, and returns the result of applying it.
-    pub(crate) async fn propose(&self, term: u64, entry: Entry) -> Reply {
-        self.submit(term, entry, true).await
-    }
-
-    pub(crate) async fn submit(&self, term: u64, entry: Entry, wait: bool) -> Reply {
-        while self.leader_term() == Some(term) {
+    /// Appends the entry if this node leads, and returns the result of applying it.
+    pub(crate) async fn propose(&self, entry: Entry) -> Reply {
+        while self.leader_term().is_some() {
             let (responder, applied) = ProgressResponder::complete_only();
-            let write = self
-                .0
-                .write(entry.clone())
-                .with_leader(CommittedLeaderId::new(term));
-            if !wait {
-                return write
-                    .await
-                    .map(|()| Answer::Done)
-                    .map_err(|_| Refusal::Elsewhere);
-            }
-            write
-                .responder(responder)
-                .await
-                .map_err(|_| Refusal::Elsewhere)?;
+            let write = self.0.write(entry.clone()).responder(responder);
+            write.await.map_err(|_| Refusal::Elsewhere)?;
             if let Ok(Ok(applied)) = applied.await {
                 return applied.data;
             }
@@ -174,12 +156,8 @@ impl Raft {
         Err(Refusal::Elsewhere)
     }
 
-    /// Succeeds if no later leader had been elected when it was called.
-    pub(crate) async fn confirm(&self, term: u64) -> Reply {
-        match self.0.ensure_linearizable(ReadPolicy::ReadIndex).await {
-            Ok(read) if read.committed_leader_id().term == term => Ok(Answer::Done),
-            // That round gives up after one heartbeat interval. A commit waits for a slow majority.
-            _ => self.propose(term, Entry::Noop).await,
-        }
+    /// Appends the entry if this node leads, and does not wait for its commit.
+    pub(crate) async fn submit(&self, entry: Entry) {
+        _ = self.0.write(entry).await;
     }
 }

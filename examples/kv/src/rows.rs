@@ -5,6 +5,23 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::{Answer, Keys, Refusal, Reply};
+
+/// The rows of one group.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Rows {
+    own: Option<Table>,
+    /// The tables that have left, by their first keys, for a request that is repeated.
+    given: BTreeMap<String, Table>,
+}
+
+/// All rows in a range of keys.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Table {
+    pub(crate) keys: Keys,
+    rows: BTreeMap<String, Row>,
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Row {
     pub(crate) value: Option<i64>,
@@ -44,24 +61,66 @@ pub(crate) enum Change {
     Remove,
 }
 
+impl Rows {
+    pub(crate) fn new(keys: Option<Keys>) -> Self {
+        let rows = BTreeMap::new();
+        Self {
+            own: keys.map(|keys| Table { keys, rows }),
+            given: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.own.as_ref().is_some_and(|own| own.keys.has(key))
+    }
+
+    pub(crate) fn change(&mut self, key: String, change: Change) -> Reply {
+        match &mut self.own {
+            Some(own) if own.keys.has(&key) => change.apply(key, &mut own.rows),
+            _ => Err(Refusal::Elsewhere),
+        }
+    }
+
+    /// Removes the rows from that key on, and returns them for another group to take.
+    pub(crate) fn give(&mut self, start: String) -> Reply {
+        if let Some(own) = &mut self.own
+            && own.keys.has(&start)
+            && own.keys.start != start
+        {
+            let rows = own.rows.split_off(&start);
+            let end = std::mem::replace(&mut own.keys.end, start.clone());
+            let keys = Keys {
+                start: start.clone(),
+                end,
+            };
+            self.given.insert(start.clone(), Table { keys, rows });
+        }
+        let given = self.given.get(&start).cloned().map(Answer::Table);
+        given.ok_or_else(|| Refusal::Failed(start + " is not inside the group's keys"))
+    }
+
+    pub(crate) fn take(&mut self, table: Table) -> Reply {
+        match &self.own {
+            None => self.own = Some(table),
+            Some(own) if own.keys.start == table.keys.start => {}
+            Some(_) => return Err(Refusal::Failed("the group has other keys".into())),
+        }
+        Ok(Answer::Done)
+    }
+}
+
 impl Change {
-    /// Returns the row, unless it was removed. The error describes a stale token.
-    pub(crate) fn apply(
-        self,
-        key: String,
-        rows: &mut BTreeMap<String, Row>,
-    ) -> Result<Option<Row>, String> {
+    /// Returns the row, unless it was removed.
+    fn apply(self, key: String, rows: &mut BTreeMap<String, Row>) -> Reply {
         if let Self::Remove = self {
             rows.remove(&key);
-            return Ok(None);
+            return Ok(Answer::Done);
         }
         let row = rows.entry(key).or_default();
         if let Self::Read { token } | Self::Stage { token, .. } = self {
             if token < row.fence {
-                return Err(format!(
-                    "token {token} is stale: the row has seen {}",
-                    row.fence
-                ));
+                let reason = format!("token {token} is stale: the row has seen {}", row.fence);
+                return Err(Refusal::Over(reason));
             }
             row.fence = token;
         }
@@ -77,6 +136,6 @@ impl Change {
             }
             Self::Read { .. } | Self::Remove => {}
         }
-        Ok(Some(row.clone()))
+        Ok(Answer::Row(row.clone()))
     }
 }

@@ -12,11 +12,11 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::load::Caller;
 use crate::locks::{Group, Store};
-use crate::protocol::Status;
-use crate::raft::network::{Call, Connection};
-use crate::raft::{Options, Raft};
+use crate::network::{Connection, Network};
+use crate::protocol::{Call, Entry};
+use crate::raft::Options;
 
-const GROUPS: usize = 3;
+const GROUPS: u64 = 3;
 
 /// Binds the address so that a second socket can too: the parent process keeps a node's port while
 /// the node is down.
@@ -40,25 +40,21 @@ pub(crate) async fn serve(options: Options<'_>, is_broken: bool) -> Result<()> {
     let node = Node::builder("kv", Routing::Ranges).locks(locks).build()?;
     let mut groups = Vec::new();
     for number in 0..GROUPS {
-        let group = Arc::new(Group::new(&node, number == 0));
-        groups.push((
-            Arc::clone(&group),
-            Raft::start(options, number, group).await?,
-        ));
+        groups.push(Group::start(&node, number, options).await?);
     }
     let store = Arc::new(Store {
+        id: options.id,
         node,
         groups,
         is_broken,
     });
-    let leaders = (0..GROUPS).map(|group| {
-        let (replica, raft) = store.groups[group].clone();
-        let status = Status {
-            node: options.id as usize,
-            group,
-            ..Status::default()
-        };
-        let task = tokio::spawn(async move { replica.run(&raft, status).await });
+    let replicas = (0..GROUPS).map(|number| {
+        let store = Arc::clone(&store);
+        let network = Network::new(options.addresses);
+        let task = tokio::spawn(async move {
+            let group = store.group(number)?;
+            tokio::try_join!(group.follow_elections(store.id), group.propose(&network))
+        });
         async { task.await? }
     });
     let address = options
@@ -66,7 +62,7 @@ pub(crate) async fn serve(options: Options<'_>, is_broken: bool) -> Result<()> {
         .get(options.id as usize)
         .context("the node has no address")?;
     tokio::try_join!(
-        try_join_all(leaders),
+        try_join_all(replicas),
         listen(bind(*address)?.listen(1024)?, &store)
     )?;
     Ok(())
@@ -86,8 +82,11 @@ async fn serve_connection(stream: TcpStream, store: Arc<Store>) -> Result<()> {
     loop {
         match caller.receive().await? {
             Call::Raft { group, call } => {
-                let (_, raft) = store.groups.get(group).context("no such group")?;
-                raft.answer(call, &mut caller).await?;
+                store.group(group)?.raft.answer(call, &mut caller).await?;
+            }
+            Call::Proposal { group, bytes } => {
+                store.group(group)?.raft.submit(Entry::Locks(bytes)).await;
+                caller.send(&()).await?;
             }
             Call::Requests(requests) => caller.send(&store.answer_all(requests).await).await?,
             Call::Bench(round) => {

@@ -2,10 +2,9 @@
 //!
 //! The leader grants a lock in memory, and waits for the journal only if the client needs that. A
 //! deposed leader may not have noticed yet. Its grants never become durable, but it can't see its
-//! successor's locks. So a leader confirms its Raft term before it replies that a lock is live or
+//! successor's locks. So a leader flushes its journal before it replies that a lock is live or
 //! has ended.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -24,7 +23,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct Store {
     pub(crate) node: Node,
-    pub(crate) groups: Vec<(Arc<Group>, Raft)>,
+    pub(crate) groups: Vec<Group>,
+    pub(crate) id: u64,
     /// Tests the checker: the node acknowledges without waiting for the journal.
     pub(crate) is_broken: bool,
 }
@@ -35,46 +35,82 @@ impl Store {
         join_all(requests.into_iter().map(|request| self.answer(request))).await
     }
 
+    pub(crate) fn group(&self, number: u64) -> Result<&Group, Refusal> {
+        let group = self.groups.get(number as usize);
+        group.ok_or_else(|| Refusal::Failed(format!("there is no group {number}")))
+    }
+
     async fn answer(&self, Request { key, action }: Request) -> Reply {
-        if let Action::Split { group } | Action::Take { group, .. } = action {
-            let unknown = Refusal::Failed(format!("there is no group {group}"));
-            let (group, raft) = self.groups.get(group).ok_or(unknown)?;
-            let Action::Take { snapshot, .. } = action else {
-                return group.split_off(raft, key).await;
-            };
-            let term = raft.leader_term().ok_or(Refusal::Elsewhere)?;
-            return raft.propose(term, Entry::Take(snapshot)).await;
-        }
-        for (group, raft) in &self.groups {
-            if let Some((shard, status)) = group.serving(&key) {
-                let leader = Leader {
-                    store: self,
-                    raft,
-                    shard,
-                    status,
-                };
+        match action {
+            Action::Append { group, entry } => self.group(group)?.raft.propose(entry).await,
+            Action::MoveLocks { keys, from, to } => {
+                let moved = self.group(from)?.state.locks.move_to(&keys, to).await;
+                moved.map(|()| Answer::Done).map_err(|_| Refusal::Elsewhere)
+            }
+            Action::Change(change) => {
+                self.raft_of(&key)?
+                    .propose(Entry::Change(key, change))
+                    .await
+            }
+            Action::Status => self
+                .status(&key)
+                .await
+                .map(Answer::Status)
+                .ok_or(Refusal::Elsewhere),
+            Action::Contender(request) => {
+                let raft = self.raft_of(&key)?;
+                let entry = Entry::Contender(key, request);
+                if request.takes {
+                    return raft.propose(entry).await;
+                }
+                raft.submit(entry).await;
+                Ok(Answer::Done)
+            }
+            action => {
+                let shard = self.node.route(&key).ok_or(Refusal::Elsewhere)?.span;
+                let leader = Leader { store: self, shard };
                 let reply = leader.answer(&key, action).await;
                 if let Err(Refusal::Over(_)) = reply {
-                    raft.confirm(status.term).await?;
+                    self.node.flush(&leader.shard).await?;
                 }
-                return reply;
+                reply
             }
         }
-        Err(Refusal::Elsewhere)
+    }
+
+    /// The group that has the row, if this node leads it.
+    fn raft_of(&self, key: &str) -> Result<&Raft, Refusal> {
+        let has_row = |group: &&Group| group.state.data.lock().rows.has(key);
+        let mut rafts = self.groups.iter().filter(has_row).map(|group| &group.raft);
+        rafts
+            .find(|raft| raft.leader_term().is_some())
+            .ok_or(Refusal::Elsewhere)
+    }
+
+    async fn status(&self, key: &str) -> Option<Status> {
+        let shard = self.node.route(key)?.span;
+        // A flush takes a commit, so a deposed leader fails here.
+        self.node.flush(&shard).await.ok()?;
+        let has_shard = |group: &&Group| group.state.locks.shards().contains(&shard);
+        let group = self.groups.iter().find(has_shard)?;
+        Some(Status {
+            node: self.id as usize,
+            group: group.number,
+            term: group.raft.leader_term()?,
+            takeover: (*group.takeover.lock())?,
+        })
     }
 }
 
-/// This node as the leader of one shard, in one Raft term.
+/// This node as the leader of one shard.
 struct Leader<'s> {
     store: &'s Store,
-    raft: &'s Raft,
     shard: Span,
-    status: Status,
 }
 
 impl Leader<'_> {
     async fn answer(&self, key: &str, action: Action) -> Reply {
-        let (node, raft, term) = (&self.store.node, self.raft, self.status.term);
+        let node = &self.store.node;
         let part = |id| {
             let part = node.transaction_by_id(HolderId::new(id, 0), TTL);
             part.within(&self.shard)
@@ -112,7 +148,8 @@ impl Leader<'_> {
             Action::Validate(lock) => {
                 let (name, token) = self.held(key, lock)?;
                 node.validate(name, token)?;
-                raft.confirm(term).await
+                node.flush(&self.shard).await?;
+                Ok(Answer::Done)
             }
             Action::Prepare { id, lock } => {
                 part(id).prepare([self.held(key, lock)?]).await?;
@@ -123,16 +160,7 @@ impl Leader<'_> {
                 self.ended(commit, wait).await
             }
             Action::Abort { id } => self.ended(part(id).abort(), true).await,
-            Action::Change(change) => raft.propose(term, Entry::Change(key.into(), change)).await,
-            Action::Status => raft
-                .confirm(term)
-                .await
-                .and(Ok(Answer::Status(self.status))),
-            Action::Contender(request) => {
-                let entry = Entry::Contender(key.into(), request);
-                raft.submit(term, entry, request.takes).await
-            }
-            Action::Split { .. } | Action::Take { .. } => Err(Refusal::Elsewhere),
+            _ => Err(Refusal::Elsewhere),
         }
     }
 
@@ -156,7 +184,6 @@ impl Leader<'_> {
     async fn released(&self, result: Result<(), impl Into<Refusal>>, wait: bool) -> Reply {
         if wait && !self.store.is_broken {
             self.store.node.flush(&self.shard).await?;
-            self.raft.confirm(self.status.term).await?;
         }
         result.map(|()| Answer::Done).map_err(Into::into)
     }

@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::Cluster;
 use crate::load::Caller;
-use crate::protocol::{Load, Round};
-use crate::raft::network::{Call, Link};
+use crate::network::Network;
+use crate::protocol::{Call, Load, Round};
 
 const TAKEOVER_LOCKS: u32 = 10_000;
 
@@ -37,7 +37,7 @@ async fn take_over(cluster: &mut Cluster, rounds: usize) -> Result<()> {
     println!(
         "Takeover of a shard with {TAKEOVER_LOCKS} locks, in ms after the election: median of {rounds} (lowest to highest)"
     );
-    let (mut totals, mut takeovers) = (Vec::new(), Vec::new());
+    let mut takeovers = Vec::new();
     for _ in 0..rounds {
         let mut releases = Vec::new();
         for first in (0..TAKEOVER_LOCKS).step_by(500) {
@@ -46,13 +46,7 @@ async fn take_over(cluster: &mut Cluster, rounds: usize) -> Result<()> {
         let old = client.status("").await?;
         cluster.kill(old.node)?;
         let new = client.status("").await?;
-        totals.push(new.until_served.as_secs_f64() * 1e3);
-        takeovers.push(
-            new.until_served
-                .saturating_sub(new.until_commit)
-                .as_secs_f64()
-                * 1e3,
-        );
+        takeovers.push(new.takeover.as_secs_f64() * 1e3);
         cluster.restart(old.node)?;
         // A release fails unless its lock has survived.
         for requests in releases {
@@ -60,12 +54,8 @@ async fn take_over(cluster: &mut Cluster, rounds: usize) -> Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    for (name, [low, median, high]) in [
-        ("until it is served", spread(totals)),
-        ("of that, `Journal::lead`", spread(takeovers)),
-    ] {
-        println!("  {name:26} {median:.1} ({low:.1} to {high:.1})");
-    }
+    let [low, median, high] = spread(takeovers);
+    println!("  {median:.1} ({low:.1} to {high:.1})");
     Ok(())
 }
 
@@ -80,8 +70,8 @@ async fn compare(cluster: &Cluster, rounds: usize, callers: u64, are_tasks: bool
             return round.run(|| Caller::Client(cluster.client())).await;
         }
         let leader = cluster.client().status("").await?.node;
-        let rate = Link::new(cluster.addresses[leader])
-            .call(&Call::Bench(round))
+        let rate = Network::new(&cluster.addresses)
+            .call(leader, &Call::Bench(round), Duration::from_secs(60))
             .await;
         rate.context("the leader has not finished a round: raise --election-timeout")
     };

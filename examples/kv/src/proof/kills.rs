@@ -268,7 +268,7 @@ pub(crate) async fn kills(mut cluster: Cluster, count: usize) -> Result<()> {
     );
     let mut client = cluster.client();
     let splits = async {
-        for (group, area) in AREAS.iter().enumerate().skip(1) {
+        for (group, area) in (0..).zip(AREAS).skip(1) {
             pause(3_000).await;
             client.split(area, group - 1, group).await?;
         }

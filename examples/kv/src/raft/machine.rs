@@ -18,17 +18,22 @@ use crate::protocol::{Entry, Reply};
 
 /// The replicated state of one Raft group.
 pub(crate) trait StateMachine: Send + Sync {
-    /// Applies a committed entry of that Raft term. An error stops the process.
-    fn apply(&self, term: u64, entry: Entry) -> anyhow::Result<Reply>;
+    /// Applies the entry that has committed at that index. An error stops the process.
+    fn apply(&self, index: u64, entry: Entry) -> anyhow::Result<Reply>;
 
     /// The applied state, for log compaction and for a replica that is far behind.
     fn snapshot(&self) -> anyhow::Result<Bytes>;
 
-    fn restore(&self, snapshot: &[u8]) -> anyhow::Result<()>;
+    /// Puts a snapshot in place of all entries up to that index.
+    fn restore(&self, index: u64, snapshot: &[u8]) -> anyhow::Result<()>;
 }
 
 /// The last entry that a snapshot covers, and its bytes.
 pub(super) type Saved = (SnapshotMetaOf<Types>, Bytes);
+
+fn last_index(meta: &SnapshotMetaOf<Types>) -> u64 {
+    meta.last_log_id.map_or(0, |id| id.index)
+}
 
 pub(crate) struct Machine {
     group: Arc<dyn StateMachine>,
@@ -65,7 +70,7 @@ impl Machine {
             let Some((saved, _)) = unseal::<Saved>(&bytes) else {
                 anyhow::bail!("{} is damaged", path.display());
             };
-            group.restore(&saved.1)?;
+            group.restore(last_index(&saved.0), &saved.1)?;
             (applied, content) = (saved.0.clone(), Some(saved));
         }
         Ok(Self {
@@ -109,7 +114,7 @@ impl RaftStateMachine<Types> for Machine {
             };
             let reply = self
                 .group
-                .apply(log_id.leader_id.term, entry)
+                .apply(log_id.index, entry)
                 .map_err(io::Error::other)?;
             self.applied.last_log_id = Some(log_id);
             if let Some(responder) = responder {
@@ -132,7 +137,9 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMetaOf<Types>,
         bytes: Bytes,
     ) -> io::Result<()> {
-        self.group.restore(&bytes).map_err(io::Error::other)?;
+        self.group
+            .restore(last_index(meta), &bytes)
+            .map_err(io::Error::other)?;
         self.applied = meta.clone();
         self.file.save((meta.clone(), bytes)).await
     }

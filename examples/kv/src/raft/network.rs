@@ -1,11 +1,10 @@
-//! Calls over TCP, for Raft and for clients. A connection carries one call at a time; a message
-//! follows its length.
+//! The calls between the replicas of a group.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bytes::Bytes;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -16,31 +15,18 @@ use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
 use openraft::{RaftNetworkFactory, RaftNetworkV2, Snapshot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::error::Elapsed;
 
 use super::Raft;
 use super::machine::Saved;
 use super::types::Types;
-use crate::protocol::{Request, Round};
+use crate::network::{Connection, Network};
+use crate::protocol::Call;
 
 /// `openraft` suggests a part of the heartbeat interval for an append. But its answer waits for a
 /// sync, which may take longer.
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
 const MOST_DOUBLINGS: u32 = 5;
-
-#[derive(Serialize, Deserialize)]
-pub(crate) enum Call {
-    Raft {
-        group: usize,
-        call: RaftCall,
-    },
-    /// They run concurrently, and get one list of replies.
-    Requests(Vec<Request>),
-    /// The node runs a round of the benchmark on its own tasks.
-    Bench(Round),
-}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum RaftCall {
@@ -55,64 +41,6 @@ pub(crate) enum RaftCall {
 enum Rejection {
     Conflict(LogIdOf<Types>),
     HigherVote(VoteOf<Types>),
-}
-
-pub(crate) struct Connection(BufReader<TcpStream>);
-
-impl Connection {
-    pub(crate) fn new(stream: TcpStream) -> io::Result<Self> {
-        stream.set_nodelay(true)?;
-        Ok(Self(BufReader::new(stream)))
-    }
-
-    pub(crate) async fn send(&mut self, message: &impl Serialize) -> Result<()> {
-        let mut bytes = postcard::to_extend(message, vec![0; 4])?;
-        let length = u32::try_from(bytes.len() - 4)?;
-        bytes[..4].copy_from_slice(&length.to_be_bytes());
-        Ok(self.0.write_all(&bytes).await?)
-    }
-
-    pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
-        let length = self.0.read_u32().await?;
-        // Memory is taken only for bytes that arrive.
-        let mut bytes = Vec::with_capacity(length.min(1 << 16) as usize);
-        (&mut self.0)
-            .take(length.into())
-            .read_to_end(&mut bytes)
-            .await?;
-        Ok(postcard::from_bytes(&bytes)?)
-    }
-}
-
-/// Calls one node, and connects when it has to.
-pub(crate) struct Link {
-    address: SocketAddr,
-    idle: Option<Connection>,
-}
-
-impl Link {
-    pub(crate) fn new(address: SocketAddr) -> Self {
-        Self {
-            address,
-            idle: None,
-        }
-    }
-
-    /// A call that fails or is cancelled closes its connection.
-    pub(crate) async fn call<T: DeserializeOwned>(&mut self, call: &Call) -> Result<T> {
-        let mut connection = match self.idle.take() {
-            Some(connection) => connection,
-            None => Connection::new(
-                TcpStream::connect(self.address)
-                    .await
-                    .context("can't connect")?,
-            )?,
-        };
-        connection.send(call).await?;
-        let answer = connection.receive().await?;
-        self.idle = Some(connection);
-        Ok(answer)
-    }
 }
 
 impl Raft {
@@ -145,7 +73,7 @@ impl Raft {
 
 pub(super) struct Peers {
     pub(super) addresses: Vec<SocketAddr>,
-    pub(super) group: usize,
+    pub(super) group: u64,
 }
 
 impl RaftNetworkFactory<Types> for Peers {
@@ -153,7 +81,8 @@ impl RaftNetworkFactory<Types> for Peers {
 
     async fn new_client(&mut self, node: u64, (): &()) -> Peer {
         Peer {
-            link: Link::new(self.addresses[node as usize]),
+            network: Network::new(&self.addresses),
+            node: node as usize,
             group: self.group,
             doublings: 0,
         }
@@ -161,8 +90,9 @@ impl RaftNetworkFactory<Types> for Peers {
 }
 
 pub(super) struct Peer {
-    link: Link,
-    group: usize,
+    network: Network,
+    node: usize,
+    group: u64,
     /// Each timeout in a row doubles the next one, so that a large snapshot gets through at last.
     doublings: u32,
 }
@@ -177,12 +107,12 @@ impl Peer {
     ) -> Result<T, Unreachable<Types>> {
         let limit = option.soft_ttl().max(SHORTEST_TIMEOUT) * (1 << self.doublings);
         let group = self.group;
-        let answer = timeout(limit, self.link.call(&Call::Raft { group, call })).await;
-        self.doublings = match answer {
-            Ok(_) => 0,
-            Err(_) => MOST_DOUBLINGS.min(self.doublings + 1),
+        let call = Call::Raft { group, call };
+        let answer = self.network.call(self.node, &call, limit).await;
+        self.doublings = match &answer {
+            Err(error) if error.is::<Elapsed>() => MOST_DOUBLINGS.min(self.doublings + 1),
+            _ => 0,
         };
-        let answer = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         answer.map_err(|error| Unreachable::new(&io::Error::other(error)))
     }
 }

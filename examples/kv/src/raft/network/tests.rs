@@ -1,5 +1,6 @@
 use openraft::Vote;
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
 use super::*;
 
