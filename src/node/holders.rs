@@ -8,7 +8,7 @@
 //! | `ended.rs` | the index of the transactions that have ended |
 //! | `call.rs` | a call for one transaction, and the operations on one of its locks |
 //! | `request.rs` | a request for a lock |
-//! | `across.rs` | a request for a range that lies in several shards |
+//! | `request/across.rs` | a request for a range that lies in several shards |
 //! | `orders.rs` | heartbeat, rollback, prepare, commit and abort |
 //! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `receive.rs` | calls that another node has forwarded |
@@ -37,7 +37,6 @@
 //! under its own state, and no stripe of holders. A thread holds one book at a time, but for a
 //! split, a merge, or a range in several shards. Wakers are postponed throughout.
 
-mod across;
 mod book;
 mod call;
 mod cut;

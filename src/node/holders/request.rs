@@ -7,12 +7,14 @@
 //!    that, whether the request's task has run or not.
 //! 3. The task takes its answer from the record, in a further call.
 
+mod across;
+
 use std::task::Waker;
 use std::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 
-use super::across::FurtherBooks;
+use self::across::FurtherBooks;
 use super::book::{Book, Place, Shard, State};
 use super::call::Call;
 use super::orders::Address;
@@ -77,7 +79,7 @@ pub(in crate::node) enum Progress {
     Again,
 }
 
-pub(super) type Attempt = Result<Progress, AcquireError>;
+type Attempt = Result<Progress, AcquireError>;
 
 impl Pending {
     pub(in crate::node) fn waiter(&self) -> &Arc<Waiter> {
@@ -392,7 +394,7 @@ impl Call<'_> {
     }
 
     /// A repeat, an upgrade, a range, or a key that is in use.
-    pub(super) fn ask_queue(
+    fn ask_queue(
         &mut self,
         (shard, book): (&Arc<Shard>, &mut Book),
         further: &mut FurtherBooks<'_>,
@@ -510,7 +512,7 @@ impl Call<'_> {
     }
 
     /// The smallest span that has the lock.
-    pub(super) fn span_of(&self, asked: &Asked) -> Option<Span> {
+    fn span_of(&self, asked: &Asked) -> Option<Span> {
         match &asked.target {
             Target::InSpace(place) => self
                 .engine
@@ -584,14 +586,14 @@ impl Call<'_> {
     }
 
     /// A wound or an end may be the cause of any refusal.
-    pub(super) fn explain_refusal(&mut self, error: AcquireError, step: u64) -> AcquireError {
+    fn explain_refusal(&mut self, error: AcquireError, step: u64) -> AcquireError {
         self.take_any_abort();
         self.check_request(step).err().unwrap_or(error)
     }
 
     /// Applies wait-die or wound-wait to the waiters of a new lock, which may wound this one.
     #[inline]
-    pub(super) fn answer(&mut self, key: Key, token: u64, step: u64) -> Attempt {
+    fn answer(&mut self, key: Key, token: u64, step: u64) -> Attempt {
         if self.holder.is_published {
             let core = &self.holder.core;
             if let Some(rank) = core.rank() {

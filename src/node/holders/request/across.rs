@@ -4,10 +4,10 @@
 //! request holds all those books, in the order of their spans. So the export of any of the shards
 //! finds the grant together with its record.
 
-use super::book::{Book, Shard, State};
-use super::call::Call;
-use super::request::{Asked, Attempt, Progress, Target};
+use super::{Asked, Attempt, Progress, Target};
 use crate::error::AcquireError;
+use crate::node::holders::book::{Book, Shard, State};
+use crate::node::holders::call::Call;
 use crate::queue::Request;
 use crate::routing::{ShardState, Span};
 use crate::sync::{Arc, MutexGuard};
