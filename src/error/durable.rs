@@ -6,7 +6,7 @@ use crate::routing::{NotServed, ShardState};
 use crate::types::FencingToken;
 
 /// The reason why a lock or a change is not known to be durable; see
-/// [`Journal`](crate::node::Journal).
+/// [`LogReplica`](crate::node::LogReplica).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DurableError {
@@ -28,7 +28,7 @@ pub enum DurableError {
         /// Its last epoch that this node knows, or 0.
         epoch: u64,
     },
-    /// The journal has committed nothing for [too long](crate::node::Journal::set_timeout). The
+    /// The journal has committed nothing for [too long](crate::node::LogBuilder::patience). The
     /// change is in effect on this node, and may still commit.
     Stalled,
     /// The shard has no journal, or the manager is no node.

@@ -23,7 +23,11 @@ use crate::types::{FencingToken, ToKey};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps the locks of shards in your replicated log, so that they outlive their node.
+/// The part of a [`LogReplica`](super::LogReplica) that turns locks into deltas, for an embedder
+/// that runs the log's protocol by itself.
+///
+/// **Use a `LogReplica` instead**, as [the manual](crate::manual::replication) teaches. It keeps
+/// all of the [duties](#duties) below, and carries on with the logs of a `Journal`.
 ///
 /// Each replica of a log has one journal, for any number of shards. The leader grants as any node
 /// does, and [cuts](Self::cut) what has changed into *deltas*. You put them into your log, and
@@ -31,10 +35,30 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// [take over](Self::lead). The journal has no thread, and does no I/O.
 ///
 /// A lock that was acknowledged as [durable](Node::durable) keeps its token, and has no second
-/// holder before its deadline or its release, whichever node fails. The manual has
-/// [a page on replication](crate::manual::replication).
+/// holder before its deadline or its release, whichever node fails.
 ///
 /// Cheap to clone. Dropping the last clone closes the shards that it leads.
+///
+/// # Duties
+///
+/// The journal can't check these. A mistake may give a lock two holders.
+///
+/// - Lead only after applying all that has committed, and at a higher [epoch](RaftEpochs) than any
+///   earlier leader, split or merge. Only a later delta can show that an entry is missing: for a
+///   `snapshot_of`, or one of two deltas that were in flight together, only one of the same shard.
+/// - Propose each delta until it has committed, and resign when you are deposed.
+/// - If a late delta of the former leader closes a shard, lead it again at a higher epoch. Raft
+///   rules that out if a leader proposes only in its own term, and no span returns meanwhile.
+/// - Open the shards only by `lead`. After [`Node::open`] or `import` a shard has no journal, and a
+///   transaction's `prepare` does not wait for it.
+/// - With an authority lease, call `extend_term` before `lead`, or `extend_shard_term` after it.
+/// - Commit an entry of your own before [`Node::split`] or `merge`, to count its epoch.
+/// - To move a span, await [`hand_over`](Self::hand_over). Then, at one index on each replica, take
+///   its [`snapshot_of`](Self::snapshot_of) and [`forget`](Self::forget) it. Apply that snapshot in
+///   the other log, and never again after a `forget` there: it would bring the span back. Never lead
+///   the span in its old log: it would open without its locks.
+/// - Confirm a leader's answers as you confirm a read. One that is cut off does not know it, and a
+///   `flush` with nothing to write succeeds there.
 ///
 /// # Cost
 ///
@@ -355,6 +379,10 @@ impl Journal {
     /// Raise it when all replicas run this release. The first delta in that format raises it for
     /// all of them, and it never goes back. Ask for 1 only for a new log with a replica of 0.2.0.
     ///
+    /// In format 1, epochs that differ by a multiple of 4,093 give the entries of a reentrant lease
+    /// the same numbers, and so may a leader with over 32,768 entries of one lease that never
+    /// commit. The guard of a lost entry could then end a later one. Format 2 has no such limit.
+    ///
     /// # Errors
     ///
     /// [`Format`](ShardError::Format) if this release has no such format.
@@ -388,8 +416,8 @@ impl fmt::Debug for Journal {
 
 /// # Waiting for a journal
 impl Node {
-    /// Waits until the lock with that token is durable in the [`Journal`] of its shard, as it is
-    /// now.
+    /// Waits until the lock with that token is durable in the [log](super::LogReplica) of its
+    /// shard, as it is now.
     ///
     /// Await the result, or call its `wait`. It gives the time until which the lock is safe,
     /// whichever node fails. On a new leader it shows whether the lock has survived. Guards have

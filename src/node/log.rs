@@ -55,6 +55,8 @@ mod setup;
 mod shared;
 mod shipments;
 mod state;
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;
 mod transit;
 
 use std::fmt;
@@ -181,7 +183,8 @@ impl LogReplica {
     /// from 1 on. **For an entry of your own, pass no bytes.**
     ///
     /// So the replica notices each entry that it has missed. An index that it has had changes
-    /// nothing. A claim or a move takes time in the number of its locks.
+    /// nothing. If your log counts from 0 or leaves holes, count its entries yourself. A claim or a
+    /// move takes time in the number of its locks.
     ///
     /// # Errors
     ///
@@ -342,8 +345,16 @@ impl fmt::Debug for LogReplica {
 
 /// # Logs
 impl Node {
-    /// Returns the [leader](LogReplica::leader) of the log in which the span begins, if this node
-    /// has a replica of that log. It waits for no replica.
+    /// Returns the id of the log in which the span begins, as far as this node's replicas know. It
+    /// waits for none of them.
+    #[must_use]
+    pub fn log_of(&self, span: impl Into<Span>) -> Option<u64> {
+        let span = span.into();
+        self.routing.check(&span).ok()?;
+        self.logs.log_of(&span)
+    }
+
+    /// Returns the [leader](LogReplica::leader) of that log, if this node has a replica of it.
     #[must_use]
     pub fn leader_of(&self, span: impl Into<Span>) -> Option<u64> {
         let span = span.into();

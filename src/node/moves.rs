@@ -27,7 +27,7 @@ impl Node {
     /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of
     /// the shards.
     ///
-    /// Only a [`Journal`](super::Journal) keeps the leases of a node that has crashed. Without one,
+    /// Only a [log](super::LogReplica) keeps the leases of a node that has crashed. Without one,
     /// their holders are fenced by the higher tokens. To keep a key from two holders as well, wait
     /// for the end of that node's [term](Self::extend_term), or for its longest TTL.
     ///

@@ -3,7 +3,7 @@
 //! Each log has a split, a change of the leader to a node with another clock, and a merge at the
 //! epoch 4.
 
-use tenure::node::{Journal, Node, ShardError};
+use tenure::node::{Journal, LogReplica, Node, ShardError};
 use tenure::{Key, ManualClock};
 
 use crate::bytes;
@@ -134,5 +134,64 @@ fn a_span_that_has_left_the_log_stays_away() {
         other.lead(left, 5).unwrap();
         assert!(!whole.is_empty());
         assert_eq!(keys(&node), keys(&whole));
+    }
+}
+
+fn commit_proposals(replica: &LogReplica) {
+    while let Some(proposal) = replica.next_proposal().now() {
+        replica
+            .apply(replica.applied() + 1, proposal.bytes())
+            .unwrap();
+    }
+}
+
+/// A `LogReplica` that has got the snapshot of that name at that index, and these entries.
+fn claimed(
+    setup: &Setup,
+    node: &Node,
+    snapshot: Option<(&str, u64)>,
+    entries: &[Vec<u8>],
+) -> LogReplica {
+    let replica = LogReplica::builder(node, 1)
+        .shards([&setup.all])
+        .above_epoch(4)
+        .build()
+        .unwrap();
+    if let Some((kind, index)) = snapshot {
+        replica.install(index, &file(setup, kind)).unwrap();
+    }
+    for (index, entry) in (1..).zip(entries) {
+        replica.apply(index, entry).unwrap();
+    }
+    replica.elected(1);
+    commit_proposals(&replica);
+    replica
+}
+
+#[test]
+fn a_log_replica_carries_on_with_all_holders_of_deltas_and_snapshots() {
+    for setup in setups() {
+        let deltas = deltas(&setup);
+        let early = told(&setup).numbers["deltas in the early snapshot"];
+        for snapshot in [
+            None,
+            Some(("early.snapshot", early)),
+            Some(("snapshot", deltas.len() as u64)),
+        ] {
+            assert_opened_whole(&setup, &told(&setup), |node| {
+                let replica = claimed(&setup, node, snapshot, &deltas);
+                move || commit_proposals(&replica)
+            });
+        }
+    }
+}
+
+#[test]
+fn a_log_replica_does_not_claim_a_span_that_the_journal_has_forgotten() {
+    for setup in setups() {
+        let node = setup.node(&ManualClock::new());
+        let replica = claimed(&setup, &node, Some(("forgotten.snapshot", 70)), &[]);
+        assert_eq!(replica.shards(), setup.halves[..1]);
+        assert_eq!(replica.check(), Ok(()));
     }
 }

@@ -11,6 +11,7 @@ mod index;
 mod journal;
 mod key_hash;
 mod limits;
+mod log;
 mod losses;
 mod names;
 mod net;

@@ -1,16 +1,17 @@
 //! Transactions by id, as the coordinators of a database run them on a node.
 //!
 //! A *batch* is 64 transactions that are under way together. Each locks 10 rows of 40 bytes at the
-//! steps 1 to 10, prepares with all tokens, and commits. With a journal, the leader cuts and
-//! applies its deltas after the prepares, and after the commits.
+//! steps 1 to 10, prepares with all tokens, and commits. With a journal, the leader takes and
+//! applies its proposals after the prepares, and after the commits.
 
 mod peer;
 mod within;
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use tenure::node::{Journal, Routing, Span};
+use tenure::node::{LogReplica, Routing, Span};
 use tenure::{Builder, Confirmation, FencingToken, HolderId, KeyHash, Mode, Node};
 
 pub use self::peer::Peer;
@@ -63,7 +64,7 @@ pub trait Table {
 pub struct Leader {
     /// The node.
     pub node: Node,
-    journal: Option<Journal>,
+    replica: Option<LogReplica>,
     logged: AtomicU64,
 }
 
@@ -73,11 +74,19 @@ impl Leader {
         let builder = nodes::builder(routing).locks(locks.key_hash(KeyHash::Xxh3));
         let node = builder.with_term().build().expect("valid settings");
         node.extend_term(node.now().saturating_add(TTL));
-        let journal = has_journal.then(|| Journal::new(&node));
-        for span in spans(routing) {
-            match &journal {
-                Some(journal) => journal.lead(span, 1).expect("a new shard"),
-                None => node.open(span, 1).expect("a new shard"),
+        let replica = has_journal.then(|| {
+            let replica = LogReplica::builder(&node, 1).shards(spans(routing));
+            let replica = replica
+                .patience(Duration::MAX)
+                .build()
+                .expect("valid settings");
+            replica.elected(1);
+            commit(&replica);
+            replica
+        });
+        if !has_journal {
+            for span in spans(routing) {
+                node.open(span, 1).expect("a new shard");
             }
         }
         let mut numbers = Numbers::new(0xFF, 0);
@@ -90,7 +99,7 @@ impl Leader {
         }
         let leader = Self {
             node,
-            journal,
+            replica,
             logged: AtomicU64::new(0),
         };
         leader.replicate();
@@ -98,7 +107,7 @@ impl Leader {
         leader
     }
 
-    /// The bytes of all deltas since the set-up.
+    /// The bytes of all entries since the set-up.
     pub fn logged(&self) -> u64 {
         self.logged.load(Ordering::Relaxed)
     }
@@ -155,15 +164,23 @@ impl Table for Leader {
     }
 
     fn replicate(&self) {
-        let Some(journal) = &self.journal else {
-            return;
-        };
-        // While another thread has a delta in flight, that one cuts again afterwards.
-        while let Some(delta) = journal.cut() {
-            self.logged.fetch_add(delta.len() as u64, Ordering::Relaxed);
-            journal.apply(&delta).expect("in order");
+        if let Some(replica) = &self.replica {
+            self.logged.fetch_add(commit(replica), Ordering::Relaxed);
         }
     }
+}
+
+/// Applies all proposals, and returns their bytes.
+fn commit(replica: &LogReplica) -> u64 {
+    let mut bytes = 0;
+    // One at a time is under way. While another thread has it, that one asks again afterwards.
+    while let Some(proposal) = replica.next_proposal().now() {
+        bytes += proposal.bytes().len() as u64;
+        replica
+            .apply(replica.applied() + 1, proposal.bytes())
+            .expect("in order");
+    }
+    bytes
 }
 
 /// The transactions of one thread.

@@ -141,6 +141,7 @@ impl LogBuilder {
             journal,
             id: self.id,
             spans: self.spans,
+            after_index: self.after_index,
             above_epoch: self.above_epoch,
             patience: self.patience,
             token_reserve: self.token_reserve,

@@ -97,6 +97,11 @@ impl Directory {
         !logs.leaders.is_empty() && logs.owners.overlaps(span)
     }
 
+    /// The log in which the span begins.
+    pub(super) fn log_of(&self, span: &Span) -> Option<u64> {
+        Some(self.0.lock().owners.find(span.start())?.1.log)
+    }
+
     /// The leader of the log in which the span begins.
     pub(in crate::node) fn leader_of(&self, span: &Span) -> Option<u64> {
         let logs = self.0.lock();

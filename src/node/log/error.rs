@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::error::Remedy;
 use crate::routing::{ShardError, Span};
 
 /// The reason why a [`LogReplica`](crate::node::LogReplica) has refused a call, or can't do its work.
@@ -89,6 +90,26 @@ pub enum LogError {
     UnknownEpoch,
     /// The bytes are damaged or foreign, or the node has refused a change of its shards.
     Shard(ShardError),
+}
+
+impl LogError {
+    /// Returns what to do next. [`Elsewhere`](Remedy::Elsewhere) means the leader of the log.
+    #[must_use]
+    pub fn remedy(&self) -> Remedy {
+        match self {
+            Self::NotLeader { .. } => Remedy::Elsewhere,
+            Self::NotProposed
+            | Self::NotCommitted
+            | Self::Unanswered { .. }
+            | Self::Shard(
+                ShardError::NoAuthority
+                | ShardError::OutOfMemory
+                | ShardError::Overlaps { .. }
+                | ShardError::StaleEpoch { .. },
+            ) => Remedy::Retry,
+            _ => Remedy::Fix,
+        }
+    }
 }
 
 impl From<ShardError> for LogError {

@@ -15,6 +15,8 @@ pub(super) struct Setup {
     pub(super) id: u64,
     /// The shards that the log begins with, in their order.
     pub(super) spans: Vec<Span>,
+    /// No proposal has this index, or a lower one.
+    pub(super) after_index: u64,
     pub(super) above_epoch: Option<u64>,
     pub(super) patience: Duration,
     /// A shard with fewer tokens left gets a higher epoch.

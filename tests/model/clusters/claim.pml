@@ -7,7 +7,8 @@
  * What stands for what:
  *  - The embedder: it calls any replica elected or deposed at any time, and applies entries as late as it likes.
  *  - The log: it commits any proposal that was ever made, in any order, any number of times, or never.
- *  - A restart: the replica applies the log again from the start. A snapshot is a prefix of that.
+ *  - A restart: the replica applies the log again from the start. A snapshot is a prefix of that. With NO_RESTARTS, no
+ *    replica restarts or hears of its deposition, so that a longer log fits.
  *  - A move: the key leaves with its lock, and the other log grants it if it is free.
  *  - A replica that stands by claims under a stricter condition, so probes and timers are left out.
  *
@@ -63,8 +64,10 @@ end:
         PROPOSE(Release, count)
     }
     :: d_step { is_leading && !pending && made < PROPOSALS && !has_left -> PROPOSE(Leave, count) }
+#ifndef NO_RESTARTS
     :: d_step { is_leading || pending -> is_leading = 0; pending = 0 }
     :: d_step { applied -> applied = 0; leads = 0; count = 0; image = 0; has_left = 0; is_leading = 0; pending = 0 }
+#endif
 #ifdef SKIPS
     :: d_step { applied < length -> applied++ }
 #endif

@@ -78,13 +78,13 @@ check fails M_sent_again_before_the_log_tells -DNO_WAIT
 model=claim
 check holds claims
 if [ -n "${FULL:-}" ]; then
-    check holds claims_longer -DENTRIES=5 -DPROPOSALS=5
+    check holds claims_longer -DNO_RESTARTS -DENTRIES=5 -DPROPOSALS=5
 fi
 check fails M_claim_opens_before_it_commits -DOPENS_AT_ONCE
 check fails M_claim_is_known_by_the_name_of_its_node -DBY_NAME
 check fails M_claim_after_a_skipped_entry -DSKIPS
-check fails M_claim_of_a_span_that_has_left -DCLAIMS_WHAT_LEFT
-check fails M_claim_lets_late_steps_through -DANY_STEP -DENTRIES=5 -DPROPOSALS=5
+check fails M_claim_of_a_span_that_has_left -DCLAIMS_WHAT_LEFT -DNO_RESTARTS
+check fails M_claim_lets_late_steps_through -DANY_STEP -DNO_RESTARTS -DENTRIES=5 -DPROPOSALS=5
 
 model=quorum_renewal
 check holds renewal

@@ -22,7 +22,7 @@ impl Replica {
     ) -> Result<(), LogError> {
         self.check_history()?;
         let expected = self.state.applied.saturating_add(1);
-        let result = if index > expected || index == 0 && !bytes.is_empty() {
+        let result = if index > expected || index <= setup.after_index && !bytes.is_empty() {
             Err(LogError::Gap {
                 expected,
                 found: index,
