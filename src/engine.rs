@@ -75,7 +75,7 @@ pub(crate) use self::ends::{End, Ending, Ends, fingerprint};
 use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
 pub(crate) use self::exported::{Exported, Holders, SavedSession, SavedTransaction};
-pub(crate) use self::forward::{Courier, Route};
+pub(crate) use self::forward::{Courier, Parcel, Route};
 use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Conflict, Denied, Located, MAX_AT_LEAST};
@@ -99,6 +99,7 @@ use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
 pub(crate) use self::transactions::{Location, lost, moved};
 use self::transactions::{TransactionHandler, Transactions};
+use crate::coordinator::Coordinator;
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
 use crate::table::{Layout, Local, Origin, Table, Wide};
@@ -120,6 +121,12 @@ pub(crate) struct Engine<L: Layout = Wide> {
     moves: Moves,
     outbox: Outbox,
     records: OnceLock<Arc<dyn Records<L>>>,
+    /// Each node has one, for the requests that it serves.
+    coordinator: OnceLock<Arc<Coordinator>>,
+    /// Its guards take their locks by the coordinator.
+    coordinates: bool,
+    /// Each transaction needs an age, or a holder of the coordinator.
+    pub(crate) begins_slowly: bool,
     pub(crate) threads: Registry,
     /// How far a counter may be raised at once.
     max_raise: u64,
@@ -154,6 +161,8 @@ pub(crate) struct Options {
     pub(crate) table_seed: HashSeed,
     /// The shards, if the engine is a node's.
     pub(crate) routes: Option<Routes>,
+    /// See [`Engine::coordinator`].
+    pub(crate) coordinates: bool,
 }
 
 #[cfg(all(test, not(tenure_loom)))]
@@ -174,6 +183,7 @@ impl Options {
             origin: Origin::default(),
             table_seed: HashSeed::new(3),
             routes: None,
+            coordinates: false,
         }
     }
 }
@@ -190,8 +200,8 @@ impl<L: Layout> Engine<L> {
         let is_node = table.routes.is_some();
         let identity = identity::Identity::new()?;
         let id = identity.id();
-        // The fast paths may skip tokens.
-        let has_fast_paths = !options.origin.exact;
+        // The fast paths may skip tokens, and ask no coordinator.
+        let has_fast_paths = !options.origin.exact && !options.coordinates;
         let base = Base {
             seed: options.seed,
             timers: Timers::new(options.time.start()),
@@ -210,6 +220,9 @@ impl<L: Layout> Engine<L> {
             id,
             _identity: identity,
             me: me.clone(),
+            coordinator: OnceLock::new(),
+            coordinates: options.coordinates,
+            begins_slowly: options.coordinates || base.detector.goes_by_age(),
             base,
             alarms: Alarms::default(),
             queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
@@ -294,6 +307,26 @@ impl<L: Layout> Engine<L> {
     /// Called by the builder of a node, before a shard opens.
     pub(crate) fn set_records(&self, records: Arc<dyn Records<L>>) {
         let is_first = self.records.set(records).is_ok();
+        debug_assert!(is_first);
+    }
+
+    /// The coordinator, if the guards take their locks by it.
+    #[inline(always)]
+    pub(crate) fn coordinator(&self) -> Option<&Arc<Coordinator>> {
+        if !self.coordinates {
+            return None;
+        }
+        crate::sync::hint::unlikely();
+        self.any_coordinator()
+    }
+
+    /// The same on any node.
+    pub(crate) fn any_coordinator(&self) -> Option<&Arc<Coordinator>> {
+        self.coordinator.get()
+    }
+
+    pub(crate) fn set_coordinator(&self, coordinator: Coordinator) {
+        let is_first = self.coordinator.set(Arc::new(coordinator)).is_ok();
         debug_assert!(is_first);
     }
 
@@ -431,6 +464,8 @@ impl<L: Layout> Engine<L> {
         wakes.extend(self.observers.close());
         wakes.extend(self.sessions.close());
         wakes.extend(self.shards.close());
+        self.any_coordinator()
+            .inspect(|coordinator| coordinator.close());
         self.outbox.close();
         thread_state::forget(self);
         wake::wake_all(wakes);

@@ -183,6 +183,12 @@ pub enum AcquireError {
     /// The range begins behind its end, or ends before the empty string. A lock on it would exclude
     /// no other one. Unlike the end of a [`Span`](crate::node::Span), `""` does not mean "no end".
     BackwardsRange,
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
+    /// It takes back whatever was granted meanwhile.
+    Unanswered,
+    /// A coordinating node does not serve the key, and has no way to reach other nodes: see
+    /// [`forward_with`](crate::Node::forward_with).
+    NotForwarding,
 }
 
 impl AcquireError {
@@ -214,9 +220,12 @@ impl From<TransactionError> for AcquireError {
             TransactionError::AuthorityLost => Self::AuthorityLost,
             TransactionError::OutOfMemory => Self::CapacityExceeded { capacity: 0 },
             TransactionError::Aborted { by } => Self::Aborted { by },
-            TransactionError::Ended | TransactionError::Unknown => Self::Aborted { by: None },
+            TransactionError::Ended | TransactionError::Unknown | TransactionError::Coordinated => {
+                Self::Aborted { by: None }
+            }
             TransactionError::Closed => Self::Closed,
             TransactionError::Stalled => Self::TimedOut,
+            TransactionError::Unanswered => Self::Unanswered,
             TransactionError::NotServed { state, epoch } => Self::NotServed { state, epoch },
         }
     }
@@ -255,6 +264,9 @@ pub enum SessionError {
         /// Its last epoch here.
         epoch: u64,
     },
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
+    /// The call has worked for the leases whose nodes have answered. A close goes on.
+    Unanswered,
 }
 
 /// The reason why a transaction could not be kept alive or committed.
@@ -316,6 +328,11 @@ pub enum TransactionError {
         /// Its last epoch here, or 0.
         epoch: u64,
     },
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
+    /// The locks last until the [deadline](crate::Transaction::deadline). A commit goes on.
+    Unanswered,
+    /// The transaction of a coordinating node can't [resume](crate::Transaction::resume) locks.
+    Coordinated,
 }
 
 impl From<NotServed> for TransactionError {
@@ -394,6 +411,9 @@ pub enum RenewError {
         /// Its last epoch here, or 0.
         epoch: u64,
     },
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
+    /// The lease lasts until its earlier deadline, and the call may still take effect.
+    Unanswered,
 }
 
 /// The reason why a release failed. No other lease was touched.
@@ -427,6 +447,9 @@ pub enum ReleaseError {
     /// granted the key meanwhile. One that has taken the shard over from a
     /// [journal](crate::node::Journal) still has the lease: release it there too.
     AuthorityLost,
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
+    /// The release of a guard goes on. One by token may have taken effect.
+    Unanswered,
 }
 
 /// The reason why a token does not belong to a live lease of the key.
@@ -453,6 +476,9 @@ pub enum ValidateError {
     /// The term of the manager has lapsed, so another manager may have granted the key. The lease
     /// is live again if the term is renewed in time.
     AuthorityLost,
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
+    /// The lease may be live.
+    Unanswered,
 }
 
 /// The reason why a revocation failed.
@@ -546,6 +572,11 @@ impl fmt::Display for AcquireError {
     #[expect(clippy::too_many_lines, reason = "one message for each variant")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::NotForwarding => f.write_str(
+                "the key's shard is not on this node, which can't reach other nodes: call `forward_with`, or open \
+                 the shard here",
+            ),
+            Self::Unanswered => unanswered(f),
             Self::Held {
                 owner,
                 token,
@@ -677,6 +708,7 @@ impl fmt::Display for Cycle {
 impl fmt::Display for SessionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Unanswered => unanswered(f),
             Self::Over => {
                 f.write_str("the session is over, and so are its leases: open another one")
             }
@@ -694,6 +726,10 @@ impl fmt::Display for SessionError {
 impl fmt::Display for TransactionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Coordinated => f.write_str(
+                "a coordinating node resumes no locks: keep the transaction that has them, which follows their shards",
+            ),
+            Self::Unanswered => unanswered(f),
 Self::Moving { token, .. } => write!(f, "the lock with token {token} is moving to another node: try again when the move has ended"),
             Self::Lost { key, token } => write!(
                 f,
@@ -727,6 +763,7 @@ Self::Ended => {
 impl fmt::Display for RenewError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Unanswered => unanswered(f),
             Self::Expired { token } => expired(f, *token),
             Self::NeverGranted { token } => never_granted(f, *token),
             Self::TtlTooShort { ttl, min } => too_short(f, *ttl, *min),
@@ -764,6 +801,7 @@ impl fmt::Display for RenewError {
 impl fmt::Display for ReleaseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Unanswered => unanswered(f),
             Self::Expired { token } => expired(f, *token),
             Self::NeverGranted { token } => never_granted(f, *token),
             Self::Closed => closed(f),
@@ -778,6 +816,7 @@ impl fmt::Display for ReleaseError {
 impl fmt::Display for ValidateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Unanswered => unanswered(f),
             Self::Expired { token } => expired(f, *token),
             Self::NeverGranted { token } => never_granted(f, *token),
             Self::AuthorityLost => authority_lost(f),
@@ -898,6 +937,13 @@ fn authority_lost(f: &mut fmt::Formatter<'_>) -> fmt::Result {
     f.write_str(
         "the manager has no authority over its shard at the moment: try again after \
          `wait_for_authority`, or ask the node that has the authority",
+    )
+}
+
+fn unanswered(f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    f.write_str(
+        "no node has answered for the lock in time: try again, and check that its shard is served, that the \
+         bytes of `forward_with` reach `receive` there, and that the answers come back to `receive` here",
     )
 }
 

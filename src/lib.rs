@@ -4,6 +4,7 @@
 
 mod checkpoint;
 mod clock;
+mod coordinator;
 mod engine;
 mod error;
 mod events;
@@ -40,8 +41,8 @@ pub use self::fence::{Fence, Fenced, StaleToken};
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
 pub use self::manager::{
-    Acquire, AcquireAll, Builder, ByteRange, Durable, Events, Flush, Lease, LockManager, Lost,
-    MultiLease, Savepoint, Session, Space, SpaceLock, Stats, Transaction, TransactionHandle,
+    Acquire, AcquireAll, Builder, ByteRange, Durable, Events, Flush, Lease, LockAll, LockManager,
+    Lost, MultiLease, Savepoint, Session, Space, SpaceLock, Stats, Transaction, TransactionHandle,
     TransactionLock, Upgrade,
 };
 pub use self::node::{Node, Shard, ShardState};

@@ -8,6 +8,7 @@
 //! - `batch.rs`: `try_acquire_many`, `try_acquire_all`
 //! - `builder.rs`: [`Builder`]
 //! - `checkpoint.rs`: `checkpoint`, `Builder::restore`
+//! - `coordinated.rs`, `by_token.rs`: on a coordinating node, the way to the coordinator
 //! - `durable.rs`: the futures that wait for a journal
 //! - `engine_ref.rs`: the reference by which guards reach the engine
 //! - `events.rs`, `lost.rs`, `retry.rs`: [`Events`], [`Lost`], [`Retry`]
@@ -28,7 +29,9 @@ mod acquire;
 mod acquire_all;
 mod batch;
 pub(crate) mod builder;
+mod by_token;
 mod checkpoint;
+mod coordinated;
 mod durable;
 pub(crate) mod engine_ref;
 mod events;
@@ -63,7 +66,8 @@ pub use self::retry::Retry;
 pub use self::session::Session;
 pub use self::stats::Stats;
 pub use self::transaction::{
-    ByteRange, Savepoint, Space, SpaceLock, Transaction, TransactionHandle, TransactionLock,
+    ByteRange, LockAll, Savepoint, Space, SpaceLock, Transaction, TransactionHandle,
+    TransactionLock,
 };
 pub(crate) use self::transaction::{InSpace, Shape, as_timeout, enter_request, key_in};
 pub use self::upgrade::Upgrade;
@@ -336,14 +340,15 @@ impl LockManager {
             ttl,
             at_least,
         };
-        let acquired = match self.engine.grant_fast(plain, Mode::Exclusive, gate) {
-            Some(answer) => answer?,
-            // Copies: the originals stay in registers.
-            None if !self.engine.shards().wants_names() => self
-                .engine
-                .locate(self.engine.grants().grant(&{ plain }, Mode::Exclusive)?),
-            None => self.acquire_named(&{ plain }, &{ named })?,
-        };
+        let acquired =
+            match self.engine.grant_fast(plain, Mode::Exclusive, gate) {
+                Some(answer) => answer?,
+                // Copies: the originals stay in registers.
+                None if !self.engine.shards().wants_names() => self.engine.locate(
+                    coordinated::grant(&self.engine, &{ plain }, Mode::Exclusive)?,
+                ),
+                None => self.acquire_named(&{ plain }, &{ named })?,
+            };
         Ok(Lease::new(&self.engine, key, owner, &acquired))
     }
 
@@ -373,6 +378,15 @@ impl LockManager {
         given: Given<'_>,
     ) -> Result<Located<'_>, AcquireError> {
         let engine = &*self.engine;
+        if let Some(coordinator) = engine.coordinator() {
+            return Ok(engine.locate(coordinated::try_acquire(
+                engine,
+                coordinator,
+                plain,
+                Mode::Exclusive,
+                given,
+            )?));
+        }
         let observed = || engine.queues().grant_named(plain, Mode::Exclusive, given);
         if let Some(acquired) = engine.observers.is_on().then(observed).flatten() {
             return Ok(engine.locate(acquired));
@@ -473,6 +487,9 @@ impl LockManager {
             .time
             .renewal(now, ttl)
             .map_err(|bad| bad_ttl(ttl, bad))?;
+        if let Some(renewed) = self.renew_elsewhere(&name, named.key_bytes(), ttl) {
+            return renewed;
+        }
         let (lock, space) = ((name.key, name.token), self.in_space(name.key, token));
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.terms().deadline_within(term, now, ttl);
@@ -570,6 +587,9 @@ impl LockManager {
 
     #[inline(never)]
     fn release_confined(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
+        if let Some(released) = self.release_elsewhere(name, named.key_bytes()) {
+            return released;
+        }
         let confirmed = self.engine.authority().confirm((name.key, name.token), 0);
         if self.engine.spaces().of(name.key).is_some() {
             self.release_by_name(name)?;
@@ -613,6 +633,9 @@ impl LockManager {
         named: impl ToKey,
     ) -> Result<Holder, ValidateError> {
         let (engine, name) = (&*self.engine, &self.engine.name(key, token.get()));
+        if let Some(found) = self.validate_elsewhere(name, named.key_bytes()) {
+            return found;
+        }
         let now = engine.time.now();
         let seen = match self.in_space(key, token) {
             Some(lock) => lock.validate(),

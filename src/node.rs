@@ -7,6 +7,7 @@ mod builder;
 mod by_id;
 mod bytes;
 pub mod cluster;
+mod coordination;
 mod export;
 mod forward;
 pub(crate) mod holders;
@@ -43,7 +44,7 @@ use crate::table::Wide;
 use crate::types::{Key, OwnerId, ToKey};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open
-/// on it.
+/// on it. With [one option](NodeBuilder::coordinating), its guards lock the keys of all nodes.
 ///
 /// A node dereferences to a [`LockManager`], whose calls it routes by key. So a transaction, a
 /// session or an `acquire_all` spans its shards, and one detector finds their deadlocks.
@@ -91,6 +92,7 @@ use crate::types::{Key, OwnerId, ToKey};
 pub struct Node {
     locks: LockManager,
     holders: Arc<holders::Holders>,
+    server: Arc<coordination::Server>,
     logs: Arc<log::Directory>,
     routing: Routing,
     name: Arc<str>,

@@ -58,12 +58,19 @@ const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 /// The position of a lock, and its span if it is a range that may lie in several shards.
 pub(crate) type Route = (Vec<u8>, Option<Span>);
 
+/// What a courier carries.
+pub(crate) enum Parcel {
+    Call(Call),
+    /// The bytes of a coordinator's request, for the node that serves the span.
+    Request(Span, Vec<u8>),
+}
+
 /// Takes a call to the node that serves its position.
 pub(crate) struct Courier {
     /// How long a guard waits for a verdict: a thread in real time, a task on the clock of its
     /// node.
     pub(crate) patience: Duration,
-    pub(crate) send: Box<dyn Fn(Call) + Send + Sync>,
+    pub(crate) send: Box<dyn Fn(Parcel) + Send + Sync>,
 }
 
 /// The calls that are pending, and the verdicts that this node has given.
@@ -189,7 +196,11 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         drop(old);
     }
 
-    fn courier(self) -> Option<Arc<Courier>> {
+    pub(crate) fn origin(self) -> u64 {
+        self.engine.outbox.origin
+    }
+
+    pub(crate) fn courier(self) -> Option<Arc<Courier>> {
         self.engine.outbox.courier.lock().clone()
     }
 
@@ -413,7 +424,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
                 .map(|verdict| self.answer(call.origin, call.number, verdict))
                 .is_none()
         });
-        call_each(sent, |(courier, call)| (courier.send)(call));
+        call_each(sent, |(courier, call)| (courier.send)(Parcel::Call(call)));
         self.set_alarm();
     }
 

@@ -100,17 +100,18 @@ impl<L: Layout> Engine<L> {
         Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode, checks))
     }
 
-    /// The same with its fallback. The caller holds the pin of the key's name, if it needs one.
+    /// The same with a fallback. The caller holds the pin of the key's name, if it needs one.
     #[inline(always)]
     pub(crate) fn grant_in_mode(
         &self,
         plain: PlainRequest,
         mode: Mode,
+        slow: impl FnOnce(&Self, &PlainRequest, Mode) -> Result<Acquired, AcquireError>,
     ) -> Result<Located<'_>, AcquireError> {
         match self.grant_by(plain, mode, Checks::Inlined) {
             Some(answer) => answer,
             // A copy: the original stays in registers.
-            None => Ok(self.locate(self.grants().grant(&{ plain }, mode)?)),
+            None => Ok(self.locate(slow(self, &{ plain }, mode)?)),
         }
     }
 

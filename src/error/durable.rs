@@ -35,6 +35,9 @@ pub enum DurableError {
     NoJournal,
     /// Every handle of the manager was dropped.
     Closed,
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
+    /// Wait again.
+    Unanswered,
 }
 
 pub(super) fn stalled(f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -46,6 +49,7 @@ pub(super) fn stalled(f: &mut fmt::Formatter<'_>) -> fmt::Result {
 impl fmt::Display for DurableError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
+            Self::Unanswered => super::unanswered(f),
             Self::Lost { token } => write!(
                 f,
                 "the lock of token {token} is over, or has not survived a change of the leader: stop the work under it, and \

@@ -74,21 +74,24 @@ macro_rules! remedies {
 remedies!(AcquireError, NotServed:
     Elsewhere for Moved;
     Retry for Held | CapacityExceeded | AuthorityLost | TokensNotReserved | QueueFull | Delayed | TimedOut | ShardFull
-        | EpochExhausted;
+        | EpochExhausted | Unanswered;
     Over for Deadlock | SessionOver | Lapsed | Closed | Aborted | TooYoung;
     Fix for TtlTooShort | TtlTooLong | TokensExhausted | Permits | NotInSpace | Prepared | AcrossShards | Unroutable
-        | BackwardsRange);
-remedies!(SessionError, NotServed: Retry for AuthorityLost; Over for Over | Closed);
+        | BackwardsRange | NotForwarding);
+remedies!(SessionError, NotServed: Retry for AuthorityLost | Unanswered; Over for Over | Closed);
 remedies!(TransactionError, NotServed:
     Elsewhere for Moved;
-    Retry for AuthorityLost | OutOfMemory | Moving | Stalled;
-    Over for Lost | Aborted | Ended | Unknown | Closed);
+    Retry for AuthorityLost | OutOfMemory | Moving | Stalled | Unanswered;
+    Over for Lost | Aborted | Ended | Unknown | Closed;
+    Fix for Coordinated);
 remedies!(RenewError, NotServed:
-    Retry for AuthorityLost | OutOfMemory | TokensNotReserved;
+    Retry for AuthorityLost | OutOfMemory | TokensNotReserved | Unanswered;
     Over for Expired | Closed;
     Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange);
-remedies!(ReleaseError, NotServed: Over for Expired | Closed | AuthorityLost; Fix for NeverGranted);
-remedies!(ValidateError, NotServed: Retry for AuthorityLost; Over for Expired; Fix for NeverGranted);
+remedies!(ReleaseError, NotServed:
+    Retry for Unanswered;
+    Over for Expired | Closed | AuthorityLost; Fix for NeverGranted);
+remedies!(ValidateError, NotServed: Retry for AuthorityLost | Unanswered; Over for Expired; Fix for NeverGranted);
 remedies!(RevokeError, NotServed: Over for NotHeld);
 remedies!(LiftError, NotServed: Over for NotDelayed);
-remedies!(DurableError, NotServed: Retry for Stalled; Over for Lost | SessionOver | Closed; Fix for NoJournal);
+remedies!(DurableError, NotServed: Retry for Stalled | Unanswered; Over for Lost | SessionOver | Closed; Fix for NoJournal);

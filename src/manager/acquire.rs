@@ -27,7 +27,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use super::coordinated::{self, Pending};
 use super::engine_ref::EngineRef;
+use super::remote::Wait;
 use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
 use crate::engine::{Denied, Engine, Located};
@@ -158,6 +160,8 @@ enum Extras {
     /// The name of the key, until a short grant has failed.
     Name(Short),
     Request(Request),
+    /// The acquisition is under way on a coordinating node. Its state stays `New`.
+    Coordinated(Pending<Acquired>),
 }
 
 impl Extras {
@@ -243,6 +247,8 @@ pub struct Acquire<'m> {
     mode: Mode,
     waits: WaitPolicy,
     reentrant: bool,
+    /// It asks no coordinator. An election watches its key on this node.
+    is_local: bool,
     options: Option<LeaseOptions>,
     // `drop` empties the last three. So its inlined part is one test, and no call.
     session: ManuallyDrop<Option<Arc<SessionCore>>>,
@@ -270,6 +276,7 @@ impl<'m> Acquire<'m> {
             mode: Mode::Exclusive,
             waits: WaitPolicy::default(),
             reentrant: false,
+            is_local: false,
             options: None,
             session: ManuallyDrop::new(None),
             extras: ManuallyDrop::new(extras),
@@ -301,6 +308,7 @@ impl<'m> Acquire<'m> {
             mode: request.mode,
             waits: request.waits,
             reentrant: request.reentrant,
+            is_local: true,
             options: Some(request.options).filter(|options| *options != LeaseOptions::default()),
             session: ManuallyDrop::new(request.session.take()),
             extras: ManuallyDrop::new(Some(Box::new(Extras::Request(request)))),
@@ -327,6 +335,7 @@ impl<'m> Acquire<'m> {
             mode: self.mode,
             waits: self.waits,
             reentrant: self.reentrant,
+            is_local: self.is_local,
             options: self.options,
             session: ManuallyDrop::new(self.session.take()),
             extras: ManuallyDrop::new(self.extras.take()),
@@ -633,7 +642,7 @@ impl<'m> Acquire<'m> {
             let (plain, mode) = (self.plain, self.mode);
             // It has nothing to drop.
             std::mem::forget(self);
-            let located = engine.grant_in_mode(plain, mode)?;
+            let located = engine.grant_in_mode(plain, mode, coordinated::grant)?;
             return Ok(Lease::new(
                 engine,
                 plain.key,
@@ -653,9 +662,33 @@ impl<'m> Acquire<'m> {
             // It was polled before. Dropping it leaves the queue.
             return Err(AcquireError::TimedOut);
         }
+        if self.is_coordinated() {
+            return self.try_coordinated();
+        }
         *self.state = State::Done;
         let entered = self.enter(false)?;
         Ok(self.engine.get().queues().granted_now(entered)?)
+    }
+
+    /// Like [`try_now`](Self::try_now), but awaits the answer of the key's shard on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A lease that was granted meanwhile is released.
+    pub async fn try_async(self) -> Result<Lease<'m>, AcquireError> {
+        if !self.is_coordinated() {
+            return self.try_now();
+        }
+        let acquired = self
+            .coordinate(false)?
+            .answer(self.engine.get(), Wait::Yield)
+            .await?;
+        Ok(self.lease(&acquired))
     }
 
     /// Returns the same acquisition without the borrow of the manager, for a task of its own. It
@@ -782,6 +815,9 @@ impl<'m> Acquire<'m> {
     #[inline(never)]
     fn block(mut self, deadline: Option<Instant>) -> Answer {
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            if self.is_coordinated() {
+                return self.try_coordinated().map_err(super::as_timeout);
+            }
             self.waits = WaitPolicy::ForKey;
         }
         self.block_until(|| deadline)
@@ -789,6 +825,7 @@ impl<'m> Acquire<'m> {
 
     fn block_until(&mut self, deadline: impl FnOnce() -> Option<Instant>) -> Answer {
         if let State::New = *self.state
+            && !self.is_coordinated()
             && let Poll::Ready(answer) = self.begin()
         {
             return answer;
@@ -846,10 +883,13 @@ impl<'m> Acquire<'m> {
     #[inline(never)]
     fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
-            if let State::New = *self.state
-                && let answer @ Poll::Ready(_) = self.begin()
-            {
-                return answer;
+            if let State::New = *self.state {
+                if self.is_coordinated() {
+                    return self.poll_coordinated(context);
+                }
+                if let answer @ Poll::Ready(_) = self.begin() {
+                    return answer;
+                }
             }
             let State::Waiting(waiter) = &*self.state else {
                 return Poll::Pending;
@@ -891,6 +931,66 @@ impl<'m> Acquire<'m> {
             None => lease.renew_elsewhere(first),
         }
         lease.into_acquired()
+    }
+}
+
+/// On a coordinating node.
+impl Acquire<'_> {
+    #[inline(always)]
+    fn is_coordinated(&self) -> bool {
+        self.engine.get().coordinator().is_some() && !self.is_for_this_node()
+    }
+
+    /// A session by id has a coordinator of its own.
+    #[cold]
+    fn is_for_this_node(&self) -> bool {
+        self.is_local
+            || self
+                .session
+                .as_ref()
+                .is_some_and(|session| session.book.lock().is_by_id)
+    }
+
+    /// The same request for the coordinator. Fails if it was made before.
+    fn coordinate(&self, may_wait: bool) -> Result<Pending<Acquired>, AcquireError> {
+        let given = match (&*self.state, self.extras.as_deref()) {
+            (State::New, Some(Extras::Name(name))) => name.given(),
+            (State::New, Some(Extras::Request(_)) | None) => Given::Pinned,
+            _ => return Err(AcquireError::TimedOut),
+        };
+        let (engine, options) = (self.engine.get(), self.options.unwrap_or_default());
+        let mut request = coordinated::lease_request(&self.plain, self.mode);
+        request.conditions.lock_delay = options.lock_delay;
+        request.conditions.min_hold = options.min_hold;
+        request.max_hold = options.max_hold;
+        request.session.clone_from(&self.session);
+        (request.is_reentrant, request.may_wait) = (self.reentrant, may_wait);
+        let coordinator = engine.coordinator().ok_or(AcquireError::Closed)?;
+        Ok(coordinated::acquire(
+            engine,
+            coordinator,
+            (self.plain.key, given),
+            request,
+        ))
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn try_coordinated(&self) -> Answer {
+        self.coordinate(false)?.block(self.engine.get())
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        loop {
+            if let Some(Extras::Coordinated(pending)) = self.extras.as_deref_mut() {
+                let answer = ready!(pending.poll(context));
+                *self.state = State::Done;
+                return Poll::Ready(answer);
+            }
+            *self.extras = Some(Box::new(Extras::Coordinated(self.coordinate(true)?)));
+        }
     }
 }
 

@@ -39,6 +39,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use crate::coordinator;
 use crate::engine::Member;
 use crate::engine::Op;
 use crate::engine::block_on::block_on;
@@ -46,6 +47,7 @@ use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, RenewError, SessionError};
 use crate::manager::Lost;
 use crate::manager::Session;
+use crate::manager::coordinated::{self, Pending};
 use crate::manager::durable::{Durable, Losses};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lease::bad_ttl;
@@ -55,7 +57,7 @@ use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::{self, BY_TOKEN, InSession};
-use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 
 impl LockManager {
     /// Waits until all `keys` are free, and then acquires all of them for `owner`: all or nothing.
@@ -155,6 +157,7 @@ enum State<'m> {
     /// The keys have to be acquired one by one.
     New,
     Under(Box<Underway<'m>>),
+    Coordinated(Pending<(Arc<coordinator::Holder>, Vec<FencingToken>)>),
     Done,
 }
 
@@ -184,6 +187,13 @@ impl<'m> AcquireAll<'m> {
     ///
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<MultiLease<'m>, AcquireError> {
+        if self.engine.get().coordinator().is_some()
+            && timeout.is_zero()
+            && matches!(self.state, State::Untried)
+        {
+            let granted = self.coordinate(false).block(self.engine.get());
+            return Ok(self.guard(granted.map_err(super::as_timeout)?));
+        }
         self.block(Some(timeout))
     }
 
@@ -212,7 +222,7 @@ impl<'m> AcquireAll<'m> {
     pub fn holder(&self) -> Option<Holder> {
         match &self.state {
             State::Under(underway) => underway.next.holder(),
-            State::Untried | State::New | State::Done => None,
+            _ => None,
         }
     }
 
@@ -377,6 +387,55 @@ impl<'m> AcquireAll<'m> {
     }
 }
 
+/// On a coordinating node.
+impl<'m> AcquireAll<'m> {
+    #[cold]
+    fn coordinate(&self, may_wait: bool) -> Pending<(Arc<coordinator::Holder>, Vec<FencingToken>)> {
+        let engine = self.engine.get();
+        let mut request =
+            coordinated::lease_request(&self.plain(Key::from_raw(0)), Mode::Exclusive);
+        request.may_wait = may_wait;
+        let targets = self
+            .keys
+            .iter()
+            .map(|key| coordinated::target(engine, key.0, table::Given::Pinned));
+        let targets: Result<Vec<_>, _> =
+            coordinated::check(engine, self.ttl, request.mode).and_then(|()| targets.collect());
+        let coordinator = engine.coordinator().cloned().ok_or(AcquireError::Closed);
+        Pending::new(async move { coordinator?.acquire_all(&targets?, &request).await })
+    }
+
+    fn guard(
+        &self,
+        (holder, tokens): (Arc<coordinator::Holder>, Vec<FencingToken>),
+    ) -> MultiLease<'m> {
+        MultiLease {
+            backing: Backing::Coordinated(CoordinatedSet {
+                engine: self.engine.clone(),
+                holder,
+            }),
+            owner: self.owner,
+            held: self.keys.iter().map(|key| key.0).zip(tokens).collect(),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn poll_coordinated(
+        &mut self,
+        context: &Context<'_>,
+    ) -> Poll<Result<MultiLease<'m>, AcquireError>> {
+        if let State::New = self.state {
+            self.state = State::Coordinated(self.coordinate(true));
+        }
+        let State::Coordinated(pending) = &mut self.state else {
+            return Poll::Pending;
+        };
+        let granted = std::task::ready!(pending.poll(context));
+        self.finish(granted.map(|granted| self.guard(granted)))
+    }
+}
+
 impl<'m> Future for AcquireAll<'m> {
     type Output = Result<MultiLease<'m>, AcquireError>;
 
@@ -385,9 +444,12 @@ impl<'m> Future for AcquireAll<'m> {
         if let Some(all) = self.grant_fast(caller) {
             return Poll::Ready(Ok(all));
         }
+        if self.engine.get().coordinator().is_some() {
+            return self.poll_coordinated(context);
+        }
         'anew: loop {
             let (mut underway, begins) = match std::mem::replace(&mut self.state, State::Done) {
-                State::Done => return Poll::Pending,
+                State::Coordinated(_) | State::Done => return Poll::Pending,
                 State::Under(underway) => (underway, false),
                 State::Untried | State::New => match self.begin(caller) {
                     Ok(underway) => (Box::new(underway), true),
@@ -470,6 +532,18 @@ pub struct MultiLease<'m> {
 enum Backing<'m> {
     Session(Session<'m>),
     Deferred(DeferredSet<'m>),
+    Coordinated(CoordinatedSet<'m>),
+}
+
+struct CoordinatedSet<'m> {
+    engine: EngineRef<'m>,
+    holder: Arc<coordinator::Holder>,
+}
+
+impl Drop for CoordinatedSet<'_> {
+    fn drop(&mut self) {
+        self.holder.abandon();
+    }
 }
 
 /// Leases that were granted at once.
@@ -519,6 +593,7 @@ impl MultiLease<'_> {
     /// The session of the leases, which is made now if there is none.
     fn session(&self) -> Session<'_> {
         let (engine, core) = match &self.backing {
+            Backing::Coordinated(_) => unreachable!("each caller asks the holder instead"),
             Backing::Session(session) => (session.engine_ref(), Arc::clone(session.core())),
             Backing::Deferred(DeferredSet { engine, record, .. }) => {
                 let set = record.expect("a guard has its record until it is consumed");
@@ -530,6 +605,14 @@ impl MultiLease<'_> {
 
     /// Returns the deadline, if the leases are in force and have no session.
     fn deadline_fast(&self) -> Option<Timestamp> {
+        if let Backing::Coordinated(CoordinatedSet { holder, .. }) = &self.backing {
+            return Some(
+                holder
+                    .deadline()
+                    .unwrap_or_else(|| holder.coordinator.now()),
+            );
+        }
+
         let Backing::Deferred(set) = &self.backing else {
             return None;
         };
@@ -558,6 +641,10 @@ impl MultiLease<'_> {
 
     /// Waits until all leases are durable, like [`Lease::durable`](crate::Lease::durable).
     pub fn durable(&self) -> Durable {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            return Durable::coordinated(engine.get(), holder.spawn_confirm(None));
+        }
+
         let session = self.session();
         let leases: Vec<_> = self
             .held
@@ -601,6 +688,10 @@ impl MultiLease<'_> {
     /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
     #[must_use]
     pub fn is_live(&self) -> bool {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            return coordinated::live_until(engine.get(), holder, Wait::Block).is_some();
+        }
+
         if self.deadline_fast().is_some() {
             return true;
         }
@@ -638,6 +729,17 @@ impl MultiLease<'_> {
     }
 
     async fn renew_with(&self, ttl: Duration, wait: Wait) -> Result<Timestamp, RenewError> {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            let (engine, token) = (
+                engine.get(),
+                self.held.first().map_or(FencingToken::MIN, |held| held.1),
+            );
+            engine
+                .time
+                .renewal(engine.time.now(), ttl)
+                .map_err(|bad| bad_ttl(ttl, bad))?;
+            return coordinated::renew(engine, holder, token, ttl, wait).await;
+        }
         let session = &self.session();
         let engine = session.engine_ref();
         if engine.is_closed() {
@@ -653,6 +755,7 @@ impl MultiLease<'_> {
         expired()?;
         deadline.map_err(|error| match error {
             SessionError::AuthorityLost => RenewError::AuthorityLost,
+            SessionError::Unanswered => RenewError::Unanswered,
             SessionError::NotServed { state, epoch } => RenewError::NotServed { state, epoch },
             SessionError::Over | SessionError::Closed => RenewError::Expired {
                 token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
@@ -663,6 +766,10 @@ impl MultiLease<'_> {
     /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
     /// [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            return Lost::new(holder.signal()).of(engine.get());
+        }
+
         self.session().lost()
     }
 
@@ -700,11 +807,17 @@ impl MultiLease<'_> {
     fn release_fast(&mut self) -> bool {
         match &mut self.backing {
             Backing::Deferred(set) => set.release_fast(),
-            Backing::Session(_) => false,
+            Backing::Coordinated(_) | Backing::Session(_) => false,
         }
     }
 
     async fn release_slow(&self, wait: Wait) -> Result<(), SessionError> {
+        if let Backing::Coordinated(CoordinatedSet { engine, holder }) = &self.backing {
+            return coordinated::await_ending(engine.get(), holder.end(), wait)
+                .await
+                .map_err(coordinated::session_error);
+        }
+
         let session = self.session();
         // After the end, a lease that is over could not be distinguished from one that has ended
         // with the session.

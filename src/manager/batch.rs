@@ -155,7 +155,10 @@ impl LockManager {
     ) {
         let owner = owner.into();
         let mut keys = keys.into_iter();
-        if self.engine.shards().wants_names() || !self.engine.gains_by_batches() {
+        if self.engine.shards().wants_names()
+            || !self.engine.gains_by_batches()
+            || self.engine.coordinator().is_some()
+        {
             for key in keys {
                 answers.push(self.try_acquire(key, owner, ttl));
             }

@@ -81,6 +81,7 @@ pub struct Builder {
     key_seed: Option<HashSeed>,
     /// The shards of a node.
     routes: Option<Routes>,
+    pub(crate) coordinates: bool,
 }
 
 impl Default for Builder {
@@ -110,6 +111,7 @@ impl Default for Builder {
             origin: Origin::default(),
             key_seed: None,
             routes: None,
+            coordinates: false,
         }
     }
 }
@@ -523,6 +525,7 @@ impl Builder {
             seed: self.key_seed.unwrap_or(own_seed),
             table_seed,
             routes: self.routes,
+            coordinates: self.coordinates,
             time,
             buckets: crate::table::buckets_for(self.initial_capacity).max(MIN_BUCKETS),
             max_leases: self.max_keys,

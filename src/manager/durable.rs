@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::remote::{Wait, may_wait};
+use crate::coordinator::{Answer, Confirmed};
 use crate::engine::block_on::block_on;
 use crate::engine::journal::{Commit, CommitFailure};
 use crate::engine::{Answers, Engine, Failure, Member, Op, Outcome};
@@ -30,6 +31,8 @@ pub struct Durable {
     engine: Arc<Engine>,
     commit: Result<Arc<Commit>, DurableError>,
     remote: Option<RemoteCalls>,
+    /// On a coordinating node, this alone decides.
+    coordinated: Option<Answer<Result<Confirmed, TransactionError>>>,
 }
 
 /// The calls for the leases that have left this node.
@@ -156,12 +159,27 @@ impl Durable {
             engine: engine.share(),
             commit,
             remote: None,
+            coordinated: None,
+        }
+    }
+
+    /// Waits for a coordinator's check of its locks, which each shard answers after a flush.
+    pub(super) fn coordinated(
+        engine: &Engine,
+        check: Answer<Result<Confirmed, TransactionError>>,
+    ) -> Self {
+        Self {
+            coordinated: Some(check),
+            ..Self::of(engine, Err(DurableError::NoJournal))
         }
     }
 
     /// Returns the answer, if it has come.
     #[must_use]
     pub fn now(&self) -> Option<Result<Timestamp, DurableError>> {
+        if let Some(check) = &self.coordinated {
+            return check.now().map(durable_until);
+        }
         match self.answer(
             |commit| commit.now().map_or(Poll::Pending, Poll::Ready),
             |answers| answers.outcome().map_or(Poll::Pending, Poll::Ready),
@@ -207,10 +225,25 @@ impl Durable {
     }
 
     fn poll_ref(&self, context: &Context<'_>) -> Poll<Result<Timestamp, DurableError>> {
+        if let Some(check) = &self.coordinated {
+            return check.poll_ref(context).map(durable_until);
+        }
         self.answer(
             |commit| commit.poll(context),
             |answers| answers.poll(context),
         )
+    }
+}
+
+fn durable_until(checked: Result<Confirmed, TransactionError>) -> Result<Timestamp, DurableError> {
+    match checked {
+        Ok(Confirmed { until, is_durable }) => {
+            until.filter(|_| is_durable).ok_or(DurableError::NoJournal)
+        }
+        Err(TransactionError::Lost { token, .. }) => Err(DurableError::Lost { token }),
+        Err(TransactionError::Unanswered) => Err(DurableError::Unanswered),
+        Err(TransactionError::Closed) => Err(DurableError::Closed),
+        Err(_) => Err(DurableError::SessionOver),
     }
 }
 

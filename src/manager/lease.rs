@@ -8,7 +8,7 @@ use std::fmt;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
-use self::confined::{release_slow, unreleased};
+use self::confined::{release_slow, unguard, unreleased};
 use super::Lost;
 use super::engine_ref::EngineRef;
 use super::remote::{Wait, blocking};
@@ -179,6 +179,10 @@ impl<'m> Lease<'m> {
 
     /// The deadline of the lease on this manager, whatever its term is.
     fn last_deadline(&self) -> u64 {
+        if let Some(entry) = self.coordinated() {
+            return self.tick_of(entry.holder.deadline().unwrap_or_default());
+        }
+
         // The lease may have been renewed by token.
         self.current_deadline()
             .unwrap_or_else(|| self.deadline.load(Ordering::Relaxed))
@@ -424,6 +428,10 @@ impl<'m> Lease<'m> {
     /// leases.
     #[must_use]
     pub fn mode(&self) -> Mode {
+        if let Some(entry) = self.coordinated() {
+            return entry.holder.mode().unwrap_or(self.handle().mode::<Wide>());
+        }
+
         let engine = self.engine.get();
         let name = self.name();
         // Another guard of the same lease may have downgraded it.
@@ -468,6 +476,10 @@ impl<'m> Lease<'m> {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     pub fn lost(&self) -> Lost {
+        if let Some(entry) = self.coordinated() {
+            return Lost::new(entry.holder.signal()).of(self.engine.get());
+        }
+
         let deadline = self.deadline.load(Ordering::Relaxed);
         let engine = self.engine.get();
         Lost::new(engine.queues().signal(&self.name(), deadline)).of(engine)
@@ -539,10 +551,7 @@ impl<'m> Lease<'m> {
         let handle = self.handle();
         let has_entries = handle.queued_code().is_some() || handle.is_in_session();
         if has_entries && !self.engine.is_closed() {
-            self.engine
-                .get()
-                .queues()
-                .unguard(handle, self.key(), self.token);
+            unguard(self.engine.get(), handle, self.key(), self.token);
         }
         Self::discard(ManuallyDrop::new(self));
         token

@@ -3,15 +3,16 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::coordinator::Coordinator;
 use crate::engine::ticks::{BadTtl, ENDLESS};
 use crate::engine::{Answers, Failure, Member, Op};
-use crate::error::{AcquireError, DurableError, SessionError};
+use crate::error::{AcquireError, DurableError, SessionError, TransactionError};
 use crate::manager::Lease;
 use crate::manager::durable::{Durable, Losses};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
 use crate::manager::remote::{Sent, Wait, blocking};
-use crate::manager::{Acquire, Flush, LockManager};
+use crate::manager::{Acquire, Flush, LockManager, coordinated};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
@@ -155,6 +156,12 @@ impl<'m> Session<'m> {
         self
     }
 
+    /// The coordinator, if it has the session's leases.
+    #[inline(always)]
+    fn coordinator(&self) -> Option<&Arc<Coordinator>> {
+        self.engine.get().coordinator().filter(|_| !self.is_by_id)
+    }
+
     /// Fails unless this node can answer for the session: it has a record, or a lease that has
     /// left.
     fn check_known(&self) -> Result<(), SessionError> {
@@ -206,6 +213,12 @@ impl<'m> Session<'m> {
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         let engine = self.engine.get();
+        if let Some(coordinator) = self.coordinator() {
+            return coordinator
+                .deadlines_in(&self.core)
+                .fold(engine.time.start_of(self.core.deadline()), Ord::min);
+        }
+
         let deadline = self
             .core
             .deadline()
@@ -225,6 +238,10 @@ impl<'m> Session<'m> {
     }
 
     fn confirm(&self, deadline: u64) -> Result<u64, SessionError> {
+        // Each shard answers for its own term.
+        if self.coordinator().is_some() {
+            return Ok(deadline);
+        }
         let engine = self.engine.get();
         let term_end = engine.authority().term_end_of(&self.core);
         let until = engine.terms().confirm_within(term_end, deadline);
@@ -234,6 +251,10 @@ impl<'m> Session<'m> {
     /// Returns the number of leases that the session holds on this manager.
     #[must_use]
     pub fn len(&self) -> usize {
+        if let Some(coordinator) = self.coordinator() {
+            return coordinator.deadlines_in(&self.core).count();
+        }
+
         let (engine, book) = (self.engine.get(), self.core.book.lock());
         let (leases, moved) = (book.leases(), book.moved.clone());
         drop(book);
@@ -255,6 +276,13 @@ impl<'m> Session<'m> {
     /// left, and fails. Only for a [session by id](crate::Node::session_by_id) it answers for the
     /// others: ask each node that has a lease.
     pub fn durable(&self) -> Durable {
+        if let Some(coordinator) = self.coordinator() {
+            return Durable::coordinated(
+                self.engine.get(),
+                coordinator.confirm_session(&self.core, None),
+            );
+        }
+
         let durable = self.wait_for_journals();
         // Afterwards: a shard that closes later fails the wait.
         let error = match self.check_known() {
@@ -384,6 +412,18 @@ impl<'m> Session<'m> {
             let deadline = self.core.keep_alive(time.tick_of(now), deadline);
             self.check_known()?;
             let deadline = deadline.ok_or(SessionError::Over)?;
+            if let Some(coordinator) = self.coordinator() {
+                let renewed = coordinated::answer(
+                    engine,
+                    wait,
+                    coordinator.confirm_session(&self.core, Some(ttl)),
+                )
+                .await;
+                return renewed
+                    .map_err(coordinated::session_error)?
+                    .until
+                    .ok_or(SessionError::Over);
+            }
             engine.sessions().note(&self.core);
             let elsewhere = self.ask_moved(Op::Renew(ttl), wait).await?;
             let has_all_left = elsewhere != ENDLESS && self.is_empty();
@@ -635,6 +675,14 @@ impl<'m> Session<'m> {
             let was_live = engine.sessions().close(&self.core);
             return was_live.then_some(()).ok_or(SessionError::Over);
         }
+        if let Some(coordinator) = self.coordinator() {
+            let was_live = engine.sessions().close(&self.core);
+            let ending = coordinator.end_session(&self.core);
+            let ending = was_live.then_some(ending).ok_or(TransactionError::Ended);
+            return coordinated::await_ending(engine, ending, wait)
+                .await
+                .map_err(coordinated::session_error);
+        }
         let has_all_left = !self.core.book.lock().moved.is_empty() && self.is_empty();
         let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
         let is_repeated = self.core.was_closed();
@@ -680,6 +728,9 @@ impl Drop for Session<'_> {
                 .get()
                 .sessions()
                 .end_everywhere(&self.core, failed);
+            if let Some(coordinator) = self.coordinator() {
+                coordinator.end_session(&self.core);
+            }
         }
     }
 }

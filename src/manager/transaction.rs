@@ -1,13 +1,14 @@
 //! Transactions: locks that are taken one by one, and released together.
 //!
 //! - this file: [`Transaction`], with its options, keep-alive, restart, prepare and commit
-//! - `keys.rs`, `space.rs`: its locks on keys, and on positions and ranges
+//! - `keys.rs`, `all.rs`, `space.rs`: its locks on keys, and on positions and ranges
 //! - `savepoint.rs`, `handle.rs`, `resume.rs`: savepoints; other threads; restores
 //! - `moved.rs`, `checks.rs`: on a node, locks that have left
 //! - `request.rs`: the state machine of one request
 //! - `state.rs`: how a lock is added, checked and released
 //! - `list.rs`, `spare.rs`: the list of locks, and the reuse of its memory
 
+mod all;
 mod checks;
 mod handle;
 mod keys;
@@ -23,6 +24,7 @@ mod state;
 use std::fmt;
 use std::time::Duration;
 
+pub use self::all::LockAll;
 pub use self::handle::TransactionHandle;
 pub use self::keys::TransactionLock;
 pub(crate) use self::keys::as_timeout;
@@ -34,7 +36,7 @@ pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
 use super::engine_ref::EngineRef;
 use super::remote::{self, Wait, blocking};
-use super::{LockManager, durable};
+use super::{LockManager, coordinated, durable};
 use crate::engine::journal::CommitFailure;
 use crate::engine::{Engine, Op};
 use crate::error::TransactionError;
@@ -108,6 +110,8 @@ impl LockManager {
 /// Every further lock then fails with [`Lapsed`](crate::AcquireError::Lapsed), and `keep_alive` and
 /// `commit` with [`Lost`](TransactionError::Lost). [`restart`](Self::restart), or
 /// [roll back](Self::rollback_to) to a savepoint from before that lock was taken.
+///
+/// On a [coordinating](crate::node::NodeBuilder::coordinating) node it locks the keys of all nodes.
 ///
 /// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the transaction follows
 /// its locks when their shards move. Each of its calls then asks their next nodes, and blocks for
@@ -192,6 +196,11 @@ impl Transaction<'_> {
     /// can form at all, across any number of managers. Each lock then takes the mutex of its key
     /// for a moment.
     pub fn with_age(mut self, age: u64) -> Self {
+        if let Some(holder) = self.state.coordinated() {
+            holder.set_age(age);
+            return self;
+        }
+
         let engine = self.engine.get();
         self.state.rare().age.given = Some(age);
         // On a node, so that it moves with the locks.
@@ -207,6 +216,11 @@ impl Transaction<'_> {
     /// locks each time that a third of the TTL has passed. No such renewal reaches beyond
     /// `max_hold`, so the locks of a transaction that hangs still end.
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
+        if let Some(holder) = self.state.coordinated() {
+            holder.auto_renew(max_hold, false);
+            return self;
+        }
+
         let engine = self.engine.get();
         engine
             .transactions()
@@ -223,6 +237,10 @@ impl Transaction<'_> {
     /// Returns the number of its locks: one for each key, position and range.
     #[must_use]
     pub fn len(&self) -> usize {
+        if let Some(holder) = self.state.coordinated() {
+            return holder.len();
+        }
+
         self.state.locks.len()
     }
 
@@ -237,6 +255,10 @@ impl Transaction<'_> {
     /// A lock that gets a stronger mode gets a new token, too.
     #[must_use]
     pub fn token(&self, key: impl ToKey) -> Option<FencingToken> {
+        if let Some(holder) = self.state.coordinated() {
+            return holder.token(self.key_of(&key));
+        }
+
         let index = self.state.locks.index_of(self.key_of(&key))?;
         Some(FencingToken::granted(
             self.state.locks.with_holes()[index].token,
@@ -254,7 +276,9 @@ impl Transaction<'_> {
             .iter()
             .flat_map(|rare| rare.moved.iter().copied());
         let all = self.state.locks.from(0).map(Lock::name).chain(moved);
+        let coordinated = self.state.coordinated().map(|holder| holder.tokens());
         all.map(|(key, token)| (key, FencingToken::granted(token)))
+            .chain(coordinated.into_iter().flatten())
     }
 
     /// Makes every lock last for the TTL from now at least, and returns the time at which the first
@@ -292,6 +316,9 @@ impl Transaction<'_> {
 
     async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
         let (engine, state) = (self.engine.get(), &self.state);
+        if let Some(holder) = self.state.coordinated() {
+            return coordinated::answer(engine, wait, holder.keep_alive()).await;
+        }
         state.check_running(engine)?;
         let locks = state.locks.from(0).map(Lock::name);
         let (first, remote) = engine
@@ -320,6 +347,10 @@ impl Transaction<'_> {
     /// longer there, that time is not in the future.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
+        if let Some(holder) = self.state.coordinated() {
+            return holder.deadline();
+        }
+
         let engine = self.engine.get();
         let (transactions, now) = (
             engine.transactions(),
@@ -374,6 +405,11 @@ impl Transaction<'_> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn restart(&mut self) {
+        if let Some(holder) = self.state.coordinated() {
+            holder.restart();
+            return self.state.rare().savepoints.clear();
+        }
+
         self.state.restart(self.engine.get());
     }
 
@@ -411,6 +447,10 @@ impl Transaction<'_> {
     }
 
     async fn prepare_with(&mut self, wait: Wait) -> Result<(), TransactionError> {
+        if let Some(holder) = self.state.coordinated() {
+            return coordinated::answer(self.engine.get(), wait, holder.prepare()).await;
+        }
+
         let (engine, state) = (self.engine.get(), &mut self.state);
         if engine.shards().is_node() {
             // So that the prepared state moves with the locks.
@@ -494,6 +534,9 @@ impl Transaction<'_> {
     /// Dropping it is like dropping the transaction.
     pub async fn commit_async(mut self) -> Result<(), TransactionError> {
         let engine = self.engine.get();
+        if let Some(holder) = self.state.coordinated() {
+            return coordinated::answer(engine, Wait::Yield, holder.commit()).await;
+        }
         let mut sent = vec![];
         let released = self.state.end_with(engine, 0, |calls| {
             sent = calls;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::Lease;
 use super::acquire::State;
+use super::coordinated::{self, Pending};
 use super::remote::Wait;
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, Remedy};
@@ -120,6 +121,8 @@ struct Upgrading {
     state: State,
     /// For the verdict on a lease that has left. Without one, the upgrade is not served.
     wait: Wait,
+    /// The request, on a coordinating node. The state stays `New` meanwhile.
+    coordinated: Option<Pending<Acquired>>,
 }
 
 impl<'a, 'm> Upgrade<'a, 'm> {
@@ -152,6 +155,18 @@ impl<'a, 'm> Upgrade<'a, 'm> {
     }
 
     fn block(mut self, deadline: Option<Instant>) -> Result<(), AcquireError> {
+        if self.lease.coordinated().is_some()
+            && deadline.is_some_and(|deadline| deadline <= Instant::now())
+        {
+            self.upgrading.coordinated = None;
+            let upgraded = self
+                .upgrading
+                .coordinate(self.lease, false)
+                .block(self.lease.engine_ref().get());
+            self.lease
+                .become_upgraded(&upgraded.map_err(super::as_timeout)?);
+            return Ok(());
+        }
         self.upgrading.wait = Wait::Block;
         let engine = self.lease.engine_ref().clone();
         let answer = block_on(self, deadline, Some(engine.get()));
@@ -181,6 +196,7 @@ impl Upgrading {
             ttl,
             state: State::New,
             wait: Wait::Skip,
+            coordinated: None,
         }
     }
 
@@ -190,6 +206,9 @@ impl Upgrading {
         context: &mut Context<'_>,
     ) -> Poll<Result<(), AcquireError>> {
         if let State::New = self.state {
+            if self.coordinated.is_some() || lease.coordinated().is_some() {
+                return self.poll_coordinated(lease, context);
+            }
             if lease.covers(self.mode, self.wait) {
                 self.state = State::Done;
                 return Poll::Ready(Ok(()));
@@ -219,6 +238,37 @@ impl Upgrading {
             }
             Poll::Pending => Poll::Pending,
         }
+    }
+
+    /// The same request for the coordinator.
+    #[cold]
+    fn coordinate(&self, lease: &Lease<'_>, may_wait: bool) -> Pending<Acquired> {
+        let (mode, ttl, token) = (self.mode, self.ttl, lease.token());
+        let entry = coordinated::check(lease.engine_ref().get(), ttl, mode)
+            .and(lease.coordinated().ok_or(AcquireError::Closed));
+        Pending::new(async move {
+            let entry = entry?;
+            match entry.upgrade(mode, ttl, may_wait).await {
+                Err(AcquireError::Aborted { .. }) => Err(AcquireError::Lapsed { token }),
+                upgraded => Ok(coordinated::acquired(&entry, upgraded?)),
+            }
+        })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn poll_coordinated(
+        &mut self,
+        lease: &mut Lease<'_>,
+        context: &Context<'_>,
+    ) -> Poll<Result<(), AcquireError>> {
+        let pending = self
+            .coordinated
+            .take()
+            .unwrap_or_else(|| self.coordinate(lease, true));
+        let upgraded = std::task::ready!(self.coordinated.insert(pending).poll(context));
+        self.state = State::Done;
+        Poll::Ready(upgraded.map(|acquired| lease.become_upgraded(&acquired)))
     }
 
     fn begin(&self, lease: &Lease<'_>) -> Result<Entered, AcquireError> {

@@ -1,5 +1,8 @@
 //! The options of a node.
 
+use std::time::Duration;
+
+use super::coordination::Server;
 use super::holders::Holders;
 use super::{Node, Routing};
 use crate::error::BuildError;
@@ -22,6 +25,7 @@ use crate::types::{HashSeed, KeyHash};
 /// ```
 #[must_use = "a builder does nothing until `build`"]
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct NodeBuilder {
     cluster: String,
     routing: Routing,
@@ -31,6 +35,8 @@ pub struct NodeBuilder {
     has_term: bool,
     has_shard_terms: bool,
     indexes_shards: bool,
+    coordinates: bool,
+    max_wait: Duration,
 }
 
 impl NodeBuilder {
@@ -44,6 +50,8 @@ impl NodeBuilder {
             has_term: false,
             has_shard_terms: false,
             indexes_shards: false,
+            coordinates: false,
+            max_wait: Duration::from_secs(60),
         }
     }
 
@@ -125,13 +133,47 @@ impl NodeBuilder {
         self
     }
 
+    /// Lets the node's transactions, sessions and leases lock any key or range, whichever node
+    /// serves it. Default: they fail with `NotServed` for the keys of other nodes.
+    ///
+    /// A node without shards is then a client. The other nodes need no option. Carry the messages
+    /// with [`Node::forward_with`]; a [cluster](super::cluster) does that by itself.
+    ///
+    /// Each call that needs a shard then waits for its answer, so a task uses the forms that end in
+    /// `_async`. Keys of this node take the same path without the network, and are not lock-free.
+    /// The manual has [the behaviour and the costs](crate::manual::forwarding).
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::AcquireError;
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let client = Node::builder("bank", Routing::Hashed { slots: 16 }).coordinating().build()?;
+    /// let refused = client.try_acquire("alice", 1, Duration::from_secs(30));
+    /// assert!(matches!(refused, Err(AcquireError::NotForwarding)));
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    pub fn coordinating(mut self) -> Self {
+        self.coordinates = true;
+        self
+    }
+
+    /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for locks that
+    /// are held, on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
+    ///
+    /// The request then fails with [`TimedOut`](crate::AcquireError::TimedOut).
+    pub fn max_wait(mut self, limit: Duration) -> Self {
+        self.max_wait = limit;
+        self
+    }
+
     /// Builds the node, and starts its driver thread.
     ///
     /// # Errors
     ///
     /// [`BuildError::Node`] if an option of the node is out of range, and the errors of
     /// [`Builder::build`].
-    pub fn build(self) -> Result<Node, BuildError> {
+    pub fn build(mut self) -> Result<Node, BuildError> {
         let bad = |reason| Err(BuildError::Node { reason });
         if !self.routing.is_valid() {
             return bad("choose from 1 to 16,777,216 slots");
@@ -171,10 +213,20 @@ impl NodeBuilder {
         }
         let routes = routes.ok_or(BuildError::OutOfMemory)?;
         let terms = (self.has_term, self.has_shard_terms);
+        self.locks.coordinates = self.coordinates;
         let locks = self.locks.build_for_node(seed, routes, terms)?;
+        let fingerprint = seed.derive(&identity.concat()).get();
+        let holders = Holders::attach(locks.engine(), self.routing);
         Ok(Node {
-            fingerprint: seed.derive(&identity.concat()).get(),
-            holders: Holders::attach(locks.engine(), self.routing),
+            server: Server::attach(
+                locks.engine(),
+                &holders,
+                self.routing,
+                fingerprint,
+                self.max_wait,
+            ),
+            fingerprint,
+            holders,
             locks,
             logs: std::sync::Arc::default(),
             routing: self.routing,

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use super::coordination::format;
 use super::message::{self, Message};
 use super::{Node, ShardError, Span};
-use crate::engine::{Call, Courier};
+use crate::engine::{Courier, Parcel};
+use crate::sync::Arc;
 
-/// A call of a guard whose lock has left, for the node that has the lock now; see
-/// [`Node::forward_with`].
+/// A call of a guard, for the node that has its lock; see [`Node::forward_with`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     span: Span,
@@ -15,14 +16,15 @@ pub struct Forwarded {
 }
 
 impl Forwarded {
-    /// Returns the smallest span that has the lock. Send the bytes to the node that serves it.
+    /// Returns the smallest span that has one of its locks. Send the bytes to the node that serves it.
     #[must_use]
     pub fn span(&self) -> &Span {
         &self.span
     }
 
     /// Returns the call, for [`Node::receive`]: about 100 bytes and the key's name, with a version
-    /// and a checksum.
+    /// and a checksum. A coordinator's call for many locks has up to 260 KiB, unless one name is
+    /// longer.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
@@ -35,11 +37,12 @@ impl Forwarded {
     }
 }
 
-/// # Guards that follow their locks
+/// # Locks on other nodes
 ///
 /// A [cluster](super::cluster) sets this up by itself.
 impl Node {
-    /// Lets guards, transactions and sessions continue after their locks have left this node. It
+    /// Lets a [coordinating](super::NodeBuilder::coordinating) node reach the others. On any node,
+    /// it lets guards, transactions and sessions continue after their locks have left. It
     /// hands each of their calls to `send`, which takes its bytes to [`receive`](Self::receive) of
     /// the node that serves its span, and brings the answer back to `receive` of this one.
     ///
@@ -52,6 +55,7 @@ impl Node {
     /// A call that returns a result waits for the answer: for one round trip, or until the move has
     /// ended. It blocks its thread, unless it is a form for tasks, such as
     /// [`commit_async`](crate::Transaction::commit_async). After `patience` it fails with
+    /// `Unanswered` on a coordinating node, and elsewhere with
     /// `NotServed`, `Moving` or `Moved`, and may still take effect. That is real time for a thread,
     /// and the node's clock for a task. A renewal or keep-alive fails so after a third of its TTL,
     /// so that the next one comes in time. A drop never waits.
@@ -91,10 +95,13 @@ impl Node {
         send: impl Fn(Forwarded) + Send + Sync + 'static,
     ) {
         let (fingerprint, routing) = (self.fingerprint, self.routing);
-        let send = Box::new(move |call: Call| {
-            send(Forwarded {
-                span: routing.span_at(&call.position),
-                bytes: message::write_call(fingerprint, &call),
+        let send = Box::new(move |parcel| {
+            send(match parcel {
+                Parcel::Call(call) => Forwarded {
+                    span: routing.span_at(&call.position),
+                    bytes: message::write_call(fingerprint, &call),
+                },
+                Parcel::Request(span, bytes) => Forwarded { span, bytes },
             });
         });
         self.locks
@@ -112,6 +119,9 @@ impl Node {
     /// Takes a [forwarded](Self::forward_with) call, and returns the answer for `receive` of its
     /// sender. Or takes such an answer, and returns `None`. It waits for nothing.
     ///
+    /// If the call has to wait for a lock or a journal, the answer says so, and its sender asks
+    /// again. [`receive_with`](Self::receive_with) saves these repeats and their delay.
+    ///
     /// A node that does not serve the call's span confirms nothing, and answers that the sender
     /// should try again. The bytes carry no signature: take them only from your own nodes.
     ///
@@ -119,6 +129,60 @@ impl Node {
     ///
     /// [`BadMessage`](ShardError::BadMessage) if the bytes are damaged, or are of another cluster.
     pub fn receive(&self, bytes: &[u8]) -> Result<Option<Vec<u8>>, ShardError> {
+        match format::read(self.fingerprint, self.routing, bytes)? {
+            Some(format::Message::Request(request)) => {
+                let reply = self.server.receive(Arc::new(request), None);
+                Ok(reply.map(|reply| format::write_reply(self.fingerprint, &reply)))
+            }
+            other => self.receive_other(other, bytes),
+        }
+    }
+
+    /// Like [`receive`](Self::receive), but hands the answer to `reply` when it is there: at once,
+    /// or when a lock is granted or a journal has committed. It waits for nothing.
+    ///
+    /// `reply` is called once for a call, unless the node is dropped first, and never for an answer.
+    /// It runs outside all locks, on the thread that completes the call, and should not wait for a
+    /// network. Go on receiving meanwhile: a later message may be the one that frees the lock.
+    ///
+    /// The manual has [an example](crate::manual::forwarding).
+    ///
+    /// # Errors
+    ///
+    /// Those of `receive`.
+    pub fn receive_with(
+        &self,
+        bytes: &[u8],
+        reply: impl FnOnce(Vec<u8>) + Send + 'static,
+    ) -> Result<(), ShardError> {
+        let fingerprint = self.fingerprint;
+        match format::read(fingerprint, self.routing, bytes)? {
+            Some(format::Message::Request(request)) => {
+                let respond = move |answer| reply(format::write_reply(fingerprint, &answer));
+                self.server
+                    .receive(Arc::new(request), Some(Box::new(respond)));
+            }
+            other => {
+                if let Some(answer) = self.receive_other(other, bytes)? {
+                    reply(answer);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a message that is no request of a coordinator.
+    fn receive_other(
+        &self,
+        read: Option<format::Message>,
+        bytes: &[u8],
+    ) -> Result<Option<Vec<u8>>, ShardError> {
+        if let (Some(format::Message::Reply(reply)), Some(coordinator)) =
+            (read, self.locks.engine().any_coordinator())
+        {
+            coordinator.receive(reply);
+            return Ok(None);
+        }
         let forward = self.locks.engine().forward();
         Ok(match message::read(self.fingerprint, bytes)? {
             Message::Call(call) => {

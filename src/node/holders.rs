@@ -12,6 +12,7 @@
 //! | `orders.rs` | heartbeat, rollback, prepare, commit and abort |
 //! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `receive.rs` | calls that another node has forwarded |
+//! | `coordinated.rs` | further calls for the requests of a coordinator |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
 //! | `seam.rs` | the calls of the engine |
@@ -39,6 +40,7 @@
 
 mod book;
 mod call;
+mod coordinated;
 mod cut;
 mod ended;
 mod fast;
@@ -168,11 +170,11 @@ impl Holders {
     }
 
     #[inline]
-    fn shard_at(&self, position: &[u8]) -> Option<Arc<Shard>> {
+    pub(super) fn shard_at(&self, position: &[u8]) -> Option<Arc<Shard>> {
         Some(Arc::clone(&self.directory().find(position)?.1))
     }
 
-    fn shards_in(&self, span: &Span) -> Vec<Arc<Shard>> {
+    pub(super) fn shards_in(&self, span: &Span) -> Vec<Arc<Shard>> {
         let directory = self.directory();
         let shards = directory.overlapping(span);
         shards.map(|(_, shard)| Arc::clone(shard)).collect()

@@ -76,8 +76,18 @@ pub(super) fn write_answer(fingerprint: u128, call: &Call, verdict: &Verdict) ->
 }
 
 pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Message, ShardError> {
+    read_frame(FRAME, fingerprint, bytes, Reader::message)
+}
+
+/// Reads a message of this cluster, whose `content` follows the fingerprint.
+pub(super) fn read_frame<'b, T>(
+    frame: Frame,
+    fingerprint: u128,
+    bytes: &'b [u8],
+    content: impl FnOnce(&mut Reader<'b>) -> Option<T>,
+) -> Result<T, ShardError> {
     let bad = |reason| ShardError::BadMessage { reason };
-    let (_, mut reader) = Reader::new(bytes, FRAME).map_err(|error| match error {
+    let (_, mut reader) = Reader::new(bytes, frame).map_err(|error| match error {
         ShardError::Format { .. } => bad("it is of a later version: upgrade this node"),
         ShardError::Damaged => bad("it was cut off or changed on its way"),
         _ => bad("pass only the bytes of a `Forwarded`, or those that `receive` has returned"),
@@ -87,7 +97,7 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Message, ShardErro
             "it is of a cluster with another name, routing, key hash, hash seed or number of epoch bits",
         ));
     }
-    let message = reader.message().filter(|_| reader.len() == 0);
+    let message = content(&mut reader).filter(|_| reader.len() == 0);
     message.ok_or_else(|| bad("no node writes this content"))
 }
 

@@ -82,6 +82,8 @@ pub(crate) struct Published {
     pub(crate) is_by_id: bool,
     /// One of its records has come with the lock of a guard.
     pub(crate) has_guard_elsewhere: bool,
+    /// Its coordinator sends heartbeats while it waits, so a wait renews nothing.
+    pub(crate) is_coordinated: bool,
     /// The steps that its coordinator has rolled back.
     pub(crate) undone: Undone,
     /// Its records are kept up to this tick, or for as long as one has a lock.

@@ -26,6 +26,9 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::election::{Election, Leader};
+use crate::manager::Acquire;
+use crate::manager::engine_ref::EngineRef;
+use crate::queue::{PlainRequest, Request};
 use crate::{AcquireError, FencingToken, Lease, Lost, OwnerId};
 
 /// The longest time for which an observer relies on its watch, on the manager's clock.
@@ -51,10 +54,16 @@ impl Watch {
     /// Places a watch that ends with the leader's lease, or after a second.
     fn place(election: &Election, leader: Option<Leader>) -> Result<Self, AcquireError> {
         let place = |ttl| {
-            let watch = election
-                .locks
-                .acquire(election.watched, OwnerId::default(), ttl);
-            watch.shared().try_now()
+            let plain = PlainRequest {
+                key: election.watched,
+                owner: 0,
+                ttl,
+                at_least: 0,
+            };
+            let engine = EngineRef::Borrowed(election.locks.engine(), None);
+            Acquire::of_request(engine, Request::plain(plain))
+                .shared()
+                .try_now()
         };
         let ttl = leader.map_or(RECHECK, |leader| leader.remaining.min(RECHECK));
         let lease = match place(ttl) {

@@ -1,12 +1,15 @@
 //! The wait-for graph, for a detector that sees several managers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{BlockerQuery, WaitHandler, cycle_of};
+use super::{Blocker, BlockerQuery, WaitHandler, cycle_of};
+use crate::queue::{HolderCache, Waiter};
 use crate::snapshot::WaitEdge;
+use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
-use crate::types::{Key, OwnerId};
+use crate::types::{HolderId, Key, OwnerId};
 
 impl<L: Layout> WaitHandler<'_, L> {
     /// The edges of all waiters, in the order of their arrival.
@@ -18,11 +21,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         let now = self.engine.time.now();
         for waiter in &waiters {
             let blockers = self.blockers(waiter, BlockerQuery::Edges, usize::MAX);
-            let mut owners: Vec<_> = blockers
-                .iter()
-                .flatten()
-                .map(super::Blocker::owner)
-                .collect();
+            let mut owners: Vec<_> = blockers.iter().flatten().map(Blocker::owner).collect();
             owners.sort_unstable();
             owners.dedup();
             edges.extend(owners.into_iter().map(|owner| WaitEdge {
@@ -35,6 +34,31 @@ impl<L: Layout> WaitHandler<'_, L> {
             }));
         }
         edges
+    }
+
+    /// The transactions that a waiter waits for, directly or behind other waiters.
+    pub(crate) fn transactions_before(self, waiter: Arc<Waiter>) -> Vec<HolderId> {
+        let (_postponed, mut holders, mut ids) = (postpone(), HolderCache::default(), vec![]);
+        let (mut open, mut seen) = (vec![waiter], BTreeSet::new());
+        while let Some(waiter) = open.pop() {
+            for blocker in self
+                .blockers(&waiter, BlockerQuery::Cycles, usize::MAX)
+                .unwrap_or_default()
+            {
+                match blocker {
+                    Blocker::Lease {
+                        owner, key, token, ..
+                    } => {
+                        let core = holders.get(&self.engine.transactions, owner, (key, token));
+                        ids.extend(core.map(|core| core.id_in(&core.state.lock())));
+                    }
+                    Blocker::Waiter(ahead) => {
+                        open.extend(seen.insert(ahead.number()).then_some(ahead))
+                    }
+                }
+            }
+        }
+        ids
     }
 
     /// Answers the waiter of that key and number with `Deadlock`. False if it waits no more.

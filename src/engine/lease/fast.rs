@@ -325,6 +325,11 @@ impl<L: Layout> Engine<L> {
     #[cold]
     #[inline(never)]
     fn drop_slow(&self, handle: Handle, key: Key, token: u64, now: u64) {
+        if let Some(coordinator) = self.coordinator()
+            && coordinator.drop_guard(handle.entry())
+        {
+            return;
+        }
         // An error says that the lease has expired, which frees the key too.
         let _ = self.release_any(handle, key, token, now, true);
     }

@@ -61,7 +61,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// refusal: the queue decides then.
     pub(in crate::engine) fn grant_request(self, request: &Request) -> Option<Acquired> {
         let (plain, mode) = (&request.plain, request.mode);
-        if request.unguarded || request.upgrade.is_some() {
+        if request.unguarded || request.upgrade.is_some() || request.work.is_some() {
             return None;
         }
         match &request.session {

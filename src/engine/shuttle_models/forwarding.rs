@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::TransactionError::{Aborted, Moved};
-use crate::engine::{Call, Courier};
+use crate::engine::{Courier, Parcel};
 
 impl World {
     fn without_shards() -> Arc<Self> {
@@ -28,7 +28,10 @@ impl World {
     /// Takes each call to all of these nodes at once.
     fn forward_to(self: &Arc<Self>, others: [&Arc<Self>; 2]) {
         let (sender, others) = (Arc::downgrade(self), others.map(Arc::clone));
-        let send = Box::new(move |call: Call| {
+        let send = Box::new(move |parcel| {
+            let Parcel::Call(call) = parcel else {
+                return;
+            };
             for (other, sender) in others.iter().zip(std::iter::from_fn(|| sender.upgrade())) {
                 let verdict = other.engine.forward().receive(&call);
                 let forward = sender.engine.forward();

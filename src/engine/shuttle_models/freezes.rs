@@ -321,7 +321,11 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
                 ttl,
                 at_least,
             };
-            match world.engine.grant_in_mode(plain, Mode::Exclusive) {
+            match world
+                .engine
+                .grant_in_mode(plain, Mode::Exclusive, |engine, plain, mode| {
+                    engine.grants().grant(plain, mode)
+                }) {
                 Ok((acquired, _)) => Some(acquired.token),
                 Err(AcquireError::NotServed { .. }) => None,
                 Err(other) => panic!("{other:?}"),

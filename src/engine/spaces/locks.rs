@@ -215,6 +215,14 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
+    /// Whether the space has that lock, and the position is within its bounds.
+    pub(crate) fn covers(self, space: &SpaceCore, name: LockName, position: &Interval) -> bool {
+        let has = |lock: &RangeLock| position.starts_in(&lock.whole);
+        self.with(space, |locked| {
+            locked.state.table.get(name).is_some_and(has)
+        })
+    }
+
     /// Renews the lock of a transaction. The local copy of an exported one is prolonged, too.
     pub(in crate::engine) fn renew_owned(
         self,

@@ -231,7 +231,13 @@ fn a_table_that_is_full_of_expired_leases_grants() {
     let leases = fill(&engine, 0);
     clock.advance(500 * MS);
     let plain = request(leases, 1, 500).plain;
-    assert!(engine.grant_in_mode(plain, crate::Mode::Exclusive).is_ok());
+    assert!(
+        engine
+            .grant_in_mode(plain, crate::Mode::Exclusive, |engine, plain, mode| engine
+                .grants()
+                .grant(plain, mode))
+            .is_ok()
+    );
     assert_eq!(engine.threads.totals().leases, 1);
 }
 

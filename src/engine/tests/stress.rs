@@ -53,7 +53,12 @@ struct World {
 impl World {
     fn grant(&self, key: usize, ticks: u64) -> Result<Acquired, AcquireError> {
         let plain = plain(key, ticks);
-        Ok(self.engine.grant_in_mode(plain, crate::Mode::Exclusive)?.0)
+        Ok(self
+            .engine
+            .grant_in_mode(plain, crate::Mode::Exclusive, |engine, plain, mode| {
+                engine.grants().grant(plain, mode)
+            })?
+            .0)
     }
 
     /// Waits in the queue, or gives up after a while.

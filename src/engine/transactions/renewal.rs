@@ -165,7 +165,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let time = &self.engine.time;
         match state.phase {
             Phase::Aborted(_) | Phase::Ended => None,
-            _ if waits => Some(core.ttl),
+            _ if waits && !state.is_coordinated => Some(core.ttl),
             _ if time.tick_of(now) >= state.renew_until => None,
             _ => Some(time.until(state.renew_until, now).min(core.ttl)),
         }

@@ -84,7 +84,8 @@ impl<'m> Lease<'m> {
         let Some(first) = leases.next() else {
             return;
         };
-        if first.engine.get().shards().has_exported() {
+        if first.engine.get().shards().has_exported() || first.engine.get().coordinator().is_some()
+        {
             Self::release_moved(iter::once(first).chain(leases), answers);
         } else if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
             answers.push(first.release());
@@ -108,7 +109,7 @@ impl<'m> Lease<'m> {
         for mut lease in leases {
             match lease.begin_release() {
                 Release::Done(answer) => answers.push(answer),
-                release @ Release::Forwarded(_) => {
+                release => {
                     forwarded.push((answers.len(), release, lease));
                     answers.push(Ok(()));
                 }
@@ -118,7 +119,10 @@ impl<'m> Lease<'m> {
         for (index, release, lease) in forwarded {
             answers[index] = blocking(release.result(lease.engine.get(), wait));
             // The other calls have had as much time.
-            if matches!(answers[index], Err(ReleaseError::NotServed { .. })) {
+            if matches!(
+                answers[index],
+                Err(ReleaseError::NotServed { .. } | ReleaseError::Unanswered)
+            ) {
                 wait = Wait::Skip;
             }
         }
@@ -165,6 +169,12 @@ impl<'m> Lease<'m> {
             let Some(lease) = slot else { continue };
             answers.push(if ptr::eq(lease.engine.get(), engine) {
                 lease.release_in_chunk(&mut now)
+            } else if lease.coordinated().is_some() {
+                blocking(
+                    lease
+                        .begin_release()
+                        .result(lease.engine.get(), Wait::Block),
+                )
             } else {
                 lease.release_in_chunk(&mut lease.engine.get().time.now())
             });

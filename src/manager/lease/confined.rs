@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use super::{Lease, bad_ttl, release_error, renew_error};
+use crate::coordinator::{Ending, Entry};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Failure, Member, Op, ReleaseFailure};
-use crate::error::{DurableError, ReleaseError, RenewError};
+use crate::error::{DurableError, ReleaseError, RenewError, TransactionError};
+use crate::manager::coordinated::{self, await_ending};
 use crate::manager::durable::{Durable, Losses};
 use crate::manager::remote::{self, Sent, Wait, blocking};
 use crate::queue::LockName;
@@ -14,6 +16,16 @@ use crate::table::{FIRST_ENTRY, Handle, Wide};
 use crate::types::{FencingToken, Key, Mode, Timestamp};
 
 impl Lease<'_> {
+    /// Its entry, if a coordinator has the lease.
+    #[inline(always)]
+    pub(in crate::manager) fn coordinated(&self) -> Option<Entry> {
+        self.engine.get().coordinator()?.entry(self.entry())
+    }
+
+    pub(super) fn tick_of(&self, time: Timestamp) -> u64 {
+        self.engine.get().time.tick_of(time.as_nanos())
+    }
+
     fn lock_name(&self) -> LockName {
         (self.key(), self.token)
     }
@@ -49,6 +61,10 @@ impl Lease<'_> {
         here: impl Fn() -> Option<u64>,
     ) -> Option<u64> {
         let engine = self.engine.get();
+        if let Some(entry) = self.coordinated() {
+            return coordinated::live_until(engine, &entry.holder, wait)
+                .map(|until| self.tick_of(until));
+        }
         match engine.shards().for_holder(self.key(), here) {
             Some(deadline) => engine.authority().confirm(self.lock_name(), deadline?),
             None => blocking(self.ask(Op::Check, member, wait)).ok(),
@@ -57,6 +73,9 @@ impl Lease<'_> {
 
     #[cold]
     pub(super) fn safe_deadline(&self) -> u64 {
+        if self.coordinated().is_some() {
+            return self.last_deadline();
+        }
         let (engine, time) = (self.engine.get(), &self.engine.get().time);
         // The deadline of a lease that has ended early promises nothing.
         let over = || self.known_deadline().min(time.tick_of(time.now()));
@@ -76,6 +95,9 @@ impl Lease<'_> {
     /// Renews the lease on this node. `None` if it is exported: then only its copy is prolonged,
     /// for the case of a thaw.
     pub(crate) fn renew_here(&self, ttl: Duration) -> Option<Result<u64, RenewError>> {
+        if self.coordinated().is_some() {
+            return None;
+        }
         let engine = self.engine.get();
         engine.shards().for_holder(self.key(), || {
             let (name, now) = (self.name(), engine.time.now());
@@ -131,6 +153,14 @@ impl Lease<'_> {
             .time
             .renewal(engine.time.now(), ttl)
             .map_err(|bad| bad_ttl(ttl, bad))?;
+        if let Some(entry) = self.coordinated() {
+            if entry.holder.session().is_some() {
+                return Err(RenewError::InSession { token });
+            }
+            return Ok(
+                self.tick_of(coordinated::renew(engine, &entry.holder, token, ttl, wait).await?)
+            );
+        }
         if engine.sessions().has_moved(self.owner.0, self.lock_name()) {
             return Err(RenewError::InSession { token });
         }
@@ -142,6 +172,10 @@ impl Lease<'_> {
             return Err(RenewError::Closed);
         }
         let (engine, mode) = (self.engine.get(), Mode::Shared);
+        if let Some(entry) = self.coordinated() {
+            let downgraded = await_ending(engine, entry.downgrade(), wait).await;
+            return downgraded.map_err(|error| coordinated::renew_error(error, self.token()));
+        }
         let change = || engine.leases().weaken(&self.name(), mode);
         let Some(weaker) = engine.shards().for_holder(self.key(), change) else {
             // Before the call: cancelled or unanswered, it continues. So the guard must not rely on
@@ -172,6 +206,9 @@ impl Lease<'_> {
         let (engine, token) = (self.engine.get(), std::mem::take(&mut self.token));
         if self.engine.is_closed() {
             return Release::Done(Err(ReleaseError::Closed));
+        }
+        if let Some(entry) = self.coordinated() {
+            return Release::Coordinated(entry.release(), FencingToken::granted(token));
         }
         match engine.release_guarded(self.handle(), self.known_deadline(), self.key(), token) {
             Ok(()) => Release::Done(Ok(())),
@@ -245,6 +282,10 @@ impl Lease<'_> {
     /// whichever node fails.
     pub fn durable(&self) -> Durable {
         let engine = self.engine.get();
+        if let Some(entry) = self.coordinated() {
+            return Durable::coordinated(engine, entry.holder.spawn_confirm(None));
+        }
+
         // One that is over or has left has no deadline here. The journal or the next node answers
         // for it.
         let deadline = engine
@@ -270,6 +311,7 @@ impl Lease<'_> {
 pub(super) enum Release {
     Done(Result<(), ReleaseError>),
     Forwarded(Sent),
+    Coordinated(Result<Ending, TransactionError>, FencingToken),
 }
 
 impl Release {
@@ -289,6 +331,10 @@ impl Release {
         let sent = match self {
             Self::Done(result) => return result,
             Self::Forwarded(sent) => sent,
+            Self::Coordinated(ending, token) => {
+                let ended = await_ending(engine, ending, wait).await;
+                return ended.map_err(|error| coordinated::release_error(error, token));
+            }
         };
         let outcome = sent.outcome(engine, wait).await;
         match outcome.result() {
@@ -314,6 +360,11 @@ pub(super) fn release_slow(
     key: Key,
     token: u64,
 ) -> Result<(), ReleaseError> {
+    if engine.coordinator().is_some()
+        && let Some(released) = release_coordinated(engine, handle, token)
+    {
+        return released;
+    }
     match engine.release_guarded(handle, deadline, key, token) {
         Ok(()) => Ok(()),
         Err(why) => {
@@ -333,4 +384,28 @@ pub(super) fn unreleased(
     member: Member,
 ) -> Result<(), ReleaseError> {
     blocking(Release::after(engine, lease, why, member).result(engine, Wait::Block))
+}
+
+/// `None` unless a coordinator has the lease.
+#[cold]
+#[inline(never)]
+fn release_coordinated(
+    engine: &Engine,
+    handle: Handle,
+    token: u64,
+) -> Option<Result<(), ReleaseError>> {
+    let entry = engine.coordinator()?.entry(handle.entry())?;
+    let release = Release::Coordinated(entry.release(), FencingToken::granted(token));
+    Some(blocking(release.result(engine, Wait::Block)))
+}
+
+/// Notes that an entry has no guard any more.
+#[inline]
+pub(super) fn unguard(engine: &Engine, handle: Handle, key: Key, token: u64) {
+    if !engine
+        .coordinator()
+        .is_some_and(|coordinator| coordinator.detach(handle.entry()))
+    {
+        engine.queues().unguard(handle, key, token);
+    }
 }

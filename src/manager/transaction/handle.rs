@@ -3,9 +3,11 @@
 use std::fmt;
 
 use super::Transaction;
+use crate::coordinator::Holder;
 use crate::engine::ticks::ENDLESS;
 use crate::engine::{Engine, Failure};
 use crate::error::TransactionError;
+use crate::manager::coordinated;
 use crate::manager::remote::{Sent, Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
@@ -35,8 +37,12 @@ impl Transaction<'_> {
     #[must_use]
     pub fn handle(&mut self) -> TransactionHandle {
         let engine = self.engine.get();
+        let target = match self.state.coordinated() {
+            Some(holder) => Target::Coordinated(Arc::clone(holder)),
+            None => Target::Local(self.state.share(engine)),
+        };
         TransactionHandle {
-            core: self.state.share(engine),
+            target,
             engine: engine.share(),
         }
     }
@@ -49,14 +55,23 @@ impl Transaction<'_> {
 #[derive(Clone)]
 pub struct TransactionHandle {
     engine: Arc<Engine>,
-    core: Arc<TransactionCore>,
+    target: Target,
+}
+
+#[derive(Clone)]
+enum Target {
+    Local(Arc<TransactionCore>),
+    Coordinated(Arc<Holder>),
 }
 
 impl TransactionHandle {
     /// Returns the owner of the transaction.
     #[must_use]
     pub fn owner(&self) -> OwnerId {
-        OwnerId(self.core.owner)
+        match &self.target {
+            Target::Local(core) => OwnerId(core.owner),
+            Target::Coordinated(holder) => holder.owner,
+        }
     }
 
     /// Like [`Transaction::keep_alive`].
@@ -84,7 +99,13 @@ impl TransactionHandle {
     }
 
     async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
-        let (engine, core) = (&*self.engine, &*self.core);
+        let engine = &*self.engine;
+        let core = match &self.target {
+            Target::Local(core) => core,
+            Target::Coordinated(holder) => {
+                return coordinated::answer(engine, wait, holder.keep_alive()).await;
+            }
+        };
         let (first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
         let is_exported = |lock: &(_, _)| engine.transactions().is_exported(*lock);
         let remote = || core.locks().into_iter().find(is_exported);
@@ -108,14 +129,18 @@ impl TransactionHandle {
     /// transaction's thread may still be at work, so the resource has to check tokens.
     #[expect(clippy::must_use_candidate, reason = "it is called for its effect")]
     pub fn abort(&self) -> bool {
-        !self.engine.is_closed() && self.engine.transactions().abort(&self.core, None)
+        match &self.target {
+            _ if self.engine.is_closed() => false,
+            Target::Local(core) => self.engine.transactions().abort(core, None),
+            Target::Coordinated(holder) => holder.abort(),
+        }
     }
 }
 
 impl fmt::Debug for TransactionHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TransactionHandle")
-            .field("owner", &self.core.owner)
+            .field("owner", &self.owner().0)
             .finish_non_exhaustive()
     }
 }

@@ -11,6 +11,7 @@ use super::Transaction;
 use super::request::{Answer, LockRequest};
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, TransactionError};
+use crate::manager::coordinated;
 use crate::manager::remote::{Wait, blocking};
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
@@ -110,6 +111,10 @@ impl<'m> Transaction<'m> {
     }
 
     async fn unlock_with(&mut self, key: Key, wait: Wait) -> Result<bool, TransactionError> {
+        if let Some(holder) = self.state.coordinated() {
+            return coordinated::answer(self.engine.get(), wait, holder.unlock(key)).await;
+        }
+
         let Some(index) = self.state.locks.index_of(key) else {
             return self
                 .state

@@ -180,6 +180,9 @@ impl State {
     /// Leaves the locks to records, and returns their id once the nodes of those that have left
     /// know it.
     async fn detach(&mut self, engine: &Engine, wait: Wait) -> HolderId {
+        if let Some(holder) = self.rare().coordinated.take() {
+            return holder.detach();
+        }
         let (id, sent) = self.begin_detach(engine);
         // A caller that is cancelled does not learn the id.
         let abort = scopeguard::guard(id, |id| {

@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | `New` | the lock granted, or an error | `Done` |
 //! | `New` | it has to wait | `Waiting` |
+//! | `New` | a coordinating node | `Coordinated`, and `Done` with its answer |
 //! | `Waiting` | no answer | `Waiting` |
 //! | `Waiting` | a grant or an error | `Done` |
 //! | `New`, `Waiting` | a grant, while other locks are on other nodes | `Confirming` |
@@ -18,8 +19,10 @@ use std::task::{Context, Poll};
 use super::list::Lock;
 use super::moved::Asked;
 use super::state::{RELEASE, State};
+use crate::coordinator::protocol::{self, Bounds, Detail};
 use crate::engine::{Engine, Op, SpaceCore, SpaceRequest};
 use crate::error::{AcquireError, TransactionError};
+use crate::manager::coordinated::{self, Pending};
 use crate::manager::remote::{Wait, blocking};
 use crate::queue::{
     Acquired, Entered, LockName, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work,
@@ -55,6 +58,41 @@ pub(crate) struct InSpace {
 }
 
 impl InSpace {
+    /// The same request for a coordinator.
+    fn target(
+        &self,
+        engine: &Engine,
+        key: Key,
+        mode: Mode,
+    ) -> Result<protocol::Target, AcquireError> {
+        self.check(engine, mode)?;
+        let routing = engine
+            .shards()
+            .routes()
+            .ok_or(AcquireError::Unroutable)?
+            .routing;
+        let extent = engine
+            .spaces()
+            .extent_of(&self.space, &self.interval)
+            .filter(|_| !self.interval.is_empty());
+        let span = extent.unwrap_or_else(|| {
+            routing.span_at(&engine.spaces().position_of(&self.space, &self.interval))
+        });
+        if routing.check(&span).is_err() {
+            engine.shards().check_grant(self.space.name)?;
+        }
+        let bounds = Bounds {
+            space: self.space.name,
+            interval: self.interval.clone(),
+            is_numeric: self.is_numeric,
+        };
+        Ok(protocol::Target {
+            key,
+            span,
+            detail: Detail::InSpace(Arc::new(bounds)),
+        })
+    }
+
     /// Fails unless that engine can grant such a lock.
     pub(crate) fn check(&self, engine: &Engine, mode: Mode) -> Result<(), AcquireError> {
         if self.space.engine != engine.id || matches!(mode, Mode::Permit { .. }) {
@@ -109,6 +147,7 @@ enum Step {
     New,
     Waiting(Arc<Waiter>),
     Confirming(Box<Confirming>),
+    Coordinated(Pending<FencingToken>),
     Done,
 }
 
@@ -238,10 +277,9 @@ impl State {
         mode: Mode,
         is_spelled: bool,
     ) -> Option<Answer> {
-        let is_special = self
-            .rare
-            .as_ref()
-            .is_some_and(|rare| rare.is_prepared || !rare.remote.is_empty());
+        let is_special = self.rare.as_ref().is_some_and(|rare| {
+            rare.is_prepared || !rare.remote.is_empty() || rare.coordinated.is_some()
+        });
         // As in `lock_fast`, an exclusive lease is granted only if the transaction has none.
         let is_new = mode == Mode::Exclusive && self.is_plain() && key.space_of_lock().is_none();
         if is_special || !table_can_hold(mode) || !is_new && self.locks.has(key) {
@@ -344,6 +382,9 @@ impl<'t> LockRequest<'t> {
         if let Some(answer) = self.answer_plain() {
             return answer;
         }
+        if self.state.coordinated().is_some() {
+            return self.coordinate(false).block(self.engine);
+        }
         let (old_len, answer) = self.try_here()?;
         if !self.state.has_remote() {
             return answer;
@@ -358,6 +399,12 @@ impl<'t> LockRequest<'t> {
     /// The same in a task. A request that was polled before leaves its queue first.
     pub(super) async fn try_async(&mut self) -> Answer {
         self.give_up();
+        if self.state.coordinated().is_some() {
+            return self
+                .coordinate(false)
+                .answer(self.engine, Wait::Yield)
+                .await;
+        }
         let (old_len, answer) = self.try_here()?;
         let confirmed = self
             .state
@@ -409,6 +456,9 @@ impl<'t> LockRequest<'t> {
 
     /// Does not panic: after the answer, it stays pending.
     pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        if self.state.coordinated().is_some() {
+            return self.poll_coordinated(context);
+        }
         if !matches!(*self.step, Step::Confirming(_)) {
             let old_len = self.state.locks.with_holes().len();
             let token = std::task::ready!(self.poll_here(context))?;
@@ -436,6 +486,44 @@ impl<'t> LockRequest<'t> {
             }
         }
         Poll::Pending
+    }
+
+    /// The same request for the coordinator.
+    #[cold]
+    #[inline(never)]
+    fn coordinate(&self, may_wait: bool) -> Pending<FencingToken> {
+        let (engine, key, mode) = (self.engine, self.key, self.mode);
+        let target =
+            coordinated::check(engine, self.state.ttl, mode).and_then(|()| match &*self.target {
+                Some(Target::InSpace(place)) => place.target(engine, key, mode),
+                Some(Target::Buffered) => {
+                    coordinated::target(engine, key, Given::Bytes(&self.state.name))
+                }
+                Some(Target::Named(_)) | None => coordinated::target(engine, key, Given::Pinned),
+            });
+        let holder = self
+            .state
+            .coordinated()
+            .cloned()
+            .ok_or(AcquireError::Closed);
+        Pending::new(async move {
+            let mut tokens = holder?.lock(vec![(target?, mode)], may_wait).await?;
+            tokens.pop().ok_or(AcquireError::Unanswered)
+        })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        if self.is_new() {
+            *self.step = Step::Coordinated(self.coordinate(true));
+        }
+        let Step::Coordinated(pending) = &mut *self.step else {
+            return Poll::Pending;
+        };
+        let answer = std::task::ready!(pending.poll(context));
+        *self.step = Step::Done;
+        Poll::Ready(answer)
     }
 
     fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {
@@ -675,7 +763,7 @@ impl<'t> LockRequest<'t> {
                 let _ = self.state.release_from(engine, confirming.old_len);
                 return;
             }
-            Step::New | Step::Done => return,
+            Step::New | Step::Coordinated(_) | Step::Done => return,
         };
         self.state.set_given_up(self.key, waiter.number());
         if engine.is_closed() {

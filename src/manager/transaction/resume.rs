@@ -60,6 +60,9 @@ impl Transaction<'_> {
         &mut self,
         locks: impl IntoIterator<Item = (K, FencingToken)>,
     ) -> Result<(), TransactionError> {
+        if self.state.coordinated().is_some() {
+            return Err(TransactionError::Coordinated);
+        }
         let (mut names, mut pins) = (vec![], vec![]);
         for (named, token) in locks {
             let key = self.key_of(&named);

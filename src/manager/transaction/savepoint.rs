@@ -75,16 +75,18 @@ impl Transaction<'_> {
     pub fn savepoint(&mut self) -> Savepoint {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let locks = self.state.locks.with_holes().len();
+        let step = self.state.coordinated().map(|holder| holder.next_step());
         let rare = self.state.rare();
         let strengthened = rare.strengthened.len();
         if let Some(last) = rare.savepoints.last()
             && (last.locks, last.strengthened) == (locks, strengthened)
+            && step.is_none_or(|step| step == last.savepoint.step)
         {
             return last.savepoint;
         }
         let savepoint = Savepoint {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
-            step: rare.savepoints.len() as u64 + 1,
+            step: step.unwrap_or(rare.savepoints.len() as u64 + 1),
         };
         rare.savepoints.push(SavepointState {
             savepoint,
@@ -131,6 +133,10 @@ impl Transaction<'_> {
         };
         let mark = rare.savepoints[at];
         rare.savepoints.truncate(at + 1);
+        if let Some(holder) = &rare.coordinated {
+            holder.roll_back(savepoint.step);
+            return;
+        }
         let strengthened = rare.strengthened.split_off(mark.strengthened);
         let resumed: Vec<Lock> = state
             .locks

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use super::Transaction;
 use super::request::{InSpace, LockRequest, Target};
-use crate::engine::SpaceCore;
+use crate::coordinator::protocol::Bounds;
+use crate::engine::{Engine, SpaceCore};
 use crate::error::AcquireError;
 use crate::manager::LockManager;
 use crate::sync::Arc;
@@ -225,11 +226,65 @@ impl Space {
     }
 }
 
+impl InSpace {
+    /// The key and the rest of a request that a coordinator has sent.
+    pub(crate) fn of(engine: &Engine, bounds: &Bounds) -> (Key, Box<Self>) {
+        let space = Space {
+            core: engine.spaces().open(bounds.space),
+            seed: engine.seed,
+        };
+        let shape = if bounds.is_numeric {
+            Shape::Numbers
+        } else {
+            Shape::Strings
+        };
+        space.target(shape(bounds.interval.clone()))
+    }
+}
+
 impl Transaction<'_> {
+    /// Returns the token for a write to a position of a space: the newest of the transaction's locks
+    /// there. Pass a number as its `to_be_bytes()`. Takes time in the number of its locks.
+    ///
+    /// On a [coordinating](crate::node::NodeBuilder::coordinating) node, a range across shards may
+    /// have another token in each. Its request returns the lowest, and this method the right one.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let (names, mut rename) = (locks.space("names"), locks.transaction(1, Duration::from_secs(10)));
+    /// let token = rename.try_lock_byte_range(&names, "a".."m", Mode::Exclusive)?;
+    /// assert_eq!(rename.token_at(&names, "linus"), Some(token));
+    /// assert_eq!(rename.token_at(&names, "m"), None);
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    #[must_use]
+    pub fn token_at(&self, space: &Space, position: impl AsRef<[u8]>) -> Option<FencingToken> {
+        let (engine, position) = (
+            self.engine.get(),
+            bytes(&(position.as_ref()..=position.as_ref())),
+        );
+        (space.core.engine == engine.id).then_some(())?;
+        if let Some(holder) = self.state.coordinated() {
+            return holder.token_at(space.core.name, &position);
+        }
+        let covers = |&(key, token): &(Key, FencingToken)| {
+            engine
+                .spaces()
+                .covers(&space.core, (key, token.get()), &position)
+        };
+        self.tokens().filter(covers).map(|(_, token)| token).max()
+    }
+
     fn ask_in(&mut self, space: &Space, shape: Shape, mode: Mode) -> LockRequest<'_> {
         let (engine, (key, asked)) = (self.engine.get(), space.target(shape));
         // A range moves with the record of its transaction, which needs it published.
-        if engine.shards().is_node() && !self.state.is_shared() {
+        if engine.shards().is_node()
+            && !self.state.is_shared()
+            && self.state.coordinated().is_none()
+        {
             self.state.share(engine);
         }
         LockRequest::new(

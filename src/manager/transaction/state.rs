@@ -20,8 +20,10 @@ use scopeguard::ScopeGuard;
 use super::SavepointState;
 use super::checks::RemoteLocks;
 use super::list::{FEW, Lock, LockList};
+use crate::coordinator::{Holder, Kind};
 use crate::engine::{Engine, KeyWatch, Member, Op};
 use crate::error::TransactionError;
+use crate::manager::coordinated;
 use crate::manager::remote::{self, Sent, Wait};
 use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
 use crate::sync::{Arc, MODELLED};
@@ -62,6 +64,8 @@ pub(super) struct State {
 /// The fields that most transactions never need.
 #[derive(Debug, Default)]
 pub(super) struct Rare {
+    /// On a coordinating node it has all locks, and the list stays empty.
+    pub(super) coordinated: Option<Arc<Holder>>,
     pub(super) age: Age,
     is_shared: bool,
     pub(super) is_prepared: bool,
@@ -111,9 +115,25 @@ impl State {
         *resumptions = engine.interventions.resumptions(owner);
         (*valid_until, *begun) = (engine.time.horizon_tick(), engine.time.now());
         locks.reset();
-        if engine.detector.goes_by_age() {
-            self.rare().age.number = Some(engine.queues().take_number());
+        if engine.begins_slowly {
+            self.begin_slow(engine);
         }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn begin_slow(&mut self, engine: &Engine) {
+        let Some(coordinator) = engine.coordinator() else {
+            return self.rare().age.number = Some(engine.queues().take_number());
+        };
+        self.rare().coordinated =
+            Some(coordinator.holder(self.owner.into(), self.ttl, Kind::Transaction));
+        self.is_plain = false;
+    }
+
+    #[inline(always)]
+    pub(super) fn coordinated(&self) -> Option<&Arc<Holder>> {
+        self.rare.as_ref()?.coordinated.as_ref()
     }
 
     pub(super) fn rare(&mut self) -> &mut Rare {
@@ -661,9 +681,25 @@ impl State {
         first: usize,
         wait: Wait,
     ) -> Result<(), TransactionError> {
+        if self.coordinated().is_some() {
+            return self.end_coordinated(engine, wait);
+        }
         self.end_with(engine, first, |sent| {
             remote::confirm_now(engine, &sent, wait)
         })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn end_coordinated(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
+        match (self.rare.take().and_then(|rare| rare.coordinated), wait) {
+            (Some(holder), Wait::Skip) => holder.abandon(),
+            (Some(holder), _) => {
+                remote::blocking(coordinated::answer(engine, wait, holder.commit()))?
+            }
+            (None, _) => {}
+        }
+        Ok(())
     }
 
     /// The same with a function that takes the calls to other nodes, if there are any.

@@ -37,7 +37,7 @@ pub struct Confirmation {
 
 impl Confirmation {
     #[inline]
-    pub(super) fn new(
+    pub(in crate::node) fn new(
         engine: &Engine,
         outcome: Result<Outcome, TransactionError>,
         is_end: bool,

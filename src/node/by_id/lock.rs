@@ -97,11 +97,7 @@ impl<'n> TransactionPart<'n> {
             upgrades: None,
             succeeds: None,
         };
-        PartLock {
-            address: self.address,
-            asked,
-            stage: Stage::New,
-        }
+        PartLock::new(self.address, asked)
     }
 
     fn lock_in(&self, space: &Space, shape: Shape, mode: Mode) -> PartLock<'n> {
@@ -152,7 +148,16 @@ pub struct PartLock<'n> {
     stage: Stage,
 }
 
-impl PartLock<'_> {
+impl<'n> PartLock<'n> {
+    #[inline(always)]
+    pub(in crate::node) fn new(address: Address<'n>, asked: Asked) -> Self {
+        Self {
+            address,
+            asked,
+            stage: Stage::New,
+        }
+    }
+
     /// Names the token under which the transaction holds this lock already.
     ///
     /// The request then fails with [`Lapsed`](AcquireError::Lapsed) if a crash has lost that lock.
@@ -171,6 +176,14 @@ impl PartLock<'_> {
     #[inline(always)]
     pub fn wait(mut self) -> Result<FencingToken, AcquireError> {
         self.ask_fast().map_or_else(|| self.block(None), Ok)
+    }
+
+    /// Asks by the general path alone. No fast path reads the options of a lease.
+    pub(in crate::node) async fn ask_slow(mut self, may_wait: bool) -> Answer {
+        if !may_wait {
+            return self.try_slow();
+        }
+        poll_fn(|context| self.poll_answer(context)).await
     }
 
     /// The token, if the request is new and the table grants it at once.

@@ -3,6 +3,8 @@
 //! The node repeats a request until it is answered. So the outbox may drop any request, and drops
 //! those that it has already. It also counts the requests that the worker has taken, until the
 //! worker forgets them.
+//!
+//! It has the answers to other members too, since a grant or a commit may complete one on any thread.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -10,6 +12,7 @@ use std::mem;
 
 use parking_lot::Mutex;
 
+use super::SessionId;
 use crate::node::Span;
 
 /// The most memory for requests: enough for some 600,000.
@@ -27,6 +30,7 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct Queue {
     fresh: Vec<Message>,
+    answers: Vec<(SessionId, Vec<u8>)>,
     digests: HashSet<u64, foldhash::fast::FixedState>,
     size: usize,
     next_number: u64,
@@ -57,7 +61,8 @@ impl Message {
 impl Outbox {
     /// Returns whether the worker has to be woken.
     pub(super) fn push(&self, span: Span, bytes: Vec<u8>) -> bool {
-        let digest = self.hasher.hash_one(&bytes);
+        // The repeat of a request for many keys may be for the member of another one.
+        let digest = self.hasher.hash_one((&span, &bytes));
         let mut queue = self.queue.lock();
         if queue.size >= CAPACITY || !queue.digests.insert(digest) {
             return false;
@@ -74,8 +79,20 @@ impl Outbox {
         queue.fresh.len() == 1
     }
 
+    /// The same for an answer. There is at most one for each request that the worker has read.
+    pub(super) fn push_answer(&self, to: SessionId, bytes: Vec<u8>) -> bool {
+        let answers = &mut self.queue.lock().answers;
+        answers.push((to, bytes));
+        answers.len() == 1
+    }
+
+    pub(super) fn take_answers(&self) -> Vec<(SessionId, Vec<u8>)> {
+        mem::take(&mut self.queue.lock().answers)
+    }
+
     pub(super) fn has_fresh(&self) -> bool {
-        !self.queue.lock().fresh.is_empty()
+        let queue = self.queue.lock();
+        !queue.fresh.is_empty() || !queue.answers.is_empty()
     }
 
     /// The number of the next request.

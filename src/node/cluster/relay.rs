@@ -8,7 +8,7 @@
 //! 1. The sender *stores* the batch.
 //! 2. The sender's entry *publishes* it in the map.
 //! 3. The recipient passes its messages to the node, and removes it from the map. The same entry
-//!    publishes the answers.
+//!    publishes the answers that are ready.
 //! 4. The sender removes its blobs.
 //!
 //! A request waits with its sender while its shard is changing. No step has to succeed, since the
@@ -90,20 +90,21 @@ impl Relay {
         }
     }
 
-    /// Reads the batches to this session, and stores its next ones. `receive` takes a message, and
-    /// may return an answer.
+    /// Reads the batches to this session, and stores its next ones. `receive` takes a message with
+    /// its sender. An answer goes into the outbox, at once or later.
     pub(super) fn exchange(
         &mut self,
         store: &dyn Store,
         blobs: &mut Blobs,
         view: View<'_>,
-        receive: &impl Fn(&[u8]) -> Option<Vec<u8>>,
+        receive: &impl Fn(SessionId, &[u8]),
     ) -> Result<(), StoreError> {
         // The answers come first, so that the node does not repeat the requests that the outbox
         // forgets next.
         let read = self.read_batches(store, view.map, receive);
         self.end_batches(view);
         self.route_requests(view, receive);
+        self.route_answers(receive);
         let mut peers = self.peers.values_mut();
         read.and(peers.try_for_each(|peer| peer.store_batch(store, blobs)))
     }
@@ -112,7 +113,7 @@ impl Relay {
         &mut self,
         store: &dyn Store,
         map: &Map,
-        receive: &impl Fn(&[u8]) -> Option<Vec<u8>>,
+        receive: &impl Fn(SessionId, &[u8]),
     ) -> Result<(), StoreError> {
         for (link, blob_range) in map
             .batches
@@ -122,9 +123,7 @@ impl Relay {
             let peer = self.peers.entry(link.from).or_default();
             if peer.read != Some(*blob_range) {
                 let bytes = blobs::fetch(store, *blob_range)?;
-                peer.answers
-                    .extend(blobs::items(&bytes).filter_map(receive));
-                peer.answers.truncate(MOST_ANSWERS);
+                blobs::items(&bytes).for_each(|message| receive(link.from, message));
                 (peer.read, peer.is_unresponsive) = (Some(*blob_range), false);
             }
         }
@@ -160,7 +159,7 @@ impl Relay {
 
     /// Queues each new request for the owner of its shard, or holds it. Does the same with the held
     /// ones after a change.
-    fn route_requests(&mut self, view: View<'_>, receive: &impl Fn(&[u8]) -> Option<Vec<u8>>) {
+    fn route_requests(&mut self, view: View<'_>, receive: &impl Fn(SessionId, &[u8])) {
         let has_changed = mem::replace(&mut self.version, view.version) != view.version;
         let mut released = Vec::new();
         self.held.retain(|span, held| {
@@ -197,12 +196,23 @@ impl Relay {
                 }
                 Some(record) if record.owner != self.session => self.queue(record.owner, request),
                 Some(_) => {
-                    if let Some(answer) = receive(&request.bytes) {
-                        receive(&answer);
-                    }
+                    receive(self.session, &request.bytes);
                     self.outbox.forget([request]);
                 }
                 None => self.outbox.forget([request]),
+            }
+        }
+    }
+
+    fn route_answers(&mut self, receive: &impl Fn(SessionId, &[u8])) {
+        for (to, answer) in self.outbox.take_answers() {
+            if to == self.session {
+                receive(to, &answer);
+            } else if let Some(peer) = self.peers.get_mut(&to)
+                && !peer.is_unresponsive
+                && peer.answers.len() < MOST_ANSWERS
+            {
+                peer.answers.push_back(answer);
             }
         }
     }

@@ -37,7 +37,16 @@ impl Session {
     pub(super) fn exchange_messages(&mut self, store: &dyn Store, view: View<'_>) {
         // A message that the node refuses may be of a later version. Its sender gives it up in
         // time.
-        let receive = |bytes: &[u8]| self.shared.node.receive(bytes).ok().flatten();
+        let receive = |from, bytes: &[u8]| {
+            let shared = Arc::downgrade(&self.shared);
+            let _ = self.shared.node.receive_with(bytes, move |answer| {
+                if let Some(shared) = shared.upgrade()
+                    && shared.outbox.push_answer(from, answer)
+                {
+                    shared.update(|_| ());
+                }
+            });
+        };
         if let Err(error) = self.relay.exchange(store, &mut self.blobs, view, &receive) {
             self.shared.report(error);
         }

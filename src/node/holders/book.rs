@@ -31,7 +31,7 @@ const RECENT: usize = 64;
 /// A shard, from its opening or its last split or merge to the next one.
 #[derive(Debug)]
 pub(in crate::node) struct Shard {
-    pub(super) span: Span,
+    pub(in crate::node) span: Span,
     /// The [`hash_of_start`] of its span.
     pub(super) start: u64,
     pub(super) journal: Option<Arc<Log>>,
@@ -219,6 +219,10 @@ impl Shard {
         let mut has_left = false;
         self.visit(|_, book| has_left |= matches!(book.state, State::Left));
         has_left
+    }
+
+    pub(in crate::node) fn is_serving(&self) -> bool {
+        self.lock().is_serving()
     }
 
     /// Its journal, if it has one, and its span.

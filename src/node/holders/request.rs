@@ -19,6 +19,7 @@ use super::book::{Book, Place, Shard, State};
 use super::call::Call;
 use super::orders::Address;
 use super::record::{Lock, Waiting};
+use crate::coordinator::protocol::Conditions;
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
@@ -43,6 +44,19 @@ pub(in crate::node) enum Target {
     /// The name of the key, on a node that keeps it.
     Named(SmallVec<[u8; 48]>),
     InSpace(Box<InSpace>),
+    /// The options of a coordinator's lease, and the name of its key as above.
+    Lease(Box<(Conditions, Option<Vec<u8>>)>),
+}
+
+impl Target {
+    /// The same for a lease with these options. A lock in a space has none.
+    pub(in crate::node) fn with(self, conditions: Conditions) -> Self {
+        match self {
+            Self::Nameless => Self::Lease(Box::new((conditions, None))),
+            Self::Named(name) => Self::Lease(Box::new((conditions, Some(name.into_vec())))),
+            other => other,
+        }
+    }
 }
 
 /// The arguments of a request.
@@ -97,6 +111,7 @@ impl Asked {
     pub(super) fn name(&self) -> Option<&[u8]> {
         match &self.target {
             Target::Named(name) => Some(name),
+            Target::Lease(lease) => lease.1.as_deref(),
             Target::Nameless | Target::InSpace(_) => None,
         }
     }
@@ -325,7 +340,7 @@ impl Call<'_> {
         let shards = self.engine.shards();
         let refusal = match &asked.target {
             Target::InSpace(place) => place.check(self.engine, asked.mode).err(),
-            Target::Nameless | Target::Named(_) => {
+            Target::Nameless | Target::Named(_) | Target::Lease(_) => {
                 let given = asked.name().map_or(Given::Pinned, Given::Bytes);
                 let _pin = shards.pin_given(asked.key, given);
                 shards.check_grant(asked.key).err()
@@ -342,7 +357,10 @@ impl Call<'_> {
         let (engine, key, mode) = (self.engine, asked.key, asked.mode);
         let record = self.record_in(shard, book);
 
-        let is_special = self.is_prepared || asked.names_token() || !table_can_hold(mode);
+        let is_special = self.is_prepared
+            || asked.names_token()
+            || !table_can_hold(mode)
+            || matches!(asked.target, Target::Lease(_));
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
             return None;
         }
@@ -564,6 +582,11 @@ impl Call<'_> {
         if place.is_none() {
             let given = asked.name().map_or(Given::Pinned, Given::Bytes);
             request.name = self.engine.shards().pin_given(key, given);
+        }
+        if let Target::Lease(lease) = &asked.target {
+            request.plain.at_least = lease.0.at_least;
+            request.options.lock_delay = lease.0.lock_delay;
+            request.options.min_hold = lease.0.min_hold;
         }
         if let Some(token) = asked.succeeds {
             return Ok(Entered::Granted(

@@ -83,9 +83,12 @@ impl World {
             received,
         } = &mut self.sides[side];
         let received = RefCell::new(received);
-        let receive = |bytes: &[u8]| {
+        let outbox = Arc::clone(&relay.outbox);
+        let receive = |from, bytes: &[u8]| {
             received.borrow_mut().push(bytes.to_vec());
-            Some([b"!", bytes.strip_prefix(b"?")?].concat())
+            if let Some(question) = bytes.strip_prefix(b"?") {
+                outbox.push_answer(from, [b"!", question].concat());
+            }
         };
         let view = View {
             map: &self.map,

@@ -1,0 +1,76 @@
+//! The search for a cycle of waits across nodes, by edge chasing. Each node finds the cycles within
+//! itself at once.
+//!
+//! A holder that waits sends *probes*. A probe tells the nodes of its locks on which waits it
+//! depends, its own among them. It asks the node of its wait what the blockers there have said, and
+//! the next probe passes that on. A holder that gets its own wait back is in a cycle.
+//!
+//! A holder passes on only waits that are greater than its own. So only the greatest of a cycle
+//! comes back, and there is one victim: the youngest, or the one with the fewest restarts.
+
+use std::time::Duration;
+
+use super::holder::Holder;
+use super::protocol::{Found, Item, MOST_WAITS, Op, WaitId};
+use crate::error::{AcquireError, Cycle};
+use crate::types::Mode;
+
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+impl Holder {
+    /// Resolves if the wait for that item has to give way.
+    pub(super) async fn deadlock(&self, awaited: &Item) -> AcquireError {
+        // No cycle goes through a holder without locks. A permit may come from any of its holders.
+        if self.len() == 0 || matches!(awaited.mode, Mode::Permit { .. }) {
+            return std::future::pending().await;
+        }
+        let age = {
+            let state = self.state.lock();
+            state.age.unwrap_or(u64::MAX - state.restarts)
+        };
+        let own = WaitId {
+            age,
+            id: awaited.id,
+            step: awaited.step,
+        };
+        let (coordinator, mut waits, mut pause) = (&self.coordinator, vec![own], FIRST_PAUSE);
+        while coordinator
+            .sleep_until(coordinator.now().saturating_add(pause))
+            .await
+        {
+            let probe = coordinator.call(
+                Op::Probe(waits.clone()),
+                self.probed(awaited),
+                coordinator.patience(),
+            );
+            pause = (pause + pause / 4).min(LONGEST_PAUSE);
+            let Some(Ok(Found::Waits(ahead))) = probe.await.pop().map(|outcome| outcome.result)
+            else {
+                continue;
+            };
+            if ahead.contains(&own) {
+                let waits = vec![(self.owner, awaited.target.key)];
+                return AcquireError::Deadlock {
+                    cycle: Box::new(Cycle { waits }),
+                };
+            }
+            let greater = ahead.into_iter().filter(|wait| *wait > own);
+            waits = std::iter::once(own)
+                .chain(greater)
+                .take(MOST_WAITS)
+                .collect();
+        }
+        AcquireError::Closed
+    }
+
+    /// An item for each span with a lock, and last the one that is awaited.
+    fn probed(&self, awaited: &Item) -> Vec<Item> {
+        let state = self.state.lock();
+        let mut items = state.items(self.ttl, &state.held);
+        items.sort_by(|one, other| one.target.span.cmp(&other.target.span));
+        items.dedup_by(|one, other| one.target.span == other.target.span);
+        items.push(state.item(self.ttl, awaited.step, &awaited.target));
+        items
+    }
+}

@@ -1,0 +1,361 @@
+//! A *call*: one operation for some items, in one request for each node, until each has its result.
+//!
+//! Items whose node is unknown travel together, to the node of one of them. Its reply says what it
+//! serves, and the others go on.
+//!
+//! | a request gets | then |
+//! |---|---|
+//! | no reply | it is repeated after a pause that doubles, to the node of another of its items |
+//! | a reply without verdicts | it is under way there; the repeat fetches its verdicts |
+//! | `Done` | the item has its result, or the rest of its range goes on |
+//! | `Elsewhere`, `Later` | the item goes into a new request; after a pause, if none was done |
+//!
+//! A request that waits for a lock is never replaced, so that it keeps its place in the queue.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::mem;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use super::protocol::{
+    Done, Found, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request, RequestId, Verdict,
+};
+use super::tasks::Timer;
+use super::{Coordinator, NEVER};
+use crate::error::AcquireError;
+use crate::sync::Arc;
+use crate::sync::wake::wake_one;
+use crate::types::Timestamp;
+
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const FIRST_SILENCE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Each call and item under way lengthens the wait for a reply by this, up to another
+/// [`LONGEST_PAUSE`], so that a busy courier is not flooded with repeats.
+const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
+
+/// By the numbers of their calls.
+pub(super) type Inboxes = BTreeMap<u64, Inbox>;
+
+#[derive(Default)]
+pub(super) struct Inbox {
+    replies: Vec<Reply>,
+    waker: Option<Waker>,
+}
+
+/// The result of a call for one item.
+#[derive(Clone, Debug)]
+pub(crate) struct Outcome {
+    pub(crate) result: Result<Found, AcquireError>,
+    /// The lock is safe until then.
+    pub(crate) until: Timestamp,
+    pub(crate) is_durable: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Destination {
+    Here,
+    Node(u64),
+    Unknown,
+}
+
+/// A request without its verdicts.
+struct Open {
+    request: Arc<Request>,
+    /// The index in the call of each of its items.
+    indexes: Vec<usize>,
+    /// When it was first sent.
+    sent: Option<Timestamp>,
+    due: Timestamp,
+    /// How often it was sent.
+    copies: u32,
+    /// How often its items were sent in vain. This chooses the one that it is addressed to.
+    failures: u32,
+    /// The last copy was answered.
+    is_answered: bool,
+}
+
+struct Call<'c> {
+    coordinator: &'c Coordinator,
+    number: u64,
+    op: Op,
+    open: BTreeMap<u64, Open>,
+    outcomes: Vec<Outcome>,
+    patience: Duration,
+    gives_up: Timestamp,
+    /// The number of calls and items under way, when it began.
+    load: u32,
+    timer: Timer<'c>,
+}
+
+impl Coordinator {
+    /// Returns the outcome of each item. It is `Unanswered` after `patience`, which for a wait
+    /// counts from the last reply. Dropping the future ends the repeats.
+    pub(super) async fn call(&self, op: Op, items: Vec<Item>, patience: Duration) -> Vec<Outcome> {
+        let (number, now) = (self.next_number(), self.now());
+        let calls = {
+            let mut inboxes = self.inboxes.lock();
+            inboxes.insert(number, Inbox::default());
+            inboxes.len()
+        };
+        let blank = Outcome {
+            result: Ok(Found::Nothing),
+            until: NEVER,
+            is_durable: true,
+        };
+        let mut call = Call {
+            coordinator: self,
+            number,
+            op,
+            open: BTreeMap::new(),
+            outcomes: vec![blank; items.len()],
+            patience,
+            gives_up: now.saturating_add(patience),
+            load: u32::try_from(calls + items.len()).unwrap_or(u32::MAX),
+            timer: self.timer(),
+        };
+        call.pack(items.into_iter().enumerate().collect(), now, 0);
+        poll_fn(|context| call.poll(context)).await
+    }
+
+    /// Takes a reply. One for another node, or for no call, is dropped.
+    pub(crate) fn receive(&self, reply: Reply) {
+        let mut inboxes = self.inboxes.lock();
+        let inbox = inboxes.get_mut(&reply.id.call);
+        let Some(inbox) = inbox.filter(|_| reply.id.origin == self.origin) else {
+            return;
+        };
+        inbox.replies.push(reply);
+        let waker = inbox.waker.take();
+        drop(inboxes);
+        waker.into_iter().for_each(wake_one);
+    }
+
+    fn destination(&self, item: &Item) -> Destination {
+        let position = item.target.span.start();
+        if self.host.has_shard_at(position) {
+            return Destination::Here;
+        }
+        let node = self.routes.lock().node_at(position);
+        node.map_or(Destination::Unknown, Destination::Node)
+    }
+}
+
+impl Call<'_> {
+    /// Puts items into requests, in the order of their positions.
+    fn pack(&mut self, mut items: Vec<(usize, Item)>, due: Timestamp, failures: u32) {
+        items.sort_by(|one, other| one.1.target.span.start().cmp(other.1.target.span.start()));
+        let mut batches: Vec<(Destination, usize, Vec<(usize, Item)>)> = vec![];
+        for (index, item) in items {
+            let (destination, size) = (self.coordinator.destination(&item), item.size());
+            match batches.iter_mut().rfind(|batch| batch.0 == destination) {
+                Some((_, bytes, batch))
+                    if *bytes + size <= MOST_BYTES && batch.len() < MOST_ITEMS =>
+                {
+                    *bytes += size;
+                    batch.push((index, item));
+                }
+                _ => batches.push((destination, size, vec![(index, item)])),
+            }
+        }
+        // Other nodes work on their requests while this one does.
+        batches.sort_by_key(|batch| batch.0 == Destination::Here);
+        for (destination, _, batch) in batches {
+            let (indexes, items) = batch.into_iter().unzip();
+            let id = RequestId {
+                origin: self.coordinator.origin,
+                call: self.number,
+                number: self.coordinator.next_number(),
+            };
+            let wants_routes = destination == Destination::Unknown;
+            let request = Arc::new(Request {
+                id,
+                wants_routes,
+                op: self.op.clone(),
+                items,
+            });
+            let open = Open {
+                request,
+                indexes,
+                sent: None,
+                due,
+                copies: 0,
+                failures,
+                is_answered: true,
+            };
+            self.open.insert(id.number, open);
+        }
+    }
+
+    fn poll(&mut self, context: &Context<'_>) -> Poll<Vec<Outcome>> {
+        loop {
+            for reply in self.swap_inbox(None) {
+                self.take(reply);
+            }
+            let now = self.coordinator.now();
+            let due = self.open.iter().filter(|(_, open)| open.due <= now);
+            for number in due.map(|(&number, _)| number).collect::<Vec<_>>() {
+                self.send(number, now);
+            }
+            let replies = self.swap_inbox(Some(context.waker().clone()));
+            if !replies.is_empty() {
+                replies.into_iter().for_each(|reply| self.take(reply));
+            } else if self.coordinator.is_closed() {
+                self.fail_all(&AcquireError::Closed);
+            } else if self.gives_up <= now {
+                self.fail_all(&AcquireError::Unanswered);
+            }
+            let Some(due) = self.open.values().map(|open| open.due).min() else {
+                return Poll::Ready(mem::take(&mut self.outcomes));
+            };
+            std::task::ready!(self.timer.poll(due.min(self.gives_up), context));
+        }
+    }
+
+    /// Takes the replies, and leaves a waker for further ones.
+    fn swap_inbox(&self, waker: Option<Waker>) -> Vec<Reply> {
+        let inbox = Inbox {
+            replies: vec![],
+            waker,
+        };
+        let old = self.coordinator.inboxes.lock().insert(self.number, inbox);
+        old.unwrap_or_default().replies
+    }
+
+    /// A pause that has doubled so often. Several copies have to get through before the caller
+    /// gives up.
+    fn pause(&self, first: Duration, doublings: u32) -> Duration {
+        let pause = first * (1 << doublings.min(10));
+        pause
+            .min(LONGEST_PAUSE)
+            .min(self.patience / 8)
+            .max(FIRST_PAUSE)
+    }
+
+    fn send(&mut self, number: u64, now: Timestamp) {
+        let (host, Some(mut open)) = (&self.coordinator.host, self.open.remove(&number)) else {
+            return;
+        };
+        let age = now.saturating_duration_since(*open.sent.get_or_insert(now));
+        if !mem::take(&mut open.is_answered) || age > FIRST_SILENCE && !self.op.waits() {
+            open.failures = open.failures.saturating_add(1);
+        }
+        if self.op.waits() {
+            // The time in which its task was not polled is no silence of the other node.
+            self.gives_up = self
+                .gives_up
+                .saturating_add(now.saturating_duration_since(open.due));
+        }
+        let items = &open.request.items;
+        // Multiples of the golden ratio spread evenly over the items.
+        let fraction = u64::from(open.failures.wrapping_mul(0x9e37_79b9));
+        let item = &items[((fraction * items.len() as u64) >> 32) as usize];
+        let position = item.target.span.start();
+        let (is_here, has_courier) = (host.has_shard_at(position), host.patience().is_some());
+        if !is_here && !has_courier {
+            return self.fail(&open, &AcquireError::NotForwarding);
+        }
+        // This node may be a leader that was deposed, and the courier may know better.
+        if is_here && (open.failures % 2 == 0 || !has_courier) {
+            host.serve(&open.request);
+        } else {
+            host.send(position, &open.request);
+        }
+        let silence = self.pause(FIRST_SILENCE.min(item.ttl / 8), open.copies);
+        open.due = now.saturating_add(silence + (SILENCE_PER_CALL * self.load).min(LONGEST_PAUSE));
+        open.copies = open.copies.saturating_add(1);
+        self.open.insert(number, open);
+    }
+
+    fn take(&mut self, reply: Reply) {
+        let (number, now) = (reply.id.number, self.coordinator.now());
+        let Some(mut open) = self.open.remove(&number) else {
+            return;
+        };
+        self.learn(&open.request, &reply);
+        let is_under_way = reply.verdicts.len() != open.indexes.len();
+        let has_progress = reply
+            .verdicts
+            .iter()
+            .any(|verdict| matches!(verdict, Verdict::Done(_)));
+        if is_under_way || self.op.waits() && !has_progress {
+            if is_under_way && self.op.waits() {
+                self.gives_up = now.saturating_add(self.patience);
+            }
+            let age = now.saturating_duration_since(open.sent.unwrap_or(now));
+            open.due = open.due.min(now.saturating_add(self.pause(age / 2, 0)));
+            open.is_answered = is_under_way;
+            self.open.insert(number, open);
+            return;
+        }
+        let mut rest = vec![];
+        let items = open.indexes.iter().zip(&open.request.items);
+        for ((&index, item), verdict) in items.zip(reply.verdicts) {
+            let Verdict::Done(done) = verdict else {
+                rest.push((index, item.clone()));
+                continue;
+            };
+            if let Some((_, span)) = done
+                .next
+                .as_ref()
+                .and_then(|next| item.target.span.split_at_key(next))
+            {
+                let mut item = item.clone();
+                item.target.span = span;
+                rest.push((index, item));
+            }
+            self.outcomes[index].add(done, open.sent.unwrap_or(now));
+        }
+        if has_progress {
+            self.pack(rest, now, 0);
+        } else {
+            let due = now.saturating_add(self.pause(FIRST_PAUSE, open.failures));
+            self.pack(rest, due, open.failures.saturating_add(1));
+        }
+    }
+
+    fn learn(&self, request: &Request, reply: &Reply) {
+        let mut routes = self.coordinator.routes.lock();
+        for (item, verdict) in request.items.iter().zip(&reply.verdicts) {
+            if let Verdict::Elsewhere = verdict {
+                routes.forget(item.target.span.start(), reply.node);
+            }
+        }
+        for span in &reply.serves {
+            routes.learn(span, reply.node);
+        }
+    }
+
+    fn fail(&mut self, open: &Open, error: &AcquireError) {
+        for &index in &open.indexes {
+            if self.outcomes[index].result.is_ok() {
+                self.outcomes[index].result = Err(error.clone());
+            }
+        }
+    }
+
+    fn fail_all(&mut self, error: &AcquireError) {
+        for open in mem::take(&mut self.open).values() {
+            self.fail(open, error);
+        }
+    }
+}
+
+impl Outcome {
+    /// Adds the verdict of one shard on a request that was first `sent` then.
+    fn add(&mut self, done: Done, sent: Timestamp) {
+        self.until = self.until.min(sent.saturating_add(done.lasts));
+        self.is_durable &= done.is_durable;
+        if let Ok(Found::Nothing) = self.result {
+            self.result = done.result;
+        }
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        let inbox = self.coordinator.inboxes.lock().remove(&self.number);
+        drop(inbox);
+    }
+}

@@ -1,0 +1,373 @@
+//! Leases. Each is a holder of one lock, and each of its guards is an *entry*, which only the
+//! coordinator counts. A guard has no room for a pointer, so it finds its entry by a number.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use scopeguard::{ScopeGuard, guard};
+
+use super::Coordinator;
+use super::delivery::Outcome;
+use super::holder::{Ending, Grant, Holder, Kind, error_of};
+use super::protocol::{Conditions, Item, Op, Target, TokenOp};
+use crate::error::{AcquireError, Cycle, TransactionError};
+use crate::queue::SessionCore;
+use crate::sync::Arc;
+use crate::types::{FencingToken, Key, Loss, Mode, OwnerId};
+
+/// Above the number of any entry that a queue has.
+const FIRST_ENTRY: u64 = 1 << 62;
+/// So many grants may be over before their replies have come. Then the TTL is too short.
+const ATTEMPTS: usize = 3;
+
+/// The entries that have a guard.
+#[derive(Default)]
+pub(super) struct Leases {
+    by_number: BTreeMap<u64, Entry>,
+    by_key: BTreeSet<(Key, OwnerId, u64)>,
+}
+
+/// The arguments of an acquisition.
+pub(crate) struct LeaseRequest {
+    pub(crate) owner: OwnerId,
+    pub(crate) ttl: Duration,
+    pub(crate) mode: Mode,
+    pub(crate) conditions: Conditions,
+    pub(crate) max_hold: Option<Duration>,
+    pub(crate) session: Option<Arc<SessionCore>>,
+    pub(crate) is_reentrant: bool,
+    pub(crate) may_wait: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Entry {
+    pub(crate) holder: Arc<Holder>,
+    pub(crate) number: u64,
+    /// The token at its grant.
+    pub(crate) token: FencingToken,
+    target: Target,
+}
+
+impl Coordinator {
+    /// Acquires leases on all targets, as one holder. The caller has to end it.
+    pub(crate) async fn acquire_all(
+        self: &Arc<Self>,
+        targets: &[Target],
+        request: &LeaseRequest,
+    ) -> Result<(Arc<Holder>, Vec<FencingToken>), AcquireError> {
+        for _ in 0..ATTEMPTS {
+            let kind = Kind::Lease(request.conditions, request.session.clone());
+            let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
+                _ = holder.end()
+            });
+            holder.join_session();
+            let promised = holder.session_deadline();
+            let wanted = targets.iter().map(|target| (target.clone(), request.mode));
+            let mut tokens = holder.lock(wanted.collect(), request.may_wait).await;
+            // A heartbeat of the session has missed this lease.
+            if tokens.is_ok() && holder.session_deadline() > promised {
+                let renewed = holder
+                    .ask_all(self.patience(), Op::Confirm(Some(request.ttl)))
+                    .await;
+                tokens = renewed.map_err(Into::into).and(tokens);
+            }
+            match tokens {
+                _ if holder.is_session_over() => return Err(AcquireError::SessionOver),
+                Err(AcquireError::Lapsed { .. }) => {}
+                Err(error) => return Err(error),
+                Ok(tokens) => return Ok((ScopeGuard::into_inner(holder), tokens)),
+            }
+        }
+        Err(AcquireError::Unanswered)
+    }
+
+    /// Acquires a lease. The caller has to release or detach its entry.
+    pub(crate) async fn acquire(
+        self: Arc<Self>,
+        target: Target,
+        request: LeaseRequest,
+    ) -> Result<Entry, AcquireError> {
+        let entered = if request.is_reentrant {
+            self.enter_again(&target, &request).await?
+        } else {
+            None
+        };
+        let entry = if let Some(entry) = entered {
+            entry
+        } else {
+            let (holder, _) = self
+                .acquire_all(std::slice::from_ref(&target), &request)
+                .await?;
+            self.enter(&holder, &target, request.mode, true)
+                .ok_or(AcquireError::SessionOver)?
+        };
+        if let Some(max_hold) = request.max_hold {
+            entry.renew_automatically(max_hold);
+        }
+        Ok(entry)
+    }
+
+    /// Adds an entry, if the lease covers the mode, and its last entry has not left.
+    fn enter(
+        &self,
+        holder: &Arc<Holder>,
+        target: &Target,
+        mode: Mode,
+        is_first: bool,
+    ) -> Option<Entry> {
+        let number = FIRST_ENTRY + self.next_number();
+        let mut state = holder.state.lock();
+        let (_, grant) = state.grant_of(target.key)?;
+        let token = grant.token();
+        // An upgrade that is under way may yet be rolled back.
+        let settled = if state.is_upgrading {
+            state.held.values().next()?
+        } else {
+            grant
+        };
+        (settled.mode.covers(mode) && state.entries.is_empty() == is_first).then_some(())?;
+        state.entries.insert(number, mode);
+        state.held_until = super::NEVER;
+        drop(state);
+        let entry = Entry {
+            holder: Arc::clone(holder),
+            number,
+            token,
+            target: target.clone(),
+        };
+        let mut leases = self.leases.lock();
+        leases.by_key.insert((target.key, holder.owner, number));
+        leases.by_number.insert(number, entry.clone());
+        Some(entry)
+    }
+
+    /// Enters the owner's lease, if a guard of this node has one that is in force.
+    async fn enter_again(
+        &self,
+        target: &Target,
+        request: &LeaseRequest,
+    ) -> Result<Option<Entry>, AcquireError> {
+        let (key, owner) = (target.key, request.owner);
+        let last = self
+            .leases
+            .lock()
+            .by_key
+            .range((key, owner, 0)..=(key, owner, u64::MAX))
+            .next_back()
+            .copied();
+        let Some(Entry { holder, .. }) = last.and_then(|(.., number)| self.entry(number)) else {
+            return Ok(None);
+        };
+        let held = holder.mode();
+        let fits = held.is_some_and(|held| held.covers(request.mode))
+            && holder.session().map(|own| own.id) == request.session.as_ref().map(|own| own.id)
+            && holder
+                .token(key)
+                .is_some_and(|token| token.get() >= request.conditions.at_least);
+        match holder
+            .ask_all(self.patience(), Op::Confirm(fits.then_some(request.ttl)))
+            .await
+        {
+            Ok(_) if fits => Ok(self.enter(&holder, target, request.mode, false)),
+            Ok(_) if held.is_some_and(|held| !held.is_compatible(request.mode)) => {
+                Err(AcquireError::Deadlock {
+                    cycle: Box::new(Cycle {
+                        waits: vec![(owner, key)],
+                    }),
+                })
+            }
+            Err(TransactionError::Unanswered) => Err(AcquireError::Unanswered),
+            _ => Ok(None),
+        }
+    }
+
+    /// The entry of a guard, if it is one of this coordinator.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn entry(&self, number: u64) -> Option<Entry> {
+        self.leases.lock().by_number.get(&number).cloned()
+    }
+
+    /// Releases that entry. False if it is none of this coordinator.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn drop_guard(&self, number: u64) -> bool {
+        self.entry(number).inspect(Entry::drop_guard).is_some()
+    }
+
+    /// Detaches that entry. False if it is none of this coordinator.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn detach(&self, number: u64) -> bool {
+        self.entry(number).inspect(Entry::detach).is_some()
+    }
+
+    /// Makes a call for a lease that has no guard here.
+    pub(crate) async fn by_token(
+        &self,
+        op: TokenOp,
+        target: Target,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Outcome, TransactionError> {
+        let id = self.new_id(OwnerId::default());
+        let item = Item {
+            id,
+            ttl,
+            target,
+            step: 0,
+            mode: Mode::Exclusive,
+            token: token.get(),
+        };
+        let mut outcomes = self
+            .call(Op::ByToken(op), vec![item.clone()], self.patience())
+            .await;
+        let outcome = outcomes.pop().ok_or(TransactionError::Unanswered)?;
+        outcome
+            .result
+            .as_ref()
+            .map_err(|error| error_of(&item, error))?;
+        Ok(outcome)
+    }
+}
+
+impl Holder {
+    /// The mode of a lease, until it has ended.
+    pub(crate) fn mode(&self) -> Option<Mode> {
+        Some(self.state.lock().held.last_key_value()?.1.mode)
+    }
+}
+
+impl Entry {
+    /// A further entry never brings the end of the lease forward.
+    fn renew_automatically(&self, max_hold: Duration) {
+        let end = self.holder.coordinator.now().saturating_add(max_hold);
+        let state = self.holder.state.lock();
+        let (is_alone, is_longer) = (state.entries.len() == 1, state.renewed_until < end);
+        drop(state);
+        if is_longer || is_alone {
+            self.holder.auto_renew(max_hold, is_alone);
+        }
+    }
+
+    fn unlist(&self) {
+        let mut leases = self.holder.coordinator.leases.lock();
+        leases
+            .by_key
+            .remove(&(self.target.key, self.holder.owner, self.number));
+        leases.by_number.remove(&self.number);
+    }
+
+    /// Gives up the guard. The lease stays, also when its other guards are released.
+    fn detach(&self) {
+        self.unlist();
+        self.holder.detach();
+    }
+
+    /// Leaves the lease. The answer says whether it was in force.
+    pub(crate) fn release(&self) -> Result<Ending, TransactionError> {
+        self.unlist();
+        let mut state = self.holder.state.lock();
+        state.entries.remove(&self.number);
+        let is_last = state.entries.is_empty();
+        drop(state);
+        if is_last {
+            self.holder.end()
+        } else {
+            self.weaken()
+        }
+    }
+
+    /// The same for a guard that is dropped.
+    fn drop_guard(&self) {
+        if std::thread::panicking() && self.holder.state.lock().entries.len() == 1 {
+            self.holder.lose(Loss::Released);
+        }
+        // An error says that the lease is over, which frees the key too.
+        let _ = self.release();
+    }
+
+    pub(crate) fn downgrade(&self) -> Result<Ending, TransactionError> {
+        if let Some(mode) = self.holder.state.lock().entries.get_mut(&self.number)
+            && mode.covers(Mode::Shared)
+        {
+            *mode = Mode::Shared;
+        }
+        self.weaken()
+    }
+
+    /// Gives the lease the mode that its entries need, under one new step. The answer says whether
+    /// it is in force.
+    fn weaken(&self) -> Result<Ending, TransactionError> {
+        let (holder, key) = (&self.holder, self.target.key);
+        holder.check()?;
+        let mut state = holder.state.lock();
+        let needed = state.entries.values().copied().reduce(Mode::join);
+        let is_weaker = |mode: &Mode| {
+            state
+                .grant_of(key)
+                .is_some_and(|(_, held)| !mode.covers(held.mode))
+        };
+        let mut items = vec![];
+        if let Some(mode) = needed.filter(is_weaker).filter(|_| !state.is_upgrading)
+            && let Some((_, grant)) = state.take_key(key).pop_last()
+        {
+            let (step, token) = (state.next_step, grant.token().get());
+            state.next_step += 1;
+            state.hold(step, Grant { mode, ..grant });
+            items.push(Item {
+                id: state.id,
+                ttl: holder.ttl,
+                target: self.target.clone(),
+                step,
+                mode,
+                token,
+            });
+        }
+        drop(state);
+        let (weakened, holder) = (holder.give_up(Op::Downgrade, items), Arc::clone(holder));
+        Ok(self
+            .holder
+            .coordinator
+            .spawn(Err(TransactionError::Closed), async move {
+                // The check finds a loss too, and notes it.
+                let _ = weakened.await;
+                holder.confirm(None).await.map(drop)
+            }))
+    }
+
+    /// Gives the lease a stronger mode, and returns its token.
+    pub(crate) async fn upgrade(
+        &self,
+        mode: Mode,
+        ttl: Duration,
+        may_wait: bool,
+    ) -> Result<FencingToken, AcquireError> {
+        let holder = &self.holder;
+        // Another entry has the holder's one request.
+        if std::mem::replace(&mut holder.state.lock().is_upgrading, true) {
+            return Err(AcquireError::QueueFull { limit: 1 });
+        }
+        let _turn = guard((), |()| holder.state.lock().is_upgrading = false);
+        let first = holder.next_step();
+        let tokens = holder
+            .lock(vec![(self.target.clone(), mode)], may_wait)
+            .await?;
+        let unfinished = guard((), |()| _ = holder.roll_back(first));
+        let is_renewed = holder.session().is_none() && holder.next_step() > first;
+        holder
+            .ask_all(
+                holder.coordinator.patience(),
+                Op::Confirm(is_renewed.then_some(ttl)),
+            )
+            .await?;
+        ScopeGuard::into_inner(unfinished);
+        holder
+            .state
+            .lock()
+            .entries
+            .entry(self.number)
+            .and_modify(|own| *own = own.join(mode));
+        Ok(tokens.first().copied().unwrap_or(self.token))
+    }
+}

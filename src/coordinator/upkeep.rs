@@ -1,0 +1,144 @@
+//! The background work of a holder: automatic renewal, and the watch for a loss.
+
+use std::time::Duration;
+
+use super::holder::{Holder, Kind};
+use super::tasks::race;
+use crate::error::TransactionError;
+use crate::queue::{Signal, add_watch};
+use crate::sync::Arc;
+use crate::types::{Loss, Timestamp};
+
+/// The bounds of the pause between two checks of a watch.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+impl Holder {
+    /// Renews all locks three times in a TTL. No renewal reaches beyond the `end`.
+    pub(super) async fn send_heartbeats(&self, end: Timestamp) {
+        let coordinator = &self.coordinator;
+        let period = (self.ttl / 3).max(coordinator.tick);
+        loop {
+            let now = coordinator.now();
+            let next = now.saturating_add(period);
+            let due = self.state.lock().renew_at;
+            if due > now {
+                if !coordinator.sleep_until(due.min(next)).await {
+                    return;
+                }
+                continue;
+            }
+            let ttl = self.ttl.min(end.saturating_duration_since(now));
+            if ttl.is_zero() {
+                return;
+            }
+            match self.confirm(Some(ttl)).await {
+                Ok(_) | Err(TransactionError::Unanswered) => {}
+                // A guard may yet restart, or roll the loss back.
+                Err(_) if !self.state.lock().is_detached => {}
+                Err(_) => return,
+            }
+            // Only now: a request that ends cancels its heartbeat.
+            self.state.lock().renew_at = next;
+        }
+    }
+
+    /// Keeps the locks alive for so long. If that `is_limit`, the holder ends then, unless a further
+    /// entry has lifted the limit.
+    pub(crate) fn auto_renew(self: &Arc<Self>, max_hold: Duration, is_limit: bool) {
+        let (holder, end) = (
+            Arc::clone(self),
+            self.coordinator.now().saturating_add(max_hold),
+        );
+        self.state.lock().renewed_until = end;
+        if is_limit {
+            self.state.lock().held_until = end;
+        }
+        let renewal = self.coordinator.run(async move {
+            let limit = async {
+                if holder.coordinator.sleep_until(end).await
+                    && holder.state.lock().held_until == end
+                {
+                    holder.lose(Loss::MaxHold);
+                    // No caller asks for the result.
+                    let _ = holder.end();
+                }
+            };
+            match holder.kind {
+                Kind::Lease(_, Some(_)) => limit.await,
+                _ => race(limit, holder.send_heartbeats(end)).await,
+            }
+        });
+        self.keep(renewal, |state| &mut state.renewal);
+    }
+
+    /// The deadline, if the locks are known to be in force. Otherwise they count as lost for good.
+    pub(crate) fn live_until(&self) -> Option<Timestamp> {
+        let until = self.deadline().unwrap_or(super::NEVER);
+        let now = self.coordinator.now();
+        if until <= now {
+            let is_at_limit = self.state.lock().held_until <= now;
+            self.lose(if is_at_limit {
+                Loss::MaxHold
+            } else {
+                Loss::Expired
+            });
+        }
+        (until > now).then_some(until)
+    }
+
+    /// A signal that is set when a lock is over, or is no longer known to be safe.
+    pub(crate) fn signal(self: &Arc<Self>) -> Arc<Signal> {
+        let signal = Signal::new();
+        let mut state = self.state.lock();
+        if let Some(loss) = state.loss {
+            signal.set(loss);
+            return signal;
+        }
+        add_watch(&mut state.signals, Arc::downgrade(&signal), |watch| watch);
+        let is_watched = std::mem::replace(&mut state.is_watched, true);
+        drop(state);
+        if !is_watched {
+            let holder = scopeguard::guard(Arc::clone(self), |holder| {
+                if holder.coordinator.is_closed() {
+                    holder.lose(Loss::Closed);
+                }
+            });
+            let watch = self.coordinator.run(async move { holder.watch().await });
+            self.keep(watch, |state| &mut state.watch);
+        }
+        signal
+    }
+
+    /// Checks the locks for as long as a signal is kept.
+    async fn watch(&self) {
+        let coordinator = &self.coordinator;
+        // The known deadline may be the end of a term that was extended since.
+        if self
+            .deadline()
+            .is_some_and(|until| until <= coordinator.now())
+        {
+            let _ = self.confirm(None).await;
+        }
+        while let Some(until) = self.live_until() {
+            let now = coordinator.now();
+            let left = until.saturating_duration_since(now);
+            let check = async {
+                coordinator
+                    .sleep_until(
+                        now.saturating_add((left / 3).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)),
+                    )
+                    .await;
+                self.confirm(None).await
+            };
+            // The holder has noted the result.
+            coordinator.within(left, check).await;
+            let mut state = self.state.lock();
+            state.signals.retain(|signal| signal.strong_count() > 0);
+            state.is_watched = !state.signals.is_empty();
+            if !state.is_watched {
+                return;
+            }
+        }
+    }
+}

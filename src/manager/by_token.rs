@@ -1,0 +1,99 @@
+//! The calls by key and token on a coordinating node, for a lease on any node.
+
+use std::time::Duration;
+
+use super::LockManager;
+use super::coordinated::{answer, release_error, renew_error, target};
+use super::remote::{Wait, blocking};
+use crate::coordinator::Outcome;
+use crate::coordinator::protocol::{Found, TokenOp};
+use crate::error::{ReleaseError, RenewError, TransactionError, ValidateError};
+use crate::snapshot::Holder;
+use crate::table::{Given, Name};
+use crate::types::{FencingToken, Timestamp};
+
+/// The TTL of a call that has none. It only sets the pause before a repeat.
+const ANY_TTL: Duration = Duration::from_secs(10);
+
+/// Each returns `None` if this node answers by itself: it has the shard, or does not coordinate, or
+/// the key does not tell its shard.
+impl LockManager {
+    #[cold]
+    fn ask_elsewhere(
+        &self,
+        op: TokenOp,
+        name: &Name,
+        bytes: Option<&[u8]>,
+        ttl: Duration,
+    ) -> Option<Result<Outcome, TransactionError>> {
+        let engine = &*self.engine;
+        let coordinator = engine
+            .coordinator()
+            .filter(|_| name.key.space_of_lock().is_none())?;
+        let target = target(engine, name.key, bytes.map_or(Given::Pinned, Given::Bytes)).ok()?;
+        engine
+            .shards()
+            .is_closed_at(target.span.start())
+            .then_some(())?;
+        let call = coordinator.by_token(op, target, FencingToken::granted(name.token), ttl);
+        Some(blocking(answer(engine, Wait::Block, call)))
+    }
+
+    #[inline]
+    pub(super) fn renew_elsewhere(
+        &self,
+        name: &Name,
+        bytes: Option<&[u8]>,
+        ttl: Duration,
+    ) -> Option<Result<Timestamp, RenewError>> {
+        self.engine.coordinator()?;
+        let until = self
+            .ask_elsewhere(TokenOp::Renew, name, bytes, ttl)?
+            .map(|outcome| outcome.until);
+        Some(until.map_err(|error| renew_error(error, FencingToken::granted(name.token))))
+    }
+
+    #[inline]
+    pub(super) fn release_elsewhere(
+        &self,
+        name: &Name,
+        bytes: Option<&[u8]>,
+    ) -> Option<Result<(), ReleaseError>> {
+        self.engine.coordinator()?;
+        let released = self
+            .ask_elsewhere(TokenOp::Release, name, bytes, ANY_TTL)?
+            .map(drop);
+        Some(released.map_err(|error| release_error(error, FencingToken::granted(name.token))))
+    }
+
+    #[inline]
+    pub(super) fn validate_elsewhere(
+        &self,
+        name: &Name,
+        bytes: Option<&[u8]>,
+    ) -> Option<Result<Holder, ValidateError>> {
+        self.engine.coordinator()?;
+        let (key, token) = (name.key, FencingToken::granted(name.token));
+        Some(
+            match self.ask_elsewhere(TokenOp::Validate, name, bytes, ANY_TTL)? {
+                Ok(Outcome {
+                    result: Ok(Found::Lease(owner, mode)),
+                    until: deadline,
+                    ..
+                }) if deadline > self.now() => {
+                    let remaining = deadline.saturating_duration_since(self.now());
+                    Ok(Holder {
+                        key,
+                        owner,
+                        token,
+                        mode,
+                        deadline,
+                        remaining,
+                    })
+                }
+                Err(TransactionError::Lost { .. }) => Err(ValidateError::Expired { token }),
+                _ => Err(ValidateError::Unanswered),
+            },
+        )
+    }
+}

@@ -1,0 +1,123 @@
+//! A node's side of the coordinator's protocol (`src/coordinator.rs`). Each node serves such
+//! requests, whether its own guards make any or not.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the node as the host of its coordinator |
+//! | `jobs.rs` | requests whose replies have to wait, and their repeats |
+//! | `serve.rs` | carries out a request, by the calls for holders by id |
+//! | `probes.rs` | what waiting holders have said, for the search for deadlocks |
+//! | `format.rs` | the bytes of requests and replies |
+
+pub(super) mod format;
+mod jobs;
+mod probes;
+mod serve;
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use self::jobs::Jobs;
+use self::probes::Probes;
+use super::Routing;
+use super::holders::Holders;
+use crate::coordinator::protocol::Request;
+use crate::coordinator::{Coordinator, Host};
+use crate::engine::{Engine, Parcel};
+use crate::sync::{Arc, Mutex};
+use crate::types::Timestamp;
+
+/// See the head of this file.
+pub(super) struct Server {
+    engine: Weak<Engine>,
+    holders: Arc<Holders>,
+    routing: Routing,
+    fingerprint: u128,
+    jobs: Mutex<Jobs>,
+    probes: Mutex<Probes>,
+}
+
+impl Server {
+    /// Gives a node's engine its coordinator.
+    pub(super) fn attach(
+        engine: &Engine,
+        holders: &Arc<Holders>,
+        routing: Routing,
+        fingerprint: u128,
+        max_wait: Duration,
+    ) -> Arc<Self> {
+        let server = Arc::new(Self {
+            engine: engine.weak_share(),
+            holders: Arc::clone(holders),
+            routing,
+            fingerprint,
+            jobs: Mutex::default(),
+            probes: Mutex::default(),
+        });
+        let (host, origin) = (Box::new(Arc::clone(&server)), engine.forward().origin());
+        engine.set_coordinator(Coordinator::new(host, origin, engine.time.tick(), max_wait));
+        server
+    }
+}
+
+impl Host for Arc<Server> {
+    fn now(&self) -> Timestamp {
+        Timestamp::from_nanos(
+            self.engine
+                .upgrade()
+                .map_or(0, |engine| engine.time.precise_now()),
+        )
+    }
+
+    fn set_alarm(&self, at: Timestamp) {
+        let Some(engine) = self.engine.upgrade() else {
+            return;
+        };
+        let tick = engine.time.tick_of(at.as_nanos().saturating_sub(1)) + 1;
+        if tick < engine.time.last_tick() {
+            engine.expiry().alarm(tick, move |engine| {
+                engine
+                    .any_coordinator()
+                    .inspect(|coordinator| coordinator.fire(at));
+            });
+        }
+    }
+
+    fn patience(&self) -> Option<Duration> {
+        Some(self.engine.upgrade()?.forward().courier()?.patience)
+    }
+
+    fn has_shard_at(&self, position: &[u8]) -> bool {
+        self.holders.shard_at(position).is_some()
+    }
+
+    fn serve(&self, request: &Arc<Request>) {
+        let engine = Weak::clone(&self.engine);
+        let reply = move |reply| {
+            if let Some(coordinator) = engine
+                .upgrade()
+                .as_deref()
+                .and_then(Engine::any_coordinator)
+            {
+                coordinator.receive(reply);
+            }
+        };
+        self.receive(Arc::clone(request), Some(Box::new(reply)));
+    }
+
+    fn send(&self, position: &[u8], request: &Request) {
+        if let Some(courier) = self
+            .engine
+            .upgrade()
+            .and_then(|engine| engine.forward().courier())
+        {
+            let parcel = Parcel::Request(
+                self.routing.span_at(position),
+                format::write_request(self.fingerprint, request),
+            );
+            crate::sync::wake::call_each(vec![(courier, parcel)], |(courier, parcel)| {
+                (courier.send)(parcel)
+            });
+        }
+    }
+}

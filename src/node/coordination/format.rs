@@ -1,0 +1,457 @@
+//! A coordinator's request or its reply, as bytes.
+//!
+//! Format 1. `bytes.rs` has the frame, which is compact and whose magic is `tenureCO`, and the
+//! forms. No string shares bytes with the one before. A flag is a byte, 0 or 1.
+//!
+//! - fingerprint of the cluster: `u128`
+//! - the coordinator's node, the call, and the number of the request: three `u64`
+//! - a request: 0, flag "wants routes", operation, list of items
+//!   - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
+//!     hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
+//!     downgrade; 7 probe, waits; 8 validate, 9 renew, 10 release by token
+//!   - item: id, TTL, key, span, detail, step, mode, token or 0
+//!   - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag
+//!     "numeric"
+//! - or a reply: 1, its node `u64`, list of spans, list of verdicts
+//!   - verdict: 0 elsewhere; 1 later; 2, result, time that it lasts, flag "durable", option of the
+//!     next position
+//!   - result: 0; 1 granted, lock; 2 a border, position; 3 waits; 4 a lease, owner, mode; or from 16
+//!     on an error with its fields, see [`Writer::refusal`]
+//! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
+//! - waits: list of: age, id, step
+
+use std::ops::Bound;
+
+use crate::coordinator::protocol::{
+    Ask, Bounds, Conditions, Detail, Done, Found, Item, MOST_ITEMS, MOST_WAITS, Op, Reply, Request,
+    RequestId, Target, TokenOp, Verdict, WaitId,
+};
+use crate::error::{AcquireError, Cycle};
+use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::message;
+use crate::routing::{Routing, ShardError, Span};
+use crate::sync::Arc;
+use crate::types::{FencingToken, Interval, OwnerId};
+
+const FRAME: Frame = Frame {
+    magic: *b"tenureCO",
+    known: 1,
+    compact_from: 1,
+};
+
+pub(in crate::node) enum Message {
+    Request(Request),
+    Reply(Reply),
+}
+
+fn begin(fingerprint: u128, id: RequestId, items: usize) -> Writer {
+    let mut out = Writer::new(FRAME, FRAME.known, 96 + 56 * items);
+    out.put(fingerprint.to_le_bytes());
+    out.numbers([id.origin, id.call, id.number]);
+    out
+}
+
+pub(super) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
+    let mut out = begin(fingerprint, request.id, request.items.len());
+    out.put([0, request.wants_routes.into()]);
+    out.operation(&request.op);
+    out.list(&request.items, Writer::item);
+    out.finish()
+}
+
+pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
+    let mut out = begin(fingerprint, reply.id, reply.verdicts.len());
+    out.put([1]);
+    out.number(reply.node);
+    out.list(&reply.serves, Writer::any_span);
+    out.list(&reply.verdicts, Writer::verdict);
+    out.finish()
+}
+
+/// `None` for bytes of another kind.
+pub(in crate::node) fn read(
+    fingerprint: u128,
+    routing: Routing,
+    bytes: &[u8],
+) -> Result<Option<Message>, ShardError> {
+    let read = || {
+        message::read_frame(FRAME, fingerprint, bytes, |reader| {
+            reader.request_or_reply(routing)
+        })
+    };
+    bytes.starts_with(&FRAME.magic).then(read).transpose()
+}
+
+impl Writer {
+    fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
+        for number in numbers {
+            self.number(number);
+        }
+    }
+
+    fn any_span(&mut self, span: &Span) {
+        if let Some(slots) = span.as_slots() {
+            return self.numbers([0, slots.start.into(), slots.end.into()]);
+        }
+        let is_one_key = span.end().strip_prefix(span.start()) == Some(&[0]);
+        self.put([if is_one_key { 1 } else { 2 }]);
+        self.whole_string(span.start());
+        if !is_one_key {
+            self.whole_string(span.end());
+        }
+    }
+
+    fn waits(&mut self, waits: &[WaitId]) {
+        self.list(waits, |out, wait| {
+            out.number(wait.age);
+            out.id(wait.id);
+            out.number(wait.step);
+        });
+    }
+
+    fn operation(&mut self, op: &Op) {
+        match op {
+            Op::Lock(ask) => {
+                self.put([0, ask.waits.into()]);
+                self.option(ask.age, Self::number);
+                self.option(ask.lease, |out, conditions| {
+                    out.number(conditions.at_least);
+                    out.time(conditions.lock_delay);
+                    out.time(conditions.min_hold);
+                });
+            }
+            Op::Confirm(ttl) => {
+                self.put([1]);
+                self.option(*ttl, Self::time);
+            }
+            Op::Prepare => self.put([2]),
+            Op::Commit => self.put([3]),
+            Op::Abort => self.put([4]),
+            Op::Rollback(steps) => self.numbers([5, steps.start, steps.end]),
+            Op::Downgrade => self.put([6]),
+            Op::Probe(waits) => {
+                self.put([7]);
+                self.waits(waits);
+            }
+            Op::ByToken(TokenOp::Validate) => self.put([8]),
+            Op::ByToken(TokenOp::Renew) => self.put([9]),
+            Op::ByToken(TokenOp::Release) => self.put([10]),
+        }
+    }
+
+    fn item(&mut self, item: &Item) {
+        self.id(item.id);
+        self.time(item.ttl);
+        self.key(item.target.key);
+        self.any_span(&item.target.span);
+        match &item.target.detail {
+            Detail::None => self.put([0]),
+            Detail::Name(name) => {
+                self.put([1]);
+                self.whole_string(name);
+            }
+            Detail::InSpace(bounds) => {
+                self.put([2]);
+                self.key(bounds.space);
+                self.whole_string(
+                    bounds
+                        .interval
+                        .start
+                        .bytes(&mut [0; 16])
+                        .unwrap_or_default(),
+                );
+                self.option(bounds.interval.end.bytes(&mut [0; 16]), Self::whole_string);
+                self.put([bounds.is_numeric.into()]);
+            }
+        }
+        self.number(item.step);
+        self.mode(item.mode, 0);
+        self.number(item.token);
+    }
+
+    fn verdict(&mut self, verdict: &Verdict) {
+        let done = match verdict {
+            Verdict::Elsewhere => return self.put([0]),
+            Verdict::Later => return self.put([1]),
+            Verdict::Done(done) => done,
+        };
+        self.put([2]);
+        match &done.result {
+            Ok(Found::Nothing) => self.put([0]),
+            Ok(Found::Granted(key, token)) => {
+                self.put([1]);
+                self.lock((*key, *token));
+            }
+            Ok(Found::Border(position)) => {
+                self.put([2]);
+                self.whole_string(position);
+            }
+            Ok(Found::Waits(waits)) => {
+                self.put([3]);
+                self.waits(waits);
+            }
+            Ok(Found::Lease(owner, mode)) => {
+                self.numbers([4, owner.0]);
+                self.mode(*mode, 0);
+            }
+            Err(error) => self.refusal(error),
+        }
+        self.time(done.lasts);
+        self.put([done.is_durable.into()]);
+        self.option(done.next.as_deref(), Self::whole_string);
+    }
+
+    fn refusal(&mut self, error: &AcquireError) {
+        use crate::engine::ticks::nanos;
+        match *error {
+            AcquireError::Held {
+                owner,
+                token,
+                remaining,
+            } => self.numbers([16, owner.0, token.get(), nanos(remaining)]),
+            AcquireError::Delayed { remaining } => self.numbers([17, nanos(remaining)]),
+            AcquireError::Lapsed { token } => self.numbers([18, token.get()]),
+            AcquireError::Aborted { by } => {
+                self.put([19]);
+                self.owner(by);
+            }
+            AcquireError::TooYoung { older } => self.numbers([20, older.0]),
+            AcquireError::Deadlock { ref cycle } => {
+                self.put([21]);
+                self.list(
+                    &cycle.waits[..cycle.waits.len().min(MOST_ITEMS)],
+                    |out, &(owner, key)| {
+                        out.number(owner.0);
+                        out.key(key);
+                    },
+                );
+            }
+            AcquireError::TtlTooShort { ttl, min } => self.numbers([22, nanos(ttl), nanos(min)]),
+            AcquireError::TtlTooLong { ttl, max } => self.numbers([23, nanos(ttl), nanos(max)]),
+            AcquireError::CapacityExceeded { capacity } => self.numbers([24, capacity as u64]),
+            AcquireError::QueueFull { limit } => self.numbers([25, limit as u64]),
+            AcquireError::ShardFull { limit } => self.numbers([26, limit as u64]),
+            AcquireError::TokensExhausted { wanted } => self.numbers([27, wanted]),
+            AcquireError::EpochExhausted { epoch } => self.numbers([28, epoch]),
+            AcquireError::NotInSpace => self.put([29]),
+            AcquireError::Prepared => self.put([30]),
+            AcquireError::Unroutable => self.put([31]),
+            // The coordinator finds the other errors itself, or is told to try later.
+            _ => self.put([32]),
+        }
+    }
+}
+
+impl Reader<'_> {
+    fn request_or_reply(&mut self, routing: Routing) -> Option<Message> {
+        let id = RequestId {
+            origin: self.number()?,
+            call: self.number()?,
+            number: self.number()?,
+        };
+        if self.is_set()? {
+            return Some(Message::Reply(Reply {
+                id,
+                node: self.number()?,
+                serves: self.at_most(MOST_ITEMS, |reader| reader.any_span(routing))?,
+                verdicts: self.at_most(MOST_ITEMS, Self::verdict)?,
+            }));
+        }
+        let (wants_routes, op) = (self.is_set()?, self.operation()?);
+        let items = self.at_most(if op.waits() { 1 } else { MOST_ITEMS }, |reader| {
+            reader.item(routing)
+        })?;
+        Some(Message::Request(Request {
+            id,
+            wants_routes,
+            op,
+            items,
+        }))
+    }
+
+    fn is_set(&mut self) -> Option<bool> {
+        Some(self.option(|_| Some(()))?.is_some())
+    }
+
+    fn size(&mut self) -> Option<usize> {
+        Some(self.number()?.try_into().unwrap_or(usize::MAX))
+    }
+
+    fn at_most<T>(
+        &mut self,
+        most: usize,
+        mut read: impl FnMut(&mut Self) -> Option<T>,
+    ) -> Option<Vec<T>> {
+        (0..self.size().filter(|&count| count <= most)?)
+            .map(|_| read(self))
+            .collect()
+    }
+
+    fn any_span(&mut self, routing: Routing) -> Option<Span> {
+        let span = match self.take()? {
+            [0] => Span::slots(self.number()?.try_into().ok()?..self.number()?.try_into().ok()?),
+            [1] => Routing::Ranges.span_at(self.whole_string()?),
+            [2] => Span::keys(self.whole_string()?, self.whole_string()?),
+            _ => return None,
+        };
+        routing.check(&span).is_ok().then_some(span)
+    }
+
+    fn waits(&mut self) -> Option<Vec<WaitId>> {
+        self.at_most(MOST_WAITS, |reader| {
+            Some(WaitId {
+                age: reader.number()?,
+                id: reader.id()?,
+                step: reader.number()?,
+            })
+        })
+    }
+
+    fn operation(&mut self) -> Option<Op> {
+        let conditions = |reader: &mut Self| {
+            Some(Conditions {
+                at_least: reader.number()?,
+                lock_delay: reader.time()?,
+                min_hold: reader.time()?,
+            })
+        };
+        Some(match self.take()? {
+            [0] => Op::Lock(Ask {
+                waits: self.is_set()?,
+                age: self.option(Self::number)?,
+                lease: self.option(conditions)?,
+            }),
+            [1] => Op::Confirm(self.option(Self::time)?),
+            [2] => Op::Prepare,
+            [3] => Op::Commit,
+            [4] => Op::Abort,
+            [5] => Op::Rollback(self.number()?..self.number()?),
+            [6] => Op::Downgrade,
+            [7] => Op::Probe(self.waits()?),
+            [8] => Op::ByToken(TokenOp::Validate),
+            [9] => Op::ByToken(TokenOp::Renew),
+            [10] => Op::ByToken(TokenOp::Release),
+            _ => return None,
+        })
+    }
+
+    fn item(&mut self, routing: Routing) -> Option<Item> {
+        Some(Item {
+            id: self.id()?,
+            ttl: self.time()?,
+            target: Target {
+                key: self.key()?,
+                span: self.any_span(routing)?,
+                detail: self.detail()?,
+            },
+            step: self.number()?,
+            mode: self.mode()?,
+            token: self
+                .number()
+                .filter(|&token| token <= FencingToken::MAX.get())?,
+        })
+    }
+
+    fn detail(&mut self) -> Option<Detail> {
+        Some(match self.take()? {
+            [0] => Detail::None,
+            [1] => Detail::Name(self.whole_string()?.into()),
+            [2] => {
+                let (space, start) = (self.key()?, Bound::Included(self.whole_string()?));
+                let end = self
+                    .option(Self::whole_string)?
+                    .map_or(Bound::Unbounded, Bound::Excluded);
+                let (interval, is_numeric) = (Interval::of_bytes(start, end), self.is_set()?);
+                let is_valid = end != Bound::Excluded(&[])
+                    && (!is_numeric || interval.is_empty() || interval.as_numbers().is_some());
+                Detail::InSpace(is_valid.then(|| {
+                    Arc::new(Bounds {
+                        space,
+                        interval,
+                        is_numeric,
+                    })
+                })?)
+            }
+            _ => return None,
+        })
+    }
+
+    fn verdict(&mut self) -> Option<Verdict> {
+        match self.take()? {
+            [0] => return Some(Verdict::Elsewhere),
+            [1] => return Some(Verdict::Later),
+            [2] => {}
+            _ => return None,
+        }
+        let result = match self.take()? {
+            [0] => Ok(Found::Nothing),
+            [1] => Ok(Found::Granted(self.key()?, self.token()?)),
+            [2] => Ok(Found::Border(self.whole_string()?.into())),
+            [3] => Ok(Found::Waits(self.waits()?)),
+            [4] => Ok(Found::Lease(OwnerId(self.number()?), self.mode()?)),
+            [code] => Err(self.refusal(code)?),
+        };
+        Some(Verdict::Done(Done {
+            result,
+            lasts: self.time()?,
+            is_durable: self.is_set()?,
+            next: self.option(Self::whole_string)?.map(Into::into),
+        }))
+    }
+
+    fn refusal(&mut self, code: u8) -> Option<AcquireError> {
+        Some(match code {
+            16 => AcquireError::Held {
+                owner: OwnerId(self.number()?),
+                token: FencingToken::granted(self.token()?),
+                remaining: self.time()?,
+            },
+            17 => AcquireError::Delayed {
+                remaining: self.time()?,
+            },
+            18 => AcquireError::Lapsed {
+                token: FencingToken::granted(self.token()?),
+            },
+            19 => AcquireError::Aborted { by: self.owner()? },
+            20 => AcquireError::TooYoung {
+                older: OwnerId(self.number()?),
+            },
+            21 => {
+                let waits = self.at_most(MOST_ITEMS, |reader| {
+                    Some((OwnerId(reader.number()?), reader.key()?))
+                })?;
+                AcquireError::Deadlock {
+                    cycle: Box::new(Cycle { waits }),
+                }
+            }
+            22 => AcquireError::TtlTooShort {
+                ttl: self.time()?,
+                min: self.time()?,
+            },
+            23 => AcquireError::TtlTooLong {
+                ttl: self.time()?,
+                max: self.time()?,
+            },
+            24 => AcquireError::CapacityExceeded {
+                capacity: self.size()?,
+            },
+            25 => AcquireError::QueueFull {
+                limit: self.size()?,
+            },
+            26 => AcquireError::ShardFull {
+                limit: self.size()?,
+            },
+            27 => AcquireError::TokensExhausted {
+                wanted: self.number()?,
+            },
+            28 => AcquireError::EpochExhausted {
+                epoch: self.number()?,
+            },
+            29 => AcquireError::NotInSpace,
+            30 => AcquireError::Prepared,
+            31 => AcquireError::Unroutable,
+            32 => AcquireError::Unanswered,
+            _ => return None,
+        })
+    }
+}

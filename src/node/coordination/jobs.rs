@@ -1,0 +1,148 @@
+//! A *job* is a request under way. Most end within the call that brings them. The others wait for a
+//! lock or for a journal.
+//!
+//! | the job | event | then |
+//! |---|---|---|
+//! | runs | a repeat | the earlier copy gets a reply without verdicts, and the repeat waits |
+//! | runs | it ends, and a copy waits | that copy gets the reply; the job is gone |
+//! | runs | it ends, and no copy waits | the reply is kept for the next repeat |
+//! | runs, or has its reply | no repeat for [`IDLE`] | it is dropped, and leaves its queue |
+//!
+//! A repeat that finds no job is carried out again, which is harmless.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::time::Duration;
+
+use super::Server;
+use crate::coordinator::Running;
+use crate::coordinator::protocol::{Reply, Request, RequestId};
+use crate::engine::Engine;
+use crate::sync::Arc;
+use crate::sync::wake::catch_panic;
+use crate::types::Timestamp;
+
+/// A coordinator repeats a request several times within this.
+const IDLE: Duration = Duration::from_secs(5);
+const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+
+type Respond = Box<dyn FnOnce(Reply) + Send>;
+
+#[derive(Default)]
+pub(super) struct Jobs {
+    by_id: BTreeMap<RequestId, Job>,
+    has_alarm: bool,
+}
+
+#[derive(Default)]
+struct Job {
+    /// When its last copy came.
+    heard: Timestamp,
+    respond: Option<Respond>,
+    reply: Option<Reply>,
+    task: Option<Running>,
+}
+
+/// The reply to a request that is under way.
+fn pending(id: RequestId) -> Reply {
+    Reply {
+        id,
+        node: 0,
+        serves: vec![],
+        verdicts: vec![],
+    }
+}
+
+impl Server {
+    /// Takes a request. Its reply goes to `respond`, now or later. Without that, it is returned.
+    pub(in crate::node) fn receive(
+        self: &Arc<Self>,
+        request: Arc<Request>,
+        respond: Option<Respond>,
+    ) -> Option<Reply> {
+        let (engine, id, is_polled) = (self.engine.upgrade()?, request.id, respond.is_none());
+        let coordinator = engine.any_coordinator()?;
+        let now = coordinator.now();
+        let mut jobs = self.jobs.lock();
+        let is_new = !jobs.by_id.contains_key(&id);
+        let job = jobs.by_id.entry(id).or_default();
+        job.heard = now;
+        let earlier = respond.and_then(|respond| job.respond.replace(respond));
+        drop(jobs);
+        if let Some(respond) = earlier {
+            catch_panic(|| respond(pending(id)));
+        }
+        let mut task = is_new.then(|| {
+            let (server, engine) = (Arc::clone(self), Arc::clone(&engine));
+            coordinator.run(async move {
+                let reply = server.carry_out(&engine, &request).await;
+                server.finish(reply);
+            })
+        });
+
+        let mut jobs = self.jobs.lock();
+        let reply = jobs.by_id.get_mut(&id).and_then(|job| {
+            if job.task.is_none() {
+                job.task = task.take();
+            }
+            job.reply.take()
+        });
+        let ended = reply.as_ref().and_then(|_| jobs.by_id.remove(&id));
+        let needs_sweep = !jobs.by_id.is_empty();
+        drop(jobs);
+        if needs_sweep {
+            self.sweep_later(&engine);
+        }
+        let reply = reply.unwrap_or_else(|| pending(id));
+        if let Some(respond) = ended.and_then(|job| job.respond) {
+            catch_panic(|| respond(reply.clone()));
+        }
+        is_polled.then_some(reply)
+    }
+
+    fn finish(&self, reply: Reply) {
+        let mut jobs = self.jobs.lock();
+        let Some(job) = jobs.by_id.get_mut(&reply.id) else {
+            return;
+        };
+        let Some(respond) = job.respond.take() else {
+            return job.reply = Some(reply);
+        };
+        let job = jobs.by_id.remove(&reply.id);
+        drop(jobs);
+        drop(job);
+        catch_panic(|| respond(reply));
+    }
+
+    /// Makes sure that idle jobs and old probes are dropped.
+    pub(super) fn sweep_later(self: &Arc<Self>, engine: &Engine) {
+        if !mem::replace(&mut self.jobs.lock().has_alarm, true) {
+            let (server, time) = (Arc::clone(self), &engine.time);
+            let due = time.after(time.tick_of(time.now()), SWEEP_PAUSE);
+            engine
+                .expiry()
+                .alarm(due, move |engine| server.sweep(engine));
+        }
+    }
+
+    fn sweep(self: &Arc<Self>, engine: &Engine) {
+        let oldest = Timestamp::from_nanos(engine.time.now()).saturating_sub(IDLE);
+        let mut jobs = self.jobs.lock();
+        let (kept, idle) = mem::take(&mut jobs.by_id)
+            .into_iter()
+            .partition(|(_, job)| job.heard >= oldest);
+        (jobs.by_id, jobs.has_alarm) = (kept, false);
+        let has_jobs = !jobs.by_id.is_empty();
+        drop(jobs);
+        let has_probes = self.probes.lock().keep_since(oldest);
+        if has_jobs || has_probes {
+            self.sweep_later(engine);
+        }
+        for (id, Job { respond, task, .. }) in idle {
+            drop(task);
+            if let Some(respond) = respond {
+                catch_panic(|| respond(pending(id)));
+            }
+        }
+    }
+}

@@ -1,0 +1,542 @@
+//! Carries out a coordinator's request for the items whose shards are here.
+//!
+//! 1. It makes the calls by id.
+//! 2. In a shard with a journal, it waits for a flush. That makes the result durable, and proves
+//!    that this node still led the shard. A deposed leader says `Later` instead.
+//!
+//! Step 2 is left out where the result is not final: for the grant of a transaction, which `prepare`
+//! confirms, for a refusal that only says that a key is in use, and for a probe.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Server;
+use crate::coordinator::protocol::{
+    Ask, Conditions, Detail, Done, Found, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request,
+    TokenOp, Verdict, WaitId,
+};
+use crate::engine::{self, Call, Engine, Failure, Member};
+use crate::error::{AcquireError, TransactionError};
+use crate::manager::{Flush, InSpace};
+use crate::node::confirmation::Confirmation;
+use crate::node::holders::{Address, Asked, Named, Outcome, Shard, Target};
+use crate::node::lock::PartLock;
+use crate::queue::Steps;
+use crate::routing::{ShardState, Span};
+use crate::sync::Arc;
+use crate::table::BY_TOKEN;
+use crate::types::{FencingToken, HolderId, Key, OwnerId, Timestamp};
+
+/// The verdicts on one request.
+struct Serving<'r> {
+    server: &'r Arc<Server>,
+    engine: &'r Engine,
+    request: &'r Request,
+    arrived: Timestamp,
+}
+
+/// The items of a request that begin in one shard, by their indexes.
+struct Group {
+    shard: Arc<Shard>,
+    indexes: Vec<usize>,
+}
+
+/// The items of one holder in some adjacent shards. One call by id is for all of them.
+struct Part {
+    span: Span,
+    indexes: Vec<usize>,
+}
+
+impl Server {
+    pub(super) async fn carry_out(self: &Arc<Self>, engine: &Engine, request: &Request) -> Reply {
+        let arrived = Timestamp::from_nanos(engine.time.precise_now());
+        let verdicts = Serving {
+            server: self,
+            engine,
+            request,
+            arrived,
+        }
+        .verdicts()
+        .await;
+        let is_misrouted = verdicts
+            .iter()
+            .any(|verdict| matches!(verdict, Verdict::Elsewhere));
+        let first = request
+            .items
+            .first()
+            .filter(|_| request.wants_routes || is_misrouted);
+        let serves = first
+            .map(|item| self.spans_from(item.target.span.start()))
+            .unwrap_or_default();
+        Reply {
+            id: request.id,
+            node: engine.forward().origin(),
+            serves,
+            verdicts,
+        }
+    }
+
+    /// As many of this node's spans as fit into a reply, from that position on and then around.
+    fn spans_from(&self, position: &[u8]) -> Vec<Span> {
+        let mut spans: Vec<Span> = vec![];
+        for shard in self.holders.shards_in(&self.routing.whole()) {
+            let joined = spans.last().and_then(|last| last.join(&shard.span));
+            spans.truncate(spans.len() - usize::from(joined.is_some()));
+            spans.push(joined.unwrap_or_else(|| shard.span.clone()));
+        }
+        let first = spans
+            .partition_point(|span| span.start() <= position)
+            .saturating_sub(1);
+        spans.rotate_left(first);
+        let mut bytes = 0;
+        let fits = |span: &Span| {
+            bytes += span.start().len() + span.end().len();
+            bytes <= MOST_BYTES
+        };
+        spans
+            .into_iter()
+            .take(MOST_ITEMS)
+            .take_while(fits)
+            .collect()
+    }
+}
+
+fn done(result: Result<Found, AcquireError>) -> Verdict {
+    Verdict::Done(Done {
+        result,
+        lasts: Duration::ZERO,
+        is_durable: false,
+        next: None,
+    })
+}
+
+fn lapsed(item: &Item) -> Verdict {
+    let token = FencingToken::new(item.token).unwrap_or(FencingToken::MIN);
+    done(Err(AcquireError::Lapsed { token }))
+}
+
+impl Serving<'_> {
+    async fn verdicts(&self) -> Vec<Verdict> {
+        let items = &self.request.items;
+        let (groups, mut verdicts) = (self.groups(), vec![Verdict::Elsewhere; items.len()]);
+        let mut calls = vec![];
+        for part in self.parts(&groups) {
+            calls.push((self.order(&part), part));
+        }
+        for group in &groups {
+            for &at in &group.indexes {
+                verdicts[at] = match &self.request.op {
+                    Op::Lock(ask) => self.lock(&items[at], ask, &group.shard).await,
+                    Op::Confirm(ttl) => self.confirm(&items[at], *ttl),
+                    Op::Downgrade => self.downgrade(&items[at]),
+                    Op::Probe(waits) => self.probe(&items[at], waits),
+                    Op::ByToken(op) => self.by_token(&items[at], *op),
+                    Op::Prepare | Op::Commit | Op::Abort | Op::Rollback(_) => Verdict::Later,
+                };
+            }
+        }
+        // Before any wait, so that one entry of each journal answers all.
+        let flush = |group: &Group| {
+            let is_final = group.indexes.iter().any(|&at| self.is_final(&verdicts[at]));
+            (is_final && group.shard.logged().is_some())
+                .then(|| Flush::new(self.engine, group.shard.span.clone()))
+        };
+        let flushes: Vec<_> = groups.iter().map(flush).collect();
+        for (call, part) in calls {
+            self.judge(&part, call.await, &mut verdicts);
+        }
+        for (group, flush) in groups.iter().zip(flushes) {
+            let flushed = match flush {
+                // The flush has to be one of the lead that has got the call.
+                Some(flush) => Some(flush.await.is_ok() && !group.shard.has_left()),
+                None => None,
+            };
+            self.conclude(group, flushed, &mut verdicts);
+        }
+        verdicts
+    }
+
+    /// In the order of their spans.
+    fn groups(&self) -> Vec<Group> {
+        let mut groups: Vec<Group> = vec![];
+        for (at, item) in self.request.items.iter().enumerate() {
+            let position = item.target.span.start();
+            let shard = self
+                .server
+                .holders
+                .shard_at(position)
+                .filter(|shard| !self.is_deposed(shard, item));
+            match (shard, groups.last_mut()) {
+                (Some(shard), Some(last)) if Arc::ptr_eq(&last.shard, &shard) => {
+                    last.indexes.push(at)
+                }
+                (Some(shard), _) => groups.push(Group {
+                    shard,
+                    indexes: vec![at],
+                }),
+                (None, _) => {}
+            }
+        }
+        groups
+    }
+
+    /// Whether the item has a token of a later epoch, which another leader has granted.
+    fn is_deposed(&self, shard: &Shard, item: &Item) -> bool {
+        let node = self.engine.node().filter(|_| shard.logged().is_some());
+        node.is_some_and(|node| {
+            item.token
+                > node
+                    .routes
+                    .last_token(node.routes.map().epoch_of(&shard.span))
+        })
+    }
+
+    /// None unless the operation is for a holder as a whole.
+    fn parts(&self, groups: &[Group]) -> Vec<Part> {
+        let (mut parts, mut last_of) = (Vec::<Part>::new(), BTreeMap::<HolderId, usize>::new());
+        if !matches!(
+            self.request.op,
+            Op::Prepare | Op::Commit | Op::Abort | Op::Rollback(_)
+        ) {
+            return parts;
+        }
+        for Group { shard, indexes } in groups.iter().filter(|group| group.shard.is_serving()) {
+            for &at in indexes {
+                let id = self.request.items[at].id;
+                let last = last_of.get(&id).map(|&last| &mut parts[last]);
+                let widened = |part: &Part| {
+                    part.span
+                        .contains(&shard.span)
+                        .then(|| part.span.clone())
+                        .or_else(|| part.span.join(&shard.span))
+                };
+                if let Some(part) = last
+                    && let Some(span) = widened(part)
+                {
+                    part.span = span;
+                    part.indexes.push(at);
+                } else {
+                    last_of.insert(id, parts.len());
+                    parts.push(Part {
+                        span: shard.span.clone(),
+                        indexes: vec![at],
+                    });
+                }
+            }
+        }
+        parts
+    }
+
+    /// Whether a verdict needs step 2.
+    fn is_final(&self, verdict: &Verdict) -> bool {
+        match (&self.request.op, verdict) {
+            (Op::Lock(ask), Verdict::Done(done)) => match done.result {
+                Ok(_) => ask.lease.is_some(),
+                Err(ref error) => matches!(
+                    error,
+                    AcquireError::Lapsed { .. } | AcquireError::Aborted { .. }
+                ),
+            },
+            (Op::Lock(_) | Op::Probe(_), _) => false,
+            _ => true,
+        }
+    }
+
+    /// Completes the verdicts of a shard with the result of its flush.
+    fn conclude(&self, group: &Group, flushed: Option<bool>, verdicts: &mut [Verdict]) {
+        let end = group.shard.span.end();
+        for &at in &group.indexes {
+            match &mut verdicts[at] {
+                verdict if flushed == Some(false) => *verdict = Verdict::Later,
+                Verdict::Done(done) => {
+                    done.is_durable = flushed.is_some();
+                    let span = &self.request.items[at].target.span;
+                    let ends = done.next.as_deref().into_iter().chain([end]);
+                    let next = ends.filter(|end| !end.is_empty() && span.has(end)).min();
+                    done.next = next
+                        .filter(|_| !matches!(self.request.op, Op::Lock(_)))
+                        .map(<[u8]>::to_vec);
+                }
+                Verdict::Elsewhere | Verdict::Later => {}
+            }
+        }
+    }
+
+    fn address<'a>(&'a self, item: &Item, span: Option<&'a Span>) -> Address<'a> {
+        Address {
+            engine: self.engine,
+            holders: &self.server.holders,
+            id: item.id,
+            ttl: item.ttl,
+            span,
+        }
+    }
+
+    fn safe_until(&self, found: Found, until: Timestamp) -> Verdict {
+        let lasts = until.saturating_duration_since(self.arrived);
+        Verdict::Done(Done {
+            result: Ok(found),
+            lasts,
+            is_durable: false,
+            next: None,
+        })
+    }
+
+    fn asked(&self, item: &Item, ask: &Ask) -> Asked {
+        let mut key = item.target.key;
+        let mut target = match &item.target.detail {
+            Detail::Name(name) if self.engine.shards().wants_name_of(key) => {
+                Target::Named(name[..].into())
+            }
+            Detail::Name(_) | Detail::None => Target::Nameless,
+            Detail::InSpace(bounds) => {
+                let place;
+                (key, place) = InSpace::of(self.engine, bounds);
+                Target::InSpace(place)
+            }
+        };
+        let conditions = ask
+            .lease
+            .filter(|own| *own != Conditions::default() && item.token == 0);
+        if let Some(conditions) = conditions {
+            target = target.with(conditions);
+        }
+        Asked {
+            key,
+            target,
+            mode: item.mode,
+            step: item.step,
+            age: ask.age,
+            max_hold: None,
+            upgrades: FencingToken::new(item.token).ok(),
+            succeeds: None,
+        }
+    }
+
+    async fn lock(&self, item: &Item, ask: &Ask, shard: &Shard) -> Verdict {
+        let (address, asked) = (self.address(item, None), self.asked(item, ask));
+        let has_options = matches!(asked.target, Target::Lease(_));
+        let (key, lock) = (asked.key, PartLock::new(address, asked));
+        if ask.waits {
+            address.leave_renewal_to_coordinator();
+        }
+        let granted = match (has_options, ask.waits) {
+            (true, may_wait) => lock.ask_slow(may_wait).await,
+            (false, true) => lock.await,
+            (false, false) => lock.try_now(),
+        };
+        match granted {
+            Ok(token) => self.granted(address.key_of(key, token.get()), token),
+            Err(AcquireError::AcrossShards) if !shard.span.contains(&item.target.span) => {
+                done(Ok(Found::Border(shard.span.end().to_vec())))
+            }
+            Err(error) => refused(error),
+        }
+    }
+
+    fn granted(&self, key: Key, token: FencingToken) -> Verdict {
+        match self
+            .engine
+            .transactions()
+            .in_part()
+            .owned_until(key, token.get())
+        {
+            Ok(tick) => self.safe_until(
+                Found::Granted(key, token.get()),
+                self.engine.time.start_of(tick),
+            ),
+            // The repeat finds out why.
+            Err(_) => Verdict::Later,
+        }
+    }
+
+    fn downgrade(&self, item: &Item) -> Verdict {
+        let address = self.address(item, Some(&item.target.span));
+        match PartLock::new(address, self.asked(item, &Ask::default())).try_now() {
+            Ok(_) if address.rollback(&(0..item.step)).is_ok() => done(Ok(Found::Nothing)),
+            Ok(_) => Verdict::Later,
+            Err(error) => refused(error),
+        }
+    }
+
+    fn confirm(&self, item: &Item, ttl: Option<Duration>) -> Verdict {
+        let member = Member::Transaction {
+            id: item.id,
+            ttl: self.engine.time.nearest_ttl(item.ttl),
+            age: None,
+        };
+        self.call(
+            item,
+            ttl.map_or(engine::Op::Check, engine::Op::Renew),
+            member,
+        )
+    }
+
+    /// Makes the call that a guard forwards for a lock that has left its node.
+    fn call(&self, item: &Item, op: engine::Op, member: Member) -> Verdict {
+        let call = Call {
+            origin: self.request.id.origin,
+            number: item.id.number(),
+            lock: (item.target.key, item.token.max(1)),
+            position: item.target.span.start().to_vec(),
+            op,
+            member,
+            steps: Steps::new(),
+        };
+        match self.engine.forward().receive(&call) {
+            engine::Verdict::Later => Verdict::Later,
+            engine::Verdict::Done {
+                left: Err(Failure::Aborted(by)),
+                ..
+            } => done(Err(AcquireError::Aborted { by })),
+            engine::Verdict::Done { left: Err(_), .. } => lapsed(item),
+            engine::Verdict::Done {
+                left: Ok(left),
+                next,
+                ..
+            } => Verdict::Done(Done {
+                result: Ok(Found::Nothing),
+                lasts: Duration::from_nanos(left),
+                is_durable: false,
+                next,
+            }),
+        }
+    }
+
+    fn by_token(&self, item: &Item, op: TokenOp) -> Verdict {
+        let engine = self.engine;
+        let seen = engine
+            .leases()
+            .find(&engine.name(item.target.key, item.token), engine.time.now());
+        let op = match op {
+            TokenOp::Validate => engine::Op::Check,
+            TokenOp::Renew => engine::Op::Renew(item.ttl),
+            TokenOp::Release => engine::Op::Release { unclean: false },
+        };
+        let mut verdict = self.call(item, op, Member::Guard(BY_TOKEN));
+        if let (
+            Verdict::Done(Done {
+                result: Ok(found), ..
+            }),
+            Some(seen),
+        ) = (&mut verdict, seen)
+        {
+            *found = Found::Lease(OwnerId(seen.contents.owner), seen.mode);
+        }
+        verdict
+    }
+
+    fn probe(&self, item: &Item, waits: &[WaitId]) -> Verdict {
+        let core = self.address(item, None).publish();
+        self.server.probes.lock().note(item.id, waits, self.arrived);
+        self.server.sweep_later(self.engine);
+        let Some(waiter) = core
+            .filter(|_| item.token == 0)
+            .and_then(|core| core.waiter())
+        else {
+            return done(Ok(Found::Nothing));
+        };
+        let mut blockers = self.engine.waits().transactions_before(waiter);
+        blockers.retain(|&id| id != item.id);
+        done(Ok(Found::Waits(
+            self.server.probes.lock().waits_of(&blockers, waits.first()),
+        )))
+    }
+
+    /// Prepares, ends or rolls back a part.
+    fn order(
+        &self,
+        part: &Part,
+    ) -> impl Future<Output = Result<Option<Timestamp>, TransactionError>> + use<> {
+        let items = &self.request.items;
+        let address = self.address(&items[part.indexes[0]], Some(&part.span));
+        let held: Vec<_> = part
+            .indexes
+            .iter()
+            .map(|&at| &items[at])
+            .filter(|item| item.token != 0)
+            .collect();
+        let locks: Vec<_> = held
+            .iter()
+            .map(|item| (item.target.key, item.token))
+            .collect();
+        let named = Named {
+            locks: &locks,
+            locate: &|at| (Some(held[at].target.span.start().to_vec()), true),
+        };
+        let abort = || match address.abort() {
+            Err(TransactionError::Ended) => Ok(Outcome::default()),
+            aborted => aborted,
+        };
+        let outcome = match &self.request.op {
+            Op::Prepare => address.prepare(named),
+            Op::Commit => match address.commit(named) {
+                // Locks may have arrived since the wound.
+                wounded @ Err(TransactionError::Aborted { .. }) => abort().and(wounded),
+                committed => committed,
+            },
+            Op::Rollback(steps) => match address.rollback(steps) {
+                // The holder's end has overtaken it, and was for other shards.
+                Err(TransactionError::Ended) => address.commit(Named {
+                    locks: &[],
+                    ..named
+                }),
+                Err(TransactionError::Aborted { by: None }) => abort(),
+                undone => undone,
+            },
+            _ => abort(),
+        };
+        Confirmation::new(
+            self.engine,
+            outcome,
+            !matches!(self.request.op, Op::Prepare),
+        )
+        .safe_until()
+    }
+
+    /// Gives the items of a part their verdicts.
+    fn judge(
+        &self,
+        part: &Part,
+        result: Result<Option<Timestamp>, TransactionError>,
+        verdicts: &mut [Verdict],
+    ) {
+        let items = &self.request.items;
+        let is_lost = |at: usize| matches!(result, Err(TransactionError::Lost { key, .. }) if key == items[at].target.key);
+        let has_lost_item = part.indexes.iter().any(|&at| is_lost(at));
+        for &at in &part.indexes {
+            verdicts[at] = match result {
+                Ok(until) => self.safe_until(Found::Nothing, until.unwrap_or(self.arrived)),
+                Err(TransactionError::Lost { .. }) if is_lost(at) => lapsed(&items[at]),
+                Err(TransactionError::Lost { .. })
+                    if !has_lost_item && matches!(self.request.op, Op::Commit) =>
+                {
+                    lapsed(&items[at])
+                }
+                // The call has stopped at the loss of another lock.
+                Err(TransactionError::Lost { .. }) => done(Err(AcquireError::Unanswered)),
+                Err(ended @ (TransactionError::Aborted { .. } | TransactionError::Ended)) => {
+                    done(Err(ended.into()))
+                }
+                Err(_) => Verdict::Later,
+            };
+        }
+    }
+}
+
+/// The verdict on a request for a lock that has failed.
+fn refused(error: AcquireError) -> Verdict {
+    match error {
+        AcquireError::NotServed { state: ShardState::Unrouted, .. } => done(Err(AcquireError::Unroutable)),
+        AcquireError::NotServed { .. }
+        | AcquireError::Moved { .. }
+        | AcquireError::AuthorityLost
+        | AcquireError::TokensNotReserved { .. }
+        | AcquireError::Closed
+        // The shard has split just now.
+        | AcquireError::AcrossShards
+        // An earlier request of the holder still waits, and its rollback is on its way.
+        | AcquireError::TimedOut => Verdict::Later,
+        error => done(Err(error)),
+    }
+}

@@ -1,0 +1,45 @@
+//! The further calls by id that the requests of a [coordinator](crate::coordinator) need.
+
+use super::orders::Address;
+use crate::queue::TransactionCore;
+use crate::sync::Arc;
+use crate::types::Key;
+
+impl Address<'_> {
+    fn core(self) -> Option<Arc<TransactionCore>> {
+        Some(Arc::clone(
+            &self.holders.stripe(self.id).get(&self.id)?.core,
+        ))
+    }
+
+    /// From now on, a wait of the transaction does not renew its locks here.
+    pub(in crate::node) fn leave_renewal_to_coordinator(self) {
+        if let Some(core) = self.core() {
+            core.state.lock().is_coordinated = true;
+        }
+    }
+
+    /// Lets waiters find the transaction by its locks, if the node knows it.
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "a call has a lifetime"
+    )]
+    pub(in crate::node) fn publish(self) -> Option<Arc<TransactionCore>> {
+        self.holders
+            .call_if_known(self.engine, self.id, |call| call.publish());
+        self.core()
+    }
+
+    /// The key under which a request for that key has got its token. A range gets a later one, if
+    /// the transaction has other bounds under its own.
+    pub(in crate::node) fn key_of(self, asked: Key, token: u64) -> Key {
+        let Some(core) = asked.space_of_lock().and_then(|_| self.core()) else {
+            return asked;
+        };
+        let keys = std::iter::successors(Some(asked), |key| Some(key.next_range()));
+        let mut locks = keys.map_while(|key| Some((key, core.token_of(key)?)));
+        locks
+            .find(|lock| lock.1 == token)
+            .map_or(asked, |lock| lock.0)
+    }
+}

@@ -1,0 +1,77 @@
+//! Members of a cluster, in real time. They need the option and nothing else.
+
+use std::thread;
+use std::time::Duration;
+
+use tenure::Mode::Exclusive;
+use tenure::node::cluster::{Cluster, Memory};
+use tenure::node::{Node, Routing};
+
+const TTL: Duration = Duration::from_secs(60);
+
+fn members(has_journal: bool) -> [Cluster; 3] {
+    let store = Memory::new();
+    let members = ["a", "b", "c"].map(|address| {
+        let node = Node::builder("bank", Routing::Hashed { slots: 1024 }).coordinating();
+        let member = Cluster::builder(node, store.connect(), address).shards(12);
+        if has_journal {
+            member.with_journal()
+        } else {
+            member
+        }
+        .join()
+        .wait()
+        .unwrap()
+    });
+    members[0].rebalance().wait().unwrap();
+    members
+}
+
+fn transfer(node: &Node, owner: u64, keys: impl Iterator<Item = u64>) {
+    let mut transaction = node.transaction(owner, TTL);
+    transaction
+        .lock_all(keys.map(|key| (key, Exclusive)))
+        .wait()
+        .unwrap();
+    transaction.prepare().unwrap();
+    transaction.commit().unwrap();
+}
+
+#[test]
+fn one_member_commits_a_thousand_transactions_of_ten_keys() {
+    for has_journal in [false, true] {
+        let members = members(has_journal);
+        for number in 0..1000 {
+            transfer(members[0].node(), number, 10 * number..10 * number + 10);
+        }
+        assert!(
+            members
+                .iter()
+                .all(|member| member.node().is_empty() && !member.node().shards().is_empty())
+        );
+    }
+}
+
+#[test]
+fn transactions_that_contend_go_on_while_a_member_leaves() {
+    for has_journal in [false, true] {
+        let members = members(has_journal);
+        thread::scope(|scope| {
+            for owner in 0..4 {
+                let members = &members;
+                scope.spawn(move || {
+                    for round in 0..40 {
+                        transfer(
+                            members[owner as usize % 2].node(),
+                            owner,
+                            (0..4).map(|at| (owner + at * round) % 16),
+                        );
+                        if (owner, round) == (0, 10) {
+                            members[2].leave().wait().unwrap();
+                        }
+                    }
+                });
+            }
+        });
+    }
+}
