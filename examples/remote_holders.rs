@@ -1,134 +1,81 @@
-//! A lock server with remote holders, which have no guard but only the fencing token of their
-//! lease.
+//! A client without shards locks the keys of three nodes, with the guards of a single manager.
 //!
-//! Requests and answers would travel over a network. There an answer may be lost, and a request may
-//! be repeated or late. The token in each request makes that harmless.
+//! Channels stand for the network. The program only carries bytes; it prints what a transaction
+//! costs.
 
 use std::error::Error;
-use std::time::Duration;
+use std::sync::mpsc::{self, Sender};
+use std::thread;
+use std::time::{Duration, Instant};
 
-use tenure::{AcquireError, FencingToken, LockManager, ManualClock, OwnerId, RenewError};
+use tenure::Mode;
+use tenure::node::{Node, Routing};
 
-const TTL: Duration = Duration::from_secs(10);
+const ROUTING: Routing = Routing::Hashed { slots: 3 };
+const TTL: Duration = Duration::from_secs(30);
 
-/// A request of a client.
-#[derive(Clone, Copy, Debug)]
-enum Request {
-    Acquire {
-        client: u64,
-    },
-    Renew {
-        token: FencingToken,
-    },
-    Release {
-        token: FencingToken,
-    },
-    /// Sent by a resource before it trusts a token that is new to it.
-    Validate {
-        token: FencingToken,
-    },
-}
-
-/// The server's answer.
-#[derive(Clone, Copy, Debug)]
-enum Answer {
-    Granted {
-        token: FencingToken,
-    },
-    Busy {
-        retry_after: Duration,
-    },
-    Done,
-    /// The lease has ended: the client has to stop writing, and to acquire the key again.
-    Lost,
-    Refused,
-}
-
-struct Server {
-    locks: LockManager,
-}
-
-impl Server {
-    fn handle(&self, key: &str, request: Request) -> Answer {
-        match request {
-            Request::Acquire { client } => match self.locks.try_acquire(key, client, TTL) {
-                Ok(lease) => Answer::Granted {
-                    token: lease.detach(),
-                },
-                // The client holds the lease already: the answer to its first request was lost.
-                Err(AcquireError::Held { owner, token, .. }) if owner == OwnerId(client) => {
-                    Answer::Granted { token }
-                }
-                Err(AcquireError::Held { remaining, .. }) => Answer::Busy {
-                    retry_after: remaining,
-                },
-                Err(_) => Answer::Refused,
-            },
-            Request::Renew { token } => match self.locks.renew(key, token, TTL) {
-                Ok(_deadline) => Answer::Done,
-                Err(RenewError::Expired { .. }) => Answer::Lost,
-                Err(_) => Answer::Refused,
-            },
-            // A repeated or late release never ends the lease of another client.
-            Request::Release { token } => match self.locks.release(key, token) {
-                Ok(()) => Answer::Done,
-                Err(_) => Answer::Lost,
-            },
-            Request::Validate { token } => match self.locks.validate(key, token) {
-                Ok(_holder) => Answer::Done,
-                Err(_) => Answer::Lost,
-            },
+/// Starts the node of a slot, and returns its address.
+fn serve(slot: u32, client: Sender<Vec<u8>>) -> Result<Sender<Vec<u8>>, Box<dyn Error>> {
+    let node = Node::new("bank", ROUTING)?;
+    node.open(slot, 1)?;
+    let (address, requests) = mpsc::channel::<Vec<u8>>();
+    thread::spawn(move || {
+        for request in requests {
+            let client = client.clone();
+            if let Err(error) = node.receive_with(&request, move |answer| _ = client.send(answer)) {
+                eprintln!("{error}");
+            }
         }
-    }
+    });
+    Ok(address)
+}
 
-    fn call(&self, request: Request) -> Answer {
-        let answer = self.handle("shard/7", request);
-        println!("{request:?} -> {answer:?}");
-        answer
-    }
+fn connect() -> Result<Node, Box<dyn Error>> {
+    let client = Node::builder("bank", ROUTING).coordinating().build()?;
+    let (address, answers) = mpsc::channel();
+    let servers = (0..3)
+        .map(|slot| serve(slot, address.clone()))
+        .collect::<Result<Vec<_>, _>>()?;
+    client.forward_with(Duration::from_secs(10), move |call| {
+        let slot = call.span().as_slots().map_or(0, |slots| slots.start);
+        // The client repeats a request that is lost.
+        let _ = servers[slot as usize].send(call.into_bytes());
+    });
+    let receiver = client.clone();
+    thread::spawn(move || {
+        answers
+            .iter()
+            .try_for_each(|answer| receiver.receive(&answer).map(drop))
+    });
+    Ok(client)
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // With a manual clock, this program need not sleep. A server uses the default clock.
-    let clock = ManualClock::new();
-    let locks = LockManager::builder()
-        .clock(clock.clone())
-        .driver(false)
-        .build()?;
-    let server = Server { locks };
+    let client = connect()?;
+    let lease = client
+        .acquire("report", 1, TTL)
+        .auto_renew(10 * TTL)
+        .wait()?;
+    println!("the report has token {}", lease.token());
 
-    let Answer::Granted { token: first } = server.call(Request::Acquire { client: 1 }) else {
-        return Err("the key should be free".into());
-    };
-    println!("-- the answer is lost, and the client asks again");
-    server.call(Request::Acquire { client: 1 });
-    if let Answer::Busy { retry_after } = server.call(Request::Acquire { client: 2 }) {
-        println!("-- client 2 comes back within {retry_after:?}");
+    for keys in [1, 10, 1_000, 10_000_u32] {
+        let mut times = vec![];
+        for owner in 0..(10_000 / keys).clamp(3, 300) {
+            let start = Instant::now();
+            let mut transaction = client.transaction(u64::from(owner), TTL);
+            transaction
+                .lock_all((0..keys).map(|row| (row, Mode::Exclusive)))
+                .wait()?;
+            transaction.prepare()?;
+            // Write the rows here, each with its token.
+            transaction.commit()?;
+            times.push(start.elapsed());
+        }
+        times.sort();
+        println!("{keys} keys: a median of {:.0?}", times[times.len() / 2]);
     }
 
-    println!("-- the client renews after 8 s, then stalls");
-    clock.advance(Duration::from_secs(8));
-    server.call(Request::Renew { token: first });
-    clock.advance(Duration::from_secs(10));
-    server.locks.advance();
-    server.call(Request::Acquire { client: 2 });
-
-    println!("-- it wakes up with its old token");
-    server.call(Request::Validate { token: first });
-    server.call(Request::Renew { token: first });
-    server.call(Request::Release { token: first });
-
-    for holder in server.locks.iter() {
-        let (owner, token) = (holder.owner, holder.token);
-        println!(
-            "-- held by client {owner}, token {token}, for {:?}",
-            holder.remaining
-        );
-    }
-    println!(
-        "-- the operator evicts the holder: {:?}",
-        server.locks.revoke("shard/7")?
-    );
-    server.call(Request::Acquire { client: 3 });
+    lease.release()?;
+    client.stop_forwarding();
     Ok(())
 }

@@ -34,7 +34,7 @@
 //!
 //! 1. *A step is noted before it is sent, and is never used again once it is given up.* So an end
 //!    reaches each shard that may grant it. That shard releases the lock, or remembers the end and
-//!    refuses the late request. `tests/model/coordinator.pml` checks this race.
+//!    refuses the late request. `tests/model/clusters/coordinator.pml` checks this.
 //! 2. *Each call names its tokens.* A failover may lose a grant that was not durable, and a late
 //!    request may then be granted anew. Only the token shows that.
 //! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.
@@ -71,6 +71,7 @@ use self::sessions::Sessions;
 pub(crate) use self::tasks::{Answer, Boxed, Running};
 use self::tasks::{Tasks, Timers};
 
+use crate::routing::Span;
 use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
 
@@ -86,10 +87,12 @@ pub(crate) trait Host: Send + Sync {
     fn patience(&self) -> Option<Duration>;
     /// Whether the shard at that position is on this node.
     fn has_shard_at(&self, position: &[u8]) -> bool;
+    /// The leader of the span's log, if this node has a replica of it.
+    fn leader_of(&self, span: &Span) -> Option<u64>;
     /// Carries out a request on this node. The reply goes to [`Coordinator::receive`].
     fn serve(&self, request: &Arc<Request>);
     /// Hands a request to the courier, for the node that serves the position.
-    fn send(&self, position: &[u8], request: &Request);
+    fn send(&self, position: &[u8], leader: Option<u64>, request: &Request);
 }
 
 /// See the head of this file.
@@ -104,7 +107,10 @@ pub(crate) struct Coordinator {
     tasks: Mutex<Tasks>,
     timers: Mutex<Timers>,
     inboxes: Mutex<Inboxes>,
+    /// Nodes by their origins.
     routes: Mutex<Routes>,
+    /// Nodes by the names under which they lead logs.
+    leaders: Mutex<Routes>,
     leases: Mutex<Leases>,
     sessions: Mutex<Sessions>,
 }
@@ -126,6 +132,7 @@ impl Coordinator {
             timers: Mutex::default(),
             inboxes: Mutex::default(),
             routes: Mutex::default(),
+            leaders: Mutex::default(),
             leases: Mutex::default(),
             sessions: Mutex::default(),
         }

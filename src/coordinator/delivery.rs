@@ -11,6 +11,7 @@
 //! | `Elsewhere`, `Later` | the item goes into a new request; after a pause, if none was done |
 //!
 //! A request that waits for a lock is never replaced, so that it keeps its place in the queue.
+//! Neither is one that has reached a wrong node: an earlier copy may be under way on the right one.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -24,6 +25,7 @@ use super::protocol::{
 use super::tasks::Timer;
 use super::{Coordinator, NEVER};
 use crate::error::AcquireError;
+use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::wake_one;
 use crate::types::Timestamp;
@@ -132,6 +134,18 @@ impl Coordinator {
         waker.into_iter().for_each(wake_one);
     }
 
+    /// The leader for a request that has failed so often. This node's replica may lag, and the
+    /// leader that a reply has named may be down. Then any node is to say who leads now.
+    fn leader(&self, span: &Span, failures: u32) -> Option<u64> {
+        let own = self.host.leader_of(span);
+        let heard = self.leaders.lock().node_at(span.start());
+        match failures % 3 {
+            0 => own.or(heard),
+            1 => heard.or(own),
+            _ => None,
+        }
+    }
+
     fn destination(&self, item: &Item) -> Destination {
         let position = item.target.span.start();
         if self.host.has_shard_at(position) {
@@ -168,10 +182,14 @@ impl Call<'_> {
                 call: self.number,
                 number: self.coordinator.next_number(),
             };
-            let wants_routes = destination == Destination::Unknown;
+            let expected = match destination {
+                Destination::Here => Some(id.origin),
+                Destination::Node(node) => Some(node),
+                Destination::Unknown => None,
+            };
             let request = Arc::new(Request {
                 id,
-                wants_routes,
+                expected,
                 op: self.op.clone(),
                 items,
             });
@@ -260,7 +278,11 @@ impl Call<'_> {
         if is_here && (open.failures % 2 == 0 || !has_courier) {
             host.serve(&open.request);
         } else {
-            host.send(position, &open.request);
+            host.send(
+                position,
+                self.coordinator.leader(&item.target.span, open.failures),
+                &open.request,
+            );
         }
         let silence = self.pause(FIRST_SILENCE.min(item.ttl / 8), open.copies);
         open.due = now.saturating_add(silence + (SILENCE_PER_CALL * self.load).min(LONGEST_PAUSE));
@@ -279,7 +301,11 @@ impl Call<'_> {
             .verdicts
             .iter()
             .any(|verdict| matches!(verdict, Verdict::Done(_)));
-        if is_under_way || self.op.waits() && !has_progress {
+        let is_misrouted = reply
+            .verdicts
+            .iter()
+            .all(|verdict| matches!(verdict, Verdict::Elsewhere));
+        if is_under_way || is_misrouted || self.op.waits() && !has_progress {
             if is_under_way && self.op.waits() {
                 self.gives_up = now.saturating_add(self.patience);
             }
@@ -316,6 +342,9 @@ impl Call<'_> {
     }
 
     fn learn(&self, request: &Request, reply: &Reply) {
+        for (span, leader) in &reply.leaders {
+            self.coordinator.leaders.lock().learn(span, *leader);
+        }
         let mut routes = self.coordinator.routes.lock();
         for (item, verdict) in request.items.iter().zip(&reply.verdicts) {
             if let Verdict::Elsewhere = verdict {

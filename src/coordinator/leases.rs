@@ -9,7 +9,7 @@ use scopeguard::{ScopeGuard, guard};
 use super::Coordinator;
 use super::delivery::Outcome;
 use super::holder::{Ending, Grant, Holder, Kind, error_of};
-use super::protocol::{Conditions, Item, Op, Target, TokenOp};
+use super::protocol::{Ask, Conditions, Item, Op, Target, TokenOp};
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::queue::SessionCore;
 use crate::sync::Arc;
@@ -232,6 +232,17 @@ impl Coordinator {
 }
 
 impl Holder {
+    /// Adds a step to a lease, and rolls the earlier ones back once it is durable. A node remembers
+    /// a rollback across its failovers, and would release a lease whose new step was lost (I3).
+    async fn replace_steps(&self, item: Item) -> Result<(), TransactionError> {
+        let ask = Ask {
+            lease: Some(Conditions::default()),
+            ..Ask::default()
+        };
+        self.give_up(Op::Lock(ask), vec![item.clone()]).await?;
+        self.give_up(Op::Rollback(0..item.step), vec![item]).await
+    }
+
     /// The mode of a lease, until it has ended.
     pub(crate) fn mode(&self) -> Option<Mode> {
         Some(self.state.lock().held.last_key_value()?.1.mode)
@@ -308,14 +319,14 @@ impl Entry {
                 .grant_of(key)
                 .is_some_and(|(_, held)| !mode.covers(held.mode))
         };
-        let mut items = vec![];
+        let mut weaker = None;
         if let Some(mode) = needed.filter(is_weaker).filter(|_| !state.is_upgrading)
             && let Some((_, grant)) = state.take_key(key).pop_last()
         {
             let (step, token) = (state.next_step, grant.token().get());
             state.next_step += 1;
             state.hold(step, Grant { mode, ..grant });
-            items.push(Item {
+            weaker = Some(Item {
                 id: state.id,
                 ttl: holder.ttl,
                 target: self.target.clone(),
@@ -325,14 +336,18 @@ impl Entry {
             });
         }
         drop(state);
-        let (weakened, holder) = (holder.give_up(Op::Downgrade, items), Arc::clone(holder));
+        let holder = Arc::clone(holder);
         Ok(self
             .holder
             .coordinator
             .spawn(Err(TransactionError::Closed), async move {
-                // The check finds a loss too, and notes it.
-                let _ = weakened.await;
-                holder.confirm(None).await.map(drop)
+                let replaced = match weaker {
+                    Some(item) => holder.replace_steps(item).await,
+                    None => Ok(()),
+                };
+                // Only the check decides on a loss: a later downgrade may have overtaken this one.
+                holder.confirm(None).await?;
+                replaced.map_err(|_| TransactionError::Unanswered)
             }))
     }
 

@@ -108,6 +108,10 @@ impl Holder {
 
     /// Keeps the holder's locks alive during a request from that step on, until one is lost.
     async fn interruption(&self, first: u64) -> AcquireError {
+        let _registered = guard((), |()| {
+            let waker = self.state.lock().waker.take();
+            drop(waker);
+        });
         let failure = poll_fn(|context| {
             let waker = context.waker().clone();
             let old = self.state.lock().waker.replace(waker);

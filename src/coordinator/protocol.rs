@@ -101,8 +101,6 @@ pub(crate) enum Op {
     Commit,
     Abort,
     Rollback(Range<u64>),
-    /// Keeps the lock in the mode of the item's step, and rolls the earlier steps back.
-    Downgrade,
     /// Says that the holder depends on these waits (`deadlock.rs`). The item without a token is the
     /// lock that it waits for.
     Probe(Vec<WaitId>),
@@ -135,8 +133,8 @@ pub(crate) struct RequestId {
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) id: RequestId,
-    /// The sender does not know which node serves the items.
-    pub(crate) wants_routes: bool,
+    /// The origin of the node that the sender expects. Any other one says what it serves.
+    pub(crate) expected: Option<u64>,
     pub(crate) op: Op,
     pub(crate) items: Vec<Item>,
 }
@@ -147,6 +145,8 @@ pub(crate) struct Reply {
     /// The origin of the node that replies, and some of the spans that it serves.
     pub(crate) node: u64,
     pub(crate) serves: Vec<Span>,
+    /// Some spans with the leaders of their logs, as far as that node knows.
+    pub(crate) leaders: Vec<(Span, u64)>,
     /// One for each item, or none while the request is under way.
     pub(crate) verdicts: Vec<Verdict>,
 }

@@ -9,7 +9,7 @@ use crate::routing::Span;
 /// With more entries, all are forgotten.
 const CAPACITY: usize = 1 << 17;
 
-/// Each span with the origin of its node, by its start.
+/// Each span with a name of its node, by its start.
 #[derive(Default)]
 pub(super) struct Routes(BTreeMap<Vec<u8>, (Span, u64)>);
 
@@ -33,6 +33,12 @@ impl Routes {
     }
 
     pub(super) fn learn(&mut self, span: &Span, node: u64) {
+        if self
+            .find(span.start())
+            .is_some_and(|known| known.1 == node && known.0.contains(span))
+        {
+            return;
+        }
         if self.0.len() >= CAPACITY {
             self.0.clear();
         }

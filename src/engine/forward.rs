@@ -61,8 +61,8 @@ pub(crate) type Route = (Vec<u8>, Option<Span>);
 /// What a courier carries.
 pub(crate) enum Parcel {
     Call(Call),
-    /// The bytes of a coordinator's request, for the node that serves the span.
-    Request(Span, Vec<u8>),
+    /// The bytes of a coordinator's request, for the node that serves the span, with its leader.
+    Request(Span, Option<u64>, Vec<u8>),
 }
 
 /// Takes a call to the node that serves its position.

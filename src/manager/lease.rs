@@ -37,6 +37,8 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 /// A guard that a panic drops counts as an unclean end, after which the lease's
 /// [lock-delay](crate::Acquire::lock_delay) begins.
 ///
+/// On a [coordinating](crate::node::NodeBuilder::coordinating) node its key may be on any node.
+///
 /// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the guard follows its
 /// lease when its shard moves. Its calls then block for the answer of the next node; a drop does
 /// not. In a task, call [`renew_async`](Self::renew_async) and
@@ -206,7 +208,8 @@ impl<'m> Lease<'m> {
     /// Returns `true` if the lease is in force: not expired, not released and not revoked.
     ///
     /// It is `false` while the manager's term has lapsed, and after the export of its shard unless
-    /// the next node confirms it. Then it may become `true` again.
+    /// the next node confirms it. Then it may become `true` again. On a coordinating node it
+    /// asks the shard, and `false` is final.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.is_confirmed(Wait::Block)

@@ -64,6 +64,9 @@ impl LockManager {
 /// If a panic drops the session, that counts as an unclean end, as if the session had expired: the
 /// [lock-delays](Self::lock_delay) of its leases begin.
 ///
+/// On a [coordinating](crate::node::NodeBuilder::coordinating) node its keys may be on any node,
+/// and a keep-alive sends one message to each.
+///
 /// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the session follows its
 /// leases when their shards move. A keep-alive then blocks for the answers of their next nodes, and
 /// takes time in the number of those leases. In a task, call

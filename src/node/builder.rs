@@ -217,10 +217,12 @@ impl NodeBuilder {
         let locks = self.locks.build_for_node(seed, routes, terms)?;
         let fingerprint = seed.derive(&identity.concat()).get();
         let holders = Holders::attach(locks.engine(), self.routing);
+        let logs = std::sync::Arc::default();
         Ok(Node {
             server: Server::attach(
                 locks.engine(),
                 &holders,
+                &logs,
                 self.routing,
                 fingerprint,
                 self.max_wait,
@@ -228,7 +230,7 @@ impl NodeBuilder {
             fingerprint,
             holders,
             locks,
-            logs: std::sync::Arc::default(),
+            logs,
             routing: self.routing,
             name: self.cluster.into(),
             is_managed: false,

@@ -35,6 +35,16 @@ impl Node {
     /// Never use that id again, not even later: another node may still know of the close, and would
     /// end the new leases.
     ///
+    /// A session has one deadline on each node, and expires on each by itself. If a shard where it
+    /// has expired comes to a node where it lives, the session goes on without those leases. Only a
+    /// heartbeat `within` that shard says `Over`, until the session asks there again or the shard
+    /// merges.
+    ///
+    /// A session's requests have no steps: the repeat of one that was granted is refused by that
+    /// lease, or waits for it. If requests may be repeated, use a transaction.
+    ///
+    /// The sessions of a [coordinating](super::NodeBuilder::coordinating) node need none of this.
+    ///
     /// # Errors
     ///
     /// Those of [`session`](crate::LockManager::session).

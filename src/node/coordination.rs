@@ -19,8 +19,9 @@ use std::time::Duration;
 
 use self::jobs::Jobs;
 use self::probes::Probes;
-use super::Routing;
 use super::holders::Holders;
+use super::log::Directory;
+use super::{Routing, Span};
 use crate::coordinator::protocol::Request;
 use crate::coordinator::{Coordinator, Host};
 use crate::engine::{Engine, Parcel};
@@ -31,6 +32,7 @@ use crate::types::Timestamp;
 pub(super) struct Server {
     engine: Weak<Engine>,
     holders: Arc<Holders>,
+    logs: Arc<Directory>,
     routing: Routing,
     fingerprint: u128,
     jobs: Mutex<Jobs>,
@@ -42,6 +44,7 @@ impl Server {
     pub(super) fn attach(
         engine: &Engine,
         holders: &Arc<Holders>,
+        logs: &Arc<Directory>,
         routing: Routing,
         fingerprint: u128,
         max_wait: Duration,
@@ -49,6 +52,7 @@ impl Server {
         let server = Arc::new(Self {
             engine: engine.weak_share(),
             holders: Arc::clone(holders),
+            logs: Arc::clone(logs),
             routing,
             fingerprint,
             jobs: Mutex::default(),
@@ -91,6 +95,10 @@ impl Host for Arc<Server> {
         self.holders.shard_at(position).is_some()
     }
 
+    fn leader_of(&self, span: &Span) -> Option<u64> {
+        self.logs.leader_of(span)
+    }
+
     fn serve(&self, request: &Arc<Request>) {
         let engine = Weak::clone(&self.engine);
         let reply = move |reply| {
@@ -105,7 +113,7 @@ impl Host for Arc<Server> {
         self.receive(Arc::clone(request), Some(Box::new(reply)));
     }
 
-    fn send(&self, position: &[u8], request: &Request) {
+    fn send(&self, position: &[u8], leader: Option<u64>, request: &Request) {
         if let Some(courier) = self
             .engine
             .upgrade()
@@ -113,6 +121,7 @@ impl Host for Arc<Server> {
         {
             let parcel = Parcel::Request(
                 self.routing.span_at(position),
+                leader,
                 format::write_request(self.fingerprint, request),
             );
             crate::sync::wake::call_each(vec![(courier, parcel)], |(courier, parcel)| {

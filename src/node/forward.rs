@@ -12,6 +12,7 @@ use crate::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     span: Span,
+    leader: Option<u64>,
     bytes: Vec<u8>,
 }
 
@@ -20,6 +21,16 @@ impl Forwarded {
     #[must_use]
     pub fn span(&self) -> &Span {
         &self.span
+    }
+
+    /// Returns the node to send it to, if the shard is in a [log](super::LogReplica): the name under
+    /// which its leader was [elected](super::LogReplica::elected).
+    ///
+    /// If it is `None`, send it to any node, and take them in turn. A coordinating node learns the
+    /// leaders from the answers, so it needs no replica.
+    #[must_use]
+    pub fn leader(&self) -> Option<u64> {
+        self.leader
     }
 
     /// Returns the call, for [`Node::receive`]: about 100 bytes and the key's name, with a version
@@ -95,13 +106,19 @@ impl Node {
         send: impl Fn(Forwarded) + Send + Sync + 'static,
     ) {
         let (fingerprint, routing) = (self.fingerprint, self.routing);
+        let logs = Arc::clone(&self.logs);
         let send = Box::new(move |parcel| {
             send(match parcel {
                 Parcel::Call(call) => Forwarded {
                     span: routing.span_at(&call.position),
+                    leader: logs.leader_of(&routing.span_at(&call.position)),
                     bytes: message::write_call(fingerprint, &call),
                 },
-                Parcel::Request(span, bytes) => Forwarded { span, bytes },
+                Parcel::Request(span, leader, bytes) => Forwarded {
+                    span,
+                    leader,
+                    bytes,
+                },
             });
         });
         self.locks

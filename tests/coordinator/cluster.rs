@@ -41,9 +41,16 @@ fn transfer(node: &Node, owner: u64, keys: impl Iterator<Item = u64>) {
 fn one_member_commits_a_thousand_transactions_of_ten_keys() {
     for has_journal in [false, true] {
         let members = members(has_journal);
-        for number in 0..1000 {
-            transfer(members[0].node(), number, 10 * number..10 * number + 10);
-        }
+        let node = members[0].node();
+        thread::scope(|scope| {
+            for first in 0..10 {
+                scope.spawn(move || {
+                    for number in (first..1000).step_by(10) {
+                        transfer(node, number, 10 * number..10 * number + 10);
+                    }
+                });
+            }
+        });
         assert!(
             members
                 .iter()

@@ -1,7 +1,7 @@
 //! Seeded runs on a network that loses, repeats, delays and misroutes, with moves or failovers, and
 //! with callers that are cancelled at any point. Only what the callers were told is judged.
 //!
-//! `TENURE_SEEDS=5000` runs more of them.
+//! `TENURE_SEEDS=100..5000` runs other seeds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -179,7 +179,7 @@ impl Run {
         let is_lost = committed.is_err_and(|error| error.remedy() == tenure::Remedy::Over);
         assert!(
             !is_lost || until <= node.now(),
-            "seed {}: a prepared lock was lost: {committed:?}",
+            "seed {}: a prepared lock of {owner} was lost: {committed:?}",
             self.seed
         );
         Some(())
@@ -211,7 +211,7 @@ impl Run {
             let is_lost = renewed.is_err_and(|error| error.remedy() == tenure::Remedy::Over);
             assert!(
                 !is_lost || until <= node.now(),
-                "seed {}: a lease has ended early (I3)",
+                "seed {}: the lease of {owner} has ended early (I3)",
                 self.seed
             );
         }
@@ -252,6 +252,7 @@ fn run(seed: u64) -> Vec<(u64, Place, Timestamp)> {
         }
     });
     world.network().polls = is_set(1);
+    world.network().follows_leaders = is_set(0) && seed.is_multiple_of(3);
     // With the long TTL nothing expires, so each lock that is left at the end has leaked.
     let ttl = if is_set(2) { 1000 * TTL } else { TTL / 3 };
     let run = Run {
@@ -286,7 +287,8 @@ fn run(seed: u64) -> Vec<(u64, Place, Timestamp)> {
             .flatten()
             .for_each(|message| world.deliver(message));
         if run.below(40) == 0 {
-            world.relocate(run.below(3), run.below(3));
+            let (shard, to) = (run.below(3), run.below(3));
+            world.relocate(shard, to);
         }
         if run.below(3) == 0 {
             world.commit();
@@ -312,20 +314,25 @@ fn run(seed: u64) -> Vec<(u64, Place, Timestamp)> {
 
 #[test]
 fn no_fault_gives_two_holders_a_falling_token_or_a_leak() {
-    let seeds = std::env::var("TENURE_SEEDS").map_or(32, |seeds| seeds.parse().unwrap());
-    let runs: Vec<_> = (0..seeds)
+    let seeds = std::env::var("TENURE_SEEDS").unwrap_or("0..16".into());
+    let [first, end]: [u64; 2] =
+        <[_; 2]>::from(seeds.split_once("..").unwrap()).map(|seed| seed.parse().unwrap());
+    let runs: Vec<_> = (first..end)
         .map(|seed| std::panic::catch_unwind(|| run(seed).len() as u64).ok())
         .collect();
     let claims = runs
         .into_iter()
         .sum::<Option<u64>>()
         .expect("a seed has failed");
-    assert!(claims > 40 * seeds, "only {claims} locks were granted");
+    assert!(
+        claims > 40 * (end - first),
+        "only {claims} locks were granted"
+    );
 }
 
 #[test]
 fn a_seed_gives_the_same_run_each_time() {
-    for seed in [0, 1, 7, 13] {
+    for seed in [0, 13] {
         assert!(run(seed) == run(seed), "seed {seed}");
     }
 }

@@ -64,6 +64,7 @@ fn a_grant_and_a_renewal_survive_a_failover() {
     assert!(world.run(lease.durable()).unwrap() >= until);
     world.run(lease.release_async()).unwrap();
     world.relocate(1, 1);
+    world.settle();
     assert_eq!(world.nodes[1].holder("k"), Ok(None));
 }
 
@@ -278,5 +279,19 @@ fn guards_may_outlive_their_node() {
     assert_eq!(
         (lost.now(), lease.release()),
         (Some(Loss::Closed), Err(ReleaseError::Closed))
+    );
+}
+
+#[test]
+fn a_failover_during_a_downgrade_leaves_the_lease_in_force() {
+    let world = World::new(true);
+    let mut lease = world.run(world.client().acquire("k", 1, TTL)).unwrap();
+    world.network().is_instant = true;
+    assert!(poll(pin!(lease.downgrade_async())).is_pending());
+    world.relocate(1, 1);
+    world.pass(TTL / 2);
+    assert_eq!(
+        world.nodes[1].validate("k", lease.token()).unwrap().mode,
+        Mode::Shared
     );
 }

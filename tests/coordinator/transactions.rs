@@ -168,7 +168,7 @@ fn a_range_across_nodes_has_a_token_on_each() {
 fn a_range_that_is_divided_later_is_kept_and_freed_on_both_nodes() {
     let world = World::instant();
     world.relocate(1, 0);
-    world.nodes[0].raise_epoch(span(0), 2).unwrap();
+
     let space = world.client().space("names");
     let mut scan = world.client().transaction(1, TTL).auto_renew(10 * TTL);
     scan.try_lock_byte_range(&space, "b".."m", Shared).unwrap();
@@ -386,4 +386,21 @@ fn without_a_courier_the_error_names_it() {
         Err(AcquireError::Unroutable)
     );
     transaction.commit().unwrap();
+}
+
+#[test]
+fn a_client_learns_the_leaders_from_the_answers() {
+    let world = World::new(true);
+    world.network().follows_leaders = true;
+    let requests = || {
+        let mut transaction = world.client().transaction(1, TTL);
+        world.run(transaction.lock_all(rows(10))).unwrap();
+        world.run(transaction.commit_async()).unwrap();
+        std::mem::take(&mut world.network().requests)
+    };
+    assert_eq!(requests(), [2, 2, 2, 0]);
+    world.network().cut_off = Some(1);
+    world.relocate(1, 2);
+    requests();
+    assert_eq!(requests(), [2, 0, 2, 0]);
 }

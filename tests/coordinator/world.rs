@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tenure::node::{Journal, Node, Routing, Span};
+use tenure::node::{LogReplica, Node, Routing, Span};
 use tenure::{Builder, LockManager, ManualClock};
 
 pub(crate) const TTL: Duration = Duration::from_secs(3);
@@ -40,13 +40,19 @@ pub(crate) struct Network {
     pub(crate) is_instant: bool,
     /// Uses `receive` in place of `receive_with`.
     pub(crate) polls: bool,
+    /// Routes by `Forwarded::leader` alone.
+    pub(crate) follows_leaders: bool,
     epoch: u64,
+    /// The first two shards are one.
+    is_merged: bool,
+    turn: usize,
+    logs: [Vec<Vec<u8>>; 3],
 }
 
 pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     /// For each shard, its replica on each of the three nodes.
-    journals: Vec<Vec<Journal>>,
+    journals: Vec<Vec<LogReplica>>,
     clock: ManualClock,
     network: Mutex<Network>,
 }
@@ -81,8 +87,13 @@ impl World {
         let mut journals: Vec<Vec<_>> = vec![];
         for shard in 0..3 {
             if has_journals {
-                journals.push(nodes[..3].iter().map(Journal::new).collect());
-                journals[shard][shard].lead(span(shard), 1).unwrap();
+                journals.push(
+                    nodes[..3]
+                        .iter()
+                        .map(|node| LogReplica::new(node, shard as u64, span(shard)).unwrap())
+                        .collect(),
+                );
+                journals[shard][shard].elected(shard as u64);
             } else {
                 nodes[shard].open(span(shard), 1).unwrap();
             }
@@ -105,8 +116,17 @@ impl World {
                 let shard = (0..3)
                     .find(|&shard| span(shard).contains(call.span()))
                     .unwrap();
-                let to = world.network().owners[shard];
-                world.network().requests[to] += 1;
+                let mut network = world.network();
+                let to = match call.leader() {
+                    _ if !network.follows_leaders => network.owners[shard],
+                    Some(leader) => leader as usize,
+                    None => {
+                        network.turn += 1;
+                        network.turn % 3
+                    }
+                };
+                network.requests[to] += 1;
+                drop(network);
                 world.post(Message {
                     from,
                     to,
@@ -181,9 +201,14 @@ impl World {
                 let network = self.network();
                 (network.owners[shard], network.cut_off)
             };
-            while let Some(delta) = replicas[leader].cut() {
+            while let Some(proposal) = replicas[leader].next_proposal().now() {
+                self.network().logs[shard].push(proposal.into_bytes());
+                let end = self.network().logs[shard].len();
                 for at in (0..3).filter(|&at| Some(at) != cut_off) {
-                    replicas[at].apply(&delta).unwrap();
+                    for index in replicas[at].applied() as usize..end {
+                        let entry = self.network().logs[shard][index].clone();
+                        replicas[at].apply(index as u64 + 1, &entry).unwrap();
+                    }
                 }
             }
         }
@@ -230,23 +255,36 @@ impl World {
         self.run_for(time, pin!(std::future::pending::<()>()));
     }
 
-    /// Moves a shard. With journals it fails over, and the old leader is not told.
+    /// Moves a shard, and merges the first two while they are on one node.
+    /// With journals it fails over, and the old leader is not told.
     pub(crate) fn relocate(&self, shard: usize, to: usize) {
         let mut network = self.network();
-        network.epoch += 1;
+        network.epoch += 3;
+        let (first, was_merged) = (network.owners[0], std::mem::take(&mut network.is_merged));
         let (from, epoch) = (
             std::mem::replace(&mut network.owners[shard], to),
             network.epoch,
         );
         drop(network);
         if let Some(replicas) = self.journals.get(shard) {
-            replicas[to].resign();
-            replicas[to].lead(span(shard), epoch).unwrap();
-        } else if from != to {
+            replicas[to].deposed();
+            return replicas[to].elected(to as u64);
+        }
+        if was_merged {
+            self.nodes[first]
+                .split(span(0), span(1), epoch - 1)
+                .unwrap();
+        }
+        if from != to {
             self.nodes[from].freeze(span(shard)).unwrap();
             let export = self.nodes[from].export(span(shard), epoch).unwrap();
             self.nodes[to].import(&export, epoch).unwrap();
             self.nodes[from].close(span(shard)).unwrap();
+        }
+        let [left, right, _] = self.network().owners;
+        if left == right {
+            self.nodes[left].merge(span(0), span(1), epoch + 1).unwrap();
+            self.network().is_merged = true;
         }
     }
 

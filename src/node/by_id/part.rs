@@ -18,6 +18,9 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// The part of a transaction that is on one node, made by
 /// [`Node::transaction_by_id`](crate::Node::transaction_by_id).
 ///
+/// A [coordinating](crate::node::NodeBuilder::coordinating) node makes these calls for its guards,
+/// and has all the duties below. Prefer that: see [the manual](crate::manual::forwarding).
+///
 /// It is only a name: the node keeps the transaction, and dropping this value changes nothing. So
 /// make one for each request of the coordinator. The transaction moves with its locks: their age,
 /// prepared state, steps and renewal move too.
@@ -32,6 +35,45 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 ///   [`keep_alive`](Self::keep_alive), [`prepare`](Self::prepare) and [`commit`](Self::commit) do.
 /// - After an error that [`needs_restart`](AcquireError::needs_restart), [`abort`](Self::abort) in
 ///   each shard that was sent a request. Then begin with a new id and the same age.
+///
+/// # Duties
+///
+/// The coordinator has to:
+///
+/// - Give each attempt a new id, and end it in each shard to which it has sent a request.
+/// - Prepare in all shards, then write, and only then commit. A commit frees all locks of the
+///   transaction in a shard, and shards merge.
+/// - Roll back the step of a request that was refused or that it gives up, if the transaction goes
+///   on. A copy may still arrive.
+/// - Let no call be delayed for longer than a TTL. A shard remembers the end of a transaction for
+///   that long. A later repeat of a commit says `Lost`.
+/// - Name its tokens in `prepare` and `upgrading`. A crash can lose a grant together with its
+///   record, and only the token shows that.
+///
+/// # Calls that name no shard
+///
+/// Without `within`, a call is for all records on the node, and the node forwards it for the locks
+/// that have left. That takes one call for each node, but its `Ok` says nothing about other nodes.
+/// Only the shards with a record remember it: so use `within` to end a request that has had no
+/// reply. A node without a record can't know whether another one has some. So it says `NotServed`,
+/// unless it serves all keys.
+///
+/// A deposed leader can't know whether the reply of a grant has arrived. If the failover has lost
+/// that grant, a call without `within` may say `Lost` until the request was repeated or rolled back
+/// on the next leader.
+///
+/// # Re-entries, releases and transfers
+///
+/// A token does not say which request a call means. So a `release` by token that is repeated may
+/// end a further entry of a reentrant lease, and no call shows whether a `transfer` by token has
+/// survived a failover. Steps give these changes an identity. A remote caller uses a transaction of
+/// one lock in place of such a lease:
+///
+/// | to | call |
+/// |---|---|
+/// | enter a lock again | `lock` at a new step |
+/// | leave that entry | `rollback` of its step; the lock ends with its last step |
+/// | pass the lock on | `take_over` by the next holder, with the token; then the former holder ends |
 ///
 /// # Cost
 ///

@@ -91,8 +91,7 @@ impl Outbox {
     }
 
     pub(super) fn has_fresh(&self) -> bool {
-        let queue = self.queue.lock();
-        !queue.fresh.is_empty() || !queue.answers.is_empty()
+        !self.queue.lock().fresh.is_empty()
     }
 
     /// The number of the next request.

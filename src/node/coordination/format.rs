@@ -5,14 +5,14 @@
 //!
 //! - fingerprint of the cluster: `u128`
 //! - the coordinator's node, the call, and the number of the request: three `u64`
-//! - a request: 0, flag "wants routes", operation, list of items
+//! - a request: 0, option of the expected node `u64`, operation, list of items
 //!   - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
 //!     hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
-//!     downgrade; 7 probe, waits; 8 validate, 9 renew, 10 release by token
+//!     probe, waits; 7 validate, 8 renew, 9 release by token
 //!   - item: id, TTL, key, span, detail, step, mode, token or 0
 //!   - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag
 //!     "numeric"
-//! - or a reply: 1, its node `u64`, list of spans, list of verdicts
+//! - or a reply: 1, its node `u64`, list of spans, list of (span, leader `u64`), list of verdicts
 //!   - verdict: 0 elsewhere; 1 later; 2, result, time that it lasts, flag "durable", option of the
 //!     next position
 //!   - result: 0; 1 granted, lock; 2 a border, position; 3 waits; 4 a lease, owner, mode; or from 16
@@ -53,7 +53,8 @@ fn begin(fingerprint: u128, id: RequestId, items: usize) -> Writer {
 
 pub(super) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
     let mut out = begin(fingerprint, request.id, request.items.len());
-    out.put([0, request.wants_routes.into()]);
+    out.put([0]);
+    out.option(request.expected, Writer::number);
     out.operation(&request.op);
     out.list(&request.items, Writer::item);
     out.finish()
@@ -64,6 +65,10 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
     out.put([1]);
     out.number(reply.node);
     out.list(&reply.serves, Writer::any_span);
+    out.list(&reply.leaders, |out, (span, leader)| {
+        out.any_span(span);
+        out.number(*leader);
+    });
     out.list(&reply.verdicts, Writer::verdict);
     out.finish()
 }
@@ -128,14 +133,14 @@ impl Writer {
             Op::Commit => self.put([3]),
             Op::Abort => self.put([4]),
             Op::Rollback(steps) => self.numbers([5, steps.start, steps.end]),
-            Op::Downgrade => self.put([6]),
+
             Op::Probe(waits) => {
-                self.put([7]);
+                self.put([6]);
                 self.waits(waits);
             }
-            Op::ByToken(TokenOp::Validate) => self.put([8]),
-            Op::ByToken(TokenOp::Renew) => self.put([9]),
-            Op::ByToken(TokenOp::Release) => self.put([10]),
+            Op::ByToken(TokenOp::Validate) => self.put([7]),
+            Op::ByToken(TokenOp::Renew) => self.put([8]),
+            Op::ByToken(TokenOp::Release) => self.put([9]),
         }
     }
 
@@ -254,16 +259,19 @@ impl Reader<'_> {
                 id,
                 node: self.number()?,
                 serves: self.at_most(MOST_ITEMS, |reader| reader.any_span(routing))?,
+                leaders: self.at_most(MOST_ITEMS, |reader| {
+                    Some((reader.any_span(routing)?, reader.number()?))
+                })?,
                 verdicts: self.at_most(MOST_ITEMS, Self::verdict)?,
             }));
         }
-        let (wants_routes, op) = (self.is_set()?, self.operation()?);
+        let (expected, op) = (self.option(Self::number)?, self.operation()?);
         let items = self.at_most(if op.waits() { 1 } else { MOST_ITEMS }, |reader| {
             reader.item(routing)
         })?;
         Some(Message::Request(Request {
             id,
-            wants_routes,
+            expected,
             op,
             items,
         }))
@@ -326,11 +334,11 @@ impl Reader<'_> {
             [3] => Op::Commit,
             [4] => Op::Abort,
             [5] => Op::Rollback(self.number()?..self.number()?),
-            [6] => Op::Downgrade,
-            [7] => Op::Probe(self.waits()?),
-            [8] => Op::ByToken(TokenOp::Validate),
-            [9] => Op::ByToken(TokenOp::Renew),
-            [10] => Op::ByToken(TokenOp::Release),
+
+            [6] => Op::Probe(self.waits()?),
+            [7] => Op::ByToken(TokenOp::Validate),
+            [8] => Op::ByToken(TokenOp::Renew),
+            [9] => Op::ByToken(TokenOp::Release),
             _ => return None,
         })
     }

@@ -49,6 +49,7 @@ fn pending(id: RequestId) -> Reply {
         id,
         node: 0,
         serves: vec![],
+        leaders: vec![],
         verdicts: vec![],
     }
 }

@@ -64,19 +64,33 @@ impl Server {
         let first = request
             .items
             .first()
-            .filter(|_| request.wants_routes || is_misrouted);
+            .filter(|_| request.expected != Some(engine.forward().origin()) || is_misrouted);
         let serves = first
             .map(|item| self.spans_from(item.target.span.start()))
             .unwrap_or_default();
+        // Also unasked: the sender may count on a leader that is down.
+        let leaders = request.items.first().map(|item| {
+            let wanted = if first.is_some() {
+                &self.routing.whole()
+            } else {
+                &item.target.span
+            };
+            fitting(
+                self.logs.leaders_in(wanted),
+                item.target.span.start(),
+                |entry| &entry.0,
+            )
+        });
         Reply {
             id: request.id,
+            leaders: leaders.unwrap_or_default(),
             node: engine.forward().origin(),
             serves,
             verdicts,
         }
     }
 
-    /// As many of this node's spans as fit into a reply, from that position on and then around.
+    /// This node's spans, from that position on.
     fn spans_from(&self, position: &[u8]) -> Vec<Span> {
         let mut spans: Vec<Span> = vec![];
         for shard in self.holders.shards_in(&self.routing.whole()) {
@@ -84,21 +98,24 @@ impl Server {
             spans.truncate(spans.len() - usize::from(joined.is_some()));
             spans.push(joined.unwrap_or_else(|| shard.span.clone()));
         }
-        let first = spans
-            .partition_point(|span| span.start() <= position)
-            .saturating_sub(1);
-        spans.rotate_left(first);
-        let mut bytes = 0;
-        let fits = |span: &Span| {
-            bytes += span.start().len() + span.end().len();
-            bytes <= MOST_BYTES
-        };
-        spans
-            .into_iter()
-            .take(MOST_ITEMS)
-            .take_while(fits)
-            .collect()
+        fitting(spans, position, |span| span)
     }
+}
+
+/// As many entries as fit into a reply, from that position on and then around.
+fn fitting<T>(mut entries: Vec<T>, position: &[u8], span_of: fn(&T) -> &Span) -> Vec<T> {
+    let behind = entries.partition_point(|entry| span_of(entry).start() <= position);
+    entries.rotate_left(behind.saturating_sub(1));
+    let mut bytes = 0;
+    let fits = |entry: &T| {
+        bytes += span_of(entry).start().len() + span_of(entry).end().len();
+        bytes <= MOST_BYTES
+    };
+    entries
+        .into_iter()
+        .take(MOST_ITEMS)
+        .take_while(fits)
+        .collect()
 }
 
 fn done(result: Result<Found, AcquireError>) -> Verdict {
@@ -128,7 +145,7 @@ impl Serving<'_> {
                 verdicts[at] = match &self.request.op {
                     Op::Lock(ask) => self.lock(&items[at], ask, &group.shard).await,
                     Op::Confirm(ttl) => self.confirm(&items[at], *ttl),
-                    Op::Downgrade => self.downgrade(&items[at]),
+
                     Op::Probe(waits) => self.probe(&items[at], waits),
                     Op::ByToken(op) => self.by_token(&items[at], *op),
                     Op::Prepare | Op::Commit | Op::Abort | Op::Rollback(_) => Verdict::Later,
@@ -347,15 +364,6 @@ impl Serving<'_> {
             ),
             // The repeat finds out why.
             Err(_) => Verdict::Later,
-        }
-    }
-
-    fn downgrade(&self, item: &Item) -> Verdict {
-        let address = self.address(item, Some(&item.target.span));
-        match PartLock::new(address, self.asked(item, &Ask::default())).try_now() {
-            Ok(_) if address.rollback(&(0..item.step)).is_ok() => done(Ok(Found::Nothing)),
-            Ok(_) => Verdict::Later,
-            Err(error) => refused(error),
         }
     }
 

@@ -102,6 +102,14 @@ impl Directory {
         Some(self.0.lock().owners.find(span.start())?.1.log)
     }
 
+    /// The shards that overlap the span, each with the leader of its log if that is known.
+    pub(in crate::node) fn leaders_in(&self, span: &Span) -> Vec<(Span, u64)> {
+        let logs = self.0.lock();
+        let led =
+            |(span, owner): &(Span, Owner)| Some((span.clone(), (*logs.leaders.get(&owner.log)?)?));
+        logs.owners.overlapping(span).filter_map(led).collect()
+    }
+
     /// The leader of the log in which the span begins.
     pub(in crate::node) fn leader_of(&self, span: &Span) -> Option<u64> {
         let logs = self.0.lock();
