@@ -9,20 +9,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::Mode;
-use tenure::node::{Node, Routing};
+use tenure::node::{Forwarded, Node, Routing};
 
 const ROUTING: Routing = Routing::Hashed { slots: 3 };
 const TTL: Duration = Duration::from_secs(30);
 
 /// Starts the node of a slot, and returns its address.
-fn serve(slot: u32, client: Sender<Vec<u8>>) -> Result<Sender<Vec<u8>>, Box<dyn Error>> {
+fn serve(slot: u32) -> Result<Sender<Forwarded>, Box<dyn Error>> {
     let node = Node::new("bank", ROUTING)?;
     node.open(slot, 1)?;
-    let (address, requests) = mpsc::channel::<Vec<u8>>();
+    let (address, calls) = mpsc::channel::<Forwarded>();
     thread::spawn(move || {
-        for request in requests {
-            let client = client.clone();
-            if let Err(error) = node.receive_with(&request, move |answer| _ = client.send(answer)) {
+        for call in calls {
+            let request = call.bytes().to_vec();
+            if let Err(error) = node.receive_with(&request, move |answer| _ = call.answer(&answer))
+            {
                 eprintln!("{error}");
             }
         }
@@ -32,20 +33,12 @@ fn serve(slot: u32, client: Sender<Vec<u8>>) -> Result<Sender<Vec<u8>>, Box<dyn 
 
 fn connect() -> Result<Node, Box<dyn Error>> {
     let client = Node::builder("bank", ROUTING).coordinating().build()?;
-    let (address, answers) = mpsc::channel();
-    let servers = (0..3)
-        .map(|slot| serve(slot, address.clone()))
-        .collect::<Result<Vec<_>, _>>()?;
+
+    let servers = (0..3).map(serve).collect::<Result<Vec<_>, _>>()?;
     client.forward_with(Duration::from_secs(10), move |call| {
         let slot = call.span().as_slots().map_or(0, |slots| slots.start);
         // The client repeats a request that is lost.
-        let _ = servers[slot as usize].send(call.into_bytes());
-    });
-    let receiver = client.clone();
-    thread::spawn(move || {
-        answers
-            .iter()
-            .try_for_each(|answer| receiver.receive(&answer).map(drop))
+        let _ = servers[slot as usize].send(call);
     });
     Ok(client)
 }
@@ -76,6 +69,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 
     lease.release()?;
-    client.stop_forwarding();
+
     Ok(())
 }

@@ -62,6 +62,13 @@ enum Destination {
     Unknown,
 }
 
+/// The items of one request, each with its index in the call.
+struct Batch {
+    destination: Destination,
+    size: usize,
+    items: Vec<(usize, Item)>,
+}
+
 /// A request without its verdicts.
 struct Open {
     request: Arc<Request>,
@@ -160,29 +167,36 @@ impl Call<'_> {
     /// Puts items into requests, in the order of their positions.
     fn pack(&mut self, mut items: Vec<(usize, Item)>, due: Timestamp, failures: u32) {
         items.sort_by(|one, other| one.1.target.span.start().cmp(other.1.target.span.start()));
-        let mut batches: Vec<(Destination, usize, Vec<(usize, Item)>)> = vec![];
+        let mut batches: Vec<Batch> = vec![];
         for (index, item) in items {
             let (destination, size) = (self.coordinator.destination(&item), item.size());
-            match batches.iter_mut().rfind(|batch| batch.0 == destination) {
-                Some((_, bytes, batch))
-                    if *bytes + size <= MOST_BYTES && batch.len() < MOST_ITEMS =>
+            match batches
+                .iter_mut()
+                .rfind(|batch| batch.destination == destination)
+            {
+                Some(batch)
+                    if batch.size + size <= MOST_BYTES && batch.items.len() < MOST_ITEMS =>
                 {
-                    *bytes += size;
-                    batch.push((index, item));
+                    batch.size += size;
+                    batch.items.push((index, item));
                 }
-                _ => batches.push((destination, size, vec![(index, item)])),
+                _ => batches.push(Batch {
+                    destination,
+                    size,
+                    items: vec![(index, item)],
+                }),
             }
         }
         // Other nodes work on their requests while this one does.
-        batches.sort_by_key(|batch| batch.0 == Destination::Here);
-        for (destination, _, batch) in batches {
-            let (indexes, items) = batch.into_iter().unzip();
+        batches.sort_by_key(|batch| batch.destination == Destination::Here);
+        for batch in batches {
+            let (indexes, items) = batch.items.into_iter().unzip();
             let id = RequestId {
                 origin: self.coordinator.origin,
                 call: self.number,
                 number: self.coordinator.next_number(),
             };
-            let expected = match destination {
+            let expected = match batch.destination {
                 Destination::Here => Some(id.origin),
                 Destination::Node(node) => Some(node),
                 Destination::Unknown => None,
@@ -218,7 +232,9 @@ impl Call<'_> {
             }
             let replies = self.swap_inbox(Some(context.waker().clone()));
             if !replies.is_empty() {
-                replies.into_iter().for_each(|reply| self.take(reply));
+                for reply in replies {
+                    self.take(reply);
+                }
             } else if self.coordinator.is_closed() {
                 self.fail_all(&AcquireError::Closed);
             } else if self.gives_up <= now {

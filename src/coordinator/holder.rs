@@ -511,7 +511,7 @@ impl Holder {
                 let Some(grant) = state.held.get_mut(&item.step) else {
                     continue;
                 };
-                let (lost, piece) = (grant.lost(), &mut grant.pieces[at]);
+                let (error, piece) = (grant.lost(), &mut grant.pieces[at]);
                 let loss = if piece.until <= now {
                     Loss::Expired
                 } else {
@@ -524,10 +524,10 @@ impl Holder {
                 {
                     Ok(_) => piece.until = piece.until.max(outcome.until),
                     Err(TransactionError::Lost { .. }) => {
-                        wakers.extend(state.fail(item.step, lost, loss))
+                        wakers.extend(state.fail(item.step, error, loss));
                     }
                     Err(aborted @ TransactionError::Aborted { .. }) => {
-                        wakers.extend(state.fail(0, aborted, loss))
+                        wakers.extend(state.fail(0, aborted, loss));
                     }
                     Err(error) => answered = Err(error),
                 }

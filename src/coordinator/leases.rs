@@ -58,7 +58,7 @@ impl Coordinator {
         for _ in 0..ATTEMPTS {
             let kind = Kind::Lease(request.conditions, request.session.clone());
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
-                _ = holder.end()
+                _ = holder.end();
             });
             holder.join_session();
             let promised = holder.session_deadline();

@@ -65,7 +65,7 @@ impl Holder {
     /// Locks the targets, and returns their tokens in the same order. After an error or a drop, the
     /// holder has the locks that it had before.
     pub(crate) async fn lock(
-        &self,
+        self: &Arc<Self>,
         mut wanted: Vec<(Target, Mode)>,
         may_wait: bool,
     ) -> Result<Vec<FencingToken>, AcquireError> {
@@ -107,7 +107,7 @@ impl Holder {
     }
 
     /// Keeps the holder's locks alive during a request from that step on, until one is lost.
-    async fn interruption(&self, first: u64) -> AcquireError {
+    async fn interruption(self: &Arc<Self>, first: u64) -> AcquireError {
         let _registered = guard((), |()| {
             let waker = self.state.lock().waker.take();
             drop(waker);

@@ -140,7 +140,7 @@ impl Coordinator {
             match holder.end_call(&items[own.clone()], &outcomes[own]) {
                 Ok(confirmed) => is_durable &= confirmed.is_durable,
                 Err(error @ (TransactionError::Unanswered | TransactionError::Closed)) => {
-                    answered = Err(error)
+                    answered = Err(error);
                 }
                 Err(_) => _ = holder.end(),
             }

@@ -264,7 +264,9 @@ impl Coordinator {
     pub(super) fn close_tasks(&self) {
         self.tasks.lock().is_closed = true;
         let pending = mem::take(&mut self.tasks.lock().pending);
-        pending.values().for_each(|task| task.end());
+        for task in pending.values() {
+            task.end();
+        }
         let sleeping = mem::take(&mut self.timers.lock().sleeping);
         wake_all(sleeping.into_values().collect());
     }

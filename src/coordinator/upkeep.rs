@@ -15,7 +15,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 impl Holder {
     /// Renews all locks three times in a TTL. No renewal reaches beyond the `end`.
-    pub(super) async fn send_heartbeats(&self, end: Timestamp) {
+    pub(super) async fn send_heartbeats(self: &Arc<Self>, end: Timestamp) {
         let coordinator = &self.coordinator;
         let period = (self.ttl / 3).max(coordinator.tick);
         loop {
@@ -32,14 +32,14 @@ impl Holder {
             if ttl.is_zero() {
                 return;
             }
-            match self.confirm(Some(ttl)).await {
+            self.state.lock().renew_at = next;
+            // It goes on if the request ends that has sent it.
+            match self.spawn_confirm(Some(ttl)).await {
                 Ok(_) | Err(TransactionError::Unanswered) => {}
                 // A guard may yet restart, or roll the loss back.
                 Err(_) if !self.state.lock().is_detached => {}
                 Err(_) => return,
             }
-            // Only now: a request that ends cancels its heartbeat.
-            self.state.lock().renew_at = next;
         }
     }
 

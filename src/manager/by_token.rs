@@ -85,8 +85,8 @@ impl LockManager {
                     Ok(Holder {
                         key,
                         owner,
-                        token,
                         mode,
+                        token,
                         deadline,
                         remaining,
                     })

@@ -158,9 +158,10 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for locks that
-    /// are held, on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
+    /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for its locks,
+    /// on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
     ///
+    /// That includes round trips, and the time for which a shard has no leader.
     /// The request then fails with [`TimedOut`](crate::AcquireError::TimedOut).
     pub fn max_wait(mut self, limit: Duration) -> Self {
         self.max_wait = limit;

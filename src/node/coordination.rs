@@ -125,7 +125,7 @@ impl Host for Arc<Server> {
                 format::write_request(self.fingerprint, request),
             );
             crate::sync::wake::call_each(vec![(courier, parcel)], |(courier, parcel)| {
-                (courier.send)(parcel)
+                (courier.send)(parcel);
             });
         }
     }

@@ -1,11 +1,13 @@
 //! The methods of a node that let guards follow their locks. `engine/forward/` has the rules.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Weak;
 use std::time::Duration;
 
 use super::coordination::format;
 use super::message::{self, Message};
-use super::{Node, ShardError, Span};
-use crate::engine::{Courier, Parcel};
+use super::{Node, Routing, ShardError, Span};
+use crate::engine::{Courier, Engine, Parcel};
 use crate::sync::Arc;
 
 /// A call of a guard, for the node that has its lock; see [`Node::forward_with`].
@@ -14,7 +16,27 @@ pub struct Forwarded {
     span: Span,
     leader: Option<u64>,
     bytes: Vec<u8>,
+    sender: Sender,
 }
+
+/// The node of a call, which it does not keep running.
+#[derive(Clone, Debug)]
+struct Sender {
+    engine: Weak<Engine>,
+    fingerprint: u128,
+    routing: Routing,
+}
+
+impl PartialEq for Sender {
+    fn eq(&self, other: &Self) -> bool {
+        self.engine.ptr_eq(&other.engine)
+    }
+}
+
+impl Eq for Sender {}
+// A panic of the user's code leaves an engine in order.
+impl UnwindSafe for Sender {}
+impl RefUnwindSafe for Sender {}
 
 impl Forwarded {
     /// Returns the smallest span that has one of its locks. Send the bytes to the node that serves it.
@@ -46,6 +68,24 @@ impl Forwarded {
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
+
+    /// Brings an answer to the node that has made this call, like its [`Node::receive`]. So a courier
+    /// needs no handle of that node. Does nothing if the node was dropped.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn answer(&self, bytes: &[u8]) -> Result<(), ShardError> {
+        let Sender {
+            engine,
+            fingerprint,
+            routing,
+        } = &self.sender;
+        let read = format::read(*fingerprint, *routing, bytes)?;
+        engine.upgrade().map_or(Ok(()), |engine| {
+            receive_other(&engine, *fingerprint, read, bytes).map(drop)
+        })
+    }
 }
 
 /// # Locks on other nodes
@@ -61,7 +101,7 @@ impl Node {
     /// node sends a call again until it has an answer, or has heard nothing for five minutes.
     /// `send` runs on the caller's thread or the driver's, outside all locks. It may deliver at
     /// once, but should not wait for a network. It must not own a clone of this node, which would
-    /// then never be dropped.
+    /// then never be dropped: use [`Forwarded::answer`].
     ///
     /// A call that returns a result waits for the answer: for one round trip, or until the move has
     /// ended. It blocks its thread, unless it is a form for tasks, such as
@@ -107,17 +147,25 @@ impl Node {
     ) {
         let (fingerprint, routing) = (self.fingerprint, self.routing);
         let logs = Arc::clone(&self.logs);
+        let sender = Sender {
+            engine: self.locks.engine().weak_share(),
+            fingerprint,
+            routing,
+        };
         let send = Box::new(move |parcel| {
+            let sender = sender.clone();
             send(match parcel {
                 Parcel::Call(call) => Forwarded {
                     span: routing.span_at(&call.position),
                     leader: logs.leader_of(&routing.span_at(&call.position)),
                     bytes: message::write_call(fingerprint, &call),
+                    sender,
                 },
                 Parcel::Request(span, leader, bytes) => Forwarded {
                     span,
                     leader,
                     bytes,
+                    sender,
                 },
             });
         });
@@ -151,7 +199,7 @@ impl Node {
                 let reply = self.server.receive(Arc::new(request), None);
                 Ok(reply.map(|reply| format::write_reply(self.fingerprint, &reply)))
             }
-            other => self.receive_other(other, bytes),
+            other => receive_other(self.locks.engine(), self.fingerprint, other, bytes),
         }
     }
 
@@ -180,36 +228,39 @@ impl Node {
                     .receive(Arc::new(request), Some(Box::new(respond)));
             }
             other => {
-                if let Some(answer) = self.receive_other(other, bytes)? {
+                if let Some(answer) =
+                    receive_other(self.locks.engine(), self.fingerprint, other, bytes)?
+                {
                     reply(answer);
                 }
             }
         }
         Ok(())
     }
+}
 
-    /// Takes a message that is no request of a coordinator.
-    fn receive_other(
-        &self,
-        read: Option<format::Message>,
-        bytes: &[u8],
-    ) -> Result<Option<Vec<u8>>, ShardError> {
-        if let (Some(format::Message::Reply(reply)), Some(coordinator)) =
-            (read, self.locks.engine().any_coordinator())
-        {
-            coordinator.receive(reply);
-            return Ok(None);
-        }
-        let forward = self.locks.engine().forward();
-        Ok(match message::read(self.fingerprint, bytes)? {
-            Message::Call(call) => {
-                let verdict = forward.receive(&call);
-                Some(message::write_answer(self.fingerprint, &call, &verdict))
-            }
-            Message::Answer(origin, number, verdict) => {
-                forward.answer(origin, number, verdict);
-                None
-            }
-        })
+/// Takes a message that is no request of a coordinator.
+fn receive_other(
+    engine: &Engine,
+    fingerprint: u128,
+    read: Option<format::Message>,
+    bytes: &[u8],
+) -> Result<Option<Vec<u8>>, ShardError> {
+    if let (Some(format::Message::Reply(reply)), Some(coordinator)) =
+        (read, engine.any_coordinator())
+    {
+        coordinator.receive(reply);
+        return Ok(None);
     }
+    let forward = engine.forward();
+    Ok(match message::read(fingerprint, bytes)? {
+        Message::Call(call) => {
+            let verdict = forward.receive(&call);
+            Some(message::write_answer(fingerprint, &call, &verdict))
+        }
+        Message::Answer(origin, number, verdict) => {
+            forward.answer(origin, number, verdict);
+            None
+        }
+    })
 }

@@ -4,16 +4,19 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::Mode::Exclusive;
+use tenure::TransactionError;
 use tenure::node::cluster::{Cluster, Memory};
 use tenure::node::{Node, Routing};
 
 const TTL: Duration = Duration::from_secs(60);
 
-fn members(has_journal: bool) -> [Cluster; 3] {
+fn members(has_journal: bool, term: Duration) -> [Cluster; 3] {
     let store = Memory::new();
     let members = ["a", "b", "c"].map(|address| {
         let node = Node::builder("bank", Routing::Hashed { slots: 1024 }).coordinating();
-        let member = Cluster::builder(node, store.connect(), address).shards(12);
+        let member = Cluster::builder(node, store.connect(), address)
+            .shards(12)
+            .term(term);
         if has_journal {
             member.with_journal()
         } else {
@@ -40,7 +43,7 @@ fn transfer(node: &Node, owner: u64, keys: impl Iterator<Item = u64>) {
 #[test]
 fn one_member_commits_a_thousand_transactions_of_ten_keys() {
     for has_journal in [false, true] {
-        let members = members(has_journal);
+        let members = members(has_journal, TTL);
         let node = members[0].node();
         thread::scope(|scope| {
             for first in 0..10 {
@@ -62,7 +65,7 @@ fn one_member_commits_a_thousand_transactions_of_ten_keys() {
 #[test]
 fn transactions_that_contend_go_on_while_a_member_leaves() {
     for has_journal in [false, true] {
-        let members = members(has_journal);
+        let members = members(has_journal, TTL);
         thread::scope(|scope| {
             for owner in 0..4 {
                 let members = &members;
@@ -81,4 +84,28 @@ fn transactions_that_contend_go_on_while_a_member_leaves() {
             }
         });
     }
+}
+
+#[test]
+fn prepared_locks_outlive_a_member_that_is_dropped() {
+    let [a, _b, c] = members(true, Duration::from_secs(3));
+    let mut transaction = a.node().transaction(1, TTL);
+    let session = a.node().session(2, TTL).unwrap();
+    let leases: Vec<_> = (100..120_u64)
+        .map(|key| session.acquire(key).wait().unwrap())
+        .collect();
+    transaction
+        .lock_all((0..30_u64).map(|key| (key, Exclusive)))
+        .wait()
+        .unwrap();
+    transaction.prepare().unwrap();
+    assert!(!c.node().is_empty());
+    drop(c);
+    let answer = (0..8)
+        .map(|_| transaction.keep_alive())
+        .find(|answer| *answer != Err(TransactionError::Unanswered));
+    answer.unwrap().unwrap();
+    transaction.commit().unwrap();
+    assert!(leases.iter().all(tenure::Lease::is_live));
+    session.close().unwrap();
 }

@@ -156,7 +156,7 @@ impl Run {
             if self.below(6) == 0 {
                 transaction.rollback_to(before);
                 held.truncate(count);
-            } else if self.below(6) == 0 {
+            } else if self.below(5) == 0 {
                 transaction.unlock_async(key).await.ok()?;
                 held.retain(|lock| lock.0 != (false, key));
             }

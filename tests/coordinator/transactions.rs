@@ -404,3 +404,44 @@ fn a_client_learns_the_leaders_from_the_answers() {
     requests();
     assert_eq!(requests(), [2, 0, 2, 0]);
 }
+
+#[test]
+fn locks_that_are_taken_one_by_one_share_their_heartbeats() {
+    let world = World::new(true);
+    let mut transaction = world.client().transaction(1, TTL);
+    for (key, mode) in rows(600) {
+        world.run(transaction.lock(key, mode)).unwrap();
+    }
+    world.run(transaction.commit_async()).unwrap();
+    assert!(world.network().requests.iter().sum::<usize>() < 630);
+}
+
+#[test]
+fn the_handle_of_a_slot_locks_on_its_node() {
+    let node = || Node::builder("bank", Routing::Caller { slots: 8 });
+    let (client, server) = (
+        node().coordinating().build().unwrap(),
+        node().build().unwrap(),
+    );
+    server.open(0..8, 1).unwrap();
+    let receiver = server.clone();
+    client.forward_with(100 * TTL, move |call| {
+        call.answer(&receiver.receive(call.bytes()).unwrap().unwrap())
+            .unwrap();
+    });
+    let (shard, ttl) = (client.shard(5), 100 * TTL);
+    let (_lease, mut transaction) = (
+        shard.try_acquire("a", 1, ttl).unwrap(),
+        shard.transaction(1, ttl),
+    );
+    transaction.lock_all([("b", Shared)]).wait().unwrap();
+    transaction
+        .try_lock_range(&shard.space("rows"), .., Shared)
+        .unwrap();
+    transaction.prepare().unwrap();
+    assert_eq!(server.shard(5).stats().leases, 3);
+    assert_eq!(
+        client.try_acquire("no slot", 1, ttl).unwrap_err().remedy(),
+        tenure::Remedy::Fix
+    );
+}

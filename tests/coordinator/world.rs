@@ -27,6 +27,7 @@ pub(crate) struct Message {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Network {
     pub(crate) messages: Vec<Message>,
     /// The node of each shard.

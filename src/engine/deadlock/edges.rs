@@ -53,7 +53,7 @@ impl<L: Layout> WaitHandler<'_, L> {
                         ids.extend(core.map(|core| core.id_in(&core.state.lock())));
                     }
                     Blocker::Waiter(ahead) => {
-                        open.extend(seen.insert(ahead.number()).then_some(ahead))
+                        open.extend(seen.insert(ahead.number()).then_some(ahead));
                     }
                 }
             }

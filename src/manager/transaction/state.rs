@@ -695,7 +695,7 @@ impl State {
         match (self.rare.take().and_then(|rare| rare.coordinated), wait) {
             (Some(holder), Wait::Skip) => holder.abandon(),
             (Some(holder), _) => {
-                remote::blocking(coordinated::answer(engine, wait, holder.commit()))?
+                remote::blocking(coordinated::answer(engine, wait, holder.commit()))?;
             }
             (None, _) => {}
         }

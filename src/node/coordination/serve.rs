@@ -158,11 +158,11 @@ impl Serving<'_> {
             (is_final && group.shard.logged().is_some())
                 .then(|| Flush::new(self.engine, group.shard.span.clone()))
         };
-        let flushes: Vec<_> = groups.iter().map(flush).collect();
+        let waits: Vec<_> = groups.iter().map(flush).collect();
         for (call, part) in calls {
             self.judge(&part, call.await, &mut verdicts);
         }
-        for (group, flush) in groups.iter().zip(flushes) {
+        for (group, flush) in groups.iter().zip(waits) {
             let flushed = match flush {
                 // The flush has to be one of the lead that has got the call.
                 Some(flush) => Some(flush.await.is_ok() && !group.shard.has_left()),
@@ -185,7 +185,7 @@ impl Serving<'_> {
                 .filter(|shard| !self.is_deposed(shard, item));
             match (shard, groups.last_mut()) {
                 (Some(shard), Some(last)) if Arc::ptr_eq(&last.shard, &shard) => {
-                    last.indexes.push(at)
+                    last.indexes.push(at);
                 }
                 (Some(shard), _) => groups.push(Group {
                     shard,
