@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tenure::node::{LogReplica, Node, Routing, Span};
-use tenure::{Builder, LockManager, ManualClock};
+use tenure::{Builder, HashSeed, LockManager, ManualClock};
 
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
@@ -78,7 +78,12 @@ impl World {
     pub(crate) fn with(has_journals: bool, options: impl Fn(Builder) -> Builder) -> Arc<Self> {
         let clock = ManualClock::new();
         let node = |at| {
-            let locks = options(LockManager::builder().clock(clock.clone()).driver(false));
+            let locks = options(
+                LockManager::builder()
+                    .clock(clock.clone())
+                    .driver(false)
+                    .hash_seed(HashSeed::new(7)),
+            );
             let node = Node::builder("bank", Routing::Ranges).locks(locks);
             if at == 1 { node } else { node.coordinating() }
                 .build()

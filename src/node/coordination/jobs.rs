@@ -139,6 +139,9 @@ impl Server {
         if has_jobs || has_probes {
             self.sweep_later(engine);
         }
+        // Origins are random, and a run on a manual clock has to be the same each time.
+        let mut idle = Vec::from_iter(idle);
+        idle.sort_by_key(|(id, job)| (job.heard, id.number));
         for (id, Job { respond, task, .. }) in idle {
             drop(task);
             if let Some(respond) = respond {
