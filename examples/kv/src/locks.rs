@@ -3,8 +3,6 @@
 //! The store tells the replica of elections, proposes its entries, applies the committed ones, and
 //! takes and installs snapshots.
 
-mod requests;
-
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,13 +11,19 @@ use anyhow::Result;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tenure::node::{LogReplica, Node};
+use tenure::node::{LogReplica, Node, NodeBuilder, Routing};
+use tenure::{KeyHash, LockManager};
 
-pub(crate) use self::requests::Store;
 use crate::network::Network;
 use crate::protocol::{Answer, Call, Entry, Keys, Reply};
 use crate::raft::{Options, Raft, StateMachine};
 use crate::rows::Rows;
+
+/// The options that all nodes and clients have to share.
+pub(crate) fn node() -> NodeBuilder {
+    let locks = LockManager::builder().key_hash(KeyHash::Xxh3);
+    Node::builder("kv", Routing::Ranges).locks(locks)
+}
 
 /// This node's replica of one Raft group.
 pub(crate) struct Group {

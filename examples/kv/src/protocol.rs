@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tenure::Remedy;
 use tenure::node::Span;
 
 use crate::raft::RaftCall;
@@ -13,6 +14,10 @@ use crate::rows::{Change, Row, Table};
 
 /// The TTL of all locks. It has to outlast an election.
 pub(crate) const TTL: Duration = Duration::from_secs(30);
+/// How long a client waits for a leader's answer.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The space of the locks on ranges.
+pub(crate) const SPACE: &str = "rows";
 
 /// A message to a node.
 #[derive(Serialize, Deserialize)]
@@ -26,53 +31,16 @@ pub(crate) enum Call {
         group: u64,
         bytes: Bytes,
     },
-    /// They run concurrently, and get one list of replies.
-    Requests(Vec<Request>),
+    /// A call of a client's guard.
+    Locks(Bytes),
+    /// For the leader of that key. Repeating it is harmless.
+    Request(String, Action),
     /// The node runs a round of the benchmark on its own tasks.
     Bench(Round),
 }
 
-/// A request to the leader of the shard that has `key`. Repeating it is harmless.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Request {
-    pub(crate) key: String,
-    pub(crate) action: Action,
-}
-
-/// `id` names the owner of a lease, or a transaction. With `last`, a lock is on the range
-/// `key..=last`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
-    /// Takes an exclusive lease, and answers when it is durable.
-    Acquire {
-        id: u64,
-    },
-    Release {
-        token: u64,
-        wait: bool,
-    },
-    /// Takes a lock for a transaction. With `wait` it answers when the lock is durable; `Prepare`
-    /// always does.
-    Lock {
-        id: u64,
-        last: Option<String>,
-        mode: Access,
-        wait: bool,
-    },
-    Validate(Held),
-    Prepare {
-        id: u64,
-        lock: Held,
-    },
-    /// Releases the transaction's locks, and answers when that is durable for this one.
-    Commit {
-        id: u64,
-        lock: Held,
-        wait: bool,
-    },
-    Abort {
-        id: u64,
-    },
     Change(Change),
     Append {
         group: u64,
@@ -84,21 +52,16 @@ pub(crate) enum Action {
         to: u64,
     },
     Status,
-    Contender(Contender),
+    /// For the checker: is this lock in force?
+    Validate(Held),
+    Contender(Vec<String>, Contender),
 }
 
-/// A lock that was granted on the request's key.
+/// A lock that was granted on the request's key, or on the range `key..=last`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Held {
     pub(crate) last: Option<String>,
     pub(crate) token: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Access {
-    Exclusive,
-    Shared,
-    IntentionExclusive,
 }
 
 pub(crate) type Reply = Result<Answer, Refusal>;
@@ -106,7 +69,6 @@ pub(crate) type Reply = Result<Answer, Refusal>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
     Done,
-    Token(u64),
     Row(Row),
     Table(Table),
     Status(Status),
@@ -130,6 +92,30 @@ impl fmt::Display for Refusal {
 }
 
 impl std::error::Error for Refusal {}
+
+impl Refusal {
+    pub(crate) fn failed(error: impl fmt::Display) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+/// The remedy of a guard's error says what the client does next.
+macro_rules! refusals {
+    ($($error:ident),*) => {$(
+        impl From<tenure::$error> for Refusal {
+            fn from(error: tenure::$error) -> Self {
+                match error.remedy() {
+                    // The guard has repeated its call already.
+                    _ if matches!(error, tenure::$error::Unanswered) => Self::failed(error),
+                    Remedy::Retry => Self::Busy,
+                    Remedy::Over => Self::Over(error.to_string()),
+                    _ => Self::failed(error),
+                }
+            }
+        }
+    )*};
+}
+refusals!(AcquireError, ReleaseError, TransactionError);
 
 /// The leader of the group that has a key's locks.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -195,7 +181,7 @@ impl Contender {
             _ if self.takes => table.insert(key, self.id),
             _ => table.remove(&key),
         };
-        Ok(Answer::Token(self.id))
+        Ok(Answer::Done)
     }
 }
 
@@ -214,5 +200,5 @@ pub(crate) enum Load {
 pub(crate) struct Round {
     pub(crate) has_journal: bool,
     pub(crate) load: Load,
-    pub(crate) callers: u64,
+    pub(crate) callers: usize,
 }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
-use tenure::node::{Node, Routing};
-use tenure::{KeyHash, LockManager};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use crate::courier;
 use crate::load::Caller;
-use crate::locks::{Group, Store};
+use crate::locks::{self, Group};
 use crate::network::{Connection, Network};
 use crate::protocol::{Call, Entry};
 use crate::raft::Options;
+use crate::store::Store;
 
 const GROUPS: u64 = 3;
 
@@ -29,15 +29,14 @@ pub(crate) fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
     Ok(socket)
 }
 
-pub(crate) async fn serve(options: Options<'_>, is_broken: bool) -> Result<()> {
+pub(crate) async fn serve(options: Options<'_>) -> Result<()> {
     // The standard input closes when the parent process ends, however it does.
     std::thread::spawn(|| {
         _ = std::io::stdin().read(&mut [0]);
         std::process::exit(0);
     });
     std::fs::create_dir_all(options.directory)?;
-    let locks = LockManager::builder().key_hash(KeyHash::Xxh3);
-    let node = Node::builder("kv", Routing::Ranges).locks(locks).build()?;
+    let node = locks::node().build()?;
     let mut groups = Vec::new();
     for number in 0..GROUPS {
         groups.push(Group::start(&node, number, options).await?);
@@ -46,7 +45,6 @@ pub(crate) async fn serve(options: Options<'_>, is_broken: bool) -> Result<()> {
         id: options.id,
         node,
         groups,
-        is_broken,
     });
     let replicas = (0..GROUPS).map(|number| {
         let store = Arc::clone(&store);
@@ -88,9 +86,13 @@ async fn serve_connection(stream: TcpStream, store: Arc<Store>) -> Result<()> {
                 store.group(group)?.raft.submit(Entry::Locks(bytes)).await;
                 caller.send(&()).await?;
             }
-            Call::Requests(requests) => caller.send(&store.answer_all(requests).await).await?,
+            Call::Locks(call) => {
+                let answer = courier::answer(&store.node, &call).await?;
+                caller.send(&answer).await?;
+            }
+            Call::Request(key, action) => caller.send(&store.answer(&key, action).await).await?,
             Call::Bench(round) => {
-                let rate = round.run(|| Caller::Task(Arc::clone(&store))).await?;
+                let rate = Caller::Task(Arc::clone(&store)).run(round).await?;
                 caller.send(&rate).await?;
             }
         }

@@ -5,23 +5,33 @@ use std::collections::HashMap;
 use std::fmt;
 use std::time::Instant;
 
-use crate::protocol::{Access, Held};
+use tenure::Mode;
+
+use crate::protocol::Held;
 
 /// A lock as its client saw it.
 #[derive(Debug)]
 pub(super) struct Holding {
     /// The keys or positions that it covers.
     pub(super) covers: Vec<String>,
-    pub(super) mode: Access,
+    pub(super) mode: Mode,
     pub(super) lock: Held,
     pub(super) asked: Instant,
     pub(super) acknowledged: Instant,
     /// When the client first sent the release, or the TTL after it had asked, if that is earlier.
     pub(super) until: Instant,
-    /// A leader replied before `until` that it had ended.
+    /// A leader replied within its TTL that it had ended before its release.
     pub(super) is_lost: bool,
     /// A leader replied that it was live, after its release had been acknowledged as durable.
     pub(super) is_revived: bool,
+}
+
+impl Holding {
+    /// Records when the release was first sent, and whether its answer has confirmed the lock.
+    pub(super) fn end(&mut self, released: Instant, was_live: bool) {
+        self.is_lost |= !was_live && Instant::now() < self.until;
+        self.until = self.until.min(released);
+    }
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -58,7 +68,7 @@ pub(super) fn check(history: &mut [Holding]) -> Violations {
             );
             held.retain(|other| other.until > holding.acknowledged);
             let excludes =
-                |other: &&Holding| other.mode != holding.mode || holding.mode == Access::Exclusive;
+                |other: &&Holding| other.mode != holding.mode || holding.mode == Mode::Exclusive;
             is_twice |= holding.acknowledged < holding.until && held.iter().any(excludes);
             held.push(holding);
             let before = &highest[..highest.partition_point(|(at, _)| *at < holding.asked)];

@@ -12,17 +12,19 @@ use crate::raft::Timing;
 use crate::server::bind;
 
 pub(super) const NODES: usize = 3;
+/// The first letters of all keys. Two splits put each into a group of its own.
+pub(super) const AREAS: [&str; 3] = ["a", "k", "t"];
 
 pub(crate) struct Cluster {
     commands: Vec<Command>,
-    processes: Vec<Child>,
+    processes: Vec<Process>,
     pub(super) addresses: Vec<SocketAddr>,
     _ports: Vec<TcpSocket>,
     _directory: TempDir,
 }
 
 impl Cluster {
-    pub(crate) fn start(timing: Timing, snapshot_interval: u64, is_broken: bool) -> Result<Self> {
+    pub(crate) fn start(timing: Timing, snapshot_interval: u64) -> Result<Self> {
         let directory = TempDir::with_prefix("tenure-kv-")?;
         let ports: Vec<_> = (0..NODES)
             .map(|_| bind((Ipv4Addr::LOCALHOST, 0).into()))
@@ -42,15 +44,13 @@ impl Cluster {
                 .args(addresses.iter().map(ToString::to_string));
             command.args(["--election-timeout", &timing.election_timeout.to_string()]);
             command.args(["--sync-delay", &timing.sync_delay.to_string()]);
-            command
-                .args(is_broken.then_some("--broken"))
-                .stdin(Stdio::piped());
+            command.stdin(Stdio::piped());
             command
         };
         let mut commands: Vec<_> = (0..NODES).map(command).collect();
         let processes = commands
             .iter_mut()
-            .map(Command::spawn)
+            .map(|command| command.spawn().map(Process))
             .collect::<Result<_, _>>()?;
         Ok(Self {
             commands,
@@ -61,27 +61,27 @@ impl Cluster {
         })
     }
 
-    pub(super) fn client(&self) -> Client {
+    pub(super) fn client(&self) -> Result<Client> {
         Client::new(&self.addresses)
     }
 
     /// Sends `SIGKILL`, as `kill -9` does, and returns the id of the process.
     pub(super) fn kill(&mut self, node: usize) -> Result<u32> {
         self.check()?;
-        self.processes[node].kill()?;
-        self.processes[node].wait()?;
-        Ok(self.processes[node].id())
+        self.processes[node].0.kill()?;
+        self.processes[node].0.wait()?;
+        Ok(self.processes[node].0.id())
     }
 
     pub(super) fn restart(&mut self, node: usize) -> Result<()> {
-        self.processes[node] = self.commands[node].spawn()?;
+        self.processes[node] = Process(self.commands[node].spawn()?);
         Ok(())
     }
 
     /// Fails if a node is down.
     pub(super) fn check(&mut self) -> Result<()> {
         for (node, process) in self.processes.iter_mut().enumerate() {
-            if let Some(status) = process.try_wait()? {
+            if let Some(status) = process.0.try_wait()? {
                 bail!("node {node} has stopped by itself: {status}");
             }
         }
@@ -89,11 +89,21 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+/// The node that leads each of the [`AREAS`].
+pub(super) async fn leaders(client: &Client) -> Result<Vec<usize>> {
+    let mut leaders = Vec::new();
+    for area in AREAS {
+        leaders.push(client.status(area).await?.node);
+    }
+    Ok(leaders)
+}
+
+/// Dropping it kills the process.
+pub(super) struct Process(pub(super) Child);
+
+impl Drop for Process {
     fn drop(&mut self) {
-        for process in &mut self.processes {
-            _ = process.kill();
-            _ = process.wait();
-        }
+        _ = self.0.kill();
+        _ = self.0.wait();
     }
 }

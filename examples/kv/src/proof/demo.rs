@@ -3,27 +3,27 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use tenure::AcquireError;
 
 use super::Cluster;
-use crate::client::Transaction;
-use crate::protocol::Refusal;
+use crate::protocol::{Refusal, TTL};
 use crate::rows::Change;
+use crate::transaction::Transaction;
 
 pub(crate) async fn demo(mut cluster: Cluster) -> Result<()> {
-    let client = &mut cluster.client();
-    let mut deposit = Transaction::new();
-    deposit.read(client, "alice", true).await?;
-    deposit.read(client, "zoe", true).await?;
+    let client = &cluster.client()?;
+    let mut deposit = Transaction::new(client);
+    deposit.read("alice").await?;
+    deposit.read("zoe").await?;
+    // After a heartbeat, the locks so far are durable.
+    deposit.locks.keep_alive_async().await?;
     println!(
         "Three processes are up. A first transaction has locked alice and zoe, in the one shard."
     );
 
     client.split("m", 0, 1).await?;
-    deposit
-        .write(client, &[("alice", 100), ("zoe", 100)])
-        .await?;
     let stale = deposit.token("zoe")?;
-    deposit.end(client, true).await?;
+    deposit.commit(&[("alice", 100), ("zoe", 100)]).await?;
     let (left, right) = (client.status("alice").await?, client.status("zoe").await?);
     ensure!(left.group != right.group, "the right half has not moved");
     println!(
@@ -31,15 +31,13 @@ pub(crate) async fn demo(mut cluster: Cluster) -> Result<()> {
         right.group
     );
 
-    let mut transfer = Transaction::new();
-    let balances = (
-        transfer.read(client, "alice", true).await?,
-        transfer.read(client, "zoe", true).await?,
-    );
+    let mut transfer = Transaction::new(client);
+    let balances = (transfer.read("alice").await?, transfer.read("zoe").await?);
     ensure!(
         balances == (Some(100), Some(100)),
         "the balances are {balances:?}"
     );
+    transfer.locks.keep_alive_async().await?;
     let tokens = (transfer.token("alice")?, transfer.token("zoe")?);
     println!(
         "A transfer has locked alice with token {:#x}, and zoe with {:#x}.",
@@ -60,29 +58,21 @@ pub(crate) async fn demo(mut cluster: Cluster) -> Result<()> {
         new.term
     );
 
-    let mut rival = Transaction::new();
-    let refused = rival.read(client, "alice", true).await;
+    let refused = client.locks.acquire("alice", 2, TTL).try_async().await;
     ensure!(
-        refused == Err(Refusal::Busy),
+        matches!(refused, Err(AcquireError::Held { token, .. }) if token.get() == tokens.0),
         "a rival has asked for alice, and got {refused:?}"
     );
-    rival.end(client, false).await?;
     println!("A rival is refused: alice is still locked.");
 
-    transfer
-        .write(client, &[("alice", 70), ("zoe", 130)])
-        .await?;
-    transfer.end(client, true).await?;
+    transfer.commit(&[("alice", 70), ("zoe", 130)]).await?;
     println!(
         "The transfer has committed in both groups, with its old tokens {:#x} and {:#x}.",
         tokens.0, tokens.1
     );
 
-    let mut audit = Transaction::new();
-    let balances = (
-        audit.read(client, "alice", false).await?,
-        audit.read(client, "zoe", false).await?,
-    );
+    let mut audit = Transaction::new(client);
+    let balances = (audit.read("alice").await?, audit.read("zoe").await?);
     ensure!(
         balances == (Some(70), Some(130)),
         "the balances are {balances:?}"
@@ -100,5 +90,5 @@ pub(crate) async fn demo(mut cluster: Cluster) -> Result<()> {
         "The next holder reads 70 and 130, with token {:#x} for alice. A stale token is refused.",
         audit.token("alice")?
     );
-    Ok(audit.end(client, true).await?)
+    Ok(audit.commit(&[]).await?)
 }

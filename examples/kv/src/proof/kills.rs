@@ -3,21 +3,20 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
 use tokio::{spawn, try_join};
 
 use super::checker::{Holding, Violations, check};
-use super::cluster::{Cluster, NODES};
-use crate::client::{Client, Transaction};
-use crate::protocol::{Access, Action, Held, Refusal, Reply, TTL};
+use super::cluster::{AREAS, Cluster, NODES, leaders};
+use super::holders::{Holder, pause, unless_refused};
+use crate::client::Client;
+use crate::protocol::{Refusal, TTL};
+use crate::transaction::Transaction;
 
-/// The first letters of all keys. The splits put each into a group of its own.
-const AREAS: [&str; 3] = ["a", "k", "t"];
 const ACCOUNTS: [&str; 6] = ["a/0", "a/1", "k/0", "k/1", "t/0", "t/1"];
 
 /// The load between two kills, at least.
@@ -30,209 +29,62 @@ struct Progress {
     is_done: AtomicBool,
 }
 
-async fn pause(most: u64) {
-    sleep(Duration::from_millis(fastrand::u64(..=most))).await;
-}
-
-/// Whether a call by token has found its lock.
-fn is_live(reply: Reply) -> Result<bool> {
-    match reply {
-        Ok(_) => Ok(true),
-        Err(Refusal::Over(_)) => Ok(false),
-        Err(refusal) => bail!(refusal),
-    }
-}
-
-/// Asks for a random lock in that area. If it is refused, the result is its key.
-async fn lock(
-    client: &mut Client,
-    area: &str,
-    id: u64,
-    is_lease: bool,
-) -> Result<Result<Holding, String>> {
-    let (first, is_range) = (fastrand::u8(..8), !is_lease && fastrand::bool());
-    let (kind, length) = if is_range {
-        ("r", fastrand::u8(..3))
-    } else {
-        ("k", 0)
-    };
-    let name = |position| format!("{area}{kind}{position}");
-    let covers: Vec<_> = (first..=first + length).map(name).collect();
-    let last = is_range.then(|| name(first + length));
-    let modes = [
-        Access::Exclusive,
-        Access::Shared,
-        Access::IntentionExclusive,
-    ];
-    let mode = modes[if is_lease { 0 } else { fastrand::usize(..3) }];
-    let action = if is_lease {
-        Action::Acquire { id }
-    } else {
-        Action::Lock {
-            id,
-            last: last.clone(),
-            mode,
-            wait: true,
-        }
-    };
-    let asked = Instant::now();
-    match client.token(&covers[0], action).await {
-        Ok(token) => Ok(Ok(Holding {
-            covers,
-            mode,
-            lock: Held { last, token },
-            asked,
-            acknowledged: Instant::now(),
-            until: asked + TTL,
-            is_lost: false,
-            is_revived: false,
-        })),
-        Err(Refusal::Busy | Refusal::Over(_)) => Ok(Err(name(first))),
-        Err(refusal) => bail!(refusal),
-    }
-}
-
-async fn validate(client: &mut Client, holding: &Holding) -> Result<bool> {
-    let action = Action::Validate(holding.lock.clone());
-    is_live(client.call(&holding.covers[0], action).await)
-}
-
-/// Takes a lease, or the locks of a transaction in up to three shards. Holds them, checks them, and
-/// releases them.
-async fn hold(client: &mut Client) -> Result<Vec<Holding>> {
-    let (id, is_lease) = (fastrand::u64(..), fastrand::u8(..3) == 0);
-    let (mut locks, mut refused) = (Vec::new(), None);
-    let count = if is_lease { 1 } else { fastrand::usize(1..=3) };
-    let mut areas = fastrand::choose_multiple(AREAS, count);
-    // In one order, so that no two transactions wait for each other.
-    areas.sort_unstable();
-    for area in areas {
-        match lock(client, area, id, is_lease).await? {
-            Ok(holding) => locks.push(holding),
-            Err(key) => {
-                refused = Some(key).filter(|_| !is_lease);
-                break;
-            }
-        }
-    }
-    // Some locks are held through several kills.
-    pause(if fastrand::u8(..100) == 0 { 2_000 } else { 10 }).await;
-    for holding in &mut locks {
-        let mut is_held = validate(client, holding).await?;
-        if !is_lease {
-            let lock = holding.lock.clone();
-            is_held &= is_live(
-                client
-                    .call(&holding.covers[0], Action::Prepare { id, lock })
-                    .await,
-            )?;
-        }
-        holding.is_lost = !is_held && Instant::now() < holding.until;
-    }
-    // The first commit releases all locks of the transaction in its shard.
-    let released = Instant::now();
-    for holding in &mut locks {
-        let (lock, token) = (holding.lock.clone(), holding.lock.token);
-        let release = if is_lease {
-            Action::Release { token, wait: true }
-        } else {
-            Action::Commit {
-                id,
-                lock,
-                wait: true,
-            }
-        };
-        is_live(client.call(&holding.covers[0], release).await)?;
-        holding.until = holding.until.min(released);
-    }
-    if let Some(key) = refused {
-        is_live(client.call(&key, Action::Abort { id }).await)?;
-    }
-    Ok(locks)
-}
-
 /// Holds locks until the run is over. After each kill, it checks that no released lock has come
 /// back.
-async fn keep_holding(mut client: Client, progress: Arc<Progress>) -> Result<Vec<Holding>> {
+async fn keep_holding(holder: Holder, progress: Arc<Progress>) -> Result<Vec<Holding>> {
     let (mut history, mut checked) = (Vec::new(), 0);
     while !progress.is_done.load(Relaxed) {
         let kills = progress.kills.load(Relaxed);
         while kills == progress.kills.load(Relaxed) && !progress.is_done.load(Relaxed) {
-            let locks = hold(&mut client).await?;
+            let locks = holder.hold().await?;
             progress.locks.fetch_add(locks.len(), Relaxed);
             history.extend(locks);
         }
         for holding in &mut history[checked..] {
-            holding.is_revived = validate(&mut client, holding).await?;
+            holding.is_revived = holder.validate(holding).await?;
         }
         checked = history.len();
     }
     Ok(history)
 }
 
-/// Moves 1 between two accounts, without waiting for its locks before `prepare`. Records it in
-/// `expected` if it commits.
-async fn transfer(client: &mut Client, expected: &mut [i64; ACCOUNTS.len()]) -> Result<bool> {
-    let from = fastrand::usize(..ACCOUNTS.len() - 1);
-    let (to, mut transaction) = (
-        fastrand::usize(from + 1..ACCOUNTS.len()),
-        Transaction::new(),
-    );
-    let written = async {
-        let source = transaction
-            .read(client, ACCOUNTS[from], false)
-            .await?
-            .unwrap_or(0);
-        let target = transaction
-            .read(client, ACCOUNTS[to], false)
-            .await?
-            .unwrap_or(0);
-        transaction
-            .write(
-                client,
-                &[(ACCOUNTS[from], source - 1), (ACCOUNTS[to], target + 1)],
-            )
-            .await
-    };
-    let written = written.await;
-
-    let ended = transaction.end(client, true).await;
-    if let Some(failure) = [&written, &ended]
-        .into_iter()
-        .find(|result| matches!(result, Err(Refusal::Failed(_))))
-    {
-        failure.clone()?;
-    }
-    expected[from] -= i64::from(written.is_ok());
-    expected[to] += i64::from(written.is_ok());
-    Ok(written.is_ok())
+async fn transfer(client: &Client, from: &str, to: &str) -> Result<(), Refusal> {
+    let mut transaction = Transaction::new(client);
+    let source = transaction.read(from).await?.unwrap_or(0);
+    let target = transaction.read(to).await?.unwrap_or(0);
+    transaction
+        .commit(&[(from, source - 1), (to, target + 1)])
+        .await
 }
 
 /// Returns the number of transfers, and what they have added to each account.
 async fn keep_transferring(
-    mut client: Client,
+    client: Client,
     progress: Arc<Progress>,
 ) -> Result<(usize, [i64; ACCOUNTS.len()])> {
     let (mut count, mut expected) = (0, [0; ACCOUNTS.len()]);
     while !progress.is_done.load(Relaxed) {
-        count += usize::from(transfer(&mut client, &mut expected).await?);
+        let from = fastrand::usize(..ACCOUNTS.len() - 1);
+        let to = fastrand::usize(from + 1..ACCOUNTS.len());
+        if unless_refused(transfer(&client, ACCOUNTS[from], ACCOUNTS[to]).await)?.is_some() {
+            count += 1;
+            expected[from] -= 1;
+            expected[to] += 1;
+        }
     }
     Ok((count, expected))
 }
 
 /// Returns the number of kills that hit a leader.
 async fn kill(cluster: &mut Cluster, count: usize, progress: &Progress) -> Result<usize> {
-    let (client, mut of_leaders) = (&mut cluster.client(), 0);
+    let (client, mut of_leaders) = (&cluster.client()?, 0);
     for done in 1..=count {
         let enough = progress.locks.load(Relaxed) + LOCKS_PER_KILL;
         while progress.locks.load(Relaxed) < enough {
             cluster.check()?;
             pause(20).await;
         }
-        let mut leaders = Vec::new();
-        for area in AREAS {
-            leaders.push(client.status(area).await?.node);
-        }
+        let leaders = leaders(client).await?;
         // Half of the time a leader, and otherwise any node.
         let leader = leaders.get(fastrand::usize(..2 * leaders.len()));
         let node = leader.copied().unwrap_or(fastrand::usize(..NODES));
@@ -253,20 +105,14 @@ async fn joined<T>(task: JoinHandle<Result<T>>) -> Result<T> {
     task.await?
 }
 
-pub(crate) async fn kills(mut cluster: Cluster, count: usize) -> Result<()> {
+pub(crate) async fn kills(mut cluster: Cluster, count: usize, is_broken: bool) -> Result<()> {
     let (start, progress) = (Instant::now(), Arc::new(Progress::default()));
-    let holder = |_| joined(spawn(keep_holding(cluster.client(), Arc::clone(&progress))));
-    let teller = |_| {
-        joined(spawn(keep_transferring(
-            cluster.client(),
-            Arc::clone(&progress),
-        )))
-    };
-    let (holders, tellers) = (
-        try_join_all((0..16).map(holder)),
-        try_join_all((0..2).map(teller)),
-    );
-    let mut client = cluster.client();
+    let clients = |count| -> Result<Vec<_>> { (0..count).map(|_| cluster.client()).collect() };
+    let hold = |client| keep_holding(Holder { client, is_broken }, Arc::clone(&progress));
+    let transfer = |client| keep_transferring(client, Arc::clone(&progress));
+    let holders = try_join_all(clients(16)?.into_iter().map(hold).map(spawn).map(joined));
+    let tellers = try_join_all(clients(2)?.into_iter().map(transfer).map(spawn).map(joined));
+    let client = cluster.client()?;
     let splits = async {
         for (group, area) in (0..).zip(AREAS).skip(1) {
             pause(3_000).await;
@@ -301,7 +147,7 @@ pub(crate) async fn kills(mut cluster: Cluster, count: usize) -> Result<()> {
     );
     for (index, account) in ACCOUNTS.iter().enumerate() {
         let expected: i64 = results.iter().map(|(_, expected)| expected[index]).sum();
-        let balance = balance(&mut client, account).await?;
+        let balance = Transaction::new(&client).read(account).await?.unwrap_or(0);
         ensure!(
             balance == expected,
             "{account} has {balance}, and should have {expected}"
@@ -311,15 +157,4 @@ pub(crate) async fn kills(mut cluster: Cluster, count: usize) -> Result<()> {
     ensure!(transfers > 0, "no transfer has committed");
     println!("{transfers} transfers: each balance is right");
     Ok(())
-}
-
-async fn balance(client: &mut Client, account: &str) -> Result<i64> {
-    let start = Instant::now();
-    loop {
-        match Transaction::new().read(client, account, false).await {
-            // A request that had timed out may have been granted later, for a TTL.
-            Err(Refusal::Busy) if start.elapsed() < 2 * TTL => {}
-            balance => return Ok(balance?.unwrap_or(0)),
-        }
-    }
 }

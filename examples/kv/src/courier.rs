@@ -1,0 +1,41 @@
+//! Carries the bytes between a client's locks and the nodes. A call may be lost or go to a wrong
+//! node: `tenure` repeats it.
+
+use anyhow::Result;
+use bytes::Bytes;
+use tenure::node::{Forwarded, Node};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::network::{CALL_TIMEOUT, Network};
+use crate::protocol::{Call, PATIENCE};
+
+/// Carries the calls of a client until its `stop_forwarding`.
+pub(crate) fn start(client: Node, network: Network) {
+    let (sender, mut calls) = mpsc::unbounded_channel();
+    client.forward_with(PATIENCE, move |call| _ = sender.send(call));
+    tokio::spawn(async move {
+        while let Some(call) = calls.recv().await {
+            tokio::spawn(carry(call, client.clone(), network.clone()));
+        }
+    });
+}
+
+async fn carry(call: Forwarded, client: Node, network: Network) -> Result<()> {
+    let first = call.leader().unwrap_or_else(|| fastrand::u64(..)) as usize % network.nodes();
+    let call = Call::Locks(call.into_bytes().into());
+    // If a node is down, the next one knows of its successor sooner than a repeat would come.
+    for node in (first..network.nodes()).chain(0..first) {
+        if let Ok(answer) = network.call::<Bytes>(node, &call, CALL_TIMEOUT).await {
+            client.receive(&answer)?;
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// A node's answer to such a call. It may wait for a lock, or for the log.
+pub(crate) async fn answer(node: &Node, call: &[u8]) -> Result<Bytes> {
+    let (sender, answer) = oneshot::channel();
+    node.receive_with(call, |answer| _ = sender.send(answer))?;
+    Ok(answer.await?.into())
+}
