@@ -12,6 +12,7 @@
 //! | `wire.rs`, `network.rs` | requests and replies, and their way |
 //! | `callers.rs`, `client.rs` | the callers, and how they repeat a request |
 //! | `checker.rs` | the rules |
+//! | `guards.rs` | callers that leave all that to the library's coordinator, and their rules |
 //! | `host.rs`, `server.rs`, `member.rs` | a process: its handlers, and its replica of each log |
 //! | `log.rs`, `arbiter.rs` | the interface of a log, and the simulator's own one |
 //! | `liar.rs` | the embedder's mistakes about the lead and the proposals |
@@ -22,6 +23,7 @@ mod arbiter;
 mod callers;
 mod checker;
 mod client;
+mod guards;
 mod host;
 mod liar;
 mod log;
@@ -42,13 +44,14 @@ use tenure::node::{Change, LogReplica, Span};
 pub use self::arbiter::Arbiter;
 use self::checker::Checker;
 use self::client::{Client, Shared};
+use self::guards::Guards;
 use self::host::Host;
 use self::liar::Liar;
 pub use self::log::{Committed, Links, Log};
 use self::network::{Message, Network};
 pub use self::plan::{Fault, Plan, Setting, Victim};
 use self::server::MAX_HOLD;
-use self::wire::{POSITIONS, Tick};
+use self::wire::Tick;
 use super::Notes;
 use crate::task::poll_with;
 
@@ -73,6 +76,9 @@ pub const EVENTS: &[&str] = &[
     "merge",
     "move to another log",
     "call forwarded",
+    "coordinated write of several accounts",
+    "coordinated upgrade",
+    "coordinated session",
     "proposal of a false leader",
     "old proposal repeated",
 ];
@@ -103,6 +109,8 @@ pub fn run<L: Log>(plan: &Plan) -> (Notes, u64) {
     world.finish("the callers do not finish after the faults");
     let auditor = world.new_client();
     world.callers.push(Box::pin(auditor.audit()));
+    let auditor = world.new_guards(plan.setting.nodes);
+    world.callers.push(Box::pin(auditor.audit()));
     world.finish("no transaction gets all locks after the faults");
     let mut checker = world.shared.checker.borrow_mut();
     for log in &mut world.logs {
@@ -119,7 +127,7 @@ impl<L: Log> World<L> {
             setting,
             shared: Rc::new(Shared::new(network, Checker::new(setting))),
             callers: vec![],
-            hosts: (0..setting.nodes)
+            hosts: (0..=setting.nodes)
                 .map(|at| Host::start(setting, at, 0, &mut rng))
                 .collect(),
             logs: (0..setting.groups)
@@ -141,6 +149,9 @@ impl<L: Log> World<L> {
             let client = world.new_client();
             world.callers.push(Box::pin(client.hold()));
         }
+        for at in 0..=setting.nodes {
+ world.start_guards(at);
+}
         let raider = world.new_client();
         world.callers.push(Box::pin(raider.raid()));
         let observer = world.new_client();
@@ -150,6 +161,21 @@ impl<L: Log> World<L> {
 
     fn new_client(&mut self) -> Client {
         Client::new(self.setting, &self.shared, self.rng.fork())
+    }
+
+    fn new_guards(&mut self, at: usize) -> Guards {
+        Guards::new(self.new_client(), &self.hosts[at].server)
+    }
+
+    fn start_guards(&mut self, at: usize) {
+        if !self.setting.coordinates(at) {
+            return;
+        }
+        let is_client = at == self.setting.nodes;
+        for _ in 0..if is_client { 3 } else { 1 } {
+            let guards = self.new_guards(at);
+            self.hosts[at].guards.push(Box::pin(guards.run()));
+        }
     }
 
     fn note(&self, event: &'static str) {
@@ -212,12 +238,8 @@ impl<L: Log> World<L> {
             Message::Request { to, request } => self.hosts[to].receive(request),
             Message::Reply(reply) => self.shared.deliver(reply),
             Message::Forwarded { from, to, bytes } => {
-                if let Some(bytes) = self.hosts[to].server.node.receive(&bytes).unwrap() {
-                    self.send(&Message::Forwarded {
-                        from: to,
-                        to: from,
-                        bytes,
-                    });
+                self.hosts[to].receive_bytes(from, &bytes);
+                if !self.setting.coordinates(from) && !self.setting.coordinates(to) {
                     self.note("call forwarded");
                 }
             }
@@ -225,6 +247,7 @@ impl<L: Log> World<L> {
     }
 
     fn work(&mut self, at: usize) {
+        self.hosts[at].guards.retain_mut(|caller| poll_with(caller, Waker::noop()).is_pending());
         for reply in self.hosts[at].serve(&mut self.rng) {
             self.send(&Message::Reply(reply));
         }
@@ -248,22 +271,17 @@ impl<L: Log> World<L> {
                 false => self.mention(format!("node {at} resigns from group {group}")),
             }
         }
+        for answer in self.hosts[at].answers.1.try_iter() {
+ self.send(&answer);
+}
         while let Ok(call) = self.hosts[at].forwarded.try_recv() {
-            let is_there = |own: &usize| self.setting.span(&(*own..own + 1)).overlaps(call.span());
-            let position = (0..POSITIONS)
-                .find(is_there)
-                .expect("the positions have all keys");
-            let leader = self
-                .rng
-                .choice(&self.shared.leaders.borrow()[position])
-                .copied();
-            if let Some(to) = leader {
-                self.send(&Message::Forwarded {
-                    from: at,
-                    to,
-                    bytes: call.into_bytes(),
-                });
-            }
+            let any = self.rng.usize(..self.setting.nodes);
+            let leader = call.leader().filter(|_| self.rng.u8(..100) >= self.setting.misroutes);
+            self.send(&Message::Forwarded {
+                from: at,
+                to: leader.map_or(any, |leader| leader as usize),
+                bytes: call.into_bytes(),
+            });
         }
     }
 
@@ -335,7 +353,7 @@ impl<L: Log> World<L> {
                 let earlier = self.leaders[group].iter().rfind(|&&node| node != present);
                 self.elect(
                     group,
-                    earlier.copied().unwrap_or((present + 1) % self.hosts.len()),
+                    earlier.copied().unwrap_or((present + 1) % self.setting.nodes),
                 );
             }
             Fault::Transfer { group, to } => {
@@ -378,7 +396,7 @@ impl<L: Log> World<L> {
                 ticks,
             } => {
                 let node = self.node_of(victim)?;
-                self.logs[group].lags_until[node] = now + ticks;
+                *self.logs[group].lags_until.get_mut(node)? = now + ticks;
             }
         }
         Some(())
@@ -395,7 +413,8 @@ impl<L: Log> World<L> {
             self.note("leader killed");
         }
         self.hosts[at] = Host::start(self.setting, at, self.shared.now(), &mut self.rng);
-        for log in &mut self.logs {
+        self.start_guards(at);
+        for log in self.logs.iter_mut().filter(|_| at < self.setting.nodes) {
             log.restart(at);
         }
     }
@@ -420,7 +439,8 @@ impl<L: Log> World<L> {
     fn finish(&mut self, fault: &str) {
         let limit: Tick = (MAX_HOLD + 9) * self.setting.ttl;
         for _ in 0..limit {
-            if self.callers.is_empty() && self.changes.is_empty() {
+            let has_guards = self.hosts.iter().any(|host| !host.guards.is_empty());
+            if !has_guards && self.callers.is_empty() && self.changes.is_empty() {
                 return;
             }
             self.tick();

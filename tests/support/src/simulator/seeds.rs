@@ -82,7 +82,7 @@ pub struct Remote<L>(pub Plan, PhantomData<fn() -> L>);
 
 impl<L> Remote<L> {
     /// The bytes of a plan, which make some 40 faults.
-    const BYTES: usize = 340;
+    const BYTES: usize = 375;
 
     pub fn of_seed(seed: u64) -> Self {
         Self(Plan::from_bytes(&bytes(seed, Self::BYTES)), PhantomData)

@@ -1,6 +1,6 @@
 //! The remote callers: coordinators of a bank, holders of sessions and leases, and a few others.
 //!
-//! They keep the duties that `docs/forwarding.md` lists, and believe what they are told. The bank
+//! They keep the duties of calls by id, and believe what they are told. The bank
 //! checks no token, so only exclusion protects it.
 
 use std::cell::RefCell;
@@ -250,7 +250,7 @@ impl<'c> Attempt<'c> {
 }
 
 impl Client {
-    fn choose_target(&self, may_be_range: bool) -> Target {
+    pub(super) fn choose_target(&self, may_be_range: bool) -> Target {
         // Far apart, so that few positions are in different logs too.
         let position = [1, 2, 0, 3][self.below(self.setting.positions)];
         let pair = position / 2 * 2;

@@ -13,6 +13,7 @@ use fastrand::Rng;
 use tenure::{Prevention, Remedy};
 
 use super::checker::Checker;
+use super::guards::Bank;
 use super::network::{Message, Network};
 use super::plan::Setting;
 use super::wire::{Answer, Call, Holder, Kind, POSITIONS, Reply, Request, Tick};
@@ -21,6 +22,7 @@ use super::wire::{Answer, Call, Holder, Kind, POSITIONS, Reply, Request, Tick};
 pub(super) struct Shared {
     pub(super) network: RefCell<Network>,
     pub(super) checker: RefCell<Checker>,
+    pub(super) bank: Bank,
     /// By the number of each request that a caller waits for.
     replies: RefCell<BTreeMap<u64, Vec<Reply>>>,
     /// By position: the nodes that take themselves for its leader.
@@ -36,6 +38,7 @@ impl Shared {
         Self {
             network: network.into(),
             checker: checker.into(),
+            bank: Bank::default(),
             replies: RefCell::default(),
             leaders: RefCell::default(),
             serial: Cell::new(0),

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::mpsc::{self, Receiver};
+use std::sync::mpsc::{self, Receiver, Sender};
 
 use fastrand::Rng;
 use tenure::node::{Forwarded, LogReplica};
@@ -11,6 +11,7 @@ use tenure::{HashSeed, ManualClock, Node};
 
 use super::log::Log;
 use super::member::Member;
+use super::network::Message;
 use super::plan::{Setting, TICK, duration};
 use super::server::Server;
 use super::wire::{Answer, POSITIONS, Reply, Request, Tick};
@@ -33,11 +34,15 @@ pub(super) struct Host {
     at: usize,
     setting: Setting,
     handlers: Vec<Handler>,
+    /// Its own callers.
+    pub(super) guards: Vec<Pin<Box<dyn Future<Output = ()>>>>,
     /// By group.
     pub(super) members: Vec<Member>,
     pub(super) server: Rc<Server>,
     clock: ManualClock,
     pub(super) forwarded: Receiver<Forwarded>,
+    /// Those to other nodes' calls.
+    pub(super) answers: (Sender<Message>, Receiver<Message>),
 }
 
 impl Host {
@@ -50,12 +55,13 @@ impl Host {
         if let Some(prevention) = setting.prevention {
             locks = locks.deadlock_prevention(prevention);
         }
-        let node = Node::builder("bank", setting.routing)
-            .locks(locks)
-            .build()
-            .unwrap();
+        let mut node = Node::builder("bank", setting.routing).locks(locks);
+        if setting.coordinates(at) {
+            node = node.coordinating();
+        }
+        let node = node.build().unwrap();
         let (courier, forwarded) = mpsc::channel();
-        if setting.forwards {
+        if setting.forwards || setting.coordinates(at) {
             node.forward_with(duration(PATIENCE), move |call| _ = courier.send(call));
         }
         let member = |group: usize| {
@@ -67,13 +73,15 @@ impl Host {
                 .delta_format(setting.format);
             Member::new(at, replica.build().unwrap())
         };
-        let members = (0..setting.groups).map(member).collect();
+        let members = (0..setting.groups).filter(|_| at < setting.nodes).map(member).collect();
         let server = Server::new(setting, node);
         server.now.set(now);
         Self {
             at,
             setting,
             handlers: vec![],
+guards: vec![],
+answers: mpsc::channel(),
             members,
             server: Rc::new(server),
             clock,
@@ -100,6 +108,14 @@ impl Host {
             })),
             seen: None,
         });
+    }
+
+    /// Takes a forwarded call, or its answer.
+    pub(super) fn receive_bytes(&self, sender: usize, bytes: &[u8]) {
+        let from = self.at;
+        let answers = self.answers.0.clone();
+        let reply = move |bytes| _ = answers.send(Message::Forwarded { from, to: sender, bytes });
+        self.server.node.receive_with(bytes, reply).unwrap();
     }
 
     /// Polls the new handlers, and some of those that were woken.

@@ -34,8 +34,8 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(nodes: usize, longest_delay: Tick, rng: Rng) -> Self {
         let links = Links {
-            stopped_until: vec![0; nodes],
-            cut_off_until: vec![0; nodes],
+            stopped_until: vec![0; nodes + 1],
+            cut_off_until: vec![0; nodes + 1],
             ..Links::default()
         };
         Self {
@@ -64,12 +64,17 @@ impl Network {
     pub(super) fn tick(&mut self) -> Vec<Message> {
         self.links.now += 1;
         let links = &self.links;
+        // The last node has no log. Like any caller, it reaches the nodes that are cut off.
+        let client = links.stopped_until.len() - 1;
         let mut due = self.under_way.remove(&links.now).unwrap_or_default();
         due.retain(|message| match *message {
             Message::Request { to, ref request } => {
                 links.is_running(to) && request.expires > links.now
             }
             Message::Reply(_) => true,
+            Message::Forwarded { from, to, .. } if from == client || to == client => {
+ links.is_running(to) && links.cut_off_until[client] <= links.now
+}
             Message::Forwarded { from, to, .. } => links.connects(from, to),
         });
         self.rng.shuffle(&mut due);

@@ -27,6 +27,7 @@ pub struct Plan {
 pub struct Setting {
     /// For the callers, the network and the logs.
     pub seed: u64,
+    /// Those with logs. One more is a client.
     pub nodes: usize,
     /// Each group has a log, with a replica on each node.
     pub groups: usize,
@@ -133,16 +134,17 @@ impl Decoder<'_> {
         };
         let wounds = Some(Prevention::WoundWait);
         let seed = (0..8).fold(0, |seed, _| seed << 8 | self.below(256) as u64);
+        let sessions = self.pick(&[0, 1, 2, 2]);
         Setting {
             seed,
             nodes: self.pick(&[3, 3, 5]),
             groups: self.pick(&[1, 2, 2, 3]),
             routing: self.pick(&[Routing::Ranges, Routing::Ranges, hashed]),
             prevention: self.pick(&[None, Some(Prevention::WaitDie), wounds, wounds]),
-            forwards: self.pick(&[false, false, true]),
+            forwards: self.pick(&[false, sessions == 0, true]),
             ttl: self.pick(&[60, 120]),
             coordinators: self.pick(&[2, 3, 4]),
-            sessions: self.pick(&[0, 1, 2, 2]),
+            sessions,
             positions: self.pick(&[1, 2, POSITIONS, POSITIONS]),
             ranges: self.pick(&[0, 0, 40, 100]),
             sloth: self.pick(&[0, 30, 70]),
@@ -174,7 +176,8 @@ impl Decoder<'_> {
         let group = self.below(setting.groups);
         let node = self.below(setting.nodes);
         let position = self.below(POSITIONS);
-        let victim = self.pick(&[Victim::Node(node), Victim::LeaderOf(group)]);
+        let any = self.below(setting.nodes + 1);
+        let victim = self.pick(&[Victim::Node(any), Victim::LeaderOf(group)]);
         let ticks = self.pick(&[3, 10, 25, setting.ttl / 2, 2 * setting.ttl]);
         match kind {
             0 => Fault::Elect { group, node },
@@ -229,6 +232,12 @@ impl Plan {
 }
 
 impl Setting {
+    /// Whether that node has callers with guards. The handlers of sessions and leases need a node
+    /// whose guards are local.
+    pub(super) fn coordinates(self, node: usize) -> bool {
+        node == self.nodes || self.forwards && self.sessions == 0
+    }
+
     /// The bytes at which a position begins. The last one has no end.
     pub(super) fn bound(position: usize) -> &'static str {
         ["", "c", "e", "g", ""][position]

@@ -60,7 +60,7 @@ async fn ask(mut request: PartLock<'_>, lock: Lock) -> Result<FencingToken, Acqu
     }
 }
 
-fn bounds(first: usize, end: usize) -> (Bound<&'static str>, Bound<&'static str>) {
+pub(super) fn bounds(first: usize, end: usize) -> (Bound<&'static str>, Bound<&'static str>) {
     let start = Bound::Included(Setting::bound(first));
     match end {
         // As in a span, where an empty end stands for no end.
@@ -70,19 +70,24 @@ fn bounds(first: usize, end: usize) -> (Bound<&'static str>, Bound<&'static str>
     }
 }
 
+/// A name of 40 bytes at each position, with that character in it.
+pub(super) fn names(setting: Setting, node: &Node, mark: char) -> [String; POSITIONS] {
+    std::array::from_fn(|position| {
+        let prefix = ["b", "d", "f", "h"][position];
+        let mut names = (0..).map(|number| format!("{prefix}{mark}{number:038}"));
+        let is_there = |name: &String| node.slot_of(name) == Some(position as u32);
+        let name = names.find(|name| setting.routing == Routing::Ranges || is_there(name));
+        name.expect("each slot has a name")
+    })
+}
+
 impl Server {
     pub(super) fn new(setting: Setting, node: Node) -> Self {
-        let name_at = |position: usize| {
-            let prefix = ["b", "d", "f", "h"][position];
-            let mut names = (0..).map(|number| format!("{prefix}/{number:038}"));
-            let is_there = |name: &String| node.slot_of(name) == Some(position as u32);
-            let name = names.find(|name| setting.routing == Routing::Ranges || is_there(name));
-            name.expect("each slot has a name")
-        };
+        let rows = names(setting, &node, '/');
         Self {
             setting,
-            rows: std::array::from_fn(name_at),
-            index: node.space(name_at(0)),
+            index: node.space(&rows[0]),
+            rows,
             node,
             now: Cell::new(0),
             generation: Cell::new(0),
@@ -363,7 +368,7 @@ impl Server {
     }
 
     /// The tick of a time on this node's clock. One that has passed counts as the start of the run.
-    fn tick_of(&self, time: Timestamp) -> Tick {
+    pub(super) fn tick_of(&self, time: Timestamp) -> Tick {
         let left = time.checked_duration_since(self.node.now());
         left.map_or(0, |left| {
             self.now.get() + (left.as_nanos() / TICK.as_nanos()) as Tick
