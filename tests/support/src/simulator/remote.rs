@@ -150,8 +150,8 @@ impl<L: Log> World<L> {
             world.callers.push(Box::pin(client.hold()));
         }
         for at in 0..=setting.nodes {
- world.start_guards(at);
-}
+            world.start_guards(at);
+        }
         let raider = world.new_client();
         world.callers.push(Box::pin(raider.raid()));
         let observer = world.new_client();
@@ -247,7 +247,9 @@ impl<L: Log> World<L> {
     }
 
     fn work(&mut self, at: usize) {
-        self.hosts[at].guards.retain_mut(|caller| poll_with(caller, Waker::noop()).is_pending());
+        self.hosts[at]
+            .guards
+            .retain_mut(|caller| poll_with(caller, Waker::noop()).is_pending());
         for reply in self.hosts[at].serve(&mut self.rng) {
             self.send(&Message::Reply(reply));
         }
@@ -272,11 +274,13 @@ impl<L: Log> World<L> {
             }
         }
         for answer in self.hosts[at].answers.1.try_iter() {
- self.send(&answer);
-}
+            self.send(&answer);
+        }
         while let Ok(call) = self.hosts[at].forwarded.try_recv() {
             let any = self.rng.usize(..self.setting.nodes);
-            let leader = call.leader().filter(|_| self.rng.u8(..100) >= self.setting.misroutes);
+            let leader = call
+                .leader()
+                .filter(|_| self.rng.u8(..100) >= self.setting.misroutes);
             self.send(&Message::Forwarded {
                 from: at,
                 to: leader.map_or(any, |leader| leader as usize),
@@ -353,7 +357,9 @@ impl<L: Log> World<L> {
                 let earlier = self.leaders[group].iter().rfind(|&&node| node != present);
                 self.elect(
                     group,
-                    earlier.copied().unwrap_or((present + 1) % self.setting.nodes),
+                    earlier
+                        .copied()
+                        .unwrap_or((present + 1) % self.setting.nodes),
                 );
             }
             Fault::Transfer { group, to } => {

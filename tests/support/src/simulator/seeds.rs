@@ -2,7 +2,8 @@
 //! for the same fault.
 //!
 //! `TENURE_TEST_SEED=17` runs that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of
-//! seeds.
+//! seeds. With both, that many run from that seed on. `TENURE_TEST_SHRINK=0` reports the cases as
+//! they are.
 
 use std::cell::RefCell;
 use std::marker::PhantomData;
@@ -197,7 +198,10 @@ fn report(seed: u64, case: impl Case, failure: String) -> String {
     if failure == HANGS {
         return format!("seed {seed} fails on {}: {failure}", case.describe());
     }
-    let (mut case, failure) = shrink(case, failure);
+    let (mut case, failure) = match variable("TENURE_TEST_SHRINK") {
+        Some(0) => (case, failure),
+        _ => shrink(case, failure),
+    };
     let lines: Vec<_> = case
         .steps()
         .iter()
@@ -215,7 +219,10 @@ fn report(seed: u64, case: impl Case, failure: String) -> String {
 pub fn simulate<C: Case>(percent: u64, events: &[&str], cases: impl Fn(u64) -> Vec<C>) {
     let count = seed_count();
     let only = variable("TENURE_TEST_SEED");
-    let seeds = only.map_or(0..(count * percent).div_ceil(100), |seed| seed..seed + 1);
+    let seeds = match (only, variable("TENURE_TEST_SEEDS")) {
+        (Some(seed), None) => seed..seed + 1,
+        (first, _) => first.unwrap_or(0)..first.unwrap_or(0) + (count * percent).div_ceil(100),
+    };
     let mut notes = Notes::new();
     let mut failed = vec![];
     for seed in seeds {

@@ -43,7 +43,12 @@ pub(super) struct Guards {
 impl Guards {
     pub(super) fn new(client: Client, server: &Rc<Server>) -> Self {
         let rows = names(client.setting, &server.node, ':');
-        Self { index: server.node.space(&rows[0]), rows, client, server: Rc::clone(server) }
+        Self {
+            index: server.node.space(&rows[0]),
+            rows,
+            client,
+            server: Rc::clone(server),
+        }
     }
 
     /// Runs holders until the faults stop. Some are cancelled, at any point. If the process is
@@ -51,7 +56,12 @@ impl Guards {
     pub(super) async fn run(self) {
         let client = &self.client;
         while !client.shared.is_calm.get() {
-            let kind = client.pick(&[Kind::Transaction, Kind::Transaction, Kind::Session, Kind::Lease]);
+            let kind = client.pick(&[
+                Kind::Transaction,
+                Kind::Transaction,
+                Kind::Session,
+                Kind::Lease,
+            ]);
             let owner = client.new_holder(kind, false).owner;
             let work = async {
                 match kind {
@@ -81,7 +91,9 @@ impl Guards {
                 let mut transaction = self.begin(owner, true);
                 let mut reads = Reads::new();
                 for targets in [&rows[..], &[Target::Range(0, POSITIONS)]] {
-                    self.lock(&mut transaction, &mut reads, targets, Mode::Exclusive).await.ok()?;
+                    self.lock(&mut transaction, &mut reads, targets, Mode::Exclusive)
+                        .await
+                        .ok()?;
                 }
                 self.write(transaction, &reads).await
             };
@@ -94,7 +106,10 @@ impl Guards {
 
     fn mention(&self, owner: u64, event: &impl Debug) {
         let shared = &self.client.shared;
-        shared.checker.borrow_mut().mention(shared.now(), format!("guard of {owner}: {event:?}"));
+        shared
+            .checker
+            .borrow_mut()
+            .mention(shared.now(), format!("guard of {owner}: {event:?}"));
     }
 
     #[track_caller]
@@ -107,7 +122,8 @@ impl Guards {
     }
 
     fn mode(&self) -> Mode {
-        self.client.pick(&[Mode::Shared, Mode::Exclusive, Mode::Exclusive])
+        self.client
+            .pick(&[Mode::Shared, Mode::Exclusive, Mode::Exclusive])
     }
 
     fn row(&self) -> usize {
@@ -122,13 +138,20 @@ impl Guards {
         }
         self.mention(owner, &("counts on", at, mode, token, until));
         let account = &mut self.client.shared.bank.borrow_mut()[at];
-        let mut rivals = account.claims.iter().filter(|(other, (_, end))| **other != owner && *end > now);
+        let mut rivals = account
+            .claims
+            .iter()
+            .filter(|(other, (_, end))| **other != owner && *end > now);
         if let Some(rival) = rivals.find(|(_, (held, _))| !may_be_beside(mode, *held)) {
-            self.fail(&format!("two holders (I1) of account {at}: {owner}, and {rival:?}"));
+            self.fail(&format!(
+                "two holders (I1) of account {at}: {owner}, and {rival:?}"
+            ));
         }
         let is_new = account.claims.insert(owner, (mode, until)).is_none();
         if account.written > Some(token) || is_new && account.written == Some(token) {
-            self.fail(&format!("a token falls (I2) at account {at}: {token} of {owner}"));
+            self.fail(&format!(
+                "a token falls (I2) at account {at}: {token} of {owner}"
+            ));
         }
         if mode == Mode::Exclusive {
             account.written = Some(token);
@@ -148,7 +171,9 @@ impl Guards {
         match remedy {
             Remedy::Retry => {}
             Remedy::Over if until <= self.client.shared.now() => {}
-            _ => self.fail(&format!("the remedy {remedy:?} misleads a guard: {error:?} for {owner}")),
+            _ => self.fail(&format!(
+                "the remedy {remedy:?} misleads a guard: {error:?} for {owner}"
+            )),
         }
     }
 
@@ -156,7 +181,11 @@ impl Guards {
         let ttl = duration(self.client.setting.ttl);
         let transaction = self.server.node.transaction(owner, ttl).with_age(owner);
         // Far longer than a run, so that the locks of a crashed node would stop the audit.
-        if renews_itself { transaction.auto_renew(1000 * ttl) } else { transaction }
+        if renews_itself {
+            transaction.auto_renew(1000 * ttl)
+        } else {
+            transaction
+        }
     }
 
     /// Locks a range or some rows, and reads their accounts.
@@ -171,10 +200,20 @@ impl Guards {
         let accounts = || targets.iter().flat_map(|target| target.accounts());
         self.mention(owner, &("asks for", targets, mode));
         let result = match *targets {
-            [Target::Range(first, end)] => transaction.lock_byte_range(&self.index, bounds(first, end), mode).await.map(drop),
-            [Target::Row(row)] if self.client.chance(30) => transaction.lock(&self.rows[row], mode).try_async().await.map(drop),
+            [Target::Range(first, end)] => transaction
+                .lock_byte_range(&self.index, bounds(first, end), mode)
+                .await
+                .map(drop),
+            [Target::Row(row)] if self.client.chance(30) => transaction
+                .lock(&self.rows[row], mode)
+                .try_async()
+                .await
+                .map(drop),
             [Target::Row(row)] => transaction.lock(&self.rows[row], mode).await.map(drop),
-            _ => transaction.lock_all(accounts().map(|row| (&self.rows[row], mode))).await.map(drop),
+            _ => transaction
+                .lock_all(accounts().map(|row| (&self.rows[row], mode)))
+                .await
+                .map(drop),
         };
         result.inspect_err(|error| self.judge(owner, error, error.remedy(), 0))?;
         self.mention(owner, &"reads");
@@ -199,7 +238,9 @@ impl Guards {
                 row @ Target::Row(_) if client.chance(40) => vec![row, Target::Row(self.row())],
                 target => vec![target],
             };
-            let locked = self.lock(&mut transaction, &mut reads, &targets, self.mode()).await;
+            let locked = self
+                .lock(&mut transaction, &mut reads, &targets, self.mode())
+                .await;
             if locked.is_err_and(|error| error.remedy() == Remedy::Over) {
                 return None;
             }
@@ -217,7 +258,9 @@ impl Guards {
     async fn write(&self, mut transaction: Transaction<'_>, reads: &Reads) -> Option<()> {
         let owner = transaction.owner().0;
         let prepared = transaction.prepare_async().await;
-        prepared.inspect_err(|error| self.judge(owner, error, error.remedy(), 0)).ok()?;
+        prepared
+            .inspect_err(|error| self.judge(owner, error, error.remedy(), 0))
+            .ok()?;
         let until = self.server.tick_of(transaction.deadline()?);
         if until <= self.client.shared.now() {
             return None;
@@ -238,7 +281,9 @@ impl Guards {
         self.client.sleep(self.client.pick(&[0, 5, 20])).await;
         self.withdraw(owner);
         let committed = transaction.commit_async().await;
-        committed.inspect_err(|error| self.judge(owner, error, error.remedy(), until)).ok()
+        committed
+            .inspect_err(|error| self.judge(owner, error, error.remedy(), until))
+            .ok()
     }
 
     /// Counts on a lease, and returns until when.
@@ -251,8 +296,15 @@ impl Guards {
     async fn lease(&self, owner: u64) -> Option<()> {
         let ttl = duration(self.client.setting.ttl);
         let row = self.row();
-        let lease = self.server.node.acquire(&self.rows[row], owner, ttl).mode(self.mode()).await;
-        let mut lease = lease.inspect_err(|error| self.judge(owner, error, error.remedy(), 0)).ok()?;
+        let lease = self
+            .server
+            .node
+            .acquire(&self.rows[row], owner, ttl)
+            .mode(self.mode())
+            .await;
+        let mut lease = lease
+            .inspect_err(|error| self.judge(owner, error, error.remedy(), 0))
+            .ok()?;
         for _ in 0..self.client.pick(&[0, 1, 3]) {
             let until = self.count_on(row, &lease);
             self.client.sleep(self.client.pick(&[3, 20])).await;
@@ -269,16 +321,27 @@ impl Guards {
         let until = self.count_on(row, &lease);
         self.withdraw(owner);
         let released = lease.release_async().await;
-        released.inspect_err(|error| self.judge(owner, error, error.remedy(), until)).ok()
+        released
+            .inspect_err(|error| self.judge(owner, error, error.remedy(), until))
+            .ok()
     }
 
     async fn session(&self, owner: u64) -> Option<()> {
-        let session = self.server.node.session(owner, duration(self.client.setting.ttl)).unwrap();
+        let session = self
+            .server
+            .node
+            .session(owner, duration(self.client.setting.ttl))
+            .unwrap();
         let mut leases = BTreeMap::new();
         for _ in 0..self.client.pick(&[1, 3]) {
             let row = self.row();
             if let Entry::Vacant(free) = leases.entry(row) {
-                match session.acquire(&self.rows[row]).mode(self.mode()).try_async().await {
+                match session
+                    .acquire(&self.rows[row])
+                    .mode(self.mode())
+                    .try_async()
+                    .await
+                {
                     Ok(lease) => _ = free.insert(lease),
                     Err(error) => self.judge(owner, &error, error.remedy(), 0),
                 }

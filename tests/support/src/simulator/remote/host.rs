@@ -73,15 +73,18 @@ impl Host {
                 .delta_format(setting.format);
             Member::new(at, replica.build().unwrap())
         };
-        let members = (0..setting.groups).filter(|_| at < setting.nodes).map(member).collect();
+        let members = (0..setting.groups)
+            .filter(|_| at < setting.nodes)
+            .map(member)
+            .collect();
         let server = Server::new(setting, node);
         server.now.set(now);
         Self {
             at,
             setting,
             handlers: vec![],
-guards: vec![],
-answers: mpsc::channel(),
+            guards: vec![],
+            answers: mpsc::channel(),
             members,
             server: Rc::new(server),
             clock,
@@ -114,7 +117,13 @@ answers: mpsc::channel(),
     pub(super) fn receive_bytes(&self, sender: usize, bytes: &[u8]) {
         let from = self.at;
         let answers = self.answers.0.clone();
-        let reply = move |bytes| _ = answers.send(Message::Forwarded { from, to: sender, bytes });
+        let reply = move |bytes| {
+            _ = answers.send(Message::Forwarded {
+                from,
+                to: sender,
+                bytes,
+            })
+        };
         self.server.node.receive_with(bytes, reply).unwrap();
     }
 

@@ -73,8 +73,8 @@ impl Network {
             }
             Message::Reply(_) => true,
             Message::Forwarded { from, to, .. } if from == client || to == client => {
- links.is_running(to) && links.cut_off_until[client] <= links.now
-}
+                links.is_running(to) && links.cut_off_until[client] <= links.now
+            }
             Message::Forwarded { from, to, .. } => links.connects(from, to),
         });
         self.rng.shuffle(&mut due);
