@@ -174,7 +174,8 @@ pub(super) fn acquire(
 }
 
 /// Grants a lease that no fast path has granted, here or by the coordinator.
-#[inline(always)]
+#[cold]
+#[inline(never)]
 pub(super) fn grant(
     engine: &Engine,
     plain: &PlainRequest,

@@ -453,7 +453,10 @@ impl<L: Layout> LockedSpace<'_, L> {
             .table
             .waiters()
             .filter(|entry| is_in(&entry.1.interval));
-        waiters.map(|entry| entry.0.clone()).collect()
+        let mut waiters: Vec<_> = waiters.map(|entry| entry.0.clone()).collect();
+        // In an order that is the same in each run.
+        waiters.sort_unstable_by_key(|waiter| waiter.number());
+        waiters
     }
 
     /// Makes the transactions of these locks validate them, and sets their signals.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::part::TransactionPart;
+use crate::coordinator::protocol::Conditions;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
 use crate::manager::{ByteRange, Shape, Space, as_timeout};
@@ -178,12 +179,16 @@ impl<'n> PartLock<'n> {
         self.ask_fast().map_or_else(|| self.block(None), Ok)
     }
 
-    /// Asks by the general path alone. No fast path reads the options of a lease.
-    pub(in crate::node) async fn ask_slow(mut self, may_wait: bool) -> Answer {
+    /// Asks for a coordinator's lease with options, which no fast path reads.
+    pub(in crate::node) async fn ask_with(
+        mut self,
+        conditions: Conditions,
+        may_wait: bool,
+    ) -> Answer {
         if !may_wait {
-            return self.try_slow();
+            return self.try_slow(Some(&conditions));
         }
-        poll_fn(|context| self.poll_answer(context)).await
+        poll_fn(|context| self.poll_answer(context, Some(&conditions))).await
     }
 
     /// The token, if the request is new and the table grants it at once.
@@ -210,12 +215,12 @@ impl<'n> PartLock<'n> {
 
     fn block(&mut self, deadline: Option<Instant>) -> Answer {
         if let Stage::New = self.stage
-            && let Poll::Ready(answer) = self.take(self.address.ask(&self.asked, true, None))
+            && let Poll::Ready(answer) = self.take(self.address.ask(&self.asked, true, None, None))
         {
             return answer;
         }
         let engine = self.address.engine;
-        let answer = poll_fn(|context| self.poll_answer(context));
+        let answer = poll_fn(|context| self.poll_answer(context, None));
         block_on(answer, deadline, Some(engine)).unwrap_or(Err(AcquireError::TimedOut))
     }
 
@@ -226,14 +231,14 @@ impl<'n> PartLock<'n> {
     /// See [`TransactionPart::try_lock`].
     #[inline(always)]
     pub fn try_now(mut self) -> Result<FencingToken, AcquireError> {
-        self.ask_fast().map_or_else(|| self.try_slow(), Ok)
+        self.ask_fast().map_or_else(|| self.try_slow(None), Ok)
     }
 
-    fn try_slow(&mut self) -> Answer {
+    fn try_slow(&mut self, conditions: Option<&Conditions>) -> Answer {
         if !matches!(self.stage, Stage::New) {
             return self.block(Some(Instant::now()));
         }
-        match self.take(self.address.ask(&self.asked, false, None)) {
+        match self.take(self.address.ask(&self.asked, false, None, conditions)) {
             Poll::Ready(answer) => answer,
             Poll::Pending => Err(AcquireError::TimedOut),
         }
@@ -251,10 +256,17 @@ impl<'n> PartLock<'n> {
         Poll::Pending
     }
 
-    fn poll_answer(&mut self, context: &Context<'_>) -> Poll<Answer> {
+    fn poll_answer(
+        &mut self,
+        context: &Context<'_>,
+        conditions: Option<&Conditions>,
+    ) -> Poll<Answer> {
         loop {
             let attempt = match &self.stage {
-                Stage::New => self.address.ask(&self.asked, true, Some(context.waker())),
+                Stage::New => {
+                    self.address
+                        .ask(&self.asked, true, Some(context.waker()), conditions)
+                }
                 Stage::Waiting(pending) => {
                     ready!(pending.waiter().poll_answered(context));
                     self.address.finish(pending, false)
@@ -277,7 +289,7 @@ impl Future for PartLock<'_> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.ask_fast() {
             Some(token) => Poll::Ready(Ok(token)),
-            None => self.poll_answer(context),
+            None => self.poll_answer(context, None),
         }
     }
 }

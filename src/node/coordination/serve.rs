@@ -301,7 +301,7 @@ impl Serving<'_> {
 
     fn asked(&self, item: &Item, ask: &Ask) -> Asked {
         let mut key = item.target.key;
-        let mut target = match &item.target.detail {
+        let target = match &item.target.detail {
             Detail::Name(name) if self.engine.shards().wants_name_of(key) => {
                 Target::Named(name[..].into())
             }
@@ -312,12 +312,7 @@ impl Serving<'_> {
                 Target::InSpace(place)
             }
         };
-        let conditions = ask
-            .lease
-            .filter(|own| *own != Conditions::default() && item.token == 0);
-        if let Some(conditions) = conditions {
-            target = target.with(conditions);
-        }
+
         Asked {
             key,
             target,
@@ -332,15 +327,17 @@ impl Serving<'_> {
 
     async fn lock(&self, item: &Item, ask: &Ask, shard: &Shard) -> Verdict {
         let (address, asked) = (self.address(item, None), self.asked(item, ask));
-        let has_options = matches!(asked.target, Target::Lease(_));
+        let conditions = ask
+            .lease
+            .filter(|own| *own != Conditions::default() && item.token == 0);
         let (key, lock) = (asked.key, PartLock::new(address, asked));
         if ask.waits {
             address.leave_renewal_to_coordinator();
         }
-        let granted = match (has_options, ask.waits) {
-            (true, may_wait) => lock.ask_slow(may_wait).await,
-            (false, true) => lock.await,
-            (false, false) => lock.try_now(),
+        let granted = match (conditions, ask.waits) {
+            (Some(conditions), may_wait) => lock.ask_with(conditions, may_wait).await,
+            (None, true) => lock.await,
+            (None, false) => lock.try_now(),
         };
         match granted {
             Ok(token) => self.granted(address.key_of(key, token.get()), token),

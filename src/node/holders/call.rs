@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::book::{Book, Shard, State};
 use super::record::{Lock, Record};
 use super::{Holder, Holders, Plain};
+use crate::coordinator::protocol::Conditions;
 use crate::engine::ticks::nanos;
 use crate::engine::{Answers, End, Ending, Ends, Engine, Op, Route, fingerprint, lost};
 use crate::error::{AcquireError, TransactionError};
@@ -68,6 +69,8 @@ pub(super) struct Call<'c> {
     /// It is a rollback from a node that names no steps, as release 0.2.0 does. That node still
     /// asks for the locks afterwards.
     pub(super) keeps_tokens: bool,
+    /// The options of the lease that a coordinator asks for.
+    pub(super) conditions: Option<Conditions>,
     /// The ranges that it has released, of which other records may have pieces.
     divided: Vec<LockName>,
 }
@@ -180,6 +183,7 @@ impl<'c> Call<'c> {
             away: vec![],
             why_not_durable: None,
             keeps_tokens: false,
+            conditions: None,
             divided: vec![],
         }
     }

@@ -44,19 +44,6 @@ pub(in crate::node) enum Target {
     /// The name of the key, on a node that keeps it.
     Named(SmallVec<[u8; 48]>),
     InSpace(Box<InSpace>),
-    /// The options of a coordinator's lease, and the name of its key as above.
-    Lease(Box<(Conditions, Option<Vec<u8>>)>),
-}
-
-impl Target {
-    /// The same for a lease with these options. A lock in a space has none.
-    pub(in crate::node) fn with(self, conditions: Conditions) -> Self {
-        match self {
-            Self::Nameless => Self::Lease(Box::new((conditions, None))),
-            Self::Named(name) => Self::Lease(Box::new((conditions, Some(name.into_vec())))),
-            other => other,
-        }
-    }
 }
 
 /// The arguments of a request.
@@ -111,7 +98,6 @@ impl Asked {
     pub(super) fn name(&self) -> Option<&[u8]> {
         match &self.target {
             Target::Named(name) => Some(name),
-            Target::Lease(lease) => lease.1.as_deref(),
             Target::Nameless | Target::InSpace(_) => None,
         }
     }
@@ -185,6 +171,7 @@ impl Address<'_> {
         asked: &Asked,
         may_wait: bool,
         waker: Option<&Waker>,
+        conditions: Option<&Conditions>,
     ) -> Attempt {
         let engine = self.engine;
         // Before the holder is made, which would keep that TTL.
@@ -196,8 +183,10 @@ impl Address<'_> {
         if engine.is_closed() {
             return Err(AcquireError::Closed);
         }
-        let attempt =
-            (self.holders).call(engine, self.id, self.ttl, |call| call.ask(asked, may_wait));
+        let attempt = (self.holders).call(engine, self.id, self.ttl, |call| {
+            call.conditions = conditions.copied();
+            call.ask(asked, may_wait)
+        });
         match (attempt, waker) {
             (Ok(Progress::Behind), Some(waker)) => Ok(self.await_turn(waker.clone())),
             (attempt, _) => attempt,
@@ -340,7 +329,7 @@ impl Call<'_> {
         let shards = self.engine.shards();
         let refusal = match &asked.target {
             Target::InSpace(place) => place.check(self.engine, asked.mode).err(),
-            Target::Nameless | Target::Named(_) | Target::Lease(_) => {
+            Target::Nameless | Target::Named(_) => {
                 let given = asked.name().map_or(Given::Pinned, Given::Bytes);
                 let _pin = shards.pin_given(asked.key, given);
                 shards.check_grant(asked.key).err()
@@ -360,7 +349,7 @@ impl Call<'_> {
         let is_special = self.is_prepared
             || asked.names_token()
             || !table_can_hold(mode)
-            || matches!(asked.target, Target::Lease(_));
+            || self.conditions.is_some();
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
             return None;
         }
@@ -583,10 +572,10 @@ impl Call<'_> {
             let given = asked.name().map_or(Given::Pinned, Given::Bytes);
             request.name = self.engine.shards().pin_given(key, given);
         }
-        if let Target::Lease(lease) = &asked.target {
-            request.plain.at_least = lease.0.at_least;
-            request.options.lock_delay = lease.0.lock_delay;
-            request.options.min_hold = lease.0.min_hold;
+        if let Some(conditions) = &self.conditions {
+            request.plain.at_least = conditions.at_least;
+            request.options.lock_delay = conditions.lock_delay;
+            request.options.min_hold = conditions.min_hold;
         }
         if let Some(token) = asked.succeeds {
             return Ok(Entered::Granted(
