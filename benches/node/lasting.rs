@@ -4,6 +4,7 @@
 mod apart;
 mod many_shards;
 mod shard_move;
+mod spread;
 
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ const TERM: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(plan: &Plan, runs: Option<u64>) {
     apart::join(plan, runs);
+    apart::spread(plan, runs);
     terms(plan);
     apart::freeze(plan);
     shard_move::run(plan);

@@ -63,6 +63,7 @@ mod lookup;
 mod map;
 mod memory;
 mod outbox;
+mod pacing;
 mod pending;
 mod pending_hooks;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
@@ -263,6 +264,8 @@ impl Cluster {
     /// that has just died counts as serving until its term has passed. If the caller routes the
     /// keys, pass `node.shard(slot).key(…)`.
     ///
+    /// While shards move in batches, the route may be to a member that has just frozen the shard.
+    ///
     /// # Errors
     ///
     /// [`ClusterError::Unroutable`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`]
@@ -279,7 +282,7 @@ impl Cluster {
     /// ```
     pub fn serving(&self, key: impl ToKey) -> Pending<Route> {
         match self.node().span_of(key) {
-            Some(span) => self.submit(|state, reply| state.lookups.push(Lookup { span, reply })),
+            Some(span) => self.submit(|state, reply| state.lookups.push(Lookup::new(span, reply))),
             None => Pending::ready(Err(ClusterError::Unroutable)),
         }
     }

@@ -18,6 +18,7 @@ mod hooks;
 mod journals;
 mod kills;
 mod members;
+mod pacing;
 mod placement;
 mod relay;
 #[cfg(unix)]

@@ -34,7 +34,8 @@ pub(crate) fn run_if_child() {
         let locks = locks.parse().expect("a number");
         match job.as_str() {
             "join" => join_once(locks),
-            job => freeze_once(locks, job == "freeze-indexed"),
+            job if job.starts_with("freeze") => freeze_once(locks, job == "freeze-indexed"),
+            job => finish(&super::spread::run_once(job, locks)),
         }
     }
 }
@@ -57,6 +58,19 @@ fn run_apart(plan: &Plan, job: &str) -> Vec<f64> {
     let text = String::from_utf8_lossy(&output.stdout);
     let figure = |line: &str| line.parse().expect("a number");
     text.lines().map(figure).collect()
+}
+
+pub(super) fn spread(plan: &Plan, runs: Option<u64>) {
+    let columns = ["move, ms", "longest call", "ratio"];
+    let mut table = Table::new(plan, "lasting locks, unserved keys", &columns);
+    for job in ["a join", "a leave", "a join, journal", "a leave, journal"] {
+        if table.wants(job) {
+            let runs = 0..runs.unwrap_or(plan.rounds(5));
+            let mut runs: Vec<_> = runs.map(|_| run_apart(plan, job)).collect();
+            runs.sort_by(|one, other| one[2].total_cmp(&other[2]));
+            table.print(job, &runs[runs.len() / 2], Target::AtMost(0.1));
+        }
+    }
 }
 
 pub(super) fn join(plan: &Plan, runs: Option<u64>) {

@@ -140,6 +140,15 @@ impl<L: Layout> NodeHandler<'_, L> {
         });
     }
 
+    /// Counts the keys in use and the locks of spaces in each of these sorted spans. Unlike
+    /// [`counts`](Self::counts), it locks no key, which would make a journal read that key again.
+    pub(crate) fn sizes(self, spans: &[Span]) -> Vec<usize> {
+        let keys = self.change(|_| self.scan(spans, false)).unwrap_or_default();
+        let size =
+            |(keys, span): (&Vec<Key>, &Span)| keys.len() + self.engine.spaces().count(span).0;
+        keys.iter().zip(spans).map(size).collect()
+    }
+
     /// Counts the live leases and the waiters in each of these sorted spans.
     pub(crate) fn counts(self, spans: &[Span]) -> Vec<ShardCounts> {
         let count = |(keys, span): (Vec<Key>, &Span)| {

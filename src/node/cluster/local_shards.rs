@@ -30,6 +30,7 @@ use super::commands::Writer;
 use super::hooks::Answer;
 use super::journaled::Journaled;
 use super::map::Map;
+use super::pacing::Pacing;
 use super::pending_hooks::PendingHooks;
 use super::record::{BlobRange, Phase, Record, bounds};
 use super::shared::{Shared, Term};
@@ -58,6 +59,7 @@ pub(super) struct LocalShards {
     /// The epoch of each shard that is open or frozen on the node.
     held: BTreeMap<Span, u64>,
     frozen: BTreeMap<Span, Stage>,
+    pacing: Pacing,
     /// The blob ranges that were read, with the exports that have yet to be imported. A shard
     /// without an export has lost its leases.
     received: BTreeMap<BlobRange, HashMap<Span, Export>>,
@@ -103,6 +105,7 @@ impl LocalShards {
             lost: None,
             held: BTreeMap::new(),
             frozen: BTreeMap::new(),
+            pacing: Pacing::default(),
             received: BTreeMap::new(),
             pending_hooks: PendingHooks::default(),
             refusals: BTreeMap::new(),
@@ -205,6 +208,7 @@ impl LocalShards {
             self.open_and_change(map)?;
             self.adopt(store, map);
             self.import(store, map, is_over)?;
+            self.freeze(map)?;
             self.export(store, blobs, map)
         });
         match result {
@@ -438,41 +442,47 @@ impl LocalShards {
         Ok(())
     }
 
-    /// Freezes a batch of departing shards, and stores their exports: one blob range for each
-    /// target.
+    /// The target of a departing shard, if it can be handed over.
+    fn target_of(&self, map: &Map, record: &Record) -> Option<SessionId> {
+        match record.phase {
+            Phase::Departing(target) if map.is_active(target) && self.has(record) => Some(target),
+            _ => None,
+        }
+    }
+
+    /// Freezes the next batch of departing shards, if it is due.
+    fn freeze(&mut self, map: &Map) -> Result<(), ShardError> {
+        let now = self.shared.node.precise_now();
+        let is_waiting = |record: &&Record| {
+            let backoff = self.refusals.get(&record.span).map(|(_, until)| *until);
+            self.target_of(map, record).is_some()
+                && !self.frozen.contains_key(&record.span)
+                && now >= self.backoff_until.max(backoff.unwrap_or(Timestamp::ZERO))
+        };
+        let capacity = map.max_moves().saturating_sub(self.frozen.len());
+        let waiting = self.unsettled(map).filter(is_waiting);
+        let waiting: Vec<_> = waiting.take(capacity).collect();
+        let batch = (self.pacing).next_batch(&self.shared, (map, self.session), &waiting);
+        if !batch.is_empty() {
+            self.shared.node.freeze_all(&batch)?;
+            self.set_stage(&batch, Stage::Frozen);
+        }
+        Ok(())
+    }
+
+    /// Stores the exports of the frozen shards: one blob range for each target.
     fn export(
         &mut self,
         store: &dyn Store,
         blobs: &mut Blobs,
         map: &Map,
     ) -> Result<(), ShardError> {
-        let now = self.shared.node.precise_now();
-        let mut departing = Vec::new();
-        let capacity = map.max_moves().saturating_sub(self.frozen.len());
-        let mut freezing = Vec::new();
-        for record in self.unsettled(map) {
-            let Phase::Departing(target) = record.phase else {
-                continue;
-            };
-            let backoff = self.refusals.get(&record.span).map(|(_, until)| *until);
-            let may_freeze = now >= self.backoff_until.max(backoff.unwrap_or(Timestamp::ZERO));
-            match self.frozen.get(&record.span) {
-                _ if !map.is_active(target) || !self.has(record) => continue,
-                Some(Stage::Frozen) => {}
-                None if freezing.len() < capacity && may_freeze => {
-                    freezing.push(record.span.clone());
-                }
-                _ => continue,
-            }
-            departing.push((target, record));
-        }
-        if !freezing.is_empty() {
-            self.shared.node.freeze_all(&freezing)?;
-            self.set_stage(&freezing, Stage::Frozen);
-        }
         let mut targets = BTreeMap::<_, Vec<_>>::new();
-        for (target, record) in departing {
-            if self.may_export(map, record)? {
+        for record in self.unsettled(map) {
+            if let Some(target) = self.target_of(map, record)
+                && self.frozen.get(&record.span) == Some(&Stage::Frozen)
+                && self.may_export(map, record)?
+            {
                 targets.entry(target).or_default().push(record);
             }
         }

@@ -1,22 +1,39 @@
 //! A caller that waits until a key is served.
+//!
+//! A departing shard is served until its batch is frozen (`pacing.rs`), and only its owner knows
+//! when that is. Another member waits until the owner has handed over a batch. If the shard was not
+//! in it, the caller gets the owner's address. So a caller neither waits for the whole spread, nor
+//! asks a frozen shard over and over.
 
+use super::map::Map;
 use super::pending::Reply;
+use super::record::{Phase, Record};
 use super::{ClusterError, Route, Routes, SessionId};
-use crate::node::Span;
+use crate::node::{Node, ShardState, Span};
 
 pub(super) struct Lookup {
     /// The smallest span with the key.
-    pub(super) span: Span,
+    span: Span,
     pub(super) reply: Reply<Route>,
+    /// The number of the owner's shards when the key's shard was last seen departing.
+    owner_shards: Option<usize>,
 }
 
 impl Lookup {
+    pub(super) fn new(span: Span, reply: Reply<Route>) -> Self {
+        Self {
+            span,
+            reply,
+            owner_shards: None,
+        }
+    }
+
     /// Answers the caller if the key is served, or never will be. Returns whether the caller keeps
     /// waiting.
     pub(super) fn keeps_waiting(
-        &self,
+        &mut self,
         routes: &Routes,
-        max_epoch: u64,
+        node: &Node,
         sessions: &[SessionId],
     ) -> bool {
         let map = routes.map();
@@ -24,10 +41,12 @@ impl Lookup {
             None => Err(ClusterError::NoSuchShard {
                 span: self.span.clone(),
             }),
-            Some(record) if map.is_exhausted(record, max_epoch) => Err(ClusterError::OutOfEpochs {
-                span: record.span.clone(),
-            }),
-            Some(record) if map.is_open(record) && sessions.contains(&record.owner) => {
+            Some(record) if map.is_exhausted(record, node.max_epoch()) => {
+                Err(ClusterError::OutOfEpochs {
+                    span: record.span.clone(),
+                })
+            }
+            Some(record) if self.is_open(map, record, node) && sessions.contains(&record.owner) => {
                 match routes.route(record) {
                     Route { address: None, .. } => return true,
                     route => Ok(route),
@@ -37,5 +56,26 @@ impl Lookup {
         };
         self.reply.send(answer);
         false
+    }
+
+    /// Whether the owner serves the shard, as far as this member can tell.
+    fn is_open(&mut self, map: &Map, record: &Record, node: &Node) -> bool {
+        let earlier = self.owner_shards.take();
+        if !matches!(record.phase, Phase::Departing(_)) {
+            return map.is_open(record);
+        }
+        if let Some(own) = node.shard(&record.span).info()
+            && own.state != ShardState::Closed
+        {
+            return own.state == ShardState::Open;
+        }
+        let owner = map
+            .shards
+            .owners()
+            .find(|(owner, _)| *owner == record.owner);
+        self.owner_shards = owner.map(|(_, count)| count);
+        earlier
+            .zip(self.owner_shards)
+            .is_some_and(|(earlier, now)| now < earlier)
     }
 }

@@ -110,7 +110,7 @@ impl Membership {
 }
 
 impl Map {
-    /// The most shards that a member freezes at once.
+    /// The most shards that a member freezes at once. `pacing.rs` also bounds their locks.
     ///
     /// Each such group costs a scan of the node's table, and a few passes over all offers on every
     /// member. So it grows with the map: with a fixed size, a spread would take quadratic time.

@@ -32,7 +32,7 @@ pub(super) enum Phase {
     Changing,
     /// The owner serves it. That member has to accept it.
     Offered(SessionId),
-    /// The owner has to hand it to that member.
+    /// The owner has to hand it to that member. It serves it until its batch is due (`pacing.rs`).
     Departing(SessionId),
     /// The owner has to import it.
     Arriving(BlobRange),

@@ -42,6 +42,9 @@ const PAUSE: u8 = 2;
 /// `MIN_TAIL`.
 const TAIL_PER_BASE: usize = 2;
 const MIN_TAIL: usize = 1 << 20;
+/// While shards move, they may be so many times longer still. A frozen shard would wait for a base,
+/// which has the locks of all shards.
+const TAILS_DURING_MOVES: usize = 3;
 /// Each record counts as this much longer, so that a stream of short ones has 1,024 at most.
 const RECORD_COST: usize = 1 << 10;
 
@@ -49,13 +52,15 @@ const RECORD_COST: usize = 1 << 10;
 pub(super) struct Change {
     bytes: Vec<u8>,
     is_base: bool,
+    adopted_bytes: usize,
+    has_departure: bool,
 }
 
 impl Change {
     pub(super) fn base(journal: &Journal) -> Result<Self, ShardError> {
         let mut base = Self {
-            bytes: Vec::new(),
             is_base: true,
+            ..Self::default()
         };
         base.apply(&journal.snapshot()?);
         for span in journal.paused() {
@@ -67,6 +72,20 @@ impl Change {
     pub(super) fn apply(&mut self, bytes: &[u8]) {
         self.bytes.push(APPLY);
         put_bytes(&mut self.bytes, bytes);
+    }
+
+    /// Replaces all in the span by the snapshot, and pauses it.
+    pub(super) fn adopt(&mut self, span: &Span, snapshot: &[u8]) {
+        self.forget(span);
+        self.apply(snapshot);
+        self.pause(span);
+        self.adopted_bytes += snapshot.len();
+    }
+
+    /// Pauses a shard that has left.
+    pub(super) fn depart(&mut self, span: &Span) {
+        self.pause(span);
+        self.has_departure = true;
     }
 
     pub(super) fn pause(&mut self, span: &Span) {
@@ -87,6 +106,8 @@ pub(super) struct Stream {
     keep_from: u64,
     base_bytes: usize,
     tail_bytes: usize,
+    /// Of the shards that have arrived since the last base or departure. A base would have them too.
+    adopted_bytes: usize,
 }
 
 impl Stream {
@@ -97,11 +118,18 @@ impl Stream {
             keep_from: 0,
             base_bytes: 0,
             tail_bytes: 0,
+            adopted_bytes: 0,
         }
     }
 
     pub(super) fn needs_base(&self) -> bool {
         self.tail_bytes > MIN_TAIL.max(TAIL_PER_BASE * self.base_bytes)
+    }
+
+    /// Whether the base can't wait until the shards have moved.
+    pub(super) fn is_base_overdue(&self) -> bool {
+        let live_bytes = self.base_bytes + self.adopted_bytes;
+        self.tail_bytes > TAILS_DURING_MOVES * MIN_TAIL.max(TAIL_PER_BASE * live_bytes)
     }
 
     /// Passes each record to `append`, with its number and `keep_from`. After an error the stream
@@ -113,6 +141,10 @@ impl Stream {
         mut append: impl FnMut(u64, &[u8], u64) -> Result<(), E>,
     ) -> Result<(), E> {
         let (first, time) = (self.last + 1, node.locks.engine().time.precise_now());
+        self.adopted_bytes += change.adopted_bytes;
+        if change.is_base || change.has_departure {
+            self.adopted_bytes = 0;
+        }
         let mut pieces = change.bytes.chunks(PIECE).peekable();
         while let Some(piece) = pieces.next() {
             self.last += 1;

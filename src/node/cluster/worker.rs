@@ -532,7 +532,7 @@ impl Worker {
         }
         let routes = self.shared.own_routes();
         self.lookups
-            .retain(|lookup| lookup.keeps_waiting(&routes, max_epoch, sessions));
+            .retain_mut(|lookup| lookup.keeps_waiting(&routes, &self.shared.node, sessions));
     }
 
     /// The map with the next steps of this member, and of its callers.

@@ -51,6 +51,20 @@ enum Task {
 /// The stream takes no more records.
 struct GivenUp;
 
+fn is_base_due(shared: &Shared, stream: &Stream) -> bool {
+    let is_settled = || {
+        shared
+            .routes
+            .load()
+            .map()
+            .shards
+            .unsettled()
+            .next()
+            .is_none()
+    };
+    stream.needs_base() && (stream.is_base_overdue() || is_settled())
+}
+
 impl Writer {
     /// The body of the thread.
     pub(super) fn run(&self, shared: &Shared, store: &dyn Store) {
@@ -68,7 +82,7 @@ impl Writer {
             let begin_change = || match &stream {
                 // It shares the append of the next steps, so that no caller waits for one more
                 // round trip.
-                Some(stream) if stream.needs_base() => Change::base(&self.journal),
+                Some(stream) if is_base_due(shared, stream) => Change::base(&self.journal),
                 _ => Ok(Change::default()),
             };
             match task {
@@ -155,7 +169,7 @@ impl Writer {
             match command {
                 Command::Forget(span) => self.journal.forget(span)?,
                 Command::Pause(span) => {
-                    change.pause(&span);
+                    change.depart(&span);
                     self.journal.pause(&span, 0);
                 }
                 Command::Adopt {
@@ -163,9 +177,7 @@ impl Writer {
                     snapshot,
                     is_stored,
                 } => {
-                    change.forget(&span);
-                    change.apply(&snapshot);
-                    change.pause(&span);
+                    change.adopt(&span, &snapshot);
                     self.journal.forget(&span)?;
                     self.journal.apply(&snapshot)?;
                     self.journal.pause(&span, 0);

@@ -63,7 +63,7 @@ fn check_half(node: &Node, (half, position): &(Span, &str), token: FencingToken)
 fn an_upgrade_after_a_split_moves_with_either_half() {
     for waits in [false, true] {
         for half in halves() {
-            let net = Net::new(Routing::Ranges, &Span::keys("", ""));
+            let net = Net::new(Routing::Ranges, Span::keys("", ""));
             let token = upgrade_after_a_split(&net[0], waits);
             move_shard(&net[0], &net[1], &half.0, 3);
             check_half(&net[1], &half, token);
