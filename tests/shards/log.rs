@@ -3,6 +3,7 @@
 mod changes;
 mod leads;
 mod mistakes;
+mod ranges;
 mod threads;
 
 use std::time::Duration;

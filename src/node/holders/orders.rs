@@ -460,7 +460,10 @@ impl Call<'_> {
                 .ends
                 .iter()
                 .any(|end| end.lost().is_some_and(|own| own.0 == key));
-            if !routes.is_empty() {
+            // The piece here has another token. No other piece can answer for it (I1).
+            let has_earlier = found[..later].last().is_some_and(|own| own.0 == key);
+            let is_replaced = is_range && !is_released && (is_upgraded || has_earlier);
+            if !routes.is_empty() && !is_replaced {
                 self.away.extend(routes);
             } else if is_lost || !is_released || op != Op::Commit && !is_upgraded {
                 let (position, is_here) = (named.locate)(at);
