@@ -8,7 +8,7 @@ use std::fmt;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
-use self::confined::{release_slow, unguard, unreleased};
+use self::confined::{release_slow, unreleased};
 use super::Lost;
 use super::engine_ref::EngineRef;
 use super::remote::{Wait, blocking};
@@ -554,7 +554,10 @@ impl<'m> Lease<'m> {
         let handle = self.handle();
         let has_entries = handle.queued_code().is_some() || handle.is_in_session();
         if has_entries && !self.engine.is_closed() {
-            unguard(self.engine.get(), handle, self.key(), self.token);
+            self.engine
+                .get()
+                .queues()
+                .unguard(handle, self.key(), self.token);
         }
         Self::discard(ManuallyDrop::new(self));
         token

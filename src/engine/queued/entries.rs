@@ -49,6 +49,11 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     #[inline(never)]
     fn unguard_slow(self, handle: Handle, key: Key, token: u64) {
+        if let Some(coordinator) = self.engine.coordinator()
+            && coordinator.detach(handle.entry())
+        {
+            return;
+        }
         let name = &Name {
             entry: handle.entry(),
             ..self.engine.name(key, token)

@@ -398,14 +398,3 @@ fn release_coordinated(
     let release = Release::Coordinated(entry.release(), FencingToken::granted(token));
     Some(blocking(release.result(engine, Wait::Block)))
 }
-
-/// Notes that an entry has no guard any more.
-#[inline]
-pub(super) fn unguard(engine: &Engine, handle: Handle, key: Key, token: u64) {
-    if !engine
-        .coordinator()
-        .is_some_and(|coordinator| coordinator.detach(handle.entry()))
-    {
-        engine.queues().unguard(handle, key, token);
-    }
-}

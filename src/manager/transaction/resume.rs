@@ -31,6 +31,7 @@ impl Transaction<'_> {
     ///
     /// # Errors
     ///
+    /// [`Coordinated`](TransactionError::Coordinated) on a coordinating node.
     /// [`Lost`](TransactionError::Lost) if one is over, was transferred, is of another owner, or is
     /// known to be in use by another transaction, and [`Moved`](TransactionError::Moved) if its
     /// shard is not open here. The other errors are those of [`keep_alive`](Self::keep_alive). The
