@@ -15,7 +15,8 @@
 //! | `delivery.rs`, `routes.rs` | one request for each node, repeated until it is answered |
 //! | `tasks.rs` | background work and timers, without a thread |
 //!
-//! `node/coordination.rs` has the side that serves, and `manager/coordinated.rs` that of the guards.
+//! `node/coordination.rs` has the side that serves, and `manager/coordinated.rs` that of the
+//! guards.
 //!
 //! # The states of a step
 //!

@@ -43,8 +43,8 @@ impl Holder {
         }
     }
 
-    /// Keeps the locks alive for so long. If that `is_limit`, the holder ends then, unless a further
-    /// entry has lifted the limit.
+    /// Keeps the locks alive for so long. If that `is_limit`, the holder ends then, unless a
+    /// further entry has lifted the limit.
     pub(crate) fn auto_renew(self: &Arc<Self>, max_hold: Duration, is_limit: bool) {
         let (holder, end) = (
             Arc::clone(self),

@@ -158,8 +158,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for its locks,
-    /// on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
+    /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for its
+    /// locks, on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
     ///
     /// That includes round trips, and the time for which a shard has no leader.
     /// The request then fails with [`TimedOut`](crate::AcquireError::TimedOut).

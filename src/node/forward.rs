@@ -39,14 +39,15 @@ impl UnwindSafe for Sender {}
 impl RefUnwindSafe for Sender {}
 
 impl Forwarded {
-    /// Returns the smallest span that has one of its locks. Send the bytes to the node that serves it.
+    /// Returns the smallest span that has one of its locks. Send the bytes to the node that serves
+    /// it.
     #[must_use]
     pub fn span(&self) -> &Span {
         &self.span
     }
 
-    /// Returns the node to send it to, if the shard is in a [log](super::LogReplica): the name under
-    /// which its leader was [elected](super::LogReplica::elected).
+    /// Returns the node to send it to, if the shard is in a [log](super::LogReplica): the name
+    /// under which its leader was [elected](super::LogReplica::elected).
     ///
     /// If it is `None`, send it to any node, and take them in turn. A coordinating node learns the
     /// leaders from the answers, so it needs no replica.
@@ -69,8 +70,8 @@ impl Forwarded {
         self.bytes
     }
 
-    /// Brings an answer to the node that has made this call, like its [`Node::receive`]. So a courier
-    /// needs no handle of that node. Does nothing if the node was dropped.
+    /// Brings an answer to the node that has made this call, like its [`Node::receive`]. So a
+    /// courier needs no handle of that node. Does nothing if the node was dropped.
     ///
     /// # Errors
     ///
@@ -206,9 +207,10 @@ impl Node {
     /// Like [`receive`](Self::receive), but hands the answer to `reply` when it is there: at once,
     /// or when a lock is granted or a journal has committed. It waits for nothing.
     ///
-    /// `reply` is called once for a call, unless the node is dropped first, and never for an answer.
-    /// It runs outside all locks, on the thread that completes the call, and should not wait for a
-    /// network. Go on receiving meanwhile: a later message may be the one that frees the lock.
+    /// `reply` is called once for a call, unless the node is dropped first, and never for an
+    /// answer. It runs outside all locks, on the thread that completes the call, and should not
+    /// wait for a network. Go on receiving meanwhile: a later message may be the one that frees the
+    /// lock.
     ///
     /// The manual has [an example](crate::manual::forwarding).
     ///

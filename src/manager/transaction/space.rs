@@ -243,8 +243,8 @@ impl InSpace {
 }
 
 impl Transaction<'_> {
-    /// Returns the token for a write to a position of a space: the newest of the transaction's locks
-    /// there. Pass a number as its `to_be_bytes()`. Takes time in the number of its locks.
+    /// Returns the token for a write to a position of a space: the newest of the transaction's
+    /// locks there. Pass a number as its `to_be_bytes()`. Takes time in the number of its locks.
     ///
     /// On a [coordinating](crate::node::NodeBuilder::coordinating) node, a range across shards may
     /// have another token in each. Its request returns the lowest, and this method the right one.
@@ -254,7 +254,8 @@ impl Transaction<'_> {
     /// use tenure::{LockManager, Mode};
     ///
     /// let locks = LockManager::new();
-    /// let (names, mut rename) = (locks.space("names"), locks.transaction(1, Duration::from_secs(10)));
+    /// let names = locks.space("names");
+    /// let mut rename = locks.transaction(1, Duration::from_secs(10));
     /// let token = rename.try_lock_byte_range(&names, "a".."m", Mode::Exclusive)?;
     /// assert_eq!(rename.token_at(&names, "linus"), Some(token));
     /// assert_eq!(rename.token_at(&names, "m"), None);

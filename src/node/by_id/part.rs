@@ -73,7 +73,7 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// |---|---|
 /// | enter a lock again | `lock` at a new step |
 /// | leave that entry | `rollback` of its step; the lock ends with its last step |
-/// | pass the lock on | `take_over` by the next holder, with the token; then the former holder ends |
+/// | pass the lock on | `take_over` by the next holder, with the token; then the former ends |
 ///
 /// # Cost
 ///

@@ -4,7 +4,8 @@
 //! those that it has already. It also counts the requests that the worker has taken, until the
 //! worker forgets them.
 //!
-//! It has the answers to other members too, since a grant or a commit may complete one on any thread.
+//! It has the answers to other members too, since a grant or a commit may complete one on any
+//! thread.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};

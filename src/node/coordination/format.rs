@@ -15,8 +15,8 @@
 //! - or a reply: 1, its node `u64`, list of spans, list of (span, leader `u64`), list of verdicts
 //!   - verdict: 0 elsewhere; 1 later; 2, result, time that it lasts, flag "durable", option of the
 //!     next position
-//!   - result: 0; 1 granted, lock; 2 a border, position; 3 waits; 4 a lease, owner, mode; or from 16
-//!     on an error with its fields, see [`Writer::refusal`]
+//!   - result: 0; 1 granted, lock; 2 a border, position; 3 waits; 4 a lease, owner, mode; or from
+//!     16 on an error with its fields, see [`Writer::refusal`]
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
 //! - waits: list of: age, id, step
 

@@ -4,8 +4,8 @@
 //! 2. In a shard with a journal, it waits for a flush. That makes the result durable, and proves
 //!    that this node still led the shard. A deposed leader says `Later` instead.
 //!
-//! Step 2 is left out where the result is not final: for the grant of a transaction, which `prepare`
-//! confirms, for a refusal that only says that a key is in use, and for a probe.
+//! Step 2 is left out where the result is not final: for the grant of a transaction, which
+//! `prepare` confirms, for a refusal that only says that a key is in use, and for a probe.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
