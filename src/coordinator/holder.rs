@@ -394,7 +394,7 @@ impl Holder {
             Err(_) => self.coordinator.now(),
         };
         let state = self.state.lock();
-        let has_deadline = !state.held.is_empty() || state.failure.is_some();
+        let has_deadline = state.until < NEVER || state.failure.is_some();
         has_deadline.then(|| state.until.min(state.held_until).min(limit))
     }
 

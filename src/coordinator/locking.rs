@@ -247,6 +247,11 @@ impl Holder {
     /// Locks a key, or a range from shard to shard. It waits until the `end`, if there is one.
     async fn lock_one(&self, item: Item, end: Option<Timestamp>) -> Result<(), AcquireError> {
         let mut missing = vec![item.target.clone()];
+        // An empty range excludes nothing, and no shard would take it along.
+        if matches!(&item.target.detail, Detail::InSpace(bounds) if bounds.interval.is_empty()) {
+            missing.clear();
+            self.hold(&item, SmallVec::new())?;
+        }
         while let Some(target) = missing.pop() {
             let piece = Item {
                 target,

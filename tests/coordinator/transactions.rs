@@ -445,3 +445,15 @@ fn the_handle_of_a_slot_locks_on_its_node() {
         tenure::Remedy::Fix
     );
 }
+
+#[test]
+fn an_empty_range_is_never_lost() {
+    let world = World::new(true);
+    let mut scan = world.client().transaction(1, TTL);
+    world
+        .run(scan.lock_range(&world.client().space("rows"), 5..5, Shared))
+        .unwrap();
+    world.relocate(0, 1);
+    world.run(scan.prepare_async()).unwrap();
+    world.run(scan.commit_async()).unwrap();
+}

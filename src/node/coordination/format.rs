@@ -370,8 +370,8 @@ impl Reader<'_> {
                     .option(Self::whole_string)?
                     .map_or(Bound::Unbounded, Bound::Excluded);
                 let (interval, is_numeric) = (Interval::of_bytes(start, end), self.is_set()?);
-                let is_valid = end != Bound::Excluded(&[])
-                    && (!is_numeric || interval.is_empty() || interval.as_numbers().is_some());
+                let is_valid =
+                    !interval.is_empty() && (!is_numeric || interval.as_numbers().is_some());
                 Detail::InSpace(is_valid.then(|| {
                     Arc::new(Bounds {
                         space,
