@@ -180,11 +180,12 @@ impl LogReplica {
     }
 
     /// Applies the entry that has committed at that index. Call it on each replica, for each index
-    /// from 1 on. **For an entry of your own, pass no bytes.**
+    /// from 1 on. **For an entry that is no proposal, pass no bytes.**
     ///
     /// So the replica notices each entry that it has missed. An index that it has had changes
-    /// nothing. If your log counts from 0 or leaves holes, count its entries yourself. A claim or a
-    /// move takes time in the number of its locks.
+    /// nothing. If your log counts from 0 or leaves holes, count its entries yourself, and make
+    /// sure that no hole can be filled later. A claim or a move
+    /// takes time in the number of its locks.
     ///
     /// # Errors
     ///

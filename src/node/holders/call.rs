@@ -69,6 +69,9 @@ pub(super) struct Call<'c> {
     /// It is a rollback from a node that names no steps, as release 0.2.0 does. That node still
     /// asks for the locks afterwards.
     pub(super) keeps_tokens: bool,
+    /// It is a forwarded commit, which its sender repeats until all locks are released. To forward
+    /// it again would bring it back to this shard without end.
+    pub(super) is_repeated_by_sender: bool,
     /// The options of the lease that a coordinator asks for.
     pub(super) conditions: Option<Conditions>,
     /// The ranges that it has released, of which other records may have pieces.
@@ -183,6 +186,7 @@ impl<'c> Call<'c> {
             away: vec![],
             why_not_durable: None,
             keeps_tokens: false,
+            is_repeated_by_sender: false,
             conditions: None,
             divided: vec![],
         }
@@ -505,6 +509,9 @@ impl<'c> Call<'c> {
     #[cold]
     fn forward_slow(&mut self, op: Op) -> Arc<Answers> {
         let mut away = std::mem::take(&mut self.away);
+        if self.is_repeated_by_sender {
+            away.clear();
+        }
         // Of two calls for a lock, the exact one stays.
         away.sort_by(|one, other| {
             let order = (one.lock, &one.route).cmp(&(other.lock, &other.route));

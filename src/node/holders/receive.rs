@@ -105,7 +105,9 @@ impl Call<'_> {
                     },
                     locate: &|_| (None, true),
                 };
+                self.is_repeated_by_sender = true;
                 let outcome = self.commit(scope, named);
+                self.is_repeated_by_sender = false;
                 let is_pending = outcome.as_ref().is_ok_and(|own| own.answers.is_some());
                 outcome.and(
                     (!is_pending)

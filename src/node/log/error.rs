@@ -123,8 +123,8 @@ impl fmt::Display for LogError {
         match self {
             Self::Gap { expected, found } => write!(
                 f,
-                "the next index is {expected}, not {found}: `apply` each index from 1 on, with no bytes for an entry of \
-                 your own, or `install` the snapshot that replaces them"
+                "the next index is {expected}, not {found}: `apply` each index from 1 on, with no bytes for an entry that \
+                 is no proposal, or `install` the snapshot that replaces them"
             ),
             Self::Diverged { index } => write!(
                 f,
@@ -132,7 +132,7 @@ impl fmt::Display for LogError {
                  committed, and all of it, and start the faulty replica again from a sound snapshot"
             ),
             Self::NotAnEntry => f.write_str(
-                "the bytes are no proposal of a `LogReplica`: pass those unchanged, and no bytes for an entry of your own",
+                "the bytes are no proposal of a `LogReplica`: pass those unchanged, and no bytes for any other entry",
             ),
             Self::NotASnapshot => {
                 f.write_str("the bytes are no snapshot: pass those of `LogReplica::snapshot`")

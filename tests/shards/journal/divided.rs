@@ -84,3 +84,21 @@ fn an_upgrade_after_a_split_survives_the_failover_of_either_half() {
         }
     }
 }
+
+#[test]
+fn the_commit_of_an_upgrade_waits_for_a_half_that_is_exported() {
+    let net = Net::new(Routing::Ranges, Span::keys("", ""));
+    let token = upgrade_after_a_split(&net[0], false);
+    let [(low, _), (high, _)] = halves();
+    net[0].freeze(&high).unwrap();
+    net[0].export(&high, 3).unwrap();
+    let part = net[0]
+        .transaction_by_id(HolderId::new(READER, 1), TTL)
+        .within(&low);
+    let mut commit =
+        Task::pending(part.commit([(net[0].space("names").byte_key("c".."t"), token)]));
+    net[0].thaw(&high, 4).unwrap();
+    net.pass(1, || {});
+    assert_eq!(commit.poll(), Some(Ok(())));
+    assert!(net[0].is_empty());
+}
