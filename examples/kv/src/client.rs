@@ -29,7 +29,7 @@ impl Client {
     pub(crate) fn new(addresses: &[SocketAddr]) -> anyhow::Result<Self> {
         let locks = locks::node().coordinating().build()?;
         let network = Network::new(addresses);
-        courier::start(locks.clone(), network.clone());
+        courier::start(&locks, network.clone());
         Ok(Self {
             locks,
             network,
@@ -85,11 +85,5 @@ impl Client {
         let keys = table.keys.clone();
         append(to, Entry::Take(table)).await?;
         self.call(key, Action::MoveLocks { keys, from, to }).await
-    }
-}
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        self.locks.stop_forwarding();
     }
 }

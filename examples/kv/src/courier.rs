@@ -4,29 +4,28 @@
 use anyhow::Result;
 use bytes::Bytes;
 use tenure::node::{Forwarded, Node};
-use tokio::sync::{mpsc, oneshot};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 use crate::network::{CALL_TIMEOUT, Network};
 use crate::protocol::{Call, PATIENCE};
 
-/// Carries the calls of a client until its `stop_forwarding`.
-pub(crate) fn start(client: Node, network: Network) {
-    let (sender, mut calls) = mpsc::unbounded_channel();
-    client.forward_with(PATIENCE, move |call| _ = sender.send(call));
-    tokio::spawn(async move {
-        while let Some(call) = calls.recv().await {
-            tokio::spawn(carry(call, client.clone(), network.clone()));
-        }
+/// Carries the calls of a client from now on.
+pub(crate) fn start(client: &Node, network: Network) {
+    // A repeat comes from the client's driver thread, which is outside the runtime.
+    let runtime = Handle::current();
+    client.forward_with(PATIENCE, move |call| {
+        runtime.spawn(carry(call, network.clone()));
     });
 }
 
-async fn carry(call: Forwarded, client: Node, network: Network) -> Result<()> {
+async fn carry(call: Forwarded, network: Network) -> Result<()> {
     let first = call.leader().unwrap_or_else(|| fastrand::u64(..)) as usize % network.nodes();
-    let call = Call::Locks(call.into_bytes().into());
+    let message = Call::Locks(Bytes::copy_from_slice(call.bytes()));
     // If a node is down, the next one knows of its successor sooner than a repeat would come.
     for node in (first..network.nodes()).chain(0..first) {
-        if let Ok(answer) = network.call::<Bytes>(node, &call, CALL_TIMEOUT).await {
-            client.receive(&answer)?;
+        if let Ok(answer) = network.call::<Bytes>(node, &message, CALL_TIMEOUT).await {
+            call.answer(&answer)?;
             break;
         }
     }

@@ -15,7 +15,7 @@ const MODES: [Mode; 3] = [Mode::Exclusive, Mode::Shared, Mode::IntentionExclusiv
 
 pub(super) struct Holder {
     pub(super) client: Client,
-    /// Tests the checker: a transaction's locks count as durable without a wait.
+    /// Tests the checker: a transaction's locks and their end count as durable without a wait.
     pub(super) is_broken: bool,
 }
 
@@ -130,7 +130,7 @@ impl Holder {
         self.keep(&mut locks).await?;
         let is_prepared = is_live(transaction.prepare_async().await)?;
         let released = Instant::now();
-        let is_committed = is_live(transaction.commit_async().await)?;
+        let is_committed = self.is_broken || is_live(transaction.commit_async().await)?;
         for holding in &mut locks {
             holding.end(released, is_prepared && is_committed);
         }
