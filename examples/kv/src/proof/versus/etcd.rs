@@ -97,7 +97,7 @@ impl Etcd {
     }
 }
 
-/// One transaction creates the keys if none exists. A second one deletes them if they are unchanged.
+/// One transaction creates the keys if none exists. Another deletes them if they are unchanged.
 async fn transact(mut store: KvClient, lease: i64, releases: bool) -> Result<()> {
     let keys = keys(&AREAS, KEYS);
     let put = |key: &str| TxnOp::put(key, "1", Some(PutOptions::new().with_lease(lease)));
