@@ -53,6 +53,10 @@ pub(crate) struct Outcome {
     /// The lock is safe until then.
     pub(crate) until: Timestamp,
     pub(crate) is_durable: bool,
+    /// Its shard has promised no more than this, however long the messages took.
+    pub(super) at_most: Timestamp,
+    /// The number of the call.
+    pub(super) call: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,8 +85,12 @@ struct Open {
     copies: u32,
     /// How often its items were sent in vain. This chooses the one that it is addressed to.
     failures: u32,
+    /// The failures since a node has last named another leader.
+    doubts: u32,
     /// The last copy was answered.
     is_answered: bool,
+    /// It has reached a node without its shards.
+    is_redirected: bool,
 }
 
 struct Call<'c> {
@@ -111,6 +119,8 @@ impl Coordinator {
         let blank = Outcome {
             result: Ok(Found::Nothing),
             until: NEVER,
+            at_most: NEVER,
+            call: number,
             is_durable: true,
         };
         let mut call = Call {
@@ -141,14 +151,16 @@ impl Coordinator {
         waker.into_iter().for_each(wake_one);
     }
 
-    /// The leader for a request that has failed so often. This node's replica may lag, and the
-    /// leader that a reply has named may be down. Then any node is to say who leads now.
-    fn leader(&self, span: &Span, failures: u32) -> Option<u64> {
+    /// The leader for the next copy of a request. This node's replica may lag, and the leader that
+    /// a reply has named may be down or deposed. Then any node is to say who leads now.
+    fn leader(&self, span: &Span, open: &Open) -> Option<u64> {
         let own = self.host.leader_of(span);
         let heard = self.leaders.lock().node_at(span.start());
-        match failures % 3 {
-            0 => own.or(heard),
-            1 => heard.or(own),
+        // It has no period, which could match that of a courier that takes its nodes in turn.
+        let coin = open.failures.count_ones().is_multiple_of(2);
+        match (open.doubts, coin) {
+            (0, true) => own.or(heard),
+            (0 | 1, false) => heard.or(own),
             _ => None,
         }
     }
@@ -215,6 +227,8 @@ impl Call<'_> {
                 copies: 0,
                 failures,
                 is_answered: true,
+                is_redirected: false,
+                doubts: failures,
             };
             self.open.insert(id.number, open);
         }
@@ -274,6 +288,11 @@ impl Call<'_> {
         let age = now.saturating_duration_since(*open.sent.get_or_insert(now));
         if !mem::take(&mut open.is_answered) || age > FIRST_SILENCE && !self.op.waits() {
             open.failures = open.failures.saturating_add(1);
+            open.doubts = if mem::take(&mut open.is_redirected) {
+                0
+            } else {
+                open.doubts.saturating_add(1)
+            };
         }
         if self.op.waits() {
             // The time in which its task was not polled is no silence of the other node.
@@ -296,7 +315,7 @@ impl Call<'_> {
         } else {
             host.send(
                 position,
-                self.coordinator.leader(&item.target.span, open.failures),
+                self.coordinator.leader(&item.target.span, &open),
                 &open.request,
             );
         }
@@ -328,6 +347,7 @@ impl Call<'_> {
             let age = now.saturating_duration_since(open.sent.unwrap_or(now));
             open.due = open.due.min(now.saturating_add(self.pause(age / 2, 0)));
             open.is_answered = is_under_way;
+            open.is_redirected |= is_misrouted && !is_under_way;
             self.open.insert(number, open);
             return;
         }
@@ -347,7 +367,7 @@ impl Call<'_> {
                 item.target.span = span;
                 rest.push((index, item));
             }
-            self.outcomes[index].add(done, open.sent.unwrap_or(now));
+            self.outcomes[index].add(done, open.sent.unwrap_or(now), now);
         }
         if has_progress {
             self.pack(rest, now, 0);
@@ -358,7 +378,12 @@ impl Call<'_> {
     }
 
     fn learn(&self, request: &Request, reply: &Reply) {
-        for (span, leader) in &reply.leaders {
+        // A deposed leader names itself.
+        let is_sure = !reply
+            .verdicts
+            .iter()
+            .any(|verdict| matches!(verdict, Verdict::Later));
+        for (span, leader) in reply.leaders.iter().filter(|_| is_sure) {
             self.coordinator.leaders.lock().learn(span, *leader);
         }
         let mut routes = self.coordinator.routes.lock();
@@ -389,7 +414,8 @@ impl Call<'_> {
 
 impl Outcome {
     /// Adds the verdict of one shard on a request that was first `sent` then.
-    fn add(&mut self, done: Done, sent: Timestamp) {
+    fn add(&mut self, done: Done, sent: Timestamp, now: Timestamp) {
+        self.at_most = self.at_most.min(now.saturating_add(done.lasts));
         self.until = self.until.min(sent.saturating_add(done.lasts));
         self.is_durable &= done.is_durable;
         if let Ok(Found::Nothing) = self.result {

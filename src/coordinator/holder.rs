@@ -68,8 +68,8 @@ pub(super) struct State {
     pub(super) renew_at: Timestamp,
     /// The end of a lease's `max_hold`.
     pub(super) held_until: Timestamp,
-    /// The end of its automatic renewal.
-    pub(super) renewed_until: Timestamp,
+    /// The end of the automatic renewal of each entry that has one.
+    pub(super) renewals: BTreeMap<u64, Timestamp>,
     longest_ttl: Duration,
     pub(super) is_upgrading: bool,
     /// The mode that each guard of a lease counts on, by its number.
@@ -99,6 +99,8 @@ pub(super) struct Piece {
     /// The same, or the token of an upgrade that was rolled back. A resource may have seen it.
     pub(super) newest: u64,
     pub(super) until: Timestamp,
+    /// Calls with a higher number have begun after `until` was set.
+    pub(super) noted: u64,
 }
 
 /// The answer of all shards of a holder.
@@ -107,6 +109,16 @@ pub(crate) struct Confirmed {
     /// When the first lock may end. `None` without a lock.
     pub(crate) until: Option<Timestamp>,
     pub(crate) is_durable: bool,
+}
+
+impl Piece {
+    /// Takes a later deadline, or an earlier one if the lock was shortened on its shard.
+    fn note(&mut self, outcome: &Outcome, number: u64) {
+        let is_shortened = outcome.call > self.noted && outcome.at_most < self.until;
+        if is_shortened || outcome.until > self.until {
+            (self.until, self.noted) = (outcome.until, number);
+        }
+    }
 }
 
 impl Grant {
@@ -173,8 +185,12 @@ impl State {
     }
 
     /// One for each piece of these steps.
-    pub(super) fn items(&self, ttl: Duration, grants: &BTreeMap<u64, Grant>) -> Vec<Item> {
-        let mut items = Vec::with_capacity(grants.len());
+    pub(super) fn items<'g>(
+        &self,
+        ttl: Duration,
+        grants: impl IntoIterator<Item = (&'g u64, &'g Grant)>,
+    ) -> Vec<Item> {
+        let mut items = vec![];
         for (&step, grant) in grants {
             for Piece { target, token, .. } in &grant.pieces {
                 items.push(Item {
@@ -262,7 +278,7 @@ impl Coordinator {
             until: NEVER,
             renew_at: NEVER,
             held_until: NEVER,
-            renewed_until: Timestamp::from_nanos(0),
+            renewals: BTreeMap::new(),
             longest_ttl: ttl,
             is_upgrading: false,
             entries: BTreeMap::new(),
@@ -324,19 +340,19 @@ pub(super) fn error_of(item: &Item, error: &AcquireError) -> TransactionError {
 
 /// The most significant error of a call.
 fn worst(items: &[Item], outcomes: &[Outcome]) -> Result<(), TransactionError> {
-    let failed =
-        |(item, outcome): (_, &Outcome)| Some(error_of(item, outcome.result.as_ref().err()?));
-    let weight = |error: &TransactionError| match error {
-        TransactionError::Aborted { .. } => 0,
-        TransactionError::Lost { .. } => 1,
-        _ => 2,
-    };
-    items
+    let errors = outcomes.iter().map(|outcome| outcome.result.as_ref().err());
+    let failed = items
         .iter()
-        .zip(outcomes)
-        .filter_map(failed)
-        .min_by_key(weight)
-        .map_or(Ok(()), Err)
+        .zip(errors)
+        .filter_map(|(item, error)| Some((item, error?)));
+    let worst = failed.min_by_key(|(item, error)| match error {
+        AcquireError::Aborted { .. } => 0,
+        AcquireError::Lapsed { token } if token.get() == item.token => 1,
+        // The commit of its shard has found another lock lost.
+        AcquireError::Lapsed { .. } => 2,
+        _ => 3,
+    });
+    worst.map_or(Ok(()), |(item, error)| Err(error_of(item, error)))
 }
 
 impl Holder {
@@ -522,7 +538,7 @@ impl Holder {
                     .as_ref()
                     .map_err(|error| error_of(item, error))
                 {
-                    Ok(_) => piece.until = piece.until.max(outcome.until),
+                    Ok(_) => piece.note(outcome, self.coordinator.next_number()),
                     Err(TransactionError::Lost { .. }) => {
                         wakers.extend(state.fail(item.step, error, loss));
                     }

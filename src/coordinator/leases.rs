@@ -20,11 +20,12 @@ const FIRST_ENTRY: u64 = 1 << 62;
 /// So many grants may be over before their replies have come. Then the TTL is too short.
 const ATTEMPTS: usize = 3;
 
-/// The entries that have a guard.
+/// The entries that have a guard, or have been detached beside other entries.
 #[derive(Default)]
 pub(super) struct Leases {
     by_number: BTreeMap<u64, Entry>,
     by_key: BTreeSet<(Key, OwnerId, u64)>,
+    detached: BTreeSet<u64>,
 }
 
 /// The arguments of an acquisition.
@@ -160,6 +161,7 @@ impl Coordinator {
         };
         let held = holder.mode();
         let fits = held.is_some_and(|held| held.covers(request.mode))
+            && holder.meets(&request.conditions)
             && holder.session().map(|own| own.id) == request.session.as_ref().map(|own| own.id)
             && holder
                 .token(key)
@@ -169,7 +171,10 @@ impl Coordinator {
             .await
         {
             Ok(_) if fits => Ok(self.enter(&holder, target, request.mode, false)),
-            Ok(_) if held.is_some_and(|held| !held.is_compatible(request.mode)) => {
+            Ok(_)
+                if request.may_wait
+                    && held.is_some_and(|held| !held.is_compatible(request.mode)) =>
+            {
                 Err(AcquireError::Deadlock {
                     cycle: Box::new(Cycle {
                         waits: vec![(owner, key)],
@@ -202,6 +207,34 @@ impl Coordinator {
         self.entry(number).inspect(Entry::detach).is_some()
     }
 
+    /// Releases a detached entry of the lease with that token. Without one, the caller is to release
+    /// the whole lease, and its guards here are over.
+    pub(crate) fn release_detached(
+        &self,
+        key: Key,
+        token: FencingToken,
+    ) -> Option<Result<Ending, TransactionError>> {
+        let leases = self.leases.lock();
+        let of_key = leases
+            .by_key
+            .range((key, OwnerId(0), 0)..=(key, OwnerId(u64::MAX), u64::MAX));
+        let mut entries: Vec<_> = of_key
+            .filter_map(|(.., number)| leases.by_number.get(number).cloned())
+            .collect();
+        drop(leases);
+        entries.retain(|entry| entry.token == token || entry.holder.token(key) == Some(token));
+        if let Some(entry) = entries
+            .iter()
+            .rfind(|entry| self.leases.lock().detached.remove(&entry.number))
+        {
+            return Some(entry.release());
+        }
+        for entry in entries {
+            entry.holder.lose(Loss::Released);
+        }
+        None
+    }
+
     /// Makes a call for a lease that has no guard here.
     pub(crate) async fn by_token(
         &self,
@@ -232,6 +265,11 @@ impl Coordinator {
 }
 
 impl Holder {
+    /// Whether a lease has the options that a further entry asks for. Only its grant sets them.
+    fn meets(&self, wanted: &Conditions) -> bool {
+        matches!(self.kind, Kind::Lease(own, _) if own.lock_delay >= wanted.lock_delay && own.min_hold >= wanted.min_hold)
+    }
+
     /// Adds a step to a lease, and rolls the earlier ones back once it is durable. A node remembers
     /// a rollback across its failovers, and would release a lease whose new step was lost (I3).
     async fn replace_steps(&self, item: Item) -> Result<(), TransactionError> {
@@ -250,14 +288,29 @@ impl Holder {
 }
 
 impl Entry {
-    /// A further entry never brings the end of the lease forward.
     fn renew_automatically(&self, max_hold: Duration) {
         let end = self.holder.coordinator.now().saturating_add(max_hold);
-        let state = self.holder.state.lock();
-        let (is_alone, is_longer) = (state.entries.len() == 1, state.renewed_until < end);
-        drop(state);
-        if is_longer || is_alone {
-            self.holder.auto_renew(max_hold, is_alone);
+        self.holder.state.lock().renewals.insert(self.number, end);
+        self.plan_renewal();
+    }
+
+    /// Renews the lease for as long as one of its entries has asked for.
+    fn plan_renewal(&self) {
+        let plan = || {
+            let state = self.holder.state.lock();
+            (
+                state.renewals.values().max().copied(),
+                state.renewals.len() == state.entries.len(),
+            )
+        };
+        let mut planned = None;
+        // Another entry may come or go meanwhile.
+        while planned != Some(plan()) {
+            let (end, is_limit) = *planned.insert(plan());
+            let left = end
+                .unwrap_or_default()
+                .saturating_duration_since(self.holder.coordinator.now());
+            self.holder.auto_renew(left, is_limit && end.is_some());
         }
     }
 
@@ -267,12 +320,36 @@ impl Entry {
             .by_key
             .remove(&(self.target.key, self.holder.owner, self.number));
         leases.by_number.remove(&self.number);
+        leases.detached.remove(&self.number);
     }
 
     /// Gives up the guard. The lease stays, also when its other guards are released.
     fn detach(&self) {
-        self.unlist();
         self.holder.detach();
+        if self.holder.state.lock().entries.len() == 1 {
+            return self.unlist();
+        }
+        // A release by token has to find it, or it would end the other entries too (I1).
+        self.holder
+            .coordinator
+            .leases
+            .lock()
+            .detached
+            .insert(self.number);
+        let entry = self.clone();
+        self.holder.coordinator.spawn((), async move {
+            let (holder, coordinator) = (&entry.holder, &entry.holder.coordinator);
+            while coordinator
+                .sleep_until(coordinator.now().saturating_add(holder.ttl))
+                .await
+                && coordinator.entry(entry.number).is_some()
+                && matches!(
+                    holder.confirm(None).await,
+                    Ok(_) | Err(TransactionError::Unanswered)
+                )
+            {}
+            entry.unlist();
+        });
     }
 
     /// Leaves the lease. The answer says whether it was in force.
@@ -280,8 +357,12 @@ impl Entry {
         self.unlist();
         let mut state = self.holder.state.lock();
         state.entries.remove(&self.number);
+        let was_renewed = state.renewals.remove(&self.number).is_some();
         let is_last = state.entries.is_empty();
         drop(state);
+        if was_renewed && !is_last {
+            self.plan_renewal();
+        }
         if is_last {
             self.holder.end()
         } else {

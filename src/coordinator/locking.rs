@@ -79,11 +79,16 @@ impl Holder {
             }
             is_same
         });
-        let first = {
+        let (first, held) = {
             let state = self.state.lock();
-            wanted.retain(|(target, mode)| !state.covers(target, *mode));
-            state.next_step
+            let covered = wanted.extract_if(.., |(target, mode)| state.covers(target, *mode));
+            let grants = covered
+                .filter_map(|(target, _)| state.held.get_key_value(&state.grant_of(target.key)?.0));
+            (state.next_step, state.items(self.ttl, grants))
         };
+        if !held.is_empty() {
+            Box::pin(self.check_again(held)).await?;
+        }
         let unfinished = guard((), |()| match self.kind {
             // An end takes less memory on its shard than a rollback.
             Kind::Lease(..) if first == 1 => _ = self.end(),
@@ -104,6 +109,23 @@ impl Holder {
             .iter()
             .filter_map(|&key| Some(state.grant_of(key)?.1.token()))
             .collect())
+    }
+
+    /// Fails unless the locks are in force that answer a further request for their keys.
+    async fn check_again(&self, items: Vec<Item>) -> Result<(), TransactionError> {
+        let outcomes = self
+            .coordinator
+            .call(
+                Op::Confirm(None),
+                items.clone(),
+                self.coordinator.patience(),
+            )
+            .await;
+        // Only then, since it takes time in the number of all locks.
+        if outcomes.iter().any(|outcome| outcome.result.is_err()) {
+            self.end_call(&items, &outcomes)?;
+        }
+        Ok(())
     }
 
     /// Keeps the holder's locks alive during a request from that step on, until one is lost.
@@ -301,6 +323,7 @@ impl Holder {
                     token,
                     newest: token,
                     until: outcome.until,
+                    noted: outcome.call,
                 });
             }
             Ok(_) => AcquireError::Unanswered,

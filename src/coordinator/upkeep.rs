@@ -50,7 +50,7 @@ impl Holder {
             Arc::clone(self),
             self.coordinator.now().saturating_add(max_hold),
         );
-        self.state.lock().renewed_until = end;
+
         if is_limit {
             self.state.lock().held_until = end;
         }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::LockManager;
-use super::coordinated::{answer, release_error, renew_error, target};
+use super::coordinated::{answer, await_ending, release_error, renew_error, target};
 use super::remote::{Wait, blocking};
-use crate::coordinator::Outcome;
 use crate::coordinator::protocol::{Found, TokenOp};
+use crate::coordinator::{Coordinator, Outcome};
 use crate::error::{ReleaseError, RenewError, TransactionError, ValidateError};
 use crate::snapshot::Holder;
 use crate::table::{Given, Name};
@@ -59,10 +59,24 @@ impl LockManager {
         name: &Name,
         bytes: Option<&[u8]>,
     ) -> Option<Result<(), ReleaseError>> {
-        self.engine.coordinator()?;
-        let released = self
-            .ask_elsewhere(TokenOp::Release, name, bytes, ANY_TTL)?
-            .map(drop);
+        self.release_coordinated(self.engine.coordinator()?, name, bytes)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn release_coordinated(
+        &self,
+        coordinator: &Coordinator,
+        name: &Name,
+        bytes: Option<&[u8]>,
+    ) -> Option<Result<(), ReleaseError>> {
+        let released =
+            match coordinator.release_detached(name.key, FencingToken::granted(name.token)) {
+                Some(ending) => blocking(await_ending(&self.engine, ending, Wait::Block)),
+                None => self
+                    .ask_elsewhere(TokenOp::Release, name, bytes, ANY_TTL)?
+                    .map(drop),
+            };
         Some(released.map_err(|error| release_error(error, FencingToken::granted(name.token))))
     }
 

@@ -199,7 +199,7 @@ impl Span {
     }
 
     /// A span of the same kind, between bounds of such spans.
-    pub(super) fn like(&self, start: &[u8], end: &[u8]) -> Self {
+    pub(crate) fn like(&self, start: &[u8], end: &[u8]) -> Self {
         match (&self.keys, start.try_into(), end.try_into()) {
             (None, Ok(start), Ok(end)) => {
                 Self::slots(u32::from_be_bytes(start)..u32::from_be_bytes(end))

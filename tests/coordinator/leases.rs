@@ -295,3 +295,74 @@ fn a_failover_during_a_downgrade_leaves_the_lease_in_force() {
         Mode::Shared
     );
 }
+
+#[test]
+fn a_release_by_token_ends_one_detached_entry() {
+    let world = World::instant();
+    for node in [world.client(), &world.nodes[0]] {
+        let enter = || node.acquire("a", 1, TTL).reentrant().wait().unwrap();
+        let (outer, token) = (enter(), enter().detach());
+        node.release("a", token).unwrap();
+        assert!(outer.is_live() && node.try_acquire("a", 2, TTL).is_err());
+        node.release("a", token).unwrap();
+        assert!(outer.deadline() <= node.now() && world.locks() == 0);
+    }
+}
+
+#[test]
+fn the_options_of_an_entry_are_its_own() {
+    let world = World::instant();
+    let enter = || world.client().acquire("k", 1, TTL).reentrant();
+    let (outer, inner) = (
+        enter().wait().unwrap(),
+        enter().auto_renew(10 * TTL).wait().unwrap(),
+    );
+    assert!(matches!(
+        enter().lock_delay(TTL).try_now(),
+        Err(AcquireError::Held { .. })
+    ));
+    world.pass(2 * TTL);
+    inner.release().unwrap();
+    world.pass(TTL + STEP);
+    assert!(!outer.is_live());
+}
+
+#[test]
+fn a_check_finds_that_a_lease_was_shortened() {
+    let world = World::instant();
+    let lease = world.client().try_acquire("k", 1, 10 * TTL).unwrap();
+    world.nodes[1].set_ttl("k", lease.token(), TTL).unwrap();
+    assert_eq!(lease.remaining(), TTL);
+}
+
+#[test]
+fn no_call_stays_with_a_leader_that_is_cut_off_from_its_log() {
+    for case in 0..18 {
+        let world = World::new(true);
+        world.network().follows_leaders = true;
+        world.network().polls = case % 2 == 0;
+        world.network().reaches_clients = true;
+        let lease = world
+            .run(world.client().acquire("k", 1, 100 * TTL))
+            .unwrap();
+        // The courier's turn differs.
+        for _ in 0..case / 6 {
+            world.run(lease.durable()).unwrap();
+        }
+        world.network().cut_off = Some(1);
+        world.relocate(1, 2);
+        world.settle();
+        let next = world.client().acquire("k", 2, TTL);
+        if case % 3 == 0 {
+            world.run(lease.release_async()).unwrap();
+            continue;
+        }
+        world.nodes[2].revoke("k").unwrap();
+        let granted = if case % 3 == 1 {
+            world.run(next)
+        } else {
+            world.run(next.try_async())
+        };
+        assert!(granted.is_ok(), "case {case}: {granted:?}");
+    }
+}

@@ -457,3 +457,45 @@ fn an_empty_range_is_never_lost() {
     world.run(scan.prepare_async()).unwrap();
     world.run(scan.commit_async()).unwrap();
 }
+
+#[test]
+fn a_key_that_is_locked_again_is_checked() {
+    let world = World::instant();
+    let mut transaction = world.client().transaction(1, TTL);
+    let token = transaction.try_lock("k", Exclusive).unwrap();
+    assert_eq!(transaction.try_lock("k", Shared), Ok(token));
+    world.nodes[1].revoke("k").unwrap();
+    assert_eq!(
+        transaction.try_lock("k", Shared),
+        Err(AcquireError::Lapsed { token })
+    );
+}
+
+#[test]
+fn a_transaction_ends_in_thousands_of_shards_with_gaps() {
+    let node = Node::builder("bank", Routing::Caller { slots: 8000 })
+        .coordinating()
+        .build()
+        .unwrap();
+    (0..4000).for_each(|at| node.open(2 * at, 1).unwrap());
+    let begin = |count: u32| {
+        let mut transaction = node.transaction(1, 100 * TTL);
+        transaction
+            .lock_all((0..count).map(|at| (node.shard(2 * at).key("row"), Exclusive)))
+            .wait()
+            .unwrap();
+        transaction.prepare().unwrap();
+        transaction
+    };
+    begin(4000).commit().unwrap();
+    drop(begin(4000));
+    let (transaction, lost) = (begin(40), node.shard(20).revoke("row").unwrap());
+    assert_eq!(
+        transaction.commit(),
+        Err(TransactionError::Lost {
+            key: lost.key,
+            token: lost.token
+        })
+    );
+    assert!(node.is_empty());
+}

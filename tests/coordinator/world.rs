@@ -37,6 +37,8 @@ pub(crate) struct Network {
     pub(crate) longest: usize,
     /// A node that gets and sends nothing.
     pub(crate) cut_off: Option<usize>,
+    /// That node is cut off from its logs only.
+    pub(crate) reaches_clients: bool,
     /// Delivers within `send`, so that blocking calls work.
     pub(crate) is_instant: bool,
     /// Uses `receive` in place of `receive_with`.
@@ -126,11 +128,9 @@ impl World {
                 let to = match call.leader() {
                     _ if !network.follows_leaders => network.owners[shard],
                     Some(leader) => leader as usize,
-                    None => {
-                        network.turn += 1;
-                        network.turn % 3
-                    }
+                    None => network.turn % 3,
                 };
+                network.turn += 1;
                 network.requests[to] += 1;
                 drop(network);
                 world.post(Message {
@@ -180,6 +180,7 @@ impl World {
             .network()
             .cut_off
             .is_some_and(|node| node == from || node == to)
+            && !self.network().reaches_clients
         {
             return;
         }

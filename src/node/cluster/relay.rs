@@ -30,9 +30,12 @@ use super::outbox::{Message, Outbox};
 use super::record::{BlobRange, Phase};
 use super::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::Span;
+use crate::node::coordination::format::is_of_coordinator;
 
 /// More answers to one session are dropped. One batch has fewer requests.
 const MOST_ANSWERS: usize = 1 << 17;
+/// More requests for one shard that is changing are dropped.
+const MOST_HELD: usize = 1 << 19;
 /// The most bytes that a message's length takes in a batch.
 const LENGTH_BYTES: usize = 4;
 
@@ -178,29 +181,39 @@ impl Relay {
             !held.requests.is_empty()
         });
         for request in released.into_iter().chain(self.outbox.take()) {
-            match view.map.shards.find(&request.span) {
-                Some(record) if !view.map.is_open(record) => {
-                    // A frozen shard confirms nothing, but a heartbeat still prolongs its lock.
-                    if matches!(record.phase, Phase::Departing(_)) && record.owner != self.session {
-                        self.queue(record.owner, request.copy());
-                    }
-                    let new = || Held {
-                        requests: Vec::new(),
-                        since: Instant::now(),
-                    };
-                    self.held
-                        .entry(record.span.clone())
-                        .or_insert_with(new)
-                        .requests
-                        .push(request);
+            let Some(record) = view.map.shards.find(&request.span) else {
+                self.outbox.forget([request]);
+                continue;
+            };
+            if matches!(record.phase, Phase::Departing(_)) {
+                // The shard is open until its turn. If it is frozen, the copy spares a repeat. A
+                // coordinator's copy could be a request for a lock that has ended long before.
+                if !is_of_coordinator(&request.bytes) {
+                    self.hold(&record.span, request.copy());
                 }
-                Some(record) if record.owner != self.session => self.queue(record.owner, request),
-                Some(_) => {
-                    receive(self.session, &request.bytes);
-                    self.outbox.forget([request]);
-                }
-                None => self.outbox.forget([request]),
+            } else if !view.map.is_open(record) {
+                self.hold(&record.span, request);
+                continue;
             }
+            if record.owner == self.session {
+                receive(self.session, &request.bytes);
+                self.outbox.forget([request]);
+            } else {
+                self.queue(record.owner, request);
+            }
+        }
+    }
+
+    fn hold(&mut self, span: &Span, request: Message) {
+        let new = || Held {
+            requests: Vec::new(),
+            since: Instant::now(),
+        };
+        let held = self.held.entry(span.clone()).or_insert_with(new);
+        if held.requests.len() < MOST_HELD {
+            held.requests.push(request);
+        } else {
+            self.outbox.forget([request]);
         }
     }
 

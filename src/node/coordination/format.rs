@@ -73,6 +73,10 @@ pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> 
     out.finish()
 }
 
+pub(in crate::node) fn is_of_coordinator(bytes: &[u8]) -> bool {
+    bytes.starts_with(&FRAME.magic)
+}
+
 /// `None` for bytes of another kind.
 pub(in crate::node) fn read(
     fingerprint: u128,
@@ -84,7 +88,7 @@ pub(in crate::node) fn read(
             reader.request_or_reply(routing)
         })
     };
-    bytes.starts_with(&FRAME.magic).then(read).transpose()
+    is_of_coordinator(bytes).then(read).transpose()
 }
 
 impl Writer {

@@ -9,6 +9,9 @@
 //! | runs, or has its reply | no repeat for [`IDLE`] | it is dropped, and leaves its queue |
 //!
 //! A repeat that finds no job is carried out again, which is harmless.
+//!
+//! A job that waits for a lock flushes its shard about once a second. While that is overdue, its
+//! repeats get `Later`: this node may be deposed, and the key free on its successor.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -16,14 +19,16 @@ use std::time::Duration;
 
 use super::Server;
 use crate::coordinator::Running;
-use crate::coordinator::protocol::{Reply, Request, RequestId};
+use crate::coordinator::protocol::{Reply, Request, RequestId, Verdict};
 use crate::engine::Engine;
+use crate::manager::Flush;
 use crate::sync::Arc;
 use crate::sync::wake::catch_panic;
 use crate::types::Timestamp;
 
 /// A coordinator repeats a request several times within this.
 const IDLE: Duration = Duration::from_secs(5);
+const PROOF_PAUSE: Duration = Duration::from_secs(1);
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 type Respond = Box<dyn FnOnce(Reply) + Send>;
@@ -41,6 +46,8 @@ struct Job {
     respond: Option<Respond>,
     reply: Option<Reply>,
     task: Option<Running>,
+    /// For a wait in a shard with a journal: its last flush, and when that began.
+    proof: Option<(Flush, Timestamp)>,
 }
 
 /// The reply to a request that is under way.
@@ -68,10 +75,26 @@ impl Server {
         let is_new = !jobs.by_id.contains_key(&id);
         let job = jobs.by_id.entry(id).or_default();
         job.heard = now;
+        let proof = job.proof.take();
         let earlier = respond.and_then(|respond| job.respond.replace(respond));
         drop(jobs);
+        let mut proof = if is_new {
+            None
+        } else {
+            self.next_proof(&engine, &request, proof, now)
+        };
+        let mut interim = pending(id);
+        if proof.as_ref().is_some_and(|(flush, since)| {
+            flush
+                .now()
+                .map_or(since.saturating_add(PROOF_PAUSE / 2) <= now, |result| {
+                    result.is_err()
+                })
+        }) {
+            interim.verdicts.push(Verdict::Later);
+        }
         if let Some(respond) = earlier {
-            catch_panic(|| respond(pending(id)));
+            catch_panic(|| respond(interim.clone()));
         }
         let mut task = is_new.then(|| {
             let (server, engine) = (Arc::clone(self), Arc::clone(&engine));
@@ -86,6 +109,7 @@ impl Server {
             if job.task.is_none() {
                 job.task = task.take();
             }
+            mem::swap(&mut job.proof, &mut proof);
             job.reply.take()
         });
         let ended = reply.as_ref().and_then(|_| jobs.by_id.remove(&id));
@@ -94,11 +118,28 @@ impl Server {
         if needs_sweep {
             self.sweep_later(&engine);
         }
-        let reply = reply.unwrap_or_else(|| pending(id));
+        let reply = reply.unwrap_or(interim);
         if let Some(respond) = ended.and_then(|job| job.respond) {
             catch_panic(|| respond(reply.clone()));
         }
         is_polled.then_some(reply)
+    }
+
+    /// The flush that is to show that this node still leads the shard in which a request waits.
+    fn next_proof(
+        &self,
+        engine: &Engine,
+        request: &Request,
+        last: Option<(Flush, Timestamp)>,
+        now: Timestamp,
+    ) -> Option<(Flush, Timestamp)> {
+        let item = request.items.first().filter(|_| request.op.waits())?;
+        let shard = self.holders.shard_at(item.target.span.start())?;
+        shard.logged()?;
+        let last = last.filter(|(flush, since)| {
+            flush.now().is_none() || now < since.saturating_add(PROOF_PAUSE)
+        });
+        last.or_else(|| Some((Flush::new(engine, shard.span.clone()), now)))
     }
 
     fn finish(&self, reply: Reply) {

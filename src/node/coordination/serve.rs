@@ -4,8 +4,7 @@
 //! 2. In a shard with a journal, it waits for a flush. That makes the result durable, and proves
 //!    that this node still led the shard. A deposed leader says `Later` instead.
 //!
-//! Step 2 is left out where the result is not final: for the grant of a transaction, which
-//! `prepare` confirms, for a refusal that only says that a key is in use, and for a probe.
+//! Step 2 is left out for a probe, and for the grant of a transaction, which `prepare` confirms.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +25,9 @@ use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::table::BY_TOKEN;
 use crate::types::{FencingToken, HolderId, Key, OwnerId, Timestamp};
+
+/// A call for one part also visits the holder's other shards. So more parts get one call.
+const FEW_PARTS: usize = 16;
 
 /// The verdicts on one request.
 struct Serving<'r> {
@@ -137,8 +139,13 @@ impl Serving<'_> {
         let items = &self.request.items;
         let (groups, mut verdicts) = (self.groups(), vec![Verdict::Elsewhere; items.len()]);
         let mut calls = vec![];
-        for part in self.parts(&groups) {
-            calls.push((self.order(&part), part));
+        let parts = self.parts(&groups);
+        if let Some((outcome, whole)) = self.order_at_once(&groups, &parts) {
+            calls.push((self.confirmation(Ok(outcome)), whole));
+        } else {
+            for part in parts {
+                calls.push((self.confirmation(self.order(&part, None)), part));
+            }
         }
         for group in &groups {
             for &at in &group.indexes {
@@ -247,13 +254,7 @@ impl Serving<'_> {
     /// Whether a verdict needs step 2.
     fn is_final(&self, verdict: &Verdict) -> bool {
         match (&self.request.op, verdict) {
-            (Op::Lock(ask), Verdict::Done(done)) => match done.result {
-                Ok(_) => ask.lease.is_some(),
-                Err(ref error) => matches!(
-                    error,
-                    AcquireError::Lapsed { .. } | AcquireError::Aborted { .. }
-                ),
-            },
+            (Op::Lock(ask), Verdict::Done(done)) => ask.lease.is_some() || done.result.is_err(),
             (Op::Lock(_) | Op::Probe(_), _) => false,
             _ => true,
         }
@@ -448,11 +449,47 @@ impl Serving<'_> {
         )))
     }
 
-    /// Prepares, ends or rolls back a part.
+    fn confirmation(
+        &self,
+        outcome: Result<Outcome, TransactionError>,
+    ) -> impl Future<Output = Result<Option<Timestamp>, TransactionError>> + use<> {
+        Confirmation::new(
+            self.engine,
+            outcome,
+            !matches!(self.request.op, Op::Prepare),
+        )
+        .safe_until()
+    }
+
+    /// Makes one call for many parts of one holder. It counts only if it succeeds on this node: an
+    /// error may be that of a shard in between, for which no flush vouches.
+    fn order_at_once(&self, groups: &[Group], parts: &[Part]) -> Option<(Outcome, Part)> {
+        let id = |part: &Part| self.request.items[part.indexes[0]].id;
+        let follows =
+            |one: &Part, next: &Part| id(one) == id(next) && one.span.start() < next.span.start();
+        (parts.len() > FEW_PARTS && parts.is_sorted_by(follows)).then_some(())?;
+        let (first, last) = (&parts.first()?.span, &parts.last()?.span);
+        let whole = Part {
+            span: first.like(first.start(), last.end()),
+            indexes: parts
+                .iter()
+                .flat_map(|part| part.indexes.iter().copied())
+                .collect(),
+        };
+        let shards: Vec<_> = groups
+            .iter()
+            .map(|group| Arc::clone(&group.shard))
+            .collect();
+        let outcome = self.order(&whole, Some(&shards)).ok()?;
+        outcome.answers.is_none().then_some((outcome, whole))
+    }
+
+    /// Prepares, ends or rolls back a part. If its `shards` are given, its span may have gaps.
     fn order(
         &self,
         part: &Part,
-    ) -> impl Future<Output = Result<Option<Timestamp>, TransactionError>> + use<> {
+        shards: Option<&[Arc<Shard>]>,
+    ) -> Result<Outcome, TransactionError> {
         let items = &self.request.items;
         let address = self.address(&items[part.indexes[0]], Some(&part.span));
         let held: Vec<_> = part
@@ -469,11 +506,14 @@ impl Serving<'_> {
             locks: &locks,
             locate: &|at| (Some(held[at].target.span.start().to_vec()), true),
         };
+        if let Some(shards) = shards {
+            return address.order_in(shards, &self.request.op, named);
+        }
         let abort = || match address.abort() {
             Err(TransactionError::Ended) => Ok(Outcome::default()),
             aborted => aborted,
         };
-        let outcome = match &self.request.op {
+        match &self.request.op {
             Op::Prepare => address.prepare(named),
             Op::Commit => match address.commit(named) {
                 // Locks may have arrived since the wound.
@@ -490,13 +530,7 @@ impl Serving<'_> {
                 undone => undone,
             },
             _ => abort(),
-        };
-        Confirmation::new(
-            self.engine,
-            outcome,
-            !matches!(self.request.op, Op::Prepare),
-        )
-        .safe_until()
+        }
     }
 
     /// Gives the items of a part their verdicts.
@@ -513,10 +547,10 @@ impl Serving<'_> {
             verdicts[at] = match result {
                 Ok(until) => self.safe_until(Found::Nothing, until.unwrap_or(self.arrived)),
                 Err(TransactionError::Lost { .. }) if is_lost(at) => lapsed(&items[at]),
-                Err(TransactionError::Lost { .. })
+                Err(TransactionError::Lost { token, .. })
                     if !has_lost_item && matches!(self.request.op, Op::Commit) =>
                 {
-                    lapsed(&items[at])
+                    done(Err(AcquireError::Lapsed { token }))
                 }
                 // The call has stopped at the loss of another lock.
                 Err(TransactionError::Lost { .. }) => done(Err(AcquireError::Unanswered)),

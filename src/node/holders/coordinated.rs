@@ -1,6 +1,9 @@
 //! The further calls by id that the requests of a [coordinator](crate::coordinator) need.
 
-use super::orders::Address;
+use super::orders::{Address, Named, Outcome, Scope};
+use super::{Holders, Shard};
+use crate::coordinator::protocol::Op;
+use crate::error::TransactionError;
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
 use crate::types::Key;
@@ -10,6 +13,39 @@ impl Address<'_> {
         Some(Arc::clone(
             &self.holders.stripe(self.id).get(&self.id)?.core,
         ))
+    }
+
+    /// Prepares, ends or rolls back in these shards. The span reaches from the first to the last,
+    /// and need not be served in between.
+    pub(in crate::node) fn order_in(
+        self,
+        shards: &[Arc<Shard>],
+        op: &Op,
+        named: Named<'_>,
+    ) -> Result<Outcome, TransactionError> {
+        let check = || {
+            shards
+                .iter()
+                .try_for_each(|shard| Holders::check_stayed(self.engine, shard))
+        };
+        check()?;
+        let (scope, ttl) = (
+            Scope {
+                span: self.span,
+                shards,
+            },
+            self.engine.time.nearest_ttl(self.ttl),
+        );
+        let outcome = self
+            .holders
+            .call(self.engine, self.id, ttl, |call| match op {
+                Op::Prepare => call.prepare(scope, named),
+                Op::Commit => call.commit(scope, named),
+                Op::Rollback(steps) => call.rollback(scope, steps),
+                _ => call.abort(scope),
+            });
+        check()?;
+        outcome
     }
 
     /// From now on, a wait of the transaction does not renew its locks here.
