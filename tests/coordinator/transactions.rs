@@ -499,3 +499,19 @@ fn a_transaction_ends_in_thousands_of_shards_with_gaps() {
     );
     assert!(node.is_empty());
 }
+
+#[test]
+fn a_range_that_moves_with_the_commit_of_another_shard_is_not_lost() {
+    let world = World::new(false);
+    let mut scan = world.client().transaction(1, TTL);
+    world
+        .run(scan.lock_byte_range(&world.client().space("names"), "b".."m", Shared))
+        .unwrap();
+    let mut commit = pin!(scan.commit_async());
+    assert!(poll(commit.as_mut()).is_pending());
+    world.deliver(&world.take()[0]);
+    world.relocate(1, 0);
+    world.relocate(1, 2);
+    world.run(commit).unwrap();
+    assert_eq!(world.locks(), 0);
+}

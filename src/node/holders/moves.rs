@@ -94,7 +94,9 @@ impl Holders {
         homes: &BTreeMap<LockName, Span>,
     ) -> Vec<LockName> {
         let (transactions, id) = (engine.transactions(), saved.id);
-        let is_live = |&(key, token): &LockName| transactions.deadline(key, token).is_some();
+        let is_live = |&(key, token): &LockName| {
+            transactions.deadline(key, token).is_some() || engine.spaces().has_arrived((key, token))
+        };
         let mut locks: Vec<_> = saved.locks.iter().collect();
         let released = || saved.released.iter().map(|(lock, _)| *lock);
         let ending = match saved.phase {
