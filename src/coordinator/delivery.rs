@@ -108,7 +108,8 @@ struct Call<'c> {
 
 impl Coordinator {
     /// Returns the outcome of each item. It is `Unanswered` after `patience`, which for a wait
-    /// counts from the last reply. Dropping the future ends the repeats.
+    /// counts from the last reply, and for a range from its last piece.
+    /// Dropping the future ends the repeats.
     pub(super) async fn call(&self, op: Op, items: Vec<Item>, patience: Duration) -> Vec<Outcome> {
         let (number, now) = (self.next_number(), self.now());
         let calls = {
@@ -365,6 +366,7 @@ impl Call<'_> {
             {
                 let mut item = item.clone();
                 item.target.span = span;
+                self.gives_up = now.saturating_add(self.patience);
                 rest.push((index, item));
             }
             self.outcomes[index].add(done, open.sent.unwrap_or(now), now);

@@ -6,11 +6,13 @@
 //! | this file | the node as the host of its coordinator |
 //! | `jobs.rs` | requests whose replies have to wait, and their repeats |
 //! | `serve.rs` | carries out a request, by the calls for holders by id |
+//! | `pieces.rs` | ranges that are held in several shards |
 //! | `probes.rs` | what waiting holders have said, for the search for deadlocks |
 //! | `format.rs` | the bytes of requests and replies |
 
 pub(super) mod format;
 mod jobs;
+mod pieces;
 mod probes;
 mod serve;
 

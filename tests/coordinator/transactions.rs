@@ -5,7 +5,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tenure::Mode::{Exclusive, Shared};
-use tenure::node::{Node, Routing};
+use tenure::node::{Node, Routing, Span};
 use tenure::{AcquireError, LockManager, Mode, Prevention, TransactionError};
 
 use crate::world::{CLIENT, STEP, TTL, World, poll, span};
@@ -514,4 +514,27 @@ fn a_range_that_moves_with_the_commit_of_another_shard_is_not_lost() {
     world.relocate(1, 2);
     world.run(commit).unwrap();
     assert_eq!(world.locks(), 0);
+}
+
+#[test]
+fn a_range_over_many_shards_of_a_node_takes_one_request_for_each_call() {
+    let world = World::instant();
+    let border = |at: u8| [b'k', at];
+    world.nodes[1].close(span(1)).unwrap();
+    for at in 0..200 {
+        world.nodes[1]
+            .open(Span::keys(border(at), border(at + 1)), 2)
+            .unwrap();
+    }
+    let mut scan = world.client().transaction(1, TTL);
+    scan.try_lock_byte_range(
+        &world.client().space("names"),
+        border(0)..border(200),
+        Shared,
+    )
+    .unwrap();
+    scan.keep_alive().unwrap();
+    scan.prepare().unwrap();
+    scan.commit().unwrap();
+    assert_eq!((world.locks(), world.network().requests), (0, [0, 4, 0, 0]));
 }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Server;
+use super::pieces::Pieces;
 use crate::coordinator::protocol::{
     Ask, Conditions, Detail, Done, Found, Item, MOST_BYTES, MOST_ITEMS, Op, Reply, Request,
     TokenOp, Verdict, WaitId,
@@ -35,6 +36,8 @@ struct Serving<'r> {
     engine: &'r Engine,
     request: &'r Request,
     arrived: Timestamp,
+    /// A range has an item in several shards. Each of them has to answer for its own piece.
+    has_pieces: bool,
 }
 
 /// The items of a request that begin in one shard, by their indexes.
@@ -52,14 +55,18 @@ struct Part {
 impl Server {
     pub(super) async fn carry_out(self: &Arc<Self>, engine: &Engine, request: &Request) -> Reply {
         let arrived = Timestamp::from_nanos(engine.time.precise_now());
-        let verdicts = Serving {
+        let pieces = Pieces::of(&self.holders, request);
+        let serving = Serving {
             server: self,
             engine,
-            request,
+            request: pieces.as_ref().map_or(request, |pieces| &pieces.request),
             arrived,
+            has_pieces: pieces.is_some(),
+        };
+        let mut verdicts = serving.verdicts().await;
+        if let Some(pieces) = pieces {
+            verdicts = pieces.join(verdicts, request.items.len());
         }
-        .verdicts()
-        .await;
         let is_misrouted = verdicts
             .iter()
             .any(|verdict| matches!(verdict, Verdict::Elsewhere));
@@ -232,7 +239,7 @@ impl Serving<'_> {
                     part.span
                         .contains(&shard.span)
                         .then(|| part.span.clone())
-                        .or_else(|| part.span.join(&shard.span))
+                        .or_else(|| part.span.join(&shard.span).filter(|_| !self.has_pieces))
                 };
                 if let Some(part) = last
                     && let Some(span) = widened(part)
@@ -467,7 +474,8 @@ impl Serving<'_> {
         let id = |part: &Part| self.request.items[part.indexes[0]].id;
         let follows =
             |one: &Part, next: &Part| id(one) == id(next) && one.span.start() < next.span.start();
-        (parts.len() > FEW_PARTS && parts.is_sorted_by(follows)).then_some(())?;
+        (parts.len() > FEW_PARTS && !self.has_pieces && parts.is_sorted_by(follows))
+            .then_some(())?;
         let (first, last) = (&parts.first()?.span, &parts.last()?.span);
         let whole = Part {
             span: first.like(first.start(), last.end()),
