@@ -31,6 +31,7 @@ use tenure::{
 use tenure_harness::by_id::{self, Coordinators, Leader, Spread, Within};
 use tenure_harness::calls::{Call, Locks};
 use tenure_harness::measure::{Meter, Numbers};
+use tenure_harness::nodes::{Long, Name};
 use tenure_harness::real::rows::{self, Loaded, Row};
 use tenure_harness::{crowds, nodes};
 
@@ -233,10 +234,18 @@ fn entries() -> impl Iterator<Item = Entry> {
         baseline: 0,
         run: Box::new(move |times| heartbeats_by_id(has_journal, times)),
     });
+    let coordinated = [("coordinated_10", 10), ("coordinated_pair", 1)];
+    let coordinated = coordinated.map(|(name, keys)| Entry {
+        name: name.to_owned(),
+        repetitions: 500,
+        baseline: 0,
+        run: Box::new(move |times| coordinate(keys, times)),
+    });
     headline
         .chain(by_id)
         .chain(within)
         .chain(heartbeats)
+        .chain(coordinated)
         .chain(operations)
         .chain(calls("call", everyday::<LockManager>))
         .chain(calls("shard", everyday::<Node>))
@@ -385,6 +394,43 @@ fn heartbeats_by_id(has_journal: bool, times: u64) -> Done {
     let all_succeeded = Times(times).repeat(|| {
         clock.advance(LATER);
         heartbeat()
+    });
+    Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
+}
+
+/// A client takes and releases one lease, or runs a transaction of several keys. The count has the
+/// work of both nodes, and their messages.
+fn coordinate(keys: usize, times: u64) -> Done {
+    let (leader, clock) = leader(Routing::Ranges, false);
+    let locks = LockManager::builder()
+        .hash_seed(SEED)
+        .key_hash(KeyHash::Xxh3);
+    let locks = locks.driver(false).clock(clock.clone());
+    let client = nodes::builder(Routing::Ranges)
+        .locks(locks)
+        .coordinating()
+        .build()?;
+    client.forward_with(TTL, move |call| {
+        if let Ok(Some(answer)) = leader.node.receive(call.bytes()) {
+            let _ = call.answer(&answer);
+        }
+    });
+    let mut numbers = Numbers::new(0, 1);
+    let rows: Vec<_> = (0..keys).map(|_| Long::of(numbers.draw())).collect();
+    let once = || -> Done {
+        if let [row] = &rows[..] {
+            return Ok(client.try_acquire(row.as_slice(), ME, TTL)?.release()?);
+        }
+        let mut transaction = client.transaction(ME, TTL);
+        transaction
+            .lock_all(rows.iter().map(|row| (row.as_slice(), Mode::Exclusive)))
+            .wait()?;
+        transaction.prepare()?;
+        Ok(transaction.commit()?)
+    };
+    let all_succeeded = Times(times).repeat(|| {
+        clock.advance(LATER);
+        once().is_ok()
     });
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
 }
