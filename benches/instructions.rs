@@ -234,22 +234,30 @@ fn entries() -> impl Iterator<Item = Entry> {
         baseline: 0,
         run: Box::new(move |times| heartbeats_by_id(has_journal, times)),
     });
-    let coordinated = [("coordinated_10", 10), ("coordinated_pair", 1)];
-    let coordinated = coordinated.map(|(name, keys)| Entry {
-        name: name.to_owned(),
-        repetitions: 500,
-        baseline: 0,
-        run: Box::new(move |times| coordinate(keys, times)),
-    });
     headline
         .chain(by_id)
         .chain(within)
         .chain(heartbeats)
-        .chain(coordinated)
+        .chain(replicated())
         .chain(operations)
         .chain(calls("call", everyday::<LockManager>))
         .chain(calls("shard", everyday::<Node>))
         .chain(crowds)
+}
+
+/// The calls that the page on replication teaches.
+fn replicated() -> [Entry; 3] {
+    let entry = |name: &str, run: fn(u64) -> Done| Entry {
+        name: name.to_owned(),
+        repetitions: 20 * by_id::BATCH as u64,
+        baseline: 0,
+        run: Box::new(run),
+    };
+    [
+        entry("replica_logged", transactions_on_a_replica),
+        entry("coordinated_10", |times| coordinate(10, times)),
+        entry("coordinated_pair", |times| coordinate(1, times)),
+    ]
 }
 
 fn main() -> Done {
@@ -386,6 +394,13 @@ fn transactions_by_id(
         coordinators.run(table)
     });
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
+}
+
+fn transactions_on_a_replica(times: u64) -> Done {
+    let clock = ManualClock::new();
+    let locks = LockManager::builder().hash_seed(SEED).driver(false);
+    let leader = Leader::with_replica(Routing::Ranges, locks.clock(clock.clone()));
+    transactions_by_id(&leader, &leader, &clock, Spread::TenShards, times)
 }
 
 fn heartbeats_by_id(has_journal: bool, times: u64) -> Done {

@@ -1,8 +1,8 @@
 //! Transactions by id, as the coordinators of a database run them on a node.
 //!
 //! A *batch* is 64 transactions that are under way together. Each locks 10 rows of 40 bytes at the
-//! steps 1 to 10, prepares with all tokens, and commits. With a journal, the leader takes and
-//! applies its proposals after the prepares, and after the commits.
+//! steps 1 to 10, prepares with all tokens, and commits. With a journal, the leader cuts and
+//! applies its deltas after the prepares, and after the commits.
 
 mod peer;
 mod within;
@@ -11,7 +11,7 @@ use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tenure::node::{LogReplica, Routing, Span};
+use tenure::node::{Journal, LogReplica, Routing, Span};
 use tenure::{Builder, Confirmation, FencingToken, HolderId, KeyHash, Mode, Node};
 
 pub use self::peer::Peer;
@@ -64,31 +64,78 @@ pub trait Table {
 pub struct Leader {
     /// The node.
     pub node: Node,
-    replica: Option<LogReplica>,
+    log: Log,
     logged: AtomicU64,
+}
+
+/// Where a leader keeps its locks.
+enum Log {
+    None,
+    Journal(Journal),
+    Replica(LogReplica),
+}
+
+impl Log {
+    /// Commits all changes, and returns their bytes. While another thread has an entry in flight,
+    /// that one asks again afterwards.
+    fn commit(&self) -> u64 {
+        let mut bytes = 0;
+        match self {
+            Self::None => {}
+            Self::Journal(journal) => {
+                while let Some(delta) = journal.cut() {
+                    bytes += delta.len() as u64;
+                    journal.apply(&delta).expect("in order");
+                }
+            }
+            Self::Replica(replica) => {
+                while let Some(proposal) = replica.next_proposal().now() {
+                    bytes += proposal.bytes().len() as u64;
+                    replica
+                        .apply(replica.applied() + 1, proposal.bytes())
+                        .expect("in order");
+                }
+            }
+        }
+        bytes
+    }
 }
 
 impl Leader {
     /// With these options and `Xxh3`.
     pub fn new(routing: Routing, locks: Builder, has_journal: bool) -> Self {
-        let builder = nodes::builder(routing).locks(locks.key_hash(KeyHash::Xxh3));
-        let node = builder.with_term().build().expect("valid settings");
-        node.extend_term(node.now().saturating_add(TTL));
-        let replica = has_journal.then(|| {
-            let replica = LogReplica::builder(&node, 1).shards(spans(routing));
+        Self::opened_by(routing, locks, |node| {
+            let journal = has_journal.then(|| Journal::new(node));
+            for span in spans(routing) {
+                match &journal {
+                    Some(journal) => journal.lead(span, 1).expect("a new shard"),
+                    None => node.open(span, 1).expect("a new shard"),
+                }
+            }
+            journal.map_or(Log::None, Log::Journal)
+        })
+    }
+
+    /// The same with a `LogReplica`.
+    pub fn with_replica(routing: Routing, locks: Builder) -> Self {
+        Self::opened_by(routing, locks, |node| {
+            let replica = LogReplica::builder(node, 1).shards(spans(routing));
             let replica = replica
                 .patience(Duration::MAX)
                 .build()
                 .expect("valid settings");
             replica.elected(1);
-            commit(&replica);
-            replica
-        });
-        if !has_journal {
-            for span in spans(routing) {
-                node.open(span, 1).expect("a new shard");
-            }
-        }
+            let log = Log::Replica(replica);
+            log.commit();
+            log
+        })
+    }
+
+    fn opened_by(routing: Routing, locks: Builder, open: impl FnOnce(&Node) -> Log) -> Self {
+        let builder = nodes::builder(routing).locks(locks.key_hash(KeyHash::Xxh3));
+        let node = builder.with_term().build().expect("valid settings");
+        node.extend_term(node.now().saturating_add(TTL));
+        let log = open(&node);
         let mut numbers = Numbers::new(0xFF, 0);
         for _ in 0..OUT {
             let lease = node.try_acquire(Long::of(numbers.draw()).as_slice(), OWNER, TTL);
@@ -97,17 +144,15 @@ impl Leader {
         while node.stats().resizing {
             node.advance();
         }
-        let leader = Self {
+        log.commit();
+        Self {
             node,
-            replica,
+            log,
             logged: AtomicU64::new(0),
-        };
-        leader.replicate();
-        leader.logged.store(0, Ordering::Relaxed);
-        leader
+        }
     }
 
-    /// The bytes of all entries since the set-up.
+    /// The bytes of all deltas since the set-up.
     pub fn logged(&self) -> u64 {
         self.logged.load(Ordering::Relaxed)
     }
@@ -164,23 +209,8 @@ impl Table for Leader {
     }
 
     fn replicate(&self) {
-        if let Some(replica) = &self.replica {
-            self.logged.fetch_add(commit(replica), Ordering::Relaxed);
-        }
+        self.logged.fetch_add(self.log.commit(), Ordering::Relaxed);
     }
-}
-
-/// Applies all proposals, and returns their bytes.
-fn commit(replica: &LogReplica) -> u64 {
-    let mut bytes = 0;
-    // One at a time is under way. While another thread has it, that one asks again afterwards.
-    while let Some(proposal) = replica.next_proposal().now() {
-        bytes += proposal.bytes().len() as u64;
-        replica
-            .apply(replica.applied() + 1, proposal.bytes())
-            .expect("in order");
-    }
-    bytes
 }
 
 /// The transactions of one thread.
