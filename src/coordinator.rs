@@ -37,7 +37,8 @@
 //!    reaches each shard that may grant it. That shard releases the lock, or remembers the end and
 //!    refuses the late request. `tests/model/clusters/coordinator.pml` checks this.
 //! 2. *Each call names its tokens.* A failover may lose a grant that was not durable, and a late
-//!    request may then be granted anew. Only the token shows that.
+//!    request may then be granted anew. Only the token shows that. A transaction names its steps
+//!    too, since two of them may have got one token.
 //! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.
 //! 4. *Only the coordinator renews.* So the locks of one that has crashed end within their TTL.
 //!

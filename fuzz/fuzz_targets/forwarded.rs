@@ -1,6 +1,7 @@
 //! The messages between nodes, with any changes and a correct checksum: an export with transactions
 //! and sessions, the calls that their guards forward, and the answers. Each is taken or refused
-//! with a reason, and a close leaves nothing behind. The same for a coordinator's requests and replies.
+//! with a reason, and a close leaves nothing behind. The same for a coordinator's requests and
+//! replies.
 //!
 //! Most inputs are changes of the messages of this version. An input that begins with an export of
 //! a release is that export and further messages, each behind its length as a `u32`.

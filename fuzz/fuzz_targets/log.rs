@@ -1,5 +1,5 @@
-//! Changed entries and snapshots of two logs: each is applied, or refused with a reason. Two replicas
-//! that get the same bytes agree, and a snapshot has all that was applied.
+//! Changed entries and snapshots of two logs: each is applied, or refused with a reason. Two
+//! replicas that get the same bytes agree, and a snapshot has all that was applied.
 //!
 //! An entry names the hash of all before it, so random bytes would reach little. The input is a
 //! script instead: it makes real replicas work, and overwrites parts of what they write. The result

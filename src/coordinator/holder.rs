@@ -59,6 +59,8 @@ pub(super) struct State {
     failure: Option<(u64, TransactionError)>,
     pub(super) loss: Option<Loss>,
     pub(super) is_prepared: bool,
+    /// The steps of a lease are durable, and a downgrade replaces them.
+    is_transaction: bool,
     has_ended: bool,
     /// Its guard is gone, and has left the locks in place.
     pub(super) is_detached: bool,
@@ -181,6 +183,7 @@ impl State {
             step,
             mode: Mode::Exclusive,
             token: 0,
+            needs_step: false,
         }
     }
 
@@ -195,6 +198,7 @@ impl State {
             for Piece { target, token, .. } in &grant.pieces {
                 items.push(Item {
                     token: *token,
+                    needs_step: self.is_transaction,
                     ..self.item(ttl, step, target)
                 });
             }
@@ -273,6 +277,7 @@ impl Coordinator {
             failure: None,
             loss: None,
             is_prepared: false,
+            is_transaction: matches!(kind, Kind::Transaction),
             has_ended: false,
             is_detached: false,
             until: NEVER,

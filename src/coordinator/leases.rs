@@ -207,8 +207,8 @@ impl Coordinator {
         self.entry(number).inspect(Entry::detach).is_some()
     }
 
-    /// Releases a detached entry of the lease with that token. Without one, the caller is to release
-    /// the whole lease, and its guards here are over.
+    /// Releases a detached entry of the lease with that token. Without one, the caller is to
+    /// release the whole lease, and its guards here are over.
     pub(crate) fn release_detached(
         &self,
         key: Key,
@@ -251,6 +251,7 @@ impl Coordinator {
             step: 0,
             mode: Mode::Exclusive,
             token: token.get(),
+            needs_step: false,
         };
         let mut outcomes = self
             .call(Op::ByToken(op), vec![item.clone()], self.patience())
@@ -414,6 +415,7 @@ impl Entry {
                 step,
                 mode,
                 token,
+                needs_step: false,
             });
         }
         drop(state);

@@ -221,6 +221,7 @@ impl Holder {
                 step,
                 mode: *mode,
                 token,
+                needs_step: false,
             }
         };
         Ok(wanted.iter().map(begin).collect())

@@ -52,6 +52,8 @@ pub(crate) struct Item {
     pub(crate) mode: Mode,
     /// The token under which the holder has the lock, or 0.
     pub(crate) token: u64,
+    /// The holder counts on the grant of that step, which may not have been durable.
+    pub(crate) needs_step: bool,
 }
 
 impl Item {

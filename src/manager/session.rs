@@ -416,12 +416,9 @@ impl<'m> Session<'m> {
             self.check_known()?;
             let deadline = deadline.ok_or(SessionError::Over)?;
             if let Some(coordinator) = self.coordinator() {
-                let renewed = coordinated::answer(
-                    engine,
-                    wait,
-                    coordinator.confirm_session(&self.core, Some(ttl)),
-                )
-                .await;
+                let renewal = coordinator.confirm_session(&self.core, Some(ttl));
+                // Boxed, so that the future of a local session stays small.
+                let renewed = Box::pin(coordinated::answer(engine, wait, renewal)).await;
                 return renewed
                     .map_err(coordinated::session_error)?
                     .until
@@ -659,7 +656,8 @@ impl<'m> Session<'m> {
             return Ok(());
         };
         let has_left = || !self.core.book.lock().moved.is_empty();
-        if self.span.is_none() && (engine.sessions().is_served_in(&self.core, None) || has_left()) {
+        let is_served = || !self.is_by_id || engine.sessions().is_served_in(&self.core, None);
+        if self.span.is_none() && (is_served() || has_left()) {
             return Ok(());
         }
         records.check_served(engine, self.span.as_deref())?;

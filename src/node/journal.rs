@@ -55,8 +55,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// - Commit an entry of your own before [`Node::split`] or `merge`, to count its epoch.
 /// - To move a span, await [`hand_over`](Self::hand_over). Then, at one index on each replica, take
 ///   its [`snapshot_of`](Self::snapshot_of) and [`forget`](Self::forget) it. Apply that snapshot in
-///   the other log, and never again after a `forget` there: it would bring the span back. Never lead
-///   the span in its old log: it would open without its locks.
+///   the other log, and never again after a `forget` there: it would bring the span back. Never
+///   lead the span in its old log: it would open without its locks.
 /// - Confirm a leader's answers as you confirm a read. One that is cut off does not know it, and a
 ///   `flush` with nothing to write succeeds there.
 ///

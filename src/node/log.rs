@@ -12,8 +12,8 @@
 //!
 //! # Roles
 //!
-//! The log decides who leads. The embedder's word only makes a replica propose a *claim*. A leader's
-//! entries are *steps*: the journal's deltas, and the changes of shards.
+//! The log decides who leads. The embedder's word only makes a replica propose a *claim*. A
+//! leader's entries are *steps*: the journal's deltas, and the changes of shards.
 //!
 //! | role | event | becomes |
 //! |---|---|---|
@@ -28,10 +28,10 @@
 //! # Why no mistake about the lead gives a durable lock a second holder
 //!
 //! 1. A replica applies each index in turn. So all have the same state at each index.
-//! 2. A claim raises the epoch of each shard, and one replica at most takes it for its own. That one
-//!    has applied all earlier entries, since it applies the claim after them.
-//! 3. A step names the claim or step before it, and has no effect after any other. So the next claim
-//!    voids all steps of the former leader that are under way, whatever that one believes.
+//! 2. A claim raises the epoch of each shard, and one replica at most takes it for its own. That
+//!    one has applied all earlier entries, since it applies the claim after them.
+//! 3. A step names the claim or step before it, and has no effect after any other. So the next
+//!    claim voids all steps of the former leader that are under way, whatever that one believes.
 //! 4. A lock is durable only by a step with an effect (`engine/journal.rs`). So the next leader has
 //!    it.
 //! 5. A span and its locks leave the state in one step. Only a move brings that span back.
@@ -202,7 +202,8 @@ impl LogReplica {
         }
     }
 
-    /// Returns all that was applied, for [`install`](Self::install). It replaces the entries so far.
+    /// Returns all that was applied, for [`install`](Self::install). It replaces the entries so
+    /// far.
     ///
     /// It stops no grant, but `apply` waits for it.
     ///
@@ -232,11 +233,11 @@ impl LogReplica {
 /// # Changing shards
 ///
 /// Call these on the leader, which makes one change after the other. A crash leaves each either
-/// made or not made, and no shard frozen. So after an error, repeat the call on the leader: one that
-/// was made already succeeds.
+/// made or not made, and no shard frozen. So after an error, repeat the call on the leader: one
+/// that was made already succeeds.
 ///
-/// They fail with [`NotLeader`](LogError::NotLeader), with the errors of [`check`](Self::check), and
-/// with [`NoSuchShard`](LogError::NoSuchShard), [`OtherLog`](LogError::OtherLog) or
+/// They fail with [`NotLeader`](LogError::NotLeader), with the errors of [`check`](Self::check),
+/// and with [`NoSuchShard`](LogError::NoSuchShard), [`OtherLog`](LogError::OtherLog) or
 /// [`Shard`](LogError::Shard) for a span that does not fit.
 impl LogReplica {
     /// Splits a shard into these two parts. Its leases, guards and waiters continue, and no call is

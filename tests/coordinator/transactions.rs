@@ -345,6 +345,31 @@ fn prepare_finds_a_grant_that_a_failover_has_lost() {
     );
 }
 
+/// Otherwise the rollback would end or weaken a lock that is prepared. (I1)
+#[test]
+fn prepare_finds_a_lost_request_that_got_the_token_of_a_step_that_was_given_up() {
+    for upgrades in [false, true] {
+        let world = World::new(true);
+        let mut transaction = world.client().transaction(1, TTL);
+        if upgrades {
+            world.run(transaction.lock("k", Shared)).unwrap();
+        }
+        let savepoint = transaction.savepoint();
+        let token = world.run(transaction.lock("k", Exclusive)).unwrap();
+        world.run(transaction.keep_alive_async()).unwrap();
+        transaction.rollback_to(savepoint);
+        assert_eq!(world.take().len(), 1, "the rollback is delayed");
+        world.network().is_instant = true;
+        assert_eq!(transaction.try_lock("k", Exclusive), Ok(token));
+        world.relocate(1, 2);
+        let prepared = world.run(transaction.prepare_async());
+        assert!(
+            matches!(prepared, Err(TransactionError::Lost { .. })),
+            "{prepared:?}"
+        );
+    }
+}
+
 #[test]
 fn a_deposed_leader_gives_no_final_answer() {
     let world = World::new(true);

@@ -209,7 +209,9 @@ impl Table for Leader {
     }
 
     fn replicate(&self) {
-        self.logged.fetch_add(self.log.commit(), Ordering::Relaxed);
+        if !matches!(self.log, Log::None) {
+            self.logged.fetch_add(self.log.commit(), Ordering::Relaxed);
+        }
     }
 }
 

@@ -57,7 +57,8 @@ pub(super) fn run_once(job: &str, locks: u64) -> [f64; 3] {
     ]
 }
 
-/// Waits until the member's journal, if it has one, has stored all locks and any snapshot that is due.
+/// Waits until the member's journal, if it has one, has stored all locks and any snapshot that is
+/// due.
 fn flush(member: &Cluster) {
     let node = member.node();
     let leases = (u64::from(SLOTS)..).filter_map(|key| node.try_acquire(key, OWNER, TTL).ok());

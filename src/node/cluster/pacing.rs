@@ -1,7 +1,7 @@
 //! Chooses the departing shards that a member freezes together: a *batch*.
 //!
-//! No shard of a batch is served until all are exported. So a batch is bounded by its locks, and the
-//! next one waits until the targets serve it. The other departing shards stay open meanwhile.
+//! No shard of a batch is served until all are exported. So a batch is bounded by its locks, and
+//! the next one waits until the targets serve it. The other departing shards stay open meanwhile.
 //!
 //! Each freeze reads the node's whole table. So the bound grows with the node's locks: with a fixed
 //! one, a spread would take quadratic time.

@@ -106,7 +106,8 @@ pub(super) struct Stream {
     keep_from: u64,
     base_bytes: usize,
     tail_bytes: usize,
-    /// Of the shards that have arrived since the last base or departure. A base would have them too.
+    /// Of the shards that have arrived since the last base or departure. A base would have them
+    /// too.
     adopted_bytes: usize,
 }
 

@@ -9,7 +9,7 @@
 //!   - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
 //!     hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
 //!     probe, waits; 7 validate, 8 renew, 9 release by token
-//!   - item: id, TTL, key, span, detail, step, mode, token or 0
+//!   - item: id, TTL, key, span, detail, step, mode, token or 0, flag "needs its step"
 //!   - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag
 //!     "numeric"
 //! - or a reply: 1, its node `u64`, list of spans, list of (span, leader `u64`), list of verdicts
@@ -176,6 +176,7 @@ impl Writer {
         self.number(item.step);
         self.mode(item.mode, 0);
         self.number(item.token);
+        self.put([item.needs_step.into()]);
     }
 
     fn verdict(&mut self, verdict: &Verdict) {
@@ -361,6 +362,7 @@ impl Reader<'_> {
             token: self
                 .number()
                 .filter(|&token| token <= FencingToken::MAX.get())?,
+            needs_step: self.option(|_| Some(()))?.is_some(),
         })
     }
 

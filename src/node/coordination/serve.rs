@@ -145,6 +145,8 @@ impl Serving<'_> {
     async fn verdicts(&self) -> Vec<Verdict> {
         let items = &self.request.items;
         let (groups, mut verdicts) = (self.groups(), vec![Verdict::Elsewhere; items.len()]);
+        // First, since a commit drops the records.
+        let lost = self.lost_steps(&groups);
         let mut calls = vec![];
         let parts = self.parts(&groups);
         if let Some((outcome, whole)) = self.order_at_once(&groups, &parts) {
@@ -175,6 +177,11 @@ impl Serving<'_> {
         let waits: Vec<_> = groups.iter().map(flush).collect();
         for (call, part) in calls {
             self.judge(&part, call.await, &mut verdicts);
+        }
+        for at in lost {
+            if let Verdict::Done(Done { result: Ok(_), .. }) = verdicts[at] {
+                verdicts[at] = lapsed(&items[at]);
+            }
         }
         for (group, flush) in groups.iter().zip(waits) {
             let flushed = match flush {
@@ -209,6 +216,22 @@ impl Serving<'_> {
             }
         }
         groups
+    }
+
+    /// The items that count on a step which their shard has lost.
+    fn lost_steps(&self, groups: &[Group]) -> Vec<usize> {
+        let mut lost = vec![];
+        if !matches!(self.request.op, Op::Confirm(_) | Op::Prepare | Op::Commit) {
+            return lost;
+        }
+        for Group { shard, indexes } in groups.iter().filter(|group| group.shard.logged().is_some())
+        {
+            lost.extend(indexes.iter().filter(|&&at| {
+                let item = &self.request.items[at];
+                item.needs_step && shard.lacks_step(item.id, item.target.key, item.step)
+            }));
+        }
+        lost
     }
 
     /// Whether the item has a token of a later epoch, which another leader has granted.

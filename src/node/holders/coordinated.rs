@@ -6,7 +6,7 @@ use crate::coordinator::protocol::Op;
 use crate::error::TransactionError;
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
-use crate::types::Key;
+use crate::types::{HolderId, Key};
 
 impl Address<'_> {
     fn core(self) -> Option<Arc<TransactionCore>> {
@@ -77,5 +77,22 @@ impl Address<'_> {
         locks
             .find(|lock| lock.1 == token)
             .map_or(asked, |lock| lock.0)
+    }
+}
+
+impl Shard {
+    /// Whether the holder has a lock on the key here, but not by that step.
+    ///
+    /// A request may get the token of an earlier step whose rollback is still on its way. If a
+    /// failover loses that request, the token is in force, and yet the rollback ends or weakens its
+    /// lock (I1).
+    pub(in crate::node) fn lacks_step(self: &Arc<Self>, id: HolderId, key: Key, step: u64) -> bool {
+        let mut lacks = false;
+        self.visit(|_, book| {
+            book.catch_up(id);
+            let lock = book.records.get(&id).and_then(|record| record.get(key));
+            lacks |= lock.is_some_and(|lock| lock.steps.iter().all(|own| own.0 != step));
+        });
+        lacks
     }
 }

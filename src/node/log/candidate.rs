@@ -1,9 +1,9 @@
 //! A replica that was told that it is elected, and does not lead.
 //!
 //! After its election it claims the log until it has won once. If another claim displaces it, and
-//! it is not told that it was deposed, it *stands by*: it claims again only when the leader has left
-//! a probe unanswered. So two replicas that both believe in their election do not take turns, and
-//! the log is never left to one that has stopped.
+//! it is not told that it was deposed, it *stands by*: it claims again only when the leader has
+//! left a probe unanswered. So two replicas that both believe in their election do not take turns,
+//! and the log is never left to one that has stopped.
 
 use std::hash::{BuildHasher, RandomState};
 

@@ -5,7 +5,8 @@ use std::fmt;
 use crate::error::Remedy;
 use crate::routing::{ShardError, Span};
 
-/// The reason why a [`LogReplica`](crate::node::LogReplica) has refused a call, or can't do its work.
+/// The reason why a [`LogReplica`](crate::node::LogReplica) has refused a call, or can't do its
+/// work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LogError {

@@ -1,8 +1,8 @@
 //! The splits, merges, hand-overs and moves that a leader was asked for. It makes one at a time.
 //!
 //! None of this is replicated. Each request takes effect by one step, so the next leader finds it
-//! either made or not begun, and opens the shards that this one had frozen. (A move first splits its
-//! span off, and such a split stays.)
+//! either made or not begun, and opens the shards that this one had frozen. (A move first splits
+//! its span off, and such a split stays.)
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
 //! Makes the shards of the leader's node agree with the replicated state.
 //!
 //! A shard that the node can't change in place is closed, and opened again from the journal. One
-//! that it can't open yet is tried again: its term may have lapsed, or the replica of its former log
-//! on this node may be behind.
+//! that it can't open yet is tried again: its term may have lapsed, or the replica of its former
+//! log on this node may be behind.
 
 use std::collections::BTreeSet;
 use std::slice;

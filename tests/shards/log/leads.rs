@@ -123,7 +123,7 @@ fn a_leader_without_commits_closes_its_shards_and_returns_with_the_log() {
     let token = logs.hold_durably(0);
     hold(&logs.node(0), "alice", 1, HOUR);
     logs.pass_with(12 * SECOND, |logs| {
-        drop(logs.replica(0).next_proposal().now())
+        drop(logs.replica(0).next_proposal().now());
     });
     assert!(logs.servers(KEY).is_empty());
     assert_eq!(logs.replica(0).check(), Err(LogError::NotCommitted));

@@ -24,7 +24,7 @@ fn proposals_are_not_taken_or_not_applied() {
         logs.replica(0).elected(0);
         let ready = logs.replica(0).ready();
         logs.pass_with(14 * SECOND, |logs| {
-            drop(takes.then(|| logs.replica(0).next_proposal().now()))
+            drop(takes.then(|| logs.replica(0).next_proposal().now()));
         });
         assert_eq!(logs.replica(0).check(), Err(error.clone()));
         assert_eq!(ready.now(), Some(Err(error)));

@@ -1,9 +1,9 @@
 //! Callers with guards on a node that coordinates, and their judge. They keep no duty but one: they
 //! count on a lock only after `prepare` or a grant of a lease, and only until its deadline.
 //!
-//! They have keys of their own in the same shards as the other callers. The run fails if two of them
-//! count on locks that exclude each other, a token falls, an update is lost, or a lock is called
-//! lost before its deadline.
+//! They have keys of their own in the same shards as the other callers. The run fails if two of
+//! them count on locks that exclude each other, a token falls, an update is lost, or a lock is
+//! called lost before its deadline.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

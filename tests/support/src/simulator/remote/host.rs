@@ -122,7 +122,7 @@ impl Host {
                 from,
                 to: sender,
                 bytes,
-            })
+            });
         };
         self.server.node.receive_with(bytes, reply).unwrap();
     }

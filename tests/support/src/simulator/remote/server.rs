@@ -102,7 +102,13 @@ impl Server {
         let is_final = self.setting.names_spans && !matches!(call, Call::Release(..));
         let answer = match self.carry_out(holder, call).await {
             Ok(answer @ Answer::Granted(..)) => return answer,
-            Ok(answer) if matches!(call, Call::Prepare(..)) => return answer,
+            // Without a courier, it says nothing about the pieces of a range on other nodes.
+            Ok(answer)
+                if matches!(call, Call::Prepare(..))
+                    && (self.setting.forwards || before.epochs.is_some()) =>
+            {
+                return answer;
+            }
             Ok(answer @ Answer::Ended(None)) if is_final => return answer,
             Ok(answer) => answer,
             // A `prepare` or a commit covers the transaction's other locks on this node too.
