@@ -573,7 +573,8 @@ impl Serving<'_> {
     ) {
         let items = &self.request.items;
         let is_lost = |at: usize| matches!(result, Err(TransactionError::Lost { key, .. }) if key == items[at].target.key);
-        let has_lost_item = part.indexes.iter().any(|&at| is_lost(at));
+        // In any part: shards share the end that names it, and other keys may have its token.
+        let has_lost_item = result.is_err() && (0..items.len()).any(is_lost);
         for &at in &part.indexes {
             verdicts[at] = match result {
                 Ok(until) => self.safe_until(Found::Nothing, until.unwrap_or(self.arrived)),

@@ -52,6 +52,8 @@ impl Shared {
 
     pub(super) fn deliver(&self, reply: Reply) {
         if let Some(replies) = self.replies.borrow_mut().get_mut(&reply.number) {
+            // Each of these causes a repeat at once. Without a limit, the copies would multiply.
+            replies.retain(|earlier| !matches!(earlier.answer, Answer::Unconfirmed));
             replies.push(reply);
         }
     }
