@@ -111,7 +111,7 @@ impl Server {
             }
             Ok(answer @ Answer::Ended(None)) if is_final => return answer,
             Ok(answer) => answer,
-            // A `prepare` or a commit covers the transaction's other locks on this node too.
+            // A heartbeat, `prepare` or commit covers the transaction's other locks here too.
             Err(Error::Transaction(TransactionError::Moved { key, .. }))
                 if !self.names(call, key) =>
             {
@@ -155,7 +155,7 @@ impl Server {
     /// Whether the call is for the lock with that key.
     fn names(&self, call: &Call, key: Key) -> bool {
         match call {
-            Call::Prepare(target, _) => self.key(*target) == key,
+            Call::Heartbeat(target, _) | Call::Prepare(target, _) => self.key(*target) == key,
             Call::Commit(_, locks) => locks.iter().any(|(target, _)| self.key(*target) == key),
             _ => true,
         }
