@@ -265,7 +265,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let (engine, owner, id) = (self.engine, core.owner, core.id);
         engine.with(engine.time.now(), |thread| {
             let mut state = core.state.lock();
-            let due = state.renew_at;
+            // Tick 0 stands for "at once", and may be before the wheel's first one.
+            let due = state.renew_at.max(engine.time.start());
             let set = match state.timer {
                 _ if state.phase == Phase::Ended => None,
                 Some(cell) => Some((cell, engine.table.set_timer(cell, due))),
