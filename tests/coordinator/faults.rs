@@ -148,7 +148,7 @@ impl Run {
                         .ok()?;
                     held.extend(
                         KEYS.iter()
-                            .filter(|key| range.contains(key))
+                            .filter(|&key| range.contains(key))
                             .map(|&key| ((true, key), mode)),
                     );
                 }
