@@ -18,7 +18,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         });
     }
 
-    /// Whether a cut would find that lock now. Its shard may be exported.
+    /// Whether a cut would find that lock now. Its shard may be exported, or have yet to open.
     pub(crate) fn is_present(self, name: LockName) -> bool {
         self.of(name.0).is_some_and(|space| {
             self.with(&space, |locked| {

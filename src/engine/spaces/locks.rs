@@ -215,19 +215,6 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Whether a piece of that lock is in its space, also if its shard has yet to open.
-    pub(crate) fn has_arrived(self, name: LockName) -> bool {
-        self.of(name.0).is_some_and(|space| {
-            self.with(&space, |locked| {
-                locked
-                    .state
-                    .table
-                    .get(name)
-                    .is_some_and(|lock| !lock.has_left())
-            })
-        })
-    }
-
     /// Whether the space has that lock, and the position is within its bounds.
     pub(crate) fn covers(self, space: &SpaceCore, name: LockName, position: &Interval) -> bool {
         let has = |lock: &RangeLock| position.starts_in(&lock.whole);

@@ -95,7 +95,7 @@ impl Holders {
     ) -> Vec<LockName> {
         let (transactions, id) = (engine.transactions(), saved.id);
         let is_live = |&(key, token): &LockName| {
-            transactions.deadline(key, token).is_some() || engine.spaces().has_arrived((key, token))
+            transactions.deadline(key, token).is_some() || engine.spaces().is_present((key, token))
         };
         let mut locks: Vec<_> = saved.locks.iter().collect();
         let released = || saved.released.iter().map(|(lock, _)| *lock);
