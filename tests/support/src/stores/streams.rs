@@ -252,15 +252,17 @@ pub fn a_stream_gains_no_record_once_its_session_has_expired<F: Fixture>(fixture
     });
 }
 
+/// A read skips only records below `keep_from`. Those may go between two requests for one page.
 pub fn a_stream_is_read_without_gaps_while_it_grows(fixture: &impl Fixture) {
     const LAST: u64 = 100;
+    let keep_from = |number: u64| number / 10 * 10;
     let (store, reader) = (fixture.store(), fixture.store());
     let (session, stored) = (open(&store), AtomicU64::new(0));
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for number in 1..=LAST {
                 store
-                    .append_record(session, number, &vec![1; 30_000], number / 10 * 10)
+                    .append_record(session, number, &vec![1; 30_000], keep_from(number))
                     .unwrap();
                 stored.store(number, Ordering::SeqCst);
             }
@@ -270,8 +272,13 @@ pub fn a_stream_is_read_without_gaps_while_it_grows(fixture: &impl Fixture) {
             let before = stored.load(Ordering::SeqCst);
             let page = eventually(|| reader.records(session, after).ok());
             assert!(before <= after || !page.is_empty(), "{before} is missing");
-            assert!(page.windows(2).all(|pair| pair[0].0 + 1 == pair[1].0));
-            after = page.last().map_or(after, |(number, _)| *number);
+            // One further append may be under way.
+            let first_kept = keep_from(stored.load(Ordering::SeqCst) + 1);
+            for (number, _) in page {
+                let next = after + 1..=first_kept.max(after + 1);
+                assert!(next.contains(&number), "{number} follows {after}");
+                after = number;
+            }
         }
     });
     assert_eq!(all_records(&reader, session, 0).len(), 1);
