@@ -7,7 +7,7 @@
 use tenure_test_support::simulator::layout::{NODES, UNITS};
 use tenure_test_support::simulator::remote::Arbiter;
 use tenure_test_support::simulator::script::{Failover, Handing, LogStep, Script, Step};
-use tenure_test_support::simulator::{SUBJECTS, Subject, seeds};
+use tenure_test_support::simulator::{self, SUBJECTS, Subject, seeds};
 
 /// The bytes of a script, which make some 200 steps.
 const BYTES: usize = 1200;
@@ -142,6 +142,14 @@ fn every_subject_does_what_the_specification_says() {
 #[test]
 fn journals_keep_what_they_have_acknowledged() {
     simulate(30, JOURNAL_EVENTS, |script| on_subjects(&script, true));
+}
+
+/// In both seeds, the shards of a range meet on one node after one of them has lost its piece.
+#[test]
+fn the_rest_of_a_range_that_is_lost_in_part_ends() {
+    for (seed, subject) in [(6505, Subject::Faults), (2739, Subject::JournaledFaults)] {
+        simulator::run(&Script::from_bytes(&seeds::bytes(seed, BYTES)), subject);
+    }
 }
 
 /// One run has a trial takeover after each step. In each other run, a leader fails after one of the

@@ -224,6 +224,18 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
+    /// Whether the lock is a range of that owner that has a piece here, and has lost another one in
+    /// a shard of this node.
+    pub(crate) fn is_lost_in_part(self, name: LockName, owner: u64) -> bool {
+        self.of(name.0).is_some_and(|space| {
+            self.with(&space, |locked| {
+                locked.state.table.get(name).is_some_and(|lock| {
+                    lock.owner == owner && !lock.has_left() && locked.elsewhere(lock).is_err()
+                })
+            })
+        })
+    }
+
     /// Fails unless this node can say which locks that key of the space has.
     pub(crate) fn check_known(self, space: &SpaceCore, key: Key) -> Result<(), NotServed> {
         self.with(space, |locked| locked.check_known(key))

@@ -152,6 +152,7 @@ impl Call<'_> {
 
     /// Lists a lock that has come without its transaction, because its guard had not published it.
     /// A lock that is lost is listed only for a `detach`, so that calls by id find the loss (I1).
+    /// But a lost range with a piece left is always listed, so that its end releases that piece.
     fn adopt(&mut self, shard: &Arc<Shard>, lock @ (key, token): LockName, even_if_lost: bool) {
         let (transactions, core) = (self.engine.transactions(), Arc::clone(&self.holder.core));
         let is_known = |book: &Book| {
@@ -164,9 +165,13 @@ impl Call<'_> {
         // A range still names the guard that has given it up by a restart.
         let own = [core.id, transactions.id_of_guard(self.id)];
         let other = || transactions.publisher(core.owner, lock);
+        let is_own = || other().is_none_or(|other| own.contains(&other.id));
         let is_adopted = match transactions.find_own(key, token, core.owner) {
-            Ok(_) => other().is_none_or(|other| own.contains(&other.id)),
-            Err(error) => even_if_lost && matches!(error, TransactionError::Lost { .. }),
+            Ok(_) => is_own(),
+            Err(TransactionError::Lost { .. }) => {
+                even_if_lost || self.engine.spaces().is_lost_in_part(lock, core.owner) && is_own()
+            }
+            Err(_) => false,
         };
         if !is_adopted {
             return;

@@ -450,6 +450,11 @@ impl Spec {
 
     /// Forgets all that the unit has, after a crash or a takeover.
     pub(crate) fn wipe(&mut self, unit: usize) {
+        // A range is lost as a whole. A node that finds that out stops renewing its other pieces.
+        let routing = self.setting.routing;
+        for lock in self.locks.iter_mut().filter(|lock| lock.is_automatic) {
+            lock.doubt.may_end |= lock.target.units(routing).contains(&unit);
+        }
         self.end(None, |lock| lock.unit == unit);
         self.delays[2 * unit..2 * unit + 2].fill(Delay::default());
     }
