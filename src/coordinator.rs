@@ -11,6 +11,7 @@
 //! | `deadlock.rs` | the search for a cycle across nodes |
 //! | `upkeep.rs` | automatic renewal, and the watch for a loss |
 //! | `leases.rs`, `sessions.rs` | the holders of leases, and the sessions that have them |
+//! | `tally.rs` | the entries of a reentrant lease, as its shard counts them |
 //! | `protocol.rs` | requests and replies |
 //! | `delivery.rs`, `routes.rs` | one request for each node, repeated until it is answered |
 //! | `tasks.rs` | background work and timers, without a thread |
@@ -55,6 +56,7 @@ mod locking;
 pub(crate) mod protocol;
 mod routes;
 mod sessions;
+pub(crate) mod tally;
 mod tasks;
 mod upkeep;
 

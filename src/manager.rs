@@ -594,7 +594,13 @@ impl LockManager {
         if self.engine.spaces().of(name.key).is_some() {
             self.release_by_name(name)?;
         } else {
-            self.in_shard(name.key, named, || self.release_by_name(name))
+            let release = || {
+                if self.engine.leases().release_counted(name) {
+                    return Ok(());
+                }
+                self.release_by_name(name)
+            };
+            self.in_shard(name.key, named, release)
                 .map_err(|error| self.unless_deposed(named, name, error))?;
         }
         confirmed.map(drop).ok_or(ReleaseError::AuthorityLost)

@@ -76,6 +76,8 @@ pub(super) struct State {
     pub(super) is_upgrading: bool,
     /// The mode that each guard of a lease counts on, by its number.
     pub(super) entries: BTreeMap<u64, Mode>,
+    /// Set once a second entry was asked for.
+    pub(super) reentry: Option<Reentry>,
     /// That of the request under way.
     pub(super) waker: Option<Waker>,
     pub(super) signals: Vec<Weak<Signal>>,
@@ -83,6 +85,18 @@ pub(super) struct State {
     /// They end with the holder.
     pub(super) renewal: Option<Running>,
     pub(super) watch: Option<Running>,
+}
+
+/// What a lease needs for its tally (`tally.rs`).
+#[derive(Clone, Copy, Default)]
+pub(super) struct Reentry {
+    /// Its shard counts the releases by token, and that is durable.
+    pub(super) is_known: bool,
+    /// The number of the entries that were detached, and the mode that they need.
+    pub(super) detached: u64,
+    pub(super) mode: Option<Mode>,
+    /// The end of their automatic renewal.
+    pub(super) renewed_until: Option<Timestamp>,
 }
 
 /// A step that is held.
@@ -287,6 +301,7 @@ impl Coordinator {
             longest_ttl: ttl,
             is_upgrading: false,
             entries: BTreeMap::new(),
+            reentry: None,
             waker: None,
             signals: vec![],
             is_watched: false,

@@ -1,15 +1,16 @@
-//! Leases. Each is a holder of one lock, and each of its guards is an *entry*, which only the
-//! coordinator counts. A guard has no room for a pointer, so it finds its entry by a number.
+//! Leases. Each is a holder of one lock, and each of its guards is an *entry*. A guard has no room
+//! for a pointer, so it finds its entry by a number. `tally.rs` has the entries that are detached.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::Coordinator;
 use super::delivery::Outcome;
 use super::holder::{Ending, Grant, Holder, Kind, error_of};
-use super::protocol::{Ask, Conditions, Item, Op, Target, TokenOp};
+use super::protocol::{Ask, Conditions, Found, Item, Op, Target, TokenOp};
+use super::{Coordinator, tally};
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::queue::SessionCore;
 use crate::sync::Arc;
@@ -20,12 +21,11 @@ const FIRST_ENTRY: u64 = 1 << 62;
 /// So many grants may be over before their replies have come. Then the TTL is too short.
 const ATTEMPTS: usize = 3;
 
-/// The entries that have a guard, or have been detached beside other entries.
+/// The entries that have a guard.
 #[derive(Default)]
 pub(super) struct Leases {
     by_number: BTreeMap<u64, Entry>,
     by_key: BTreeSet<(Key, OwnerId, u64)>,
-    detached: BTreeSet<u64>,
 }
 
 /// The arguments of an acquisition.
@@ -108,7 +108,7 @@ impl Coordinator {
         Ok(entry)
     }
 
-    /// Adds an entry, if the lease covers the mode, and its last entry has not left.
+    /// Adds an entry, if the lease covers the mode, and its last guard has not gone.
     fn enter(
         &self,
         holder: &Arc<Holder>,
@@ -166,10 +166,14 @@ impl Coordinator {
             && holder
                 .token(key)
                 .is_some_and(|token| token.get() >= request.conditions.at_least);
-        match holder
-            .ask_all(self.patience(), Op::Confirm(fits.then_some(request.ttl)))
-            .await
-        {
+        let confirmation = async {
+            if fits {
+                holder.announce_reentry().await?;
+            }
+            let op = Op::Confirm(fits.then_some(request.ttl));
+            holder.ask_all(self.patience(), op).await
+        };
+        match confirmation.await {
             Ok(_) if fits => Ok(self.enter(&holder, target, request.mode, false)),
             Ok(_)
                 if request.may_wait
@@ -207,13 +211,9 @@ impl Coordinator {
         self.entry(number).inspect(Entry::detach).is_some()
     }
 
-    /// Releases a detached entry of the lease with that token. Without one, the caller is to
-    /// release the whole lease, and its guards here are over.
-    pub(crate) fn release_detached(
-        &self,
-        key: Key,
-        token: FencingToken,
-    ) -> Option<Result<Ending, TransactionError>> {
+    /// Ends the guard whose lease the caller is about to release by token, unless that was entered
+    /// again.
+    pub(crate) fn end_only_guard(&self, key: Key, token: FencingToken) {
         let leases = self.leases.lock();
         let of_key = leases
             .by_key
@@ -223,16 +223,10 @@ impl Coordinator {
             .collect();
         drop(leases);
         entries.retain(|entry| entry.token == token || entry.holder.token(key) == Some(token));
-        if let Some(entry) = entries
-            .iter()
-            .rfind(|entry| self.leases.lock().detached.remove(&entry.number))
-        {
-            return Some(entry.release());
-        }
+        entries.retain(|entry| entry.holder.state.lock().reentry.is_none());
         for entry in entries {
             entry.holder.lose(Loss::Released);
         }
-        None
     }
 
     /// Makes a call for a lease that has no guard here.
@@ -253,10 +247,14 @@ impl Coordinator {
             token: token.get(),
             needs_step: false,
         };
-        let mut outcomes = self
-            .call(Op::ByToken(op), vec![item.clone()], self.patience())
-            .await;
-        let outcome = outcomes.pop().ok_or(TransactionError::Unanswered)?;
+        let ask = async |op| {
+            let call = self.call(Op::ByToken(op), vec![item.clone()], self.patience());
+            call.await.pop().ok_or(TransactionError::Unanswered)
+        };
+        let mut outcome = ask(op).await?;
+        if let Ok(Found::Epoch(epoch)) = outcome.result {
+            outcome = ask(TokenOp::Release(Some(epoch))).await?;
+        }
         outcome
             .result
             .as_ref()
@@ -269,6 +267,32 @@ impl Holder {
     /// Whether a lease has the options that a further entry asks for. Only its grant sets them.
     fn meets(&self, wanted: &Conditions) -> bool {
         matches!(self.kind, Kind::Lease(own, _) if own.lock_delay >= wanted.lock_delay && own.min_hold >= wanted.min_hold)
+    }
+
+    /// Sends a count of the tally to the lease's shard, in the background.
+    fn send_count(&self, count: Range<u64>) -> Ending {
+        let state = self.state.lock();
+        let items = state.items(self.ttl, &state.held);
+        drop(state);
+        self.give_up(Op::Rollback(count), items)
+    }
+
+    /// Makes the shard count the releases by token. Fails if the last guard has gone: then nothing
+    /// would tell the shard when to end the lease.
+    async fn announce_reentry(&self) -> Result<(), TransactionError> {
+        let is_known = {
+            let mut state = self.state.lock();
+            if state.entries.is_empty() {
+                return Err(TransactionError::Ended);
+            }
+            state.reentry.get_or_insert_default().is_known
+        };
+        if !is_known {
+            let sent = self.send_count(tally::entered());
+            self.coordinator.await_ending(sent).await?;
+            self.state.lock().reentry.get_or_insert_default().is_known = true;
+        }
+        Ok(())
     }
 
     /// Adds a step to a lease, and rolls the earlier ones back once it is durable. A node remembers
@@ -299,9 +323,15 @@ impl Entry {
     fn plan_renewal(&self) {
         let plan = || {
             let state = self.holder.state.lock();
+            let reentry = state.reentry.unwrap_or_default();
             (
-                state.renewals.values().max().copied(),
-                state.renewals.len() == state.entries.len(),
+                state
+                    .renewals
+                    .values()
+                    .max()
+                    .copied()
+                    .max(reentry.renewed_until),
+                state.renewals.len() == state.entries.len() && reentry.detached == 0,
             )
         };
         let mut planned = None;
@@ -321,36 +351,27 @@ impl Entry {
             .by_key
             .remove(&(self.target.key, self.holder.owner, self.number));
         leases.by_number.remove(&self.number);
-        leases.detached.remove(&self.number);
     }
 
     /// Gives up the guard. The lease stays, also when its other guards are released.
     fn detach(&self) {
         self.holder.detach();
-        if self.holder.state.lock().entries.len() == 1 {
-            return self.unlist();
+        self.unlist();
+        let mut state = self.holder.state.lock();
+        let mode = state.entries.remove(&self.number);
+        let renewed_until = state.renewals.remove(&self.number);
+        let is_last = state.entries.is_empty();
+        let Some(reentry) = &mut state.reentry else {
+            return;
+        };
+        reentry.detached += 1;
+        reentry.mode = mode.into_iter().chain(reentry.mode).reduce(Mode::join);
+        reentry.renewed_until = reentry.renewed_until.max(renewed_until);
+        let detached = reentry.detached;
+        drop(state);
+        if is_last {
+            self.holder.send_count(tally::detached(detached));
         }
-        // A release by token has to find it, or it would end the other entries too (I1).
-        self.holder
-            .coordinator
-            .leases
-            .lock()
-            .detached
-            .insert(self.number);
-        let entry = self.clone();
-        self.holder.coordinator.spawn((), async move {
-            let (holder, coordinator) = (&entry.holder, &entry.holder.coordinator);
-            while coordinator
-                .sleep_until(coordinator.now().saturating_add(holder.ttl))
-                .await
-                && coordinator.entry(entry.number).is_some()
-                && matches!(
-                    holder.confirm(None).await,
-                    Ok(_) | Err(TransactionError::Unanswered)
-                )
-            {}
-            entry.unlist();
-        });
     }
 
     /// Leaves the lease. The answer says whether it was in force.
@@ -360,20 +381,35 @@ impl Entry {
         state.entries.remove(&self.number);
         let was_renewed = state.renewals.remove(&self.number).is_some();
         let is_last = state.entries.is_empty();
+        let detached = state.reentry.map_or(0, |reentry| reentry.detached);
         drop(state);
-        if was_renewed && !is_last {
+        if is_last && detached == 0 {
+            return self.holder.end();
+        }
+        if was_renewed {
             self.plan_renewal();
         }
-        if is_last {
-            self.holder.end()
-        } else {
-            self.weaken()
+        let left = self.weaken();
+        if !is_last {
+            return left;
         }
+        let holder = Arc::clone(&self.holder);
+        let leave_to_tokens = async move {
+            // First, since the count may end the lease.
+            let left = async { left?.await }.await;
+            left.and(holder.send_count(tally::detached(detached)).await)
+        };
+        let closed = Err(TransactionError::Closed);
+        Ok(self.holder.coordinator.spawn(closed, leave_to_tokens))
     }
 
     /// The same for a guard that is dropped.
     fn drop_guard(&self) {
-        if std::thread::panicking() && self.holder.state.lock().entries.len() == 1 {
+        let is_only_entry = || {
+            let state = self.holder.state.lock();
+            state.entries.len() == 1 && !state.is_detached
+        };
+        if std::thread::panicking() && is_only_entry() {
             self.holder.lose(Loss::Released);
         }
         // An error says that the lease is over, which frees the key too.
@@ -395,7 +431,9 @@ impl Entry {
         let (holder, key) = (&self.holder, self.target.key);
         holder.check()?;
         let mut state = holder.state.lock();
-        let needed = state.entries.values().copied().reduce(Mode::join);
+        let detached = state.reentry.and_then(|reentry| reentry.mode);
+        let modes = state.entries.values().copied().chain(detached);
+        let needed = modes.reduce(Mode::join);
         let is_weaker = |mode: &Mode| {
             state
                 .grant_of(key)

@@ -115,7 +115,10 @@ pub(crate) enum TokenOp {
     Validate,
     /// For the TTL of the item.
     Renew,
-    Release,
+    /// A repeat must not end a further entry (I1). A shard keeps a receipt, which moves with an
+    /// export, but is not in a journal. So a shard with a journal first replies with its epoch, and
+    /// carries out only a release that names that epoch.
+    Release(Option<u64>),
 }
 
 impl Op {
@@ -184,4 +187,6 @@ pub(crate) enum Found {
     /// The waits on which the blockers of a waiter depend.
     Waits(Vec<WaitId>),
     Lease(OwnerId, Mode),
+    /// The release by token has to name it.
+    Epoch(u64),
 }

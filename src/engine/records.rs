@@ -53,6 +53,8 @@ pub(crate) trait Records<L: Layout>: Debug + Send + Sync {
     ) -> Option<Arc<TransactionCore>>;
     /// Takes a lock that a guard has resumed out of its records. False if they no longer had it.
     fn pass_on(&self, engine: &Engine<L>, core: &TransactionCore, lock: LockName) -> bool;
+    /// Ends one entry of a lease that a coordinator has entered again. False for any other lease.
+    fn release_entry(&self, engine: &Engine<L>, lock: LockName) -> bool;
 
     /// Gives a session a record in each shard here that overlaps the span. Returns these shards.
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span>;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::LockManager;
-use super::coordinated::{answer, await_ending, release_error, renew_error, target};
+use super::coordinated::{answer, release_error, renew_error, target};
 use super::remote::{Wait, blocking};
 use crate::coordinator::protocol::{Found, TokenOp};
 use crate::coordinator::{Coordinator, Outcome};
@@ -70,14 +70,14 @@ impl LockManager {
         name: &Name,
         bytes: Option<&[u8]>,
     ) -> Option<Result<(), ReleaseError>> {
-        let released =
-            match coordinator.release_detached(name.key, FencingToken::granted(name.token)) {
-                Some(ending) => blocking(await_ending(&self.engine, ending, Wait::Block)),
-                None => self
-                    .ask_elsewhere(TokenOp::Release, name, bytes, ANY_TTL)?
-                    .map(drop),
-            };
-        Some(released.map_err(|error| release_error(error, FencingToken::granted(name.token))))
+        let token = FencingToken::granted(name.token);
+        coordinator.end_only_guard(name.key, token);
+        let released = self.ask_elsewhere(TokenOp::Release(None), name, bytes, ANY_TTL)?;
+        Some(
+            released
+                .map(drop)
+                .map_err(|error| release_error(error, token)),
+        )
     }
 
     #[inline]

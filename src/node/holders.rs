@@ -13,6 +13,7 @@
 //! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `receive.rs` | calls that another node has forwarded |
 //! | `coordinated.rs` | further calls for the requests of a coordinator |
+//! | `entered.rs` | releases by token of a coordinator's reentrant leases |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
 //! | `seam.rs` | the calls of the engine |
@@ -43,6 +44,7 @@ mod call;
 mod coordinated;
 mod cut;
 mod ended;
+mod entered;
 mod fast;
 mod moves;
 mod orders;
@@ -64,6 +66,7 @@ use foldhash::fast::{FixedState, RandomState};
 pub(super) use self::book::Shard;
 use self::book::State;
 use self::ended::Ended;
+use self::entered::Entered;
 pub(super) use self::orders::{Address, CLOSED, Named, Outcome};
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 use crate::engine::Engine;
@@ -93,6 +96,7 @@ pub(crate) struct Holders {
     /// the lock of one book does not keep a cut out.
     ranges: ShardedLock<()>,
     ended: Ended,
+    entered: Entered,
     /// The tick of the alarm for the next sweep, or `u64::MAX`.
     next_sweep: AtomicU64,
 }
@@ -137,6 +141,7 @@ impl Holders {
             generation: AtomicU64::new(0),
             ranges: ShardedLock::default(),
             ended: Ended::new(),
+            entered: Entered::default(),
             next_sweep: AtomicU64::new(u64::MAX),
         });
         engine.set_records(Arc::clone(&holders) as _);
@@ -249,6 +254,7 @@ impl Holders {
             });
             shrink(&mut stripe);
         }
+        self.sweep_entered();
         let shards = self.shards_in(&self.routing.whole());
         visited += shards.len();
         let mut first_end = self.ended.sweep_strays(now);

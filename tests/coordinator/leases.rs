@@ -297,19 +297,6 @@ fn a_failover_during_a_downgrade_leaves_the_lease_in_force() {
 }
 
 #[test]
-fn a_release_by_token_ends_one_detached_entry() {
-    let world = World::instant();
-    for node in [world.client(), &world.nodes[0]] {
-        let enter = || node.acquire("a", 1, TTL).reentrant().wait().unwrap();
-        let (outer, token) = (enter(), enter().detach());
-        node.release("a", token).unwrap();
-        assert!(outer.is_live() && node.try_acquire("a", 2, TTL).is_err());
-        node.release("a", token).unwrap();
-        assert!(outer.deadline() <= node.now() && world.locks() == 0);
-    }
-}
-
-#[test]
 fn the_options_of_an_entry_are_its_own() {
     let world = World::instant();
     let enter = || world.client().acquire("k", 1, TTL).reentrant();

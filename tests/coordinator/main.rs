@@ -1,6 +1,7 @@
 //! Guards of a coordinating node, whose keys are on other nodes.
 
 mod cluster;
+mod entries;
 mod faults;
 mod leases;
 mod transactions;

@@ -185,6 +185,7 @@ impl<L: Layout> ForwardHandler<'_, L> {
                 }
                 deadline()
             }
+            Op::Release { .. } if entry == BY_TOKEN && leases.release_counted(&name) => Ok(ENDLESS),
             Op::Release { unclean } => leases.release_remote(&name, unclean).map(|()| ENDLESS),
             Op::Close { unclean } => leases
                 .release_session_entries(&name, unclean)

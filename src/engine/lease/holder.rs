@@ -117,6 +117,14 @@ impl<L: Layout> LeaseHandler<'_, L> {
         released
     }
 
+    /// Carries out a release by token, if the lease's entries are a coordinator's. The table has
+    /// one entry for all of them.
+    #[inline]
+    pub(crate) fn release_counted(self, name: &Name) -> bool {
+        let records = self.engine.records();
+        records.is_some_and(|records| records.release_entry(self.engine, (name.key, name.token)))
+    }
+
     /// Leaves one entry of a lease for its holder on another node. After an `unclean` end, its
     /// lock-delay begins.
     pub(in crate::engine) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {

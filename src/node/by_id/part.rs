@@ -45,6 +45,8 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 ///   transaction in a shard, and shards merge.
 /// - Roll back the step of a request that was refused or that it gives up, if the transaction goes
 ///   on. A copy may still arrive.
+/// - With a journal, wait until a rollback is durable before it asks for one of its keys again. The
+///   request may get the old token, and then `prepare` can't tell that a failover has lost it.
 /// - Let no call be delayed for longer than a TTL. A shard remembers the end of a transaction for
 ///   that long. A later repeat of a commit says `Lost`.
 /// - Name its tokens in `prepare` and `upgrading`. A crash can lose a grant together with its

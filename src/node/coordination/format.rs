@@ -8,15 +8,15 @@
 //! - a request: 0, option of the expected node `u64`, operation, list of items
 //!   - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
 //!     hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
-//!     probe, waits; 7 validate, 8 renew, 9 release by token
+//!     probe, waits; 7 validate, 8 renew, 9 release by token, option of epoch
 //!   - item: id, TTL, key, span, detail, step, mode, token or 0, flag "needs its step"
 //!   - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag
 //!     "numeric"
 //! - or a reply: 1, its node `u64`, list of spans, list of (span, leader `u64`), list of verdicts
 //!   - verdict: 0 elsewhere; 1 later; 2, result, time that it lasts, flag "durable", option of the
 //!     next position
-//!   - result: 0; 1 granted, lock; 2 a border, position; 3 waits; 4 a lease, owner, mode; or from
-//!     16 on an error with its fields, see [`Writer::refusal`]
+//!   - result: 0; 1 granted, lock; 2 a border, position; 3 waits; 4 a lease, owner, mode; 5 an
+//!     epoch; or from 16 on an error with its fields, see [`Writer::refusal`]
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
 //! - waits: list of: age, id, step
 
@@ -137,14 +137,16 @@ impl Writer {
             Op::Commit => self.put([3]),
             Op::Abort => self.put([4]),
             Op::Rollback(steps) => self.numbers([5, steps.start, steps.end]),
-
             Op::Probe(waits) => {
                 self.put([6]);
                 self.waits(waits);
             }
             Op::ByToken(TokenOp::Validate) => self.put([7]),
             Op::ByToken(TokenOp::Renew) => self.put([8]),
-            Op::ByToken(TokenOp::Release) => self.put([9]),
+            Op::ByToken(TokenOp::Release(epoch)) => {
+                self.put([9]);
+                self.option(*epoch, Self::number);
+            }
         }
     }
 
@@ -204,6 +206,7 @@ impl Writer {
                 self.numbers([4, owner.0]);
                 self.mode(*mode, 0);
             }
+            Ok(Found::Epoch(epoch)) => self.numbers([5, *epoch]),
             Err(error) => self.refusal(error),
         }
         self.time(done.lasts);
@@ -339,11 +342,10 @@ impl Reader<'_> {
             [3] => Op::Commit,
             [4] => Op::Abort,
             [5] => Op::Rollback(self.number()?..self.number()?),
-
             [6] => Op::Probe(self.waits()?),
             [7] => Op::ByToken(TokenOp::Validate),
             [8] => Op::ByToken(TokenOp::Renew),
-            [9] => Op::ByToken(TokenOp::Release),
+            [9] => Op::ByToken(TokenOp::Release(self.option(Self::number)?)),
             _ => return None,
         })
     }
@@ -403,6 +405,7 @@ impl Reader<'_> {
             [2] => Ok(Found::Border(self.whole_string()?.into())),
             [3] => Ok(Found::Waits(self.waits()?)),
             [4] => Ok(Found::Lease(OwnerId(self.number()?), self.mode()?)),
+            [5] => Ok(Found::Epoch(self.number()?)),
             [code] => Err(self.refusal(code)?),
         };
         Some(Verdict::Done(Done {

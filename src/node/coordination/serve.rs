@@ -161,9 +161,8 @@ impl Serving<'_> {
                 verdicts[at] = match &self.request.op {
                     Op::Lock(ask) => self.lock(&items[at], ask, &group.shard).await,
                     Op::Confirm(ttl) => self.confirm(&items[at], *ttl),
-
                     Op::Probe(waits) => self.probe(&items[at], waits),
-                    Op::ByToken(op) => self.by_token(&items[at], *op),
+                    Op::ByToken(op) => self.by_token(&items[at], *op, &group.shard),
                     Op::Prepare | Op::Commit | Op::Abort | Op::Rollback(_) => Verdict::Later,
                 };
             }
@@ -236,13 +235,14 @@ impl Serving<'_> {
 
     /// Whether the item has a token of a later epoch, which another leader has granted.
     fn is_deposed(&self, shard: &Shard, item: &Item) -> bool {
-        let node = self.engine.node().filter(|_| shard.logged().is_some());
-        node.is_some_and(|node| {
-            item.token
-                > node
-                    .routes
-                    .last_token(node.routes.map().epoch_of(&shard.span))
-        })
+        let led = self.logged_epoch(shard).zip(self.engine.node());
+        led.is_some_and(|(epoch, node)| item.token > node.routes.last_token(epoch))
+    }
+
+    /// The epoch of a shard that has a journal.
+    fn logged_epoch(&self, shard: &Shard) -> Option<u64> {
+        shard.logged()?;
+        Some(self.engine.node()?.routes.map().epoch_of(&shard.span))
     }
 
     /// None unless the operation is for a holder as a whole.
@@ -439,7 +439,7 @@ impl Serving<'_> {
         }
     }
 
-    fn by_token(&self, item: &Item, op: TokenOp) -> Verdict {
+    fn by_token(&self, item: &Item, op: TokenOp, shard: &Shard) -> Verdict {
         let engine = self.engine;
         let seen = engine
             .leases()
@@ -447,7 +447,12 @@ impl Serving<'_> {
         let op = match op {
             TokenOp::Validate => engine::Op::Check,
             TokenOp::Renew => engine::Op::Renew(item.ttl),
-            TokenOp::Release => engine::Op::Release { unclean: false },
+            TokenOp::Release(named) => match (named, self.logged_epoch(shard)) {
+                (None, Some(epoch)) => return done(Ok(Found::Epoch(epoch))),
+                // An earlier leader may have carried it out.
+                (Some(_), epoch) if named != epoch => return done(Err(AcquireError::Unanswered)),
+                _ => engine::Op::Release { unclean: false },
+            },
         };
         let mut verdict = self.call(item, op, Member::Guard(BY_TOKEN));
         if let (

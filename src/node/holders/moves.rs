@@ -9,6 +9,7 @@ use super::Holders;
 use super::book::{Book, Shard, State};
 use super::call::Call;
 use super::record::{Lock, Record};
+use crate::coordinator::tally;
 use crate::engine::ticks::nanos;
 use crate::engine::{Arrival, Departure, End, Ending, Engine, Leaving, Op, SavedTransaction};
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
@@ -127,6 +128,12 @@ impl Holders {
             locks.retain(|(lock, _)| !transactions.joins_resumed(&core, *lock));
             if locks.iter().any(|(_, steps)| steps.is_empty()) {
                 transactions.note_far_guard(&core);
+            }
+            // A release by token may come as soon as the gate opens.
+            if saved.undone.iter().any(tally::is_count) {
+                for ((key, _), _) in &locks {
+                    self.entered.insert(*key, id);
+                }
             }
             let mut book = shard.lock();
             call.record_in(shard, &mut book).add_released(released());

@@ -20,6 +20,7 @@ use super::Holders;
 use super::book::{Book, Shard, State};
 use super::call::{Away, Call};
 use super::record::Lock;
+use crate::coordinator::tally;
 use crate::engine::journal::Commit;
 use crate::engine::ticks::ENDLESS;
 use crate::engine::{Answers, End, Ending, Engine, Op, fingerprint, lost, moved};
@@ -851,6 +852,9 @@ impl Call<'_> {
                 shards.push(Arc::clone(shard));
             }
         });
+        if tally::is_count(steps) {
+            self.settle_tally();
+        }
         shards
     }
 }

@@ -102,6 +102,10 @@ impl Records<Wide> for Holders {
         had_it
     }
 
+    fn release_entry(&self, engine: &Engine, lock: LockName) -> bool {
+        self.count_release(engine, lock)
+    }
+
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span> {
         let directory = self.directory();
         // Also in a shard that is exported: the request may wait there for a thaw.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Verifies the protocols of clusters and their servers: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a
 # shard that moves between servers, shard_move.pml that of node::cluster, leader.pml, restore.pml and forwarding.pml those of
-# a group, claim.pml that of node::LogReplica, coordinator.pml that of a coordinating node.
+# a group, claim.pml that of node::LogReplica, coordinator.pml and entries.pml those of a coordinating node.
 # Then breaks one step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
 # Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name. JOBS=n runs so
 # many at once, each with up to 2.5 GB; the default is 2.
@@ -51,6 +51,13 @@ check fails M_coordinator_believes_a_late_reply -DLATE_REPLY_COUNTS
 check fails M_coordinator_names_no_token -DNO_TOKEN
 check fails M_coordinator_end_is_forgotten -DEND_FORGOTTEN
 check fails M_coordinator_end_is_not_durable -DEND_NOT_DURABLE
+
+model=entries
+check holds entries_are_counted
+check fails M_entries_begin_before_that_is_durable -DNOT_DURABLE
+check fails M_entries_are_reported_beside_a_guard -DEARLY_COUNT
+check fails M_entries_are_released_in_any_epoch -DANY_EPOCH
+check fails M_entries_are_released_without_a_receipt -DNO_RECEIPT
 
 model=quorum
 two=(-DCL=2 -DACQ=1 -DK=5 -DINIT=1)

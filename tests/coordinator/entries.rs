@@ -1,0 +1,136 @@
+//! A release by token ends one entry of a reentrant lease, whichever node it is made on (I1).
+
+use std::sync::Arc;
+use std::thread;
+
+use tenure::{FencingToken, Mode, ReleaseError};
+
+use crate::world::{CLIENT, STEP, TTL, World};
+
+/// It is in shard 1.
+const KEY: &str = "k";
+
+/// Releases by token on that node, which blocks, and meanwhile repeats the `work`. No time passes.
+fn release_during(
+    world: &Arc<World>,
+    node: usize,
+    token: FencingToken,
+    mut work: impl FnMut(),
+) -> Result<(), ReleaseError> {
+    thread::scope(|scope| {
+        let caller = scope.spawn(|| world.nodes[node].release(KEY, token));
+        while !caller.is_finished() {
+            work();
+            thread::yield_now();
+        }
+        caller.join().unwrap()
+    })
+}
+
+fn release(world: &Arc<World>, node: usize, token: FencingToken) -> Result<(), ReleaseError> {
+    release_during(world, node, token, || world.settle())
+}
+
+#[test]
+fn a_lease_ends_with_its_last_entry_in_any_order_of_calls_and_moves() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let world = World::new(rng.bool());
+        let home = &world.nodes[[0, CLIENT][rng.usize(..2)]];
+        let enter = || {
+            world
+                .run(home.acquire(KEY, 1, 100 * TTL).reentrant())
+                .unwrap()
+        };
+        let mut guards = vec![enter()];
+        let token = guards[0].token();
+        let mut detached = 0;
+        while guards.len() + detached > 0 {
+            assert_eq!(world.locks(), 1, "seed {seed}");
+            match rng.u8(..8) {
+                0 | 1 if !guards.is_empty() => guards.push(enter()),
+                call @ 2..=4 if !guards.is_empty() => {
+                    let guard = guards.swap_remove(rng.usize(..guards.len()));
+                    if call == 2 {
+                        assert_eq!(world.run(guard.release_async()), Ok(()), "seed {seed}");
+                    } else {
+                        assert_eq!(guard.detach(), token);
+                        detached += 1;
+                    }
+                }
+                5 | 6 if detached > 0 => {
+                    let server = world.network().owners[1];
+                    let node = [server, 0, 2, CLIENT][rng.usize(..4)];
+                    assert_eq!(release(&world, node, token), Ok(()), "seed {seed}");
+                    world.commit();
+                    detached -= 1;
+                }
+                7 => {
+                    world.relocate(1, rng.usize(..3));
+                    world.commit();
+                }
+                _ => {}
+            }
+        }
+        world.pass(TTL);
+        assert_eq!(world.locks(), 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_detached_entry_keeps_its_mode_and_its_renewal() {
+    let world = World::instant();
+    let enter = || world.client().acquire(KEY, 1, TTL).reentrant();
+    let writer = enter().auto_renew(10 * TTL).wait().unwrap();
+    let reader = enter().shared().auto_renew(2 * TTL).wait().unwrap();
+    let token = writer.detach();
+    reader.release().unwrap();
+    world.pass(4 * TTL);
+    let held = world.nodes[1].validate(KEY, token).unwrap();
+    assert_eq!(held.mode, Mode::Exclusive);
+    world.nodes[2].release(KEY, token).unwrap();
+    assert_eq!(world.locks(), 0);
+    assert_eq!(
+        world.nodes[2].release(KEY, token),
+        Err(ReleaseError::Expired { token })
+    );
+}
+
+#[test]
+fn a_release_by_token_ends_the_only_guard_of_a_lease() {
+    let world = World::instant();
+    let lease = world.client().try_acquire(KEY, 1, TTL).unwrap();
+    world.client().release(KEY, lease.token()).unwrap();
+    assert!(lease.deadline() <= world.client().now());
+    assert_eq!(world.locks(), 0);
+}
+
+#[test]
+fn a_release_that_is_repeated_after_a_failover_ends_no_further_entry() {
+    // Node 1 does not coordinate, so its entries are in the table.
+    for home in [1, CLIENT] {
+        let world = World::new(true);
+        let enter = || world.run(world.nodes[home].acquire(KEY, 1, TTL).reentrant());
+        let [token, _] = [enter(), enter()].map(|lease| lease.unwrap().detach());
+        world.pass(STEP);
+        let mut requests = vec![];
+        let released = release_during(&world, 0, token, || {
+            for message in world.take() {
+                world.deliver(&message);
+                requests.extend((message.from == 0).then_some(message));
+            }
+            world.commit();
+        });
+        assert_eq!(released, Ok(()));
+        world.relocate(1, 2);
+        world.settle();
+        for mut request in requests {
+            request.to = 2;
+            world.deliver(&request);
+            world.settle();
+        }
+        assert_eq!(world.locks(), 1, "entered on node {home}");
+        assert_eq!(release(&world, 0, token), Ok(()));
+        assert_eq!(world.locks(), 0);
+    }
+}
