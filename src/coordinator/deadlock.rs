@@ -17,6 +17,8 @@ use crate::types::Mode;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// A node that is silent must not delay the next probe until the others have dropped this one.
+const LONGEST_PROBE: Duration = Duration::from_secs(2);
 
 impl Holder {
     /// Resolves if the wait for that item has to give way.
@@ -42,7 +44,7 @@ impl Holder {
             let probe = coordinator.call(
                 Op::Probe(waits.clone()),
                 self.probed(awaited),
-                coordinator.patience(),
+                coordinator.patience().min(LONGEST_PROBE),
             );
             pause = (pause + pause / 4).min(LONGEST_PAUSE);
             let Some(Ok(Found::Waits(ahead))) = probe.await.pop().map(|outcome| outcome.result)

@@ -84,7 +84,8 @@ use super::{Node, Span};
 /// [durable](Node::durable) lock a second holder. The manual has
 /// [a complete example, and your duties](crate::manual::replication).
 ///
-/// Cheap to clone. Dropping the last clone closes the shards that it leads.
+/// Cheap to clone. Dropping the last clone and the last [`NextProposal`] closes the shards that it
+/// leads.
 ///
 /// # Cost
 ///
@@ -160,8 +161,9 @@ impl LogReplica {
 
     /// Says that this node should no longer lead. It closes the shards, and proposes nothing more.
     ///
-    /// This only frees the waiters sooner: the next claim closes the shards too, and so does a
-    /// timeout. Further calls change nothing.
+    /// It is optional: the next claim closes the shards too, and so does a timeout. It frees the
+    /// waiters sooner, and lets the next [`elected`](Self::elected) claim at once. Further calls
+    /// change nothing.
     pub fn deposed(&self) {
         self.0.with(Replica::depose);
     }
@@ -269,13 +271,14 @@ impl LogReplica {
     /// for, too. Await the result, and then transfer the lead of your log.
     ///
     /// It freezes all shards, and commits their changes. A replica that [stands by](Self::elected)
-    /// takes over at once. If none does in [time](LogBuilder::patience), the shards thaw.
+    /// takes over at once. If none does in [time](LogBuilder::patience), the shards thaw. A
+    /// shard that arrives from another log meanwhile is not frozen, and keeps its durable locks.
     pub fn hand_over(&self) -> Change {
         self.request(Request::HandOver)
     }
 
-    /// Waits until this replica leads, all its shards are open, and no earlier change has any of
-    /// them frozen.
+    /// Waits until this replica leads, all its shards are open, and all earlier changes are made or
+    /// have failed. It does not wait for the arrival of a span that has left.
     pub fn ready(&self) -> Change {
         self.request(Request::Ready)
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::thread;
 
 use tenure::{FencingToken, Mode, ReleaseError};
+use tenure_test_support::patience::{PATIENCE, give_way};
 
 use crate::world::{CLIENT, STEP, TTL, World};
 
@@ -17,11 +18,12 @@ fn release_during(
     token: FencingToken,
     mut work: impl FnMut(),
 ) -> Result<(), ReleaseError> {
+    world.connect(PATIENCE);
     thread::scope(|scope| {
         let caller = scope.spawn(|| world.nodes[node].release(KEY, token));
         while !caller.is_finished() {
             work();
-            thread::yield_now();
+            give_way();
         }
         caller.join().unwrap()
     })

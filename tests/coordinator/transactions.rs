@@ -257,6 +257,28 @@ fn a_deadlock_across_nodes_has_one_victim() {
 }
 
 #[test]
+fn a_silent_node_hides_no_deadlock_between_the_others() {
+    let (world, long) = (World::new(false), 100 * TTL);
+    world.connect(long);
+    let mut waits = [(1, "a", "k"), (2, "k", "a")].map(|(owner, own, next)| {
+        let mut transaction = world.client().transaction(owner, long);
+        world
+            .run(transaction.lock_all([(own, Exclusive), ("x", Shared)]))
+            .unwrap();
+        Box::pin(async move { transaction.lock(next, Exclusive).await })
+    });
+    world.network().cut_off = Some(2);
+    let first = world.run(std::future::poll_fn(|_| {
+        let mut answers = waits.iter_mut().map(|wait| poll(wait.as_mut()));
+        answers.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    }));
+    assert!(
+        matches!(first, Err(AcquireError::Deadlock { .. })),
+        "{first:?}"
+    );
+}
+
+#[test]
 fn a_wound_on_one_node_fails_the_transaction() {
     let world = World::with(true, |locks| {
         locks.deadlock_prevention(Prevention::WoundWait)

@@ -117,9 +117,16 @@ impl World {
             clock,
             network,
         });
-        for (from, node) in world.nodes.iter().enumerate() {
-            let world = Arc::downgrade(&world);
-            node.forward_with(PATIENCE, move |call| {
+        world.connect(PATIENCE);
+        world.commit();
+        world
+    }
+
+    /// Gives each node its courier. For a blocking call, the patience is also a real time.
+    pub(crate) fn connect(self: &Arc<Self>, patience: Duration) {
+        for (from, node) in self.nodes.iter().enumerate() {
+            let world = Arc::downgrade(self);
+            node.forward_with(patience, move |call| {
                 let Some(world) = world.upgrade() else { return };
                 let shard = (0..3)
                     .find(|&shard| span(shard).contains(call.span()))
@@ -140,8 +147,6 @@ impl World {
                 });
             });
         }
-        world.commit();
-        world
     }
 
     pub(crate) fn client(&self) -> &Node {

@@ -5,6 +5,7 @@
 //! its span off, and such a split stays.)
 
 use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
 
 use super::change::Reply;
 use super::entry::{Action, Message, Peer};
@@ -140,6 +141,22 @@ impl Requests {
         }
     }
 
+    /// Fails the first move, and the others to that silent log whose spans are still here. So later
+    /// requests wait for only one timeout.
+    fn fail_moves_to(&mut self, log: u64, state: &State) {
+        self.finish(Err(unanswered(log)));
+        self.queue.retain(|(request, reply)| {
+            let is_affected = match request {
+                Request::Move { span, to } => *to == log && state.shards.covers(span),
+                _ => false,
+            };
+            if is_affected {
+                reply.send(Err(unanswered(log)));
+            }
+            !is_affected
+        });
+    }
+
     fn await_arrival(&mut self, to: Peer) {
         self.stage = Stage::New;
         if let Some((_, reply)) = self.queue.pop_front() {
@@ -176,7 +193,8 @@ impl Requests {
             (Stage::Offered { offer, .. }, &Request::Move { to, .. })
                 if offer.has_timed_out(setup.patience) =>
             {
-                Err(unanswered(to))
+                self.fail_moves_to(to, state);
+                Ok(Next::Again)
             }
             (&Stage::Accepted(to), Request::Move { span, .. }) => {
                 self.send_off(setup, state, span.clone(), to)
@@ -247,7 +265,8 @@ impl Requests {
             return Ok(Next::Again);
         }
         shard_around(state, span)?;
-        let nonce = state.tip.digest;
+        // The answer to an earlier offer may be that of a log that was deleted since.
+        let nonce = RandomState::new().hash_one(to);
         let offer = Repeated::new(setup.message(state, to, Message::Offer { nonce }), timer);
         self.stage = Stage::Offered { nonce, offer };
         Ok(Next::Wait)

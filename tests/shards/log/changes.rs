@@ -118,6 +118,43 @@ fn a_move_to_a_log_that_does_not_answer_stops_no_grant() {
 }
 
 #[test]
+fn all_moves_to_a_log_that_does_not_answer_fail_after_one_timeout() {
+    let mut logs = Logs::new();
+    let moves = [left(), right()].map(|span| logs.replica(0).move_to(span, 7));
+    let ready = logs.replica(0).ready();
+    logs.pass(12 * SECOND);
+    for moved in moves {
+        assert!(matches!(
+            moved.now(),
+            Some(Err(LogError::Unanswered { .. }))
+        ));
+    }
+    assert_eq!(ready.now(), Some(Ok(())));
+}
+
+/// The log that has answered may have been deleted since.
+#[test]
+fn the_late_answer_to_a_move_that_has_failed_starts_no_other_move() {
+    let mut logs = Logs::new();
+    let first = logs.replica(0).move_to(all(), 1);
+    logs.commit(logs.proposal(0));
+    let late = logs.proposal(2);
+    logs.pass_with(12 * SECOND, |logs| {
+        _ = logs.replica(0).next_proposal().now()
+    });
+    assert!(matches!(
+        first.now(),
+        Some(Err(LogError::Unanswered { .. }))
+    ));
+
+    let _second = logs.replica(0).move_to(all(), 1);
+    let _lost = logs.proposal(0);
+    logs.commit(late);
+    logs.settle();
+    assert_eq!(logs.replica(0).shards(), [all()]);
+}
+
+#[test]
 fn a_move_continues_when_its_target_returns() {
     let mut logs = Logs::new();
     let token = hold(&logs.node(0), KEY, 1, HOUR);
