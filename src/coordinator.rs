@@ -42,6 +42,8 @@
 //!    too, since two of them may have got one token.
 //! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.
 //! 4. *Only the coordinator renews.* So the locks of one that has crashed end within their TTL.
+//! 5. *Only a caller releases, and never a timer.* A shard knows no session and no `max_hold`, and
+//!    may have told a later deadline to a caller that has the token.
 //!
 //! # Locks
 //!

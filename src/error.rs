@@ -414,6 +414,13 @@ pub enum RenewError {
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
     /// The lease lasts until its earlier deadline, and the call may still take effect.
     Unanswered,
+    /// A coordinating node has entered the lease again, or has given up an upgrade of it. So it
+    /// can't be [transferred](crate::LockManager::transfer): that node keeps track of its entries.
+    #[non_exhaustive]
+    Coordinated {
+        /// The token that was passed.
+        token: FencingToken,
+    },
 }
 
 /// The reason why a release failed. No other lease was touched.
@@ -782,6 +789,11 @@ impl fmt::Display for RenewError {
             Self::TokensNotReserved { wanted } => write!(
                 f,
                 "token {wanted} is not reserved yet: try again soon, when the next block is there"
+            ),
+            Self::Coordinated { token } => write!(
+                f,
+                "a coordinating node keeps track of the entries of the lease of token {token}: \
+                 release them, or replace the lease"
             ),
             Self::OfRange { token } => write!(
                 f,

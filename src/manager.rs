@@ -490,6 +490,7 @@ impl LockManager {
         if let Some(renewed) = self.renew_elsewhere(&name, named.key_bytes(), ttl) {
             return renewed;
         }
+        let name = self.present_name(&name);
         let (lock, space) = ((name.key, name.token), self.in_space(name.key, token));
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.terms().deadline_within(term, now, ttl);
@@ -590,6 +591,24 @@ impl LockManager {
         if let Some(released) = self.release_elsewhere(name, named.key_bytes()) {
             return released;
         }
+        self.release_in_shard(name, named)
+    }
+
+    /// Like [`release`](Self::release), but only on this node. It never waits, so it suits a drop.
+    pub(crate) fn release_locally(
+        &self,
+        key: Key,
+        token: FencingToken,
+    ) -> Result<(), ReleaseError> {
+        let Some(coordinator) = self.engine.coordinator() else {
+            return self.release(key, token);
+        };
+        coordinator.end_only_guard(key, token);
+        self.release_in_shard(&self.engine.name(key, token.get()), &key)
+    }
+
+    #[inline]
+    fn release_in_shard(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
         let confirmed = self.engine.authority().confirm((name.key, name.token), 0);
         if self.engine.spaces().of(name.key).is_some() {
             self.release_by_name(name)?;
@@ -642,6 +661,7 @@ impl LockManager {
         if let Some(found) = self.validate_elsewhere(name, named.key_bytes()) {
             return found;
         }
+        let name = &self.present_name(name);
         let now = engine.time.now();
         let seen = match self.in_space(key, token) {
             Some(lock) => lock.validate(),

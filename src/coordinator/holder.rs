@@ -76,7 +76,7 @@ pub(super) struct State {
     pub(super) is_upgrading: bool,
     /// The mode that each guard of a lease counts on, by its number.
     pub(super) entries: BTreeMap<u64, Mode>,
-    /// Set once a second entry was asked for.
+    /// Set once a second entry was asked for, or an upgrade was given up.
     pub(super) reentry: Option<Reentry>,
     /// That of the request under way.
     pub(super) waker: Option<Waker>,

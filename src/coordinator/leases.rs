@@ -10,6 +10,8 @@ use scopeguard::{ScopeGuard, guard};
 use super::delivery::Outcome;
 use super::holder::{Ending, Grant, Holder, Kind, error_of};
 use super::protocol::{Ask, Conditions, Found, Item, Op, Target, TokenOp};
+use super::tasks::race;
+use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, tally};
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::queue::SessionCore;
@@ -88,19 +90,20 @@ impl Coordinator {
         target: Target,
         request: LeaseRequest,
     ) -> Result<Entry, AcquireError> {
-        let entered = if request.is_reentrant {
-            self.enter_again(&target, &request).await?
-        } else {
-            None
+        let new = async {
+            let targets = std::slice::from_ref(&target);
+            let (holder, _) = self.acquire_all(targets, &request).await?;
+            let first = self.enter(&holder, &target, request.mode, true);
+            first.ok_or(AcquireError::SessionOver)
         };
-        let entry = if let Some(entry) = entered {
-            entry
+        let entry = if request.is_reentrant {
+            let last = self.last_entry(target.key, request.owner);
+            match self.enter_again(&target, &request).await? {
+                Some(entry) => entry,
+                None => Box::pin(race(new, self.enter_later(&target, &request, last))).await?,
+            }
         } else {
-            let (holder, _) = self
-                .acquire_all(std::slice::from_ref(&target), &request)
-                .await?;
-            self.enter(&holder, &target, request.mode, true)
-                .ok_or(AcquireError::SessionOver)?
+            new.await?
         };
         if let Some(max_hold) = request.max_hold {
             entry.renew_automatically(max_hold);
@@ -142,6 +145,39 @@ impl Coordinator {
         Some(entry)
     }
 
+    /// The number of the owner's newest guard for the key.
+    fn last_entry(&self, key: Key, owner: OwnerId) -> Option<u64> {
+        let leases = self.leases.lock();
+        let mut own = leases
+            .by_key
+            .range((key, owner, 0)..=(key, owner, u64::MAX));
+        own.next_back().map(|&(.., number)| number)
+    }
+
+    /// Enters a lease that another request of the owner gets, after the entry that was `seen`.
+    async fn enter_later(
+        &self,
+        target: &Target,
+        request: &LeaseRequest,
+        mut seen: Option<u64>,
+    ) -> Result<Entry, AcquireError> {
+        let start = self.now();
+        loop {
+            let waited = self.now().saturating_duration_since(start);
+            let pause = (waited / 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+            if !self.sleep_until(self.now().saturating_add(pause)).await {
+                return Err(AcquireError::Closed);
+            }
+            let last = self.last_entry(target.key, request.owner);
+            if last > seen
+                && let Some(entry) = self.enter_again(target, request).await?
+            {
+                return Ok(entry);
+            }
+            seen = seen.max(last);
+        }
+    }
+
     /// Enters the owner's lease, if a guard of this node has one that is in force.
     async fn enter_again(
         &self,
@@ -149,14 +185,8 @@ impl Coordinator {
         request: &LeaseRequest,
     ) -> Result<Option<Entry>, AcquireError> {
         let (key, owner) = (target.key, request.owner);
-        let last = self
-            .leases
-            .lock()
-            .by_key
-            .range((key, owner, 0)..=(key, owner, u64::MAX))
-            .next_back()
-            .copied();
-        let Some(Entry { holder, .. }) = last.and_then(|(.., number)| self.entry(number)) else {
+        let last = self.last_entry(key, owner);
+        let Some(Entry { holder, .. }) = last.and_then(|number| self.entry(number)) else {
             return Ok(None);
         };
         let held = holder.mode();
@@ -274,7 +304,9 @@ impl Holder {
         let state = self.state.lock();
         let items = state.items(self.ttl, &state.held);
         drop(state);
-        self.give_up(Op::Rollback(count), items)
+        // A renewal by token may have any TTL.
+        self.coordinator
+            .give_up(Op::Rollback(count), items, Duration::MAX)
     }
 
     /// Makes the shard count the releases by token. Fails if the last guard has gone: then nothing
@@ -405,11 +437,16 @@ impl Entry {
 
     /// The same for a guard that is dropped.
     fn drop_guard(&self) {
-        let is_only_entry = || {
-            let state = self.holder.state.lock();
-            state.entries.len() == 1 && !state.is_detached
-        };
-        if std::thread::panicking() && is_only_entry() {
+        if std::thread::panicking() && self.holder.has_lock_delay() {
+            // The entry stays, so that the lease expires, and its lock-delay follows.
+            let mut state = self.holder.state.lock();
+            state.renewals.remove(&self.number);
+            let is_only_entry = state.entries.len() == 1 && !state.is_detached;
+            drop(state);
+            if !is_only_entry {
+                self.detach();
+                return self.plan_renewal();
+            }
             self.holder.lose(Loss::Released);
         }
         // An error says that the lease is over, which frees the key too.
@@ -486,9 +523,22 @@ impl Entry {
         }
         let _turn = guard((), |()| holder.state.lock().is_upgrading = false);
         let first = holder.next_step();
-        let tokens = holder
+        // The shard may have granted an upgrade that is given up. The guard keeps its token then,
+        // and only a lease with a tally is found by an earlier one.
+        let in_doubt = guard((), |()| {
+            holder.state.lock().reentry.get_or_insert_default();
+            holder.send_count(tally::entered());
+        });
+        let tokens = match holder
             .lock(vec![(self.target.clone(), mode)], may_wait)
-            .await?;
+            .await
+        {
+            Err(held @ AcquireError::Held { .. }) => {
+                ScopeGuard::into_inner(in_doubt);
+                return Err(held);
+            }
+            tokens => tokens?,
+        };
         let unfinished = guard((), |()| _ = holder.roll_back(first));
         let is_renewed = holder.session().is_none() && holder.next_step() > first;
         holder
@@ -498,6 +548,7 @@ impl Entry {
             )
             .await?;
         ScopeGuard::into_inner(unfinished);
+        ScopeGuard::into_inner(in_doubt);
         holder
             .state
             .lock()

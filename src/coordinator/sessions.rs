@@ -142,7 +142,7 @@ impl Coordinator {
                 Err(error @ (TransactionError::Unanswered | TransactionError::Closed)) => {
                     answered = Err(error);
                 }
-                Err(_) => _ = holder.end(),
+                Err(_) => holder.leave_session(),
             }
         }
         if self.is_over(&session) {
@@ -157,14 +157,17 @@ impl Coordinator {
         })
     }
 
-    /// Ends the leases and the acquisitions of a session that is over.
+    /// Ends the leases and the acquisitions of a session that is over. Unless it was closed, the
+    /// leases are left to expire (invariant 5).
     pub(crate) fn end_session(self: &Arc<Self>, session: &SessionCore) -> Ending {
         let members = self.sessions.lock().remove(&session.id);
         let mut items = vec![];
         for holder in members.iter().flat_map(|members| members.holders.values()) {
             let (own, _) = holder.take_all(TransactionError::Ended, Loss::SessionOver);
-            let expires = holder.has_lock_delay() && !session.was_closed();
-            items.extend(own.into_iter().filter(|item| !expires || item.token == 0));
+            items.extend(
+                own.into_iter()
+                    .filter(|item| session.was_closed() || item.token == 0),
+            );
         }
         self.give_up(Op::Abort, items, session.ttl)
     }

@@ -6,7 +6,7 @@
 //! | the lease on its shard | event | then |
 //! |---|---|---|
 //! | has one entry | a release by token | it ends |
-//! | has one entry | [`entered`], which is durable before the second entry is made | it is entered |
+//! | has one entry | [`entered`], durable before the second entry is made | it is entered |
 //! | is entered | a release by token | that is counted |
 //! | is entered | its last guard goes, and none was detached: a commit | it ends |
 //! | is entered | its last guard goes, and some were: [`detached`] | it has no guards |

@@ -9,9 +9,9 @@ use crate::queue::{Signal, add_watch};
 use crate::sync::Arc;
 use crate::types::{Loss, Timestamp};
 
-/// The bounds of the pause between two checks of a watch.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The bounds of the pause between two checks of a watch or a wait.
+pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 impl Holder {
     /// Renews all locks three times in a TTL. No renewal reaches beyond the `end`.
@@ -43,8 +43,8 @@ impl Holder {
         }
     }
 
-    /// Keeps the locks alive for so long. If that `is_limit`, the holder ends then, unless a
-    /// further entry has lifted the limit.
+    /// Keeps the locks alive for so long. If that `is_limit`, they count as lost then, unless a
+    /// further entry has lifted the limit. They are left to expire (invariant 5).
     pub(crate) fn auto_renew(self: &Arc<Self>, max_hold: Duration, is_limit: bool) {
         let (holder, end) = (
             Arc::clone(self),
@@ -60,8 +60,7 @@ impl Holder {
                     && holder.state.lock().held_until == end
                 {
                     holder.lose(Loss::MaxHold);
-                    // No caller asks for the result.
-                    let _ = holder.end();
+                    holder.leave_session();
                 }
             };
             match holder.kind {

@@ -55,6 +55,8 @@ pub(crate) trait Records<L: Layout>: Debug + Send + Sync {
     fn pass_on(&self, engine: &Engine<L>, core: &TransactionCore, lock: LockName) -> bool;
     /// Ends one entry of a lease that a coordinator has entered again. False for any other lease.
     fn release_entry(&self, engine: &Engine<L>, lock: LockName) -> bool;
+    /// The present token of such a lease, by any token that it has had.
+    fn counted_token(&self, engine: &Engine<L>, lock: LockName) -> Option<u64>;
 
     /// Gives a session a record in each shard here that overlaps the span. Returns these shards.
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span>;

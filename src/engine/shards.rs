@@ -260,6 +260,12 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         state().is_none_or(|state| state == ShardState::Closed)
     }
 
+    /// Whether the shard at that position has a journal.
+    pub(crate) fn has_journal_at(self, position: &[u8]) -> bool {
+        let has_journal = || Some(self.routes()?.map().find(position)?.journal.is_some());
+        has_journal() == Some(true)
+    }
+
     /// A number that is the same only as long as no shard has changed.
     #[inline]
     pub(crate) fn generation(self) -> u64 {

@@ -87,7 +87,7 @@ remedies!(TransactionError, NotServed:
 remedies!(RenewError, NotServed:
     Retry for AuthorityLost | OutOfMemory | TokensNotReserved | Unanswered;
     Over for Expired | Closed;
-    Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange);
+    Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange | Coordinated);
 remedies!(ReleaseError, NotServed:
     Retry for Unanswered;
     Over for Expired | Closed | AuthorityLost; Fix for NeverGranted);

@@ -15,8 +15,20 @@ use crate::types::{FencingToken, Timestamp};
 /// The TTL of a call that has none. It only sets the pause before a repeat.
 const ANY_TTL: Duration = Duration::from_secs(10);
 
-/// Each returns `None` if this node answers by itself: it has the shard, or does not coordinate, or
-/// the key does not tell its shard.
+impl LockManager {
+    /// The name of a lease in this node's table, also if its coordinator has upgraded it.
+    #[inline]
+    pub(super) fn present_name(&self, name: &Name) -> Name {
+        let present = self.engine.leases().counted_token(name.key, name.token);
+        Name {
+            token: present.unwrap_or(name.token),
+            ..*name
+        }
+    }
+}
+
+/// Each returns `None` if this node answers by itself: it has the shard without a journal, or does
+/// not coordinate, or the key does not tell its shard.
 impl LockManager {
     #[cold]
     fn ask_elsewhere(
@@ -31,10 +43,11 @@ impl LockManager {
             .coordinator()
             .filter(|_| name.key.space_of_lock().is_none())?;
         let target = target(engine, name.key, bytes.map_or(Given::Pinned, Given::Bytes)).ok()?;
-        engine
-            .shards()
-            .is_closed_at(target.span.start())
-            .then_some(())?;
+        let (shards, position) = (engine.shards(), target.span.start());
+        // With a journal, this node may be deposed. Only a commit makes its answer true (I1).
+        if !shards.is_closed_at(position) && !shards.has_journal_at(position) {
+            return None;
+        }
         let call = coordinator.by_token(op, target, FencingToken::granted(name.token), ttl);
         Some(blocking(answer(engine, Wait::Block, call)))
     }

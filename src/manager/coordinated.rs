@@ -19,6 +19,9 @@ use crate::sync::Arc;
 use crate::table::{Given, Handle};
 use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Timestamp};
 
+/// A `max_hold` shortens no TTL below this, so that the grant outlasts its reply.
+const SHORTEST_HOLD: Duration = Duration::from_secs(1);
+
 /// A request for locks that is under way. Dropping it gives the request up.
 pub(super) struct Pending<T>(Box<Boxed<Result<T, AcquireError>>>);
 
@@ -163,9 +166,14 @@ pub(super) fn acquire(
     engine: &Engine,
     coordinator: &Arc<Coordinator>,
     (key, given): (Key, Given<'_>),
-    request: LeaseRequest,
+    mut request: LeaseRequest,
 ) -> Pending<Acquired> {
     let target = check(engine, request.ttl, request.mode).and_then(|()| target(engine, key, given));
+    if let (Some(max_hold), None) = (request.max_hold, &request.session) {
+        // The key is free only when the shard's deadline has passed.
+        let longest = engine.time.nearest_ttl(max_hold.max(SHORTEST_HOLD));
+        request.ttl = request.ttl.min(longest);
+    }
     let coordinator = Arc::clone(coordinator);
     Pending::new(async move {
         let entry = coordinator.acquire(target?, request).await?;

@@ -101,12 +101,20 @@ impl LockManager {
                 .ok_or(RenewError::RaiseTooFar { wanted, most })?;
             return self.renew(name.key, token, ttl);
         }
-        self.in_shard(name.key, &key, || {
+        let raise = || {
             let raised = engine.leases().raise(&name, at_least.get());
             raised.map_err(|unraised| match unraised {
                 RaiseFailure::Ended(ended) => renew_error(RenewalFailure::Ended(ended), token),
                 RaiseFailure::Other(error) => error,
-            })?;
+            })
+        };
+        if engine.coordinator().is_some() {
+            // The renewal may wait for a journal, and must not hold up the shard meanwhile.
+            self.in_shard(name.key, &key, raise)?;
+            return self.renew(key, token, ttl);
+        }
+        self.in_shard(name.key, &key, || {
+            raise()?;
             self.renew(name.key, token, ttl)
         })
     }
@@ -123,6 +131,9 @@ impl LockManager {
     /// each guard to the new owner, or [`detach`](Lease::detach) it, since its drop still releases
     /// the lease.
     ///
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node counts its lease as lost, and
+    /// no longer renews or releases it. The new owner does that by the token.
+    ///
     /// From now on the key's queue holds the lease, so calls for it take a mutex.
     ///
     /// If the transfer closes a cycle that [deadlock detection](AcquireError::Deadlock) covers, one
@@ -134,8 +145,8 @@ impl LockManager {
     /// # Errors
     ///
     /// [`RenewError::Expired`] if the lease is over, [`RenewError::NeverGranted`] if `token` was
-    /// never granted for `key`, [`RenewError::OfRange`] for the lease of a range, and
-    /// [`RenewError::OutOfMemory`].
+    /// never granted for `key`, [`RenewError::OfRange`] for the lease of a range,
+    /// [`RenewError::Coordinated`], and [`RenewError::OutOfMemory`].
     ///
     /// # Examples
     ///
@@ -160,6 +171,14 @@ impl LockManager {
             return lock.transfer(owner);
         }
         self.in_shard(name.key, &key, || {
+            if self
+                .engine
+                .leases()
+                .counted_token(name.key, name.token)
+                .is_some()
+            {
+                return Err(RenewError::Coordinated { token });
+            }
             let transferred = self.engine.queues().transfer(&name, owner.0);
             transferred.map_err(|unchanged| renew_error(unchanged, token))
         })

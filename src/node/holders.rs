@@ -13,7 +13,7 @@
 //! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `receive.rs` | calls that another node has forwarded |
 //! | `coordinated.rs` | further calls for the requests of a coordinator |
-//! | `entered.rs` | releases by token of a coordinator's reentrant leases |
+//! | `entered.rs` | calls by token for a coordinator's reentrant leases |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
 //! | `seam.rs` | the calls of the engine |

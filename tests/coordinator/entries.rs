@@ -1,36 +1,18 @@
-//! A release by token ends one entry of a reentrant lease, whichever node it is made on (I1).
+//! Reentrant leases. A release by token ends one entry, whichever node it is made on (I1).
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
 use std::sync::Arc;
-use std::thread;
 
-use tenure::{FencingToken, Mode, ReleaseError};
-use tenure_test_support::patience::{PATIENCE, give_way};
+use tenure::{AcquireError, FencingToken, Mode, ReleaseError, RenewError};
 
-use crate::world::{CLIENT, STEP, TTL, World};
+use crate::world::{CLIENT, STEP, TTL, World, poll};
 
 /// It is in shard 1.
 const KEY: &str = "k";
 
-/// Releases by token on that node, which blocks, and meanwhile repeats the `work`. No time passes.
-fn release_during(
-    world: &Arc<World>,
-    node: usize,
-    token: FencingToken,
-    mut work: impl FnMut(),
-) -> Result<(), ReleaseError> {
-    world.connect(PATIENCE);
-    thread::scope(|scope| {
-        let caller = scope.spawn(|| world.nodes[node].release(KEY, token));
-        while !caller.is_finished() {
-            work();
-            give_way();
-        }
-        caller.join().unwrap()
-    })
-}
-
 fn release(world: &Arc<World>, node: usize, token: FencingToken) -> Result<(), ReleaseError> {
-    release_during(world, node, token, || world.settle())
+    world.block(|| world.nodes[node].release(KEY, token), || world.settle())
 }
 
 #[test]
@@ -116,13 +98,16 @@ fn a_release_that_is_repeated_after_a_failover_ends_no_further_entry() {
         let [token, _] = [enter(), enter()].map(|lease| lease.unwrap().detach());
         world.pass(STEP);
         let mut requests = vec![];
-        let released = release_during(&world, 0, token, || {
-            for message in world.take() {
-                world.deliver(&message);
-                requests.extend((message.from == 0).then_some(message));
-            }
-            world.commit();
-        });
+        let released = world.block(
+            || world.nodes[0].release(KEY, token),
+            || {
+                for message in world.take() {
+                    world.deliver(&message);
+                    requests.extend((message.from == 0).then_some(message));
+                }
+                world.commit();
+            },
+        );
         assert_eq!(released, Ok(()));
         world.relocate(1, 2);
         world.settle();
@@ -135,4 +120,96 @@ fn a_release_that_is_repeated_after_a_failover_ends_no_further_entry() {
         assert_eq!(release(&world, 0, token), Ok(()));
         assert_eq!(world.locks(), 0);
     }
+}
+
+#[test]
+fn a_lease_with_several_entries_is_not_transferred() {
+    let world = World::instant();
+    let enter = || {
+        world
+            .client()
+            .acquire(KEY, 1, TTL)
+            .reentrant()
+            .wait()
+            .unwrap()
+    };
+    let [token, _] = [enter(), enter()].map(tenure::Lease::detach);
+    let refused = world.nodes[1].transfer(KEY, token, 2);
+    assert!(matches!(refused, Err(RenewError::Coordinated { .. })));
+}
+
+#[test]
+fn a_detached_entry_keeps_its_token_when_another_one_upgrades() {
+    let world = World::instant();
+    let enter = || {
+        world
+            .client()
+            .acquire(KEY, 1, TTL)
+            .shared()
+            .reentrant()
+            .wait()
+            .unwrap()
+    };
+    let (mut outer, token) = (enter(), enter().detach());
+    outer.upgrade(TTL).wait().unwrap();
+    outer.release().unwrap();
+    for server in [1, 2] {
+        world.relocate(1, server);
+        for node in [&world.nodes[server], world.client()] {
+            node.renew(KEY, token, TTL).unwrap();
+            assert_eq!(node.validate(KEY, token).unwrap().mode, Mode::Shared);
+        }
+    }
+    world.client().release(KEY, token).unwrap();
+    assert_eq!(world.locks(), 0);
+}
+
+#[test]
+fn a_lease_keeps_its_token_when_a_granted_upgrade_is_given_up() {
+    let world = World::new(true);
+    let mut lease = world
+        .run(world.client().acquire(KEY, 1, TTL).shared())
+        .unwrap();
+    assert!(world.run_for(STEP, pin!(lease.upgrade(TTL))).is_none());
+    let token = lease.detach();
+    world.settle();
+    assert_eq!(release(&world, 0, token), Ok(()));
+    assert_eq!(world.locks(), 0);
+}
+
+#[test]
+fn two_first_requests_of_an_owner_get_one_lease() {
+    let world = World::new(true);
+    let request = || world.client().acquire(KEY, 1, TTL).reentrant();
+    let (mut first, mut second) = (pin!(request()), pin!(request()));
+    assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
+    let leases = [first, second].map(|request| world.run(request).unwrap());
+    assert_eq!(leases[0].token(), leases[1].token());
+    drop(leases);
+    world.pass(STEP);
+    assert_eq!(world.locks(), 0);
+}
+
+#[test]
+fn a_panic_under_one_entry_delays_the_next_grant() {
+    let world = World::instant();
+    let enter = || {
+        world
+            .client()
+            .acquire(KEY, 1, TTL)
+            .lock_delay(TTL)
+            .reentrant()
+            .wait()
+            .unwrap()
+    };
+    let (outer, inner) = (enter(), enter());
+    catch_unwind(AssertUnwindSafe(move || {
+        let _inner = inner;
+        resume_unwind(Box::new(()));
+    }))
+    .unwrap_err();
+    outer.release().unwrap();
+    world.pass(TTL + TTL / 2);
+    let refused = world.nodes[1].try_acquire(KEY, 2, TTL);
+    assert!(matches!(refused, Err(AcquireError::Delayed { .. })));
 }

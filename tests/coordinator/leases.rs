@@ -246,6 +246,9 @@ fn the_end_of_a_session_ends_its_leases_and_its_waits() {
         assert!(poll(waiting.as_mut()).is_pending());
         if expires {
             world.pass(TTL / 2 + STEP);
+            assert!(lost.now().is_some() && world.nodes[1].waits_for().is_empty());
+            // The shard keeps the lease for a TTL from its grant.
+            world.pass(TTL / 2);
         } else {
             drop(session);
         }

@@ -4,5 +4,6 @@ mod cluster;
 mod entries;
 mod faults;
 mod leases;
+mod tokens;
 mod transactions;
 mod world;

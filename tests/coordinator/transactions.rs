@@ -34,7 +34,10 @@ fn ten_keys_take_three_requests_to_each_node() {
             let mut transaction = world.nodes[at].transaction(1, TTL);
             let tokens = world.run(transaction.lock_all(rows(10))).unwrap();
             for (row, (key, _)) in rows(10).enumerate() {
-                world.nodes[row % 3].validate(key, tokens[row]).unwrap();
+                assert_eq!(
+                    world.nodes[row % 3].holder(key).unwrap().unwrap().token,
+                    tokens[row]
+                );
             }
             world.run(transaction.prepare_async()).unwrap();
             world.run(transaction.commit_async()).unwrap();

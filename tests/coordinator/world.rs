@@ -1,12 +1,14 @@
-//! Three nodes with a shard each, and a client, on one manual clock and one thread.
+//! Three nodes with a shard each, and a client, on one manual clock.
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
+use std::thread;
 use std::time::Duration;
 
 use tenure::node::{LogReplica, Node, Routing, Span};
 use tenure::{Builder, HashSeed, LockManager, ManualClock};
+use tenure_test_support::patience;
 
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
@@ -261,6 +263,23 @@ impl World {
     pub(crate) fn run<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
         self.run_for(Duration::from_secs(100), pin!(future))
             .expect("it hangs")
+    }
+
+    /// Makes a blocking call on another thread, and meanwhile repeats the `work`.
+    pub(crate) fn block<T: Send>(
+        self: &Arc<Self>,
+        call: impl FnOnce() -> T + Send,
+        mut work: impl FnMut(),
+    ) -> T {
+        self.connect(patience::PATIENCE);
+        thread::scope(|scope| {
+            let caller = scope.spawn(call);
+            while !caller.is_finished() {
+                work();
+                patience::give_way();
+            }
+            caller.join().unwrap()
+        })
     }
 
     pub(crate) fn pass(self: &Arc<Self>, time: Duration) {

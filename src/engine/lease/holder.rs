@@ -125,6 +125,15 @@ impl<L: Layout> LeaseHandler<'_, L> {
         records.is_some_and(|records| records.release_entry(self.engine, (name.key, name.token)))
     }
 
+    /// The token under which the table has such a lease. An entry may have one from before an
+    /// upgrade.
+    #[inline]
+    pub(crate) fn counted_token(self, key: Key, token: u64) -> Option<u64> {
+        self.engine
+            .records()?
+            .counted_token(self.engine, (key, token))
+    }
+
     /// Leaves one entry of a lease for its holder on another node. After an `unclean` end, its
     /// lock-delay begins.
     pub(in crate::engine) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {

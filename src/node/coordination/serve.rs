@@ -441,6 +441,11 @@ impl Serving<'_> {
 
     fn by_token(&self, item: &Item, op: TokenOp, shard: &Shard) -> Verdict {
         let engine = self.engine;
+        let present = engine.leases().counted_token(item.target.key, item.token);
+        let item = &Item {
+            token: present.unwrap_or(item.token),
+            ..item.clone()
+        };
         let seen = engine
             .leases()
             .find(&engine.name(item.target.key, item.token), engine.time.now());

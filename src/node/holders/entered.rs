@@ -1,4 +1,4 @@
-//! Releases by token of a coordinator's lease that was entered again. `coordinator/tally.rs` has
+//! Calls by token for a coordinator's lease that was entered again. `coordinator/tally.rs` has
 //! the protocol.
 
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use crate::types::{HolderId, Key};
 #[derive(Debug, Default)]
 pub(super) struct Entered {
     holders: Mutex<BTreeSet<(Key, HolderId)>>,
-    /// Saves all other releases the mutex. It is set before the second entry is granted, and before
+    /// Saves all other calls the mutex. It is set before the second entry is granted, and before
     /// the gate of an import opens.
     has_any: AtomicBool,
 }
@@ -45,21 +45,36 @@ impl Entered {
 }
 
 impl Holders {
-    /// Counts a release by token. False unless it is for such a lease, which is in force.
+    /// Runs `f` if the lock is such a lease, and is in force. Returns its present token.
     #[inline]
-    pub(super) fn count_release(&self, engine: &Engine, lock: LockName) -> bool {
-        self.entered.has_any.load(Ordering::SeqCst) && self.count_release_slow(engine, lock)
+    pub(super) fn with_entered(
+        &self,
+        engine: &Engine,
+        lock: LockName,
+        f: fn(&mut Call<'_>),
+    ) -> Option<u64> {
+        if !self.entered.has_any.load(Ordering::SeqCst) {
+            return None;
+        }
+        self.with_entered_slow(engine, lock, f)
     }
 
     /// Takes time in the number of the key's leases that were entered again.
     #[cold]
     #[inline(never)]
-    fn count_release_slow(&self, engine: &Engine, lock: LockName) -> bool {
-        self.entered.of_key(lock.0).into_iter().any(|id| {
-            let mut is_counted = false;
-            self.call_if_known(engine, id, |call| is_counted = call.count_release(lock));
+    fn with_entered_slow(
+        &self,
+        engine: &Engine,
+        lock: LockName,
+        f: fn(&mut Call<'_>),
+    ) -> Option<u64> {
+        self.entered.of_key(lock.0).into_iter().find_map(|id| {
+            let mut token = None;
+            self.call_if_known(engine, id, |call| {
+                token = call.present_token(lock).inspect(|_| f(call));
+            });
             self.unlist_if_ended(lock.0, id);
-            is_counted
+            token
         })
     }
 
@@ -79,22 +94,29 @@ impl Holders {
 }
 
 impl Call<'_> {
-    fn count_release(&mut self, named: LockName) -> bool {
-        let (mut has_lease, mut is_named) = (false, false);
+    /// `None` unless the holder has a lease in force that has had this token. A holder without a
+    /// lease on the key leaves the index.
+    fn present_token(&mut self, named: LockName) -> Option<u64> {
+        let (mut has_lease, mut token) = (false, None);
         self.each_record(None, |call, _, book| {
             let record = &book.records[&call.id];
-            let is_lost = |lock| matches!(call.check(lock), Err(TransactionError::Lost { .. }));
             has_lease |= record.get(named.0).is_some();
-            is_named |= !matches!(book.state, State::Left)
-                && record.find(named).is_some_and(|lock| !is_lost(lock));
+            if let Some(lock) = record.find(named)
+                && !matches!(book.state, State::Left)
+                && !matches!(call.check(lock), Err(TransactionError::Lost { .. }))
+            {
+                token = Some(lock.token);
+            }
         });
-        if is_named {
-            let steps = tally::next_release(&self.holder.core.state.lock().undone);
-            self.undo(&steps);
-        } else if !has_lease {
+        if !has_lease {
             self.holders.entered.remove(named.0, self.id);
         }
-        is_named
+        token
+    }
+
+    pub(super) fn count_release(&mut self) {
+        let steps = tally::next_release(&self.holder.core.state.lock().undone);
+        self.undo(&steps);
     }
 
     /// Runs after a count has risen.

@@ -102,8 +102,17 @@ impl Records<Wide> for Holders {
         had_it
     }
 
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "a call has a lifetime"
+    )]
     fn release_entry(&self, engine: &Engine, lock: LockName) -> bool {
-        self.count_release(engine, lock)
+        self.with_entered(engine, lock, |call| call.count_release())
+            .is_some()
+    }
+
+    fn counted_token(&self, engine: &Engine, lock: LockName) -> Option<u64> {
+        self.with_entered(engine, lock, |_| ())
     }
 
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span> {

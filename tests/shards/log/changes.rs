@@ -140,7 +140,7 @@ fn the_late_answer_to_a_move_that_has_failed_starts_no_other_move() {
     logs.commit(logs.proposal(0));
     let late = logs.proposal(2);
     logs.pass_with(12 * SECOND, |logs| {
-        _ = logs.replica(0).next_proposal().now()
+        _ = logs.replica(0).next_proposal().now();
     });
     assert!(matches!(
         first.now(),
