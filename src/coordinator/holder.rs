@@ -325,8 +325,16 @@ impl Coordinator {
             .min(LONGEST_ENDING)
             .saturating_add(self.patience());
         self.spawn(Err(TransactionError::Closed), async move {
+            let start = coordinator.now();
             let outcomes = coordinator.call(op, items.clone(), limit).await;
-            worst(&items, &outcomes)
+            // A shard remembers an end for the holder's TTL. A later repeat finds its locks gone.
+            let is_late = |item: &Item| start.saturating_add(item.ttl) <= coordinator.now();
+            match worst(&items, &outcomes) {
+                Err(TransactionError::Lost { .. }) if items.first().is_some_and(is_late) => {
+                    Err(TransactionError::Unanswered)
+                }
+                ended => ended,
+            }
         })
     }
 
@@ -463,8 +471,15 @@ impl Holder {
         &self,
         ttl: Option<Duration>,
     ) -> Result<Confirmed, TransactionError> {
-        let op = Op::Confirm(ttl);
-        self.ask_all(self.coordinator.patience_for(&op), op).await
+        let patience = self.coordinator.patience_for(&Op::Confirm(ttl));
+        let op = Op::Confirm(ttl.map(|ttl| self.within_limit(ttl)));
+        self.ask_all(patience, op).await
+    }
+
+    /// The part of a TTL from now that is within a lease's `max_hold`.
+    pub(super) fn within_limit(&self, ttl: Duration) -> Duration {
+        let limit = self.state.lock().held_until;
+        ttl.min(limit.saturating_duration_since(self.coordinator.now()))
     }
 
     /// The same in the background.

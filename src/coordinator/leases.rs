@@ -40,6 +40,8 @@ pub(crate) struct LeaseRequest {
     pub(crate) session: Option<Arc<SessionCore>>,
     pub(crate) is_reentrant: bool,
     pub(crate) may_wait: bool,
+    /// It waits anew after `max_wait`, as a campaign does.
+    pub(crate) is_persistent: bool,
 }
 
 #[derive(Clone)]
@@ -64,11 +66,11 @@ impl Coordinator {
                 _ = holder.end();
             });
             holder.join_session();
-            let promised = holder.session_deadline();
+            let heartbeats = holder.heartbeats();
             let wanted = targets.iter().map(|target| (target.clone(), request.mode));
             let mut tokens = holder.lock(wanted.collect(), request.may_wait).await;
             // A heartbeat of the session has missed this lease.
-            if tokens.is_ok() && holder.session_deadline() > promised {
+            if tokens.is_ok() && holder.heartbeats() > heartbeats {
                 let renewed = holder
                     .ask_all(self.patience(), Op::Confirm(Some(request.ttl)))
                     .await;
@@ -92,7 +94,15 @@ impl Coordinator {
     ) -> Result<Entry, AcquireError> {
         let new = async {
             let targets = std::slice::from_ref(&target);
-            let (holder, _) = self.acquire_all(targets, &request).await?;
+            let (holder, _) = loop {
+                match self.acquire_all(targets, &request).await {
+                    Err(AcquireError::TimedOut) if request.is_persistent => {}
+                    acquired => break acquired?,
+                }
+                // Even a `max_wait` of zero must not make it spin.
+                self.sleep_until(self.now().saturating_add(SHORTEST_PAUSE))
+                    .await;
+            };
             let first = self.enter(&holder, &target, request.mode, true);
             first.ok_or(AcquireError::SessionOver)
         };
@@ -544,7 +554,7 @@ impl Entry {
         holder
             .ask_all(
                 holder.coordinator.patience(),
-                Op::Confirm(is_renewed.then_some(ttl)),
+                Op::Confirm(is_renewed.then(|| holder.within_limit(ttl))),
             )
             .await?;
         ScopeGuard::into_inner(unfinished);

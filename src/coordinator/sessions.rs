@@ -1,5 +1,6 @@
 //! The leases of sessions. A session lives on its own node. Each of its leases is a holder with the
 //! session's TTL, so one that is lost leaves the others alone. A heartbeat renews all in one call.
+//! It prolongs the session only when all have answered, so a session that is cut off expires.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,9 @@ pub(super) type Sessions = BTreeMap<u64, Members>;
 #[derive(Default)]
 pub(super) struct Members {
     holders: BTreeMap<HolderId, Arc<Holder>>,
-    /// Ends them when the session expires.
+    /// How many have begun.
+    heartbeats: u64,
+    /// Ends the leases when the session expires.
     expiry: Option<Running>,
 }
 
@@ -35,6 +38,12 @@ impl Holder {
     pub(super) fn session_deadline(&self) -> Timestamp {
         self.session()
             .map_or(NEVER, |session| self.coordinator.deadline_of(session))
+    }
+
+    /// The number of its session's heartbeats. Each counts, *then* reads the leases.
+    pub(super) fn heartbeats(&self) -> Option<u64> {
+        let id = self.session()?.id;
+        Some(self.coordinator.sessions.lock().get(&id)?.heartbeats)
     }
 
     pub(super) fn is_session_over(&self) -> bool {
@@ -85,7 +94,11 @@ impl Coordinator {
     }
 
     fn is_over(&self, session: &SessionCore) -> bool {
-        session.is_over(self.now().as_nanos() / self.tick.as_nanos() as u64)
+        session.is_over(self.present_tick())
+    }
+
+    fn present_tick(&self) -> u64 {
+        self.now().as_nanos() / self.tick.as_nanos() as u64
     }
 
     async fn expire(self: Arc<Self>, session: Arc<SessionCore>) {
@@ -109,22 +122,34 @@ impl Coordinator {
         })
     }
 
-    /// Checks the leases of a session, and with a TTL renews them. Those that are lost leave it.
+    /// Checks the leases of a session. Those that are lost leave it.
     pub(crate) fn confirm_session(
         self: &Arc<Self>,
         session: &Arc<SessionCore>,
-        ttl: Option<Duration>,
     ) -> Answer<Result<Confirmed, TransactionError>> {
-        self.spawn(
-            Err(TransactionError::Closed),
-            Arc::clone(self).confirm_members(Arc::clone(session), ttl),
-        )
+        let check = Arc::clone(self).confirm_members(Arc::clone(session), None, 0);
+        self.spawn(Err(TransactionError::Closed), check)
+    }
+
+    /// Also renews them, and then makes the session last until that tick.
+    pub(crate) fn renew_session(
+        self: &Arc<Self>,
+        session: &Arc<SessionCore>,
+        ttl: Duration,
+        deadline: u64,
+    ) -> Answer<Result<Confirmed, TransactionError>> {
+        if let Some(members) = self.sessions.lock().get_mut(&session.id) {
+            members.heartbeats += 1;
+        }
+        let renewal = Arc::clone(self).confirm_members(Arc::clone(session), Some(ttl), deadline);
+        self.spawn(Err(TransactionError::Closed), renewal)
     }
 
     async fn confirm_members(
         self: Arc<Self>,
         session: Arc<SessionCore>,
         ttl: Option<Duration>,
+        deadline: u64,
     ) -> Result<Confirmed, TransactionError> {
         let (op, mut items, mut asked) = (Op::Confirm(ttl), vec![], vec![]);
         for holder in self.members(&session) {
@@ -144,6 +169,9 @@ impl Coordinator {
                 }
                 Err(_) => holder.leave_session(),
             }
+        }
+        if answered.is_ok() {
+            session.keep_alive(self.present_tick(), deadline);
         }
         if self.is_over(&session) {
             return Err(TransactionError::Ended);

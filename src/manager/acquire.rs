@@ -316,6 +316,12 @@ impl<'m> Acquire<'m> {
         }
     }
 
+    /// Lets a coordinating node take such a request to the node of its key.
+    pub(crate) fn on_any_node(mut self) -> Self {
+        self.is_local = false;
+        self
+    }
+
     /// Makes the lease one of that session, which has that lock-delay.
     #[inline(always)]
     pub(super) fn in_session(mut self, session: &Arc<SessionCore>, lock_delay: Duration) -> Self {
@@ -963,6 +969,7 @@ impl Acquire<'_> {
         request.conditions.lock_delay = options.lock_delay;
         request.conditions.min_hold = options.min_hold;
         request.max_hold = options.max_hold;
+        request.is_persistent = matches!(self.waits, WaitPolicy::Always);
         request.session.clone_from(&self.session);
         (request.is_reentrant, request.may_wait) = (self.reentrant, may_wait);
         let coordinator = engine.coordinator().ok_or(AcquireError::Closed)?;

@@ -149,6 +149,7 @@ pub(super) fn lease_request(plain: &PlainRequest, mode: Mode) -> LeaseRequest {
         session: None,
         is_reentrant: false,
         may_wait: false,
+        is_persistent: false,
     }
 }
 

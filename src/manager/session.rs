@@ -282,7 +282,7 @@ impl<'m> Session<'m> {
         if let Some(coordinator) = self.coordinator() {
             return Durable::coordinated(
                 self.engine.get(),
-                coordinator.confirm_session(&self.core, None),
+                coordinator.confirm_session(&self.core),
             );
         }
 
@@ -411,12 +411,8 @@ impl<'m> Session<'m> {
             deadline => deadline?,
         };
         let prolong = async {
-            // Also without a record: its next request may come to this node.
-            let deadline = self.core.keep_alive(time.tick_of(now), deadline);
-            self.check_known()?;
-            let deadline = deadline.ok_or(SessionError::Over)?;
             if let Some(coordinator) = self.coordinator() {
-                let renewal = coordinator.confirm_session(&self.core, Some(ttl));
+                let renewal = coordinator.renew_session(&self.core, ttl, deadline);
                 // Boxed, so that the future of a local session stays small.
                 let renewed = Box::pin(coordinated::answer(engine, wait, renewal)).await;
                 return renewed
@@ -424,6 +420,10 @@ impl<'m> Session<'m> {
                     .until
                     .ok_or(SessionError::Over);
             }
+            // Also without a record: its next request may come to this node.
+            let deadline = self.core.keep_alive(time.tick_of(now), deadline);
+            self.check_known()?;
+            let deadline = deadline.ok_or(SessionError::Over)?;
             engine.sessions().note(&self.core);
             let elsewhere = self.ask_moved(Op::Renew(ttl), wait).await?;
             let has_all_left = elsewhere != ENDLESS && self.is_empty();

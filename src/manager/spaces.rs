@@ -1,9 +1,10 @@
 //! The calls by key and token, for a key that names a position or a range of a space.
 
 use super::lease::{release_error, renew_error};
-use super::{LockManager, Lost};
+use super::remote::may_wait;
+use super::{Flush, LockManager, Lost};
 use crate::engine::{Engine, Gone, Seen, SpaceCore};
-use crate::error::{ReleaseError, RenewError, ValidateError};
+use crate::error::{DurableError, ReleaseError, RenewError, ValidateError};
 use crate::sync::Arc;
 use crate::table::{Ended, RenewalFailure};
 use crate::types::{FencingToken, Key, OwnerId};
@@ -41,12 +42,38 @@ impl InSpace<'_> {
         }
     }
 
+    /// Makes a call. On a coordinating node, a success counts only once the lock's journal has
+    /// committed it, as that for a key does. `None` if that has failed.
+    fn durably<T>(&self, call: impl FnOnce() -> Result<T, Gone>) -> Option<Result<T, Gone>> {
+        let (engine, shards) = (self.engine, self.engine.shards());
+        let Some(coordinator) = engine.coordinator() else {
+            return Some(call());
+        };
+        let generation = shards.generation();
+        let span = engine.forward().span_of(self.name());
+        let result = call();
+        let Some(span) = span.filter(|_| result.is_ok() && engine.journals().is_some()) else {
+            return Some(result);
+        };
+        let flush = Flush::new(engine, span);
+        // The flush has to be one of the lead that has got the call.
+        let is_durable = shards.generation() == generation
+            && may_wait()
+            && matches!(
+                flush.wait_timeout(coordinator.patience()),
+                Some(Ok(()) | Err(DurableError::NoJournal))
+            );
+        is_durable.then_some(result)
+    }
+
     #[cold]
     pub(super) fn renew(self, deadline: u64) -> Result<u64, RenewError> {
-        let renewed = self
-            .engine
-            .spaces()
-            .renew(&self.space, self.name(), deadline);
+        let renew = || {
+            self.engine
+                .spaces()
+                .renew(&self.space, self.name(), deadline)
+        };
+        let renewed = self.durably(renew).ok_or(RenewError::Unanswered)?;
         renewed.map_err(|gone| self.failure(gone))
     }
 
@@ -71,7 +98,8 @@ impl InSpace<'_> {
 
     #[cold]
     pub(super) fn release(self) -> Result<(), ReleaseError> {
-        let released = self.engine.spaces().release(&self.space, self.name());
+        let release = || self.engine.spaces().release(&self.space, self.name());
+        let released = self.durably(release).ok_or(ReleaseError::Unanswered)?;
         released.map_err(|gone| match gone {
             Gone::Ended(ended) => release_error(ended, self.token),
             Gone::NotServed(refusal) => refusal.into(),
@@ -80,7 +108,8 @@ impl InSpace<'_> {
 
     pub(super) fn validate(self) -> Result<Seen, ValidateError> {
         let token = self.token;
-        match self.engine.spaces().validate(&self.space, self.name()) {
+        let validate = || self.engine.spaces().validate(&self.space, self.name());
+        match self.durably(validate).ok_or(ValidateError::Unanswered)? {
             Ok(seen) => Ok(seen),
             Err(Gone::Ended(Ended::NeverGranted)) => Err(ValidateError::NeverGranted { token }),
             Err(Gone::Ended(_)) => Err(ValidateError::Expired { token }),

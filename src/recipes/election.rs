@@ -124,7 +124,7 @@ impl Election {
         request.waits = WaitPolicy::Always;
         let engine = EngineRef::Owned(self.locks.engine().share());
         Campaign {
-            acquire: Acquire::of_request(engine, request),
+            acquire: Acquire::of_request(engine, request).on_any_node(),
             ttl,
             announcer: Announcer(self.clone()),
         }

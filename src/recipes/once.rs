@@ -352,7 +352,11 @@ impl<T: Clone> Once<T> {
         };
         let (lease, run) = loop {
             let lease = turn().await?;
-            self.prolong(&lease);
+            if blocks {
+                self.prolong(&lease);
+            } else {
+                let _ = lease.renew_async(self.ttl).await;
+            }
             if let Some(run) = Run::begin(&call, lease.token())? {
                 break (lease, run);
             }

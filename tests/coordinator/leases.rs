@@ -356,3 +356,30 @@ fn no_call_stays_with_a_leader_that_is_cut_off_from_its_log() {
         assert!(granted.is_ok(), "case {case}: {granted:?}");
     }
 }
+
+#[test]
+fn a_session_that_is_cut_off_expires_with_its_leases() {
+    let world = World::new(true);
+    let session = world.client().session(1, TTL).unwrap();
+    let (lost, _lease) = (session.lost(), world.run(session.acquire("k")).unwrap());
+    world.network().cut_off = Some(CLIENT);
+    while session.is_live() {
+        assert_eq!(world.locks(), 1);
+        world.run(session.keep_alive_async()).unwrap_err();
+    }
+    assert_eq!(lost.now(), Some(Loss::SessionOver));
+}
+
+#[test]
+fn a_release_whose_shard_has_forgotten_it_reports_no_loss() {
+    let world = World::new(false);
+    world.connect(10 * TTL);
+    let lease = world.run(world.client().acquire("k", 1, TTL)).unwrap();
+    let mut release = pin!(lease.release_async());
+    assert!(poll(release.as_mut()).is_pending());
+    world.deliver(&world.take()[0]);
+    world.network().cut_off = Some(CLIENT);
+    world.pass(3 * TTL);
+    world.network().cut_off = None;
+    assert_eq!(world.run(release), Err(ReleaseError::Unanswered));
+}

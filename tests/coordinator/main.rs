@@ -4,6 +4,7 @@ mod cluster;
 mod entries;
 mod faults;
 mod leases;
+mod recipes;
 mod tokens;
 mod transactions;
 mod world;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tenure::{ReleaseError, RenewError, Timestamp, ValidateError};
+use tenure::{Mode, ReleaseError, RenewError, Timestamp, ValidateError};
 
 use crate::world::{STEP, TTL, World};
 
@@ -59,7 +59,7 @@ fn a_limit_below_the_ttl_frees_the_key_in_time() {
         .auto_renew(TTL)
         .wait()
         .unwrap();
-    assert_ends_at(&world, lease.deadline());
+    assert_ends_at(&world, lease.renew(5 * TTL).unwrap());
 }
 
 #[test]
@@ -72,4 +72,27 @@ fn a_validated_lease_outlasts_the_expiry_of_its_session() {
         &world,
         world.nodes[0].validate("k", token).unwrap().deadline,
     );
+}
+
+#[test]
+fn a_deposed_leader_confirms_no_call_for_a_range() {
+    let world = World::new(true);
+    let old = &world.nodes[0];
+    let (mut transaction, space) = (old.transaction(1, TTL), old.space("rows"));
+    let token = world
+        .run(transaction.lock_byte_range(&space, "a".."c", Mode::Exclusive))
+        .unwrap();
+    let key = space.byte_key("a".."c");
+    world
+        .block(|| old.renew(key, token, TTL), || world.settle())
+        .unwrap();
+    world.network().cut_off = Some(0);
+    world.relocate(0, 2);
+    world.connect(STEP);
+    assert_eq!(old.renew(key, token, 10 * TTL), Err(RenewError::Unanswered));
+    assert_eq!(
+        old.validate(key, token).err(),
+        Some(ValidateError::Unanswered)
+    );
+    assert_eq!(old.release(key, token), Err(ReleaseError::Unanswered));
 }

@@ -5,7 +5,7 @@ use super::{Lease, unreleased};
 use crate::engine::{Member, Op, ReleaseFailure};
 use crate::error::ReleaseError;
 use crate::manager::Lost;
-use crate::manager::remote::Wait;
+use crate::manager::remote::{Wait, blocking};
 use crate::sync::Ordering;
 use crate::table::Ended;
 
@@ -25,12 +25,23 @@ impl Lease<'_> {
 
     /// Like [`lost`](Self::lost), but a transfer counts as a revocation.
     pub(crate) fn lost_or_transferred(&self) -> Lost {
+        // A coordinator counts it so by itself.
+        if self.coordinated().is_some() {
+            return self.lost();
+        }
         self.lost().or_transferred(self.engine.get(), &self.name())
     }
 
     /// Releases the lock unless it was transferred. It may be released already. `dropped` means
     /// that its guard is dropped.
     pub(crate) fn release_lock(&mut self, dropped: bool) -> Result<(), ReleaseError> {
+        if self.coordinated().is_some() {
+            // The drop of this lease follows, and releases it without a wait.
+            if dropped {
+                return Ok(());
+            }
+            return blocking(self.begin_release().result(self.engine.get(), Wait::Block));
+        }
         let name = self.name();
         if std::mem::take(&mut self.token) == 0 || self.engine.is_closed() {
             return Err(ReleaseError::Closed);

@@ -166,8 +166,8 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
                 transaction.commit().await.map_err(failed)?;
                 return self.outcome_of(&row);
             }
-            self.prolong(&lease);
-            if !lease.is_live() && new_turns.next().is_some() {
+            let is_renewed = lease.renew_async(self.ttl).await.is_ok();
+            if !is_renewed && !lease.is_live() && new_turns.next().is_some() {
                 continue;
             }
             let outcome = operation(&transaction, &lease).await;
