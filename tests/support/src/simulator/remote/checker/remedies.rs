@@ -108,12 +108,22 @@ impl Checker {
         {
             return;
         }
-        if !self.may_be_over(request, error, reply) {
+        if !self.may_be_over(request, error, reply) && !self.may_be_forgotten(request, reply) {
             self.fail(
                 &[request.holder.owner],
                 &format!("a commit misleads: {error:?}"),
             );
         }
+    }
+
+    /// A commit without a span is forwarded to the transaction's other shards. One that has
+    /// committed over a TTL ago may have forgotten that, and then says `Lost`.
+    fn may_be_forgotten(&self, request: &Request, reply: &Reply) -> bool {
+        let asks = &self.holders[&request.holder.owner].asks;
+        let first_sent = asks.iter().filter_map(|ask| ask.given_up).max();
+        self.setting.forwards
+            && !self.setting.names_spans
+            && first_sent.is_some_and(|at| at + self.setting.ttl < reply.sent)
     }
 
     fn may_be_over(&mut self, request: &Request, error: &Error, reply: &Reply) -> bool {
