@@ -455,8 +455,11 @@ pub enum ReleaseError {
     /// [journal](crate::node::Journal) still has the lease: release it there too.
     AuthorityLost,
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
-    /// The release of a guard goes on. One by token may have taken effect.
+    /// The release of a guard goes on. That of a range by its token can be repeated.
     Unanswered,
+    /// A coordinating node can't tell whether a release by token has taken effect. A repeat could
+    /// end a further entry of a reentrant lease. Without one, the lease ends by its deadline.
+    InDoubt,
 }
 
 /// The reason why a token does not belong to a live lease of the key.
@@ -817,6 +820,9 @@ impl fmt::Display for ReleaseError {
             Self::Expired { token } => expired(f, *token),
             Self::NeverGranted { token } => never_granted(f, *token),
             Self::Closed => closed(f),
+            Self::InDoubt => f.write_str(
+                "the release may have taken effect: repeat it only if the lease had one entry, or else let it expire",
+            ),
             Self::AuthorityLost => f.write_str(
                 "the lease is released, but the manager's term had lapsed: check what was written under it since",
             ),

@@ -90,7 +90,7 @@ remedies!(RenewError, NotServed:
     Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange | Coordinated);
 remedies!(ReleaseError, NotServed:
     Retry for Unanswered;
-    Over for Expired | Closed | AuthorityLost; Fix for NeverGranted);
+    Over for Expired | Closed | AuthorityLost | InDoubt; Fix for NeverGranted);
 remedies!(ValidateError, NotServed: Retry for AuthorityLost | Unanswered; Over for Expired; Fix for NeverGranted);
 remedies!(RevokeError, NotServed: Over for NotHeld);
 remedies!(LiftError, NotServed: Over for NotDelayed);

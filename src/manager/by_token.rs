@@ -86,11 +86,10 @@ impl LockManager {
         let token = FencingToken::granted(name.token);
         coordinator.end_only_guard(name.key, token);
         let released = self.ask_elsewhere(TokenOp::Release(None), name, bytes, ANY_TTL)?;
-        Some(
-            released
-                .map(drop)
-                .map_err(|error| release_error(error, token)),
-        )
+        Some(released.map(drop).map_err(|error| match error {
+            TransactionError::Unanswered => ReleaseError::InDoubt,
+            error => release_error(error, token),
+        }))
     }
 
     #[inline]

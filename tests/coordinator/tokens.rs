@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tenure::{Mode, ReleaseError, RenewError, Timestamp, ValidateError};
+use tenure::{Mode, ReleaseError, Remedy, RenewError, Timestamp, ValidateError};
 
 use crate::world::{STEP, TTL, World};
 
@@ -35,7 +35,10 @@ fn a_deposed_leader_confirms_no_call_by_token() {
         old.validate("a", token).err(),
         Some(ValidateError::Unanswered)
     );
-    assert_eq!(old.release("a", token), Err(ReleaseError::Unanswered));
+    // A caller that follows the remedy must not end a further entry (I1).
+    let error = old.release("a", token).unwrap_err();
+    assert_eq!(error, ReleaseError::InDoubt);
+    assert_eq!(error.remedy(), Remedy::Over);
 }
 
 #[test]
