@@ -33,6 +33,7 @@
 // - `handle`: `Server`, its start and its graceful shutdown
 // - `storage`: `Storage`, which opens a single server, a group's node or a cluster's node
 // - `net/`: listeners, TLS, connections, metrics and probes
+// - `dismissal`: lets the clients go when a node can't serve them
 // - `command/`: the command table, dispatch, and the handlers
 // - `node`: the state that all connections share
 // - `cluster/`: shards from `node::cluster`, and their logs in its store
@@ -47,7 +48,7 @@
 // - `keyspace/`: a table that is served, with grants, waiters, subscribers and group commit
 // - `table/`: locks as data, and the effects that change them
 // - `budget`, `config`, `credentials`, `error`, `frames`, `glob`, `lifecycle`, `limits`,
-//   `refusals`, `resp`, `stats`, `syntax/`, `throttle`, `topology`
+//   `refusals`, `resp`, `scheduler`, `stats`, `syntax/`, `topology`
 
 mod budget;
 mod builder;
@@ -58,6 +59,7 @@ mod cluster;
 mod command;
 mod config;
 mod credentials;
+mod dismissal;
 mod error;
 mod frames;
 #[cfg(any(fuzzing, test))]
@@ -78,6 +80,7 @@ mod recovery;
 mod refusals;
 mod resp;
 mod router;
+mod scheduler;
 mod sentinel;
 mod standalone;
 mod stats;
@@ -85,7 +88,6 @@ mod storage;
 #[doc(hidden)]
 pub mod syntax;
 mod table;
-mod throttle;
 mod topology;
 
 pub use self::builder::ServerBuilder;

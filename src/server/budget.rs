@@ -5,6 +5,9 @@
 //! when its replies have grown. Only the task of a connection changes its account, or frees its
 //! buffers.
 //!
+//! A reply that is built between other commands has a second account, which is charged first. Any
+//! other reply is built and charged under the mutex of the shards. So at most one is not counted.
+//!
 //! - Above half of the budget (*tight*), connections stop reading ahead, and run a command only
 //!   when their replies are nearly sent.
 //! - Above the budget, the largest connections are dropped, until the rest fits.
@@ -97,6 +100,11 @@ impl Budget {
         self.used() > self.limit / 2
     }
 
+    /// Whether clients that were dropped have yet to free their memory.
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.used() > self.limit
+    }
+
     pub(super) fn is_overdrawn(&self) -> bool {
         self.used() > self.limit.saturating_add(self.limit / 4)
     }
@@ -118,15 +126,15 @@ impl Budget {
 
 /// The part of the budget that one connection takes.
 #[derive(Debug)]
-pub(super) struct Account<'b> {
-    budget: &'b Budget,
+pub(super) struct Account {
+    budget: Arc<Budget>,
     client: u64,
     inbox: Arc<dyn Closable>,
     bytes: usize,
 }
 
-impl<'b> Account<'b> {
-    pub(super) fn new(budget: &'b Budget, client: u64, inbox: Arc<dyn Closable>) -> Self {
+impl Account {
+    pub(super) fn new(budget: Arc<Budget>, client: u64, inbox: Arc<dyn Closable>) -> Self {
         Self {
             budget,
             client,
@@ -146,7 +154,7 @@ impl<'b> Account<'b> {
 
     #[cold]
     fn set_slow(&mut self, bytes: usize) {
-        let (budget, own) = (self.budget, (bytes, self.client));
+        let (budget, own) = (&*self.budget, (bytes, self.client));
         let mut ledger = budget.ledger.lock();
         ledger.remove((self.bytes, self.client));
         budget.stats.client_memory.update(&mut self.bytes, bytes);
@@ -167,7 +175,7 @@ impl<'b> Account<'b> {
     }
 }
 
-impl Drop for Account<'_> {
+impl Drop for Account {
     fn drop(&mut self) {
         self.set(0);
     }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::credentials::DEFAULT_USER;
 use super::keyspace::{Inbox, Receipts};
+use super::stats::Stats;
 
 #[derive(Debug, Default)]
 pub(super) struct Clients(Mutex<BTreeMap<u64, Arc<Profile>>>);
@@ -47,6 +48,61 @@ pub(super) enum Origin {
         remote: Box<str>,
         local: Box<str>,
     },
+}
+
+/// What a connection is used for. It counts the node's own users of locks, for the choice of a
+/// group's master.
+#[derive(Debug)]
+pub(super) struct Usage {
+    /// `None` for the client of another node.
+    stats: Option<Arc<Stats>>,
+    has_used_locks: bool,
+    has_subscribed: bool,
+    has_inspected: bool,
+}
+
+impl Usage {
+    pub(super) fn new(stats: &Arc<Stats>, origin: &Origin) -> Self {
+        Self {
+            stats: matches!(origin, Origin::Client { .. }).then(|| Arc::clone(stats)),
+            has_used_locks: false,
+            has_subscribed: false,
+            has_inspected: false,
+        }
+    }
+
+    pub(super) fn note_locks(&mut self) {
+        let Some(stats) = &self.stats else { return };
+        stats.lock_commands.add(1);
+        if !std::mem::replace(&mut self.has_used_locks, true) {
+            stats.lock_users.add(1);
+        }
+    }
+
+    pub(super) fn note_subscription(&mut self) {
+        self.has_subscribed = true;
+    }
+
+    pub(super) fn note_inspection(&mut self) {
+        self.has_inspected = true;
+    }
+
+    pub(super) fn has_used_locks(&self) -> bool {
+        self.has_used_locks
+    }
+
+    /// Whether the client has asked about the nodes, and for nothing that needs a leader.
+    pub(super) fn is_monitor(&self) -> bool {
+        self.has_inspected && !self.has_used_locks && !self.has_subscribed
+    }
+}
+
+impl Drop for Usage {
+    fn drop(&mut self) {
+        if let Some(stats) = self.stats.as_ref().filter(|_| self.has_used_locks) {
+            stats.lock_users.subtract(1);
+        }
+    }
 }
 
 /// The state of a connection that other connections can read.

@@ -38,4 +38,5 @@ mod transaction;
 
 pub(super) use self::call::{Client, Forward, Next, Task, Waiting};
 pub(super) use self::dispatch::dispatch;
-pub(super) use self::forward::command as forward;
+pub(super) use self::forward::{Repetition, wait as forward_wait};
+pub(super) use self::info::WAIT_PROBE;

@@ -20,7 +20,12 @@ impl Frame {
     /// Takes the first frame off the bytes, if it is complete.
     pub(super) fn take(bytes: &mut BytesMut) -> Option<Self> {
         let size = frame_size(bytes).filter(|size| *size <= bytes.len())?;
-        let mut reply = bytes.split_to(size);
+        // With a buffer of its own, a large reply can be passed on without a copy.
+        let mut reply = if size == bytes.len() {
+            std::mem::take(bytes)
+        } else {
+            bytes.split_to(size)
+        };
         reply.advance(4);
         Some(Self {
             db: reply.get_u32_le(),

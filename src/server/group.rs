@@ -12,8 +12,8 @@
 //! 2. A leader serves only after it has applied an entry of its own, and so all earlier ones.
 //! 3. Its batches are accepted only in the term in which it began to serve.
 //! 4. If it stops serving with effects that have not committed, it drops its table and reads the
-//!    log again (`machine.rs`). Its own clients are disconnected then: an error would say that
-//!    nothing has happened. Those of other nodes get their outcomes from the log (`outcomes.rs`).
+//!    log again (`machine.rs`). The log then shows the outcomes of its own clients' commands
+//!    (`proposal.rs`), and of those that other nodes have forwarded (`outcomes.rs`).
 //! 5. A node is named by a random number in its directory, and each connection names the node and
 //!    the group that it is for (`wire.rs`). So a node with a wiped disk can't vote under its former
 //!    ID.
@@ -36,6 +36,7 @@ mod inbound;
 mod leading;
 mod link;
 mod machine;
+mod master;
 mod members;
 mod moves;
 mod network;
@@ -44,6 +45,7 @@ mod options;
 mod outcomes;
 mod pings;
 mod pipes;
+mod proposal;
 mod rejoin;
 mod resolver;
 mod sessions;
@@ -56,11 +58,12 @@ mod timing;
 mod tls;
 mod types;
 mod upstream;
+mod view;
 mod wire;
 
-pub(super) use self::forward::Forwarder;
+pub(super) use self::forward::{Answer, Forwarder};
 pub(super) use self::founding::found_alone;
-pub(super) use self::hand_over::transfer;
+pub(super) use self::hand_over::{fail_over, transfer};
 pub(super) use self::inbound::accept;
 pub(super) use self::members::{Change, change};
 pub(super) use self::node::Group;

@@ -9,6 +9,7 @@ use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use super::config::Config;
+use super::dismissal::{dismiss_when_unfit, drain};
 use super::error::ServerError;
 use super::keyspace::Shards;
 use super::lifecycle::{Steps, lifecycle};
@@ -44,14 +45,16 @@ impl Server {
         if let Some(warning) = config.exposure() {
             tracing::warn!("{warning}");
         }
-        let (listeners, local_addr) = Listeners::bind(&config).await?;
+        let stats = Arc::default();
+        let (listeners, local_addr) = Listeners::bind(&config, &stats).await?;
         let (metrics, metrics_addr) = match config.metrics {
             Some(address) => Some(net::bind("metrics", address).await?),
             None => None,
         }
         .unzip();
         config.fit(backend.descriptors());
-        let (shards, (steps, lifecycle)) = (Arc::new(Shards::new(config.max_memory)), lifecycle());
+        let (shards, (steps, lifecycle)) =
+            (Arc::new(Shards::new(config.max_memory, stats)), lifecycle());
         let (placement, work) = backend
             .open(&mut config, local_addr, Arc::clone(&shards), lifecycle)
             .await?;
@@ -105,9 +108,10 @@ impl Server {
 
     /// Shuts the server down gracefully, and waits until that is complete.
     ///
-    /// A node first hands its leadership or its shards over. Clients have up to 5 seconds to read
-    /// their last replies, and waiting clients are disconnected. When this returns, the addresses
-    /// and the data directory are free for another server.
+    /// A node first hands its leadership or its shards over. A group's node then lets its clients
+    /// go, for 9 seconds at most. Clients have up to 5 seconds to read their last replies, and
+    /// waiting clients are disconnected. When this returns, the addresses and the data directory
+    /// are free for another server.
     ///
     /// # Errors
     ///
@@ -173,10 +177,17 @@ impl Supervisor {
         let failed = tokio::select! {
             never = announcer.run() => match never {},
             never = self.listeners.accept(&node, self.shutdown.subscribe(), &mut connections) => match never {},
+            never = dismiss_when_unfit(&node) => match never {},
             ended = &mut self.storage => Some(ended),
             () = handed_over => None,
         };
         drop(self.listeners);
+        if let Some(group) = node.router.group().filter(|_| failed.is_none()) {
+            tokio::select! {
+                never = announcer.run() => match never {},
+                () = drain(&node, group) => {}
+            }
+        }
         // Notify the subscribers of the successor before they are disconnected.
         announcer.announce();
         drop(announcer);

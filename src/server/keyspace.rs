@@ -8,8 +8,8 @@
 //!
 //! - An *open* keyspace runs commands. Its tickets wait for their batches.
 //! - A *closed* one refuses, redirects or forwards commands. Its tickets still wait.
-//! - One that has *ended* does the same with commands. Its uncommitted tickets are lost, and their
-//!   clients are disconnected.
+//! - One that has *ended* does the same with commands. A group finds out the [`Fate`] of its
+//!   uncommitted tickets. Other servers disconnect their clients.
 //!
 //! A keyspace is never opened again. If it ends with effects that have not committed, its table is
 //! dropped too, and the next one is read from the log.
@@ -24,6 +24,7 @@ mod commit;
 mod error;
 mod journal;
 mod receipts;
+mod recent;
 mod shards;
 mod state;
 #[cfg(test)]
@@ -42,7 +43,7 @@ pub(super) use self::journal::Policy;
 pub(super) use self::receipts::Receipts;
 pub(super) use self::shards::{Access, Shards, Unserved};
 pub(super) use self::state::{Clock, Keyspace, LOG_BEHIND, max_batch, max_changes, random};
-pub(super) use self::ticket::{Ticket, Tickets};
+pub(super) use self::ticket::{Fate, Ticket, Tickets, Verdict};
 pub(super) use self::view::View;
 pub(super) use self::waiters::{End, Served, Wait, Want};
 pub(super) use self::watch::Watch;

@@ -5,7 +5,8 @@
 //!   a checksum of its own
 //! - `log/synced`: how far the log was synced, so that a lost end is not taken for a torn one
 //! - `log/reserve`: space for renewals, releases and a rewrite on a full disk
-//! - `log/origin`: shows whether the files are copies
+//! - `log/origin`, `log/run`: show whether the files are copies
+//! - `log/skip`: says that the next keyspace has to skip the tokens of lost entries
 //! - `log/peers`: in a group, the progress of the other nodes
 //! - `tokens`: a line that keeps earlier versions from taking the directory for a new one
 //!
@@ -30,6 +31,7 @@ pub(super) use self::entry::{
     Base, Content, Entry, GroupState, Members, Position, State, Vote, index_after,
 };
 pub(super) use self::mark::Mark;
+pub(super) use self::origin::Origin;
 pub(super) use self::peers::Known;
 pub(super) use self::runs::{Progress, Runs};
 pub(super) use self::writer::Log;

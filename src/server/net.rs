@@ -1,6 +1,7 @@
 //! Listeners and connections.
 
 mod connection;
+mod forwarding;
 mod handshake;
 mod input;
 mod listeners;
@@ -11,6 +12,7 @@ mod session;
 mod tls;
 #[cfg(unix)]
 mod unix;
+mod validity;
 
 pub(super) use self::listeners::{Listeners, bind};
 pub(super) use self::metrics::serve_metrics;

@@ -12,9 +12,9 @@ use super::config::Config;
 use super::keyspace::{Access, LockError, Shards, max_batch, random};
 use super::lua::{self, Interpreter};
 use super::router::{Placement, Router};
+use super::scheduler::Scheduler;
 use super::stats::Stats;
 use super::table::{BLOCKED, Db, Usage};
-use super::throttle::Throttle;
 
 /// The error for a command of a single server whose keyspace has closed.
 pub(super) const CLOSED: &str = "TRYAGAIN the shard is moving, or the server is shutting down";
@@ -38,7 +38,7 @@ pub(super) struct Node {
     pub(super) interpreter: Mutex<Interpreter>,
     pub(super) clients: Clients,
     pub(super) budget: Arc<Budget>,
-    pub(super) throttle: Throttle,
+    pub(super) scheduler: Arc<Scheduler>,
     pub(super) run_id: u64,
     pub(super) stats: Arc<Stats>,
     pub(super) started: Instant,
@@ -92,7 +92,7 @@ impl Node {
             stats: Arc::clone(&shards.stats),
             shards,
             clients: Clients::default(),
-            throttle: Throttle::new(Instant::now()),
+            scheduler: Arc::default(),
             run_id: random(),
             started: Instant::now(),
         }

@@ -2,16 +2,21 @@
 
 use std::io;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::error::{ErrorKind, ServerError};
 use super::legacy::{self, Contents, Lost};
-use super::log::{Database, Directory, Entry, Found, Mark, State, TOKENS};
+use super::log::{Database, Directory, Entry, Found, Mark, Origin, State, TOKENS};
 use super::syntax::{MAX_DURATION, check_token_bound};
-use super::table::{BLOCKED, Cursor, Entry as Holders, NEVER, SCRIPTS, STRIPES, Table, millis_up};
+use super::table::{
+    BLOCKED, Cursor, Entry as Holders, NEVER, SCRIPTS, STRIPES, TOKEN_MARGIN, Table,
+    above_lost_tokens, millis_up,
+};
 
-/// A repair skips this many tokens: those that the lost part of a log may have had.
-const TOKEN_MARGIN: u64 = 1_000_000_000_000;
+/// The warning of a server that goes on from copied files. It can't tell a move from a restore.
+pub(super) const RESTORED: &str = "the data directory is a copy, or has changed since a crash, so the tokens jump ahead. If \
+                                   it is an old copy, clients may hold locks that it lacks: stop those clients, or stop \
+                                   the server and run tenure serve --repair. The manual has the steps under Backups";
 
 /// Opens the log. `apply` gets the entries that recovery needs. Blocks.
 pub(super) fn open(
@@ -117,7 +122,7 @@ impl Damage {
             return ServerError::new(ErrorKind::Damaged, lines.join("\n"));
         }
         lines.push(
-            "Do not delete files or restore old copies: locks or tokens would be granted twice."
+            "Do not delete files or just start an old copy: locks would be granted twice."
                 .to_owned(),
         );
         if self.has_lost_locks {
@@ -279,7 +284,16 @@ fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
     let found = check(directory, |_, entry| {
         Ok(entry.batch().map_or(Ok(()), |batch| table.apply(batch))?)
     })?;
-    let damage = Damage::of_log(&found);
+    let mut damage = Damage::of_log(&found);
+    let origin = Origin::of(&directory.log());
+    origin.open()?;
+    let is_copy = origin.is_copy() || origin.must_skip_tokens();
+    if is_copy {
+        damage
+            .faults
+            .push("the files are copies, which may lack later changes".to_owned());
+        damage.has_lost_locks = true;
+    }
     if !damage.has_lost_locks {
         return Ok((table, damage));
     }
@@ -295,9 +309,13 @@ fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
         legacy::reserved(&directory.path)?.unwrap_or(0),
     ];
     blocked.header = table.header;
-    blocked.header.last_token = known
-        .into_iter()
-        .fold(0, u64::max)
-        .saturating_add(TOKEN_MARGIN);
+    let last = known.into_iter().fold(0, u64::max);
+    let above_lost = above_lost_tokens(last, SystemTime::now());
+    blocked.header.last_token = if is_copy {
+        above_lost
+    } else {
+        // Not beyond the clock, where a later restore would go on.
+        above_lost.min(last.saturating_add(TOKEN_MARGIN))
+    };
     Ok((blocked, damage))
 }

@@ -347,6 +347,16 @@ impl Replies {
         self.bytes.extend_from_slice(&line[at..]);
     }
 
+    /// Adds encoded replies. Large ones keep their buffer, so that they are never in memory twice.
+    pub(super) fn append(&mut self, encoded: impl AsRef<[u8]> + Into<Vec<u8>>) {
+        if encoded.as_ref().len() < self.bytes.len().max(64 << 10) {
+            return self.bytes.extend_from_slice(encoded.as_ref());
+        }
+        let earlier = std::mem::replace(&mut self.bytes, encoded.into());
+        self.bytes.reserve_exact(earlier.len());
+        self.bytes.splice(..0, earlier);
+    }
+
     pub(super) fn ok(&mut self) {
         self.bytes.extend_from_slice(b"+OK\r\n");
     }

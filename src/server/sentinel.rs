@@ -1,5 +1,5 @@
-//! A group as the clients of Redis Sentinel see it. The leader is the master, the other nodes are
-//! its replicas, and each node is a sentinel too.
+//! A group as the clients of Redis Sentinel see it. One node is the master (`group/master.rs`), the
+//! others are its replicas, and each node is a sentinel too.
 //!
 //! A node reports only its own view, and announces changes to its own subscribers. No lock depends
 //! on that: a client that takes another node for the master has its commands forwarded.
@@ -17,14 +17,14 @@ use super::keyspace::{Shards, Tickets};
 use super::table::Message;
 use super::topology::{host_and_port, node_id};
 
-/// A new leader is announced at once. Other changes are polled at this interval.
+/// A new master is announced at once. Other changes are polled at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The members of a group, as one node sees them.
 #[derive(Debug, Default)]
 pub(super) struct Roles {
-    /// `None` while this node is in contact with no leader, or leads without a majority.
-    pub(super) leader: Option<String>,
+    /// The master. `None` while this node is in contact with no leader, or the master can't serve.
+    pub(super) named: Option<String>,
     /// `None` if this node is not a member.
     pub(super) myself: Option<String>,
     /// Whether the node at each address is online. A node and its replacement may have one address.
@@ -41,7 +41,7 @@ impl Roles {
         };
         for member in group.topology().members {
             if !member.is_replica {
-                roles.leader = Some(member.address.clone());
+                roles.named = Some(member.address.clone());
             }
             if member.is_myself {
                 roles.myself = Some(member.address.clone());
@@ -52,8 +52,8 @@ impl Roles {
         roles
     }
 
-    pub(super) fn is_leader(&self) -> bool {
-        self.leader.is_some() && self.leader == self.myself
+    pub(super) fn is_master(&self) -> bool {
+        self.named.is_some() && self.named == self.myself
     }
 
     pub(super) fn online(&self) -> usize {
@@ -63,16 +63,16 @@ impl Roles {
             .count()
     }
 
-    /// The leader, if a majority is online. A leader that was just cut off sees all others as down.
+    /// The master, if a majority is online. A leader that was just cut off sees all others as down.
     /// If it said so, clients would forget those sentinels, and never find the next leader.
     pub(super) fn master(&self) -> Option<&str> {
         let has_majority = self.online() >= self.quorum;
-        self.leader.as_deref().filter(|_| has_majority)
+        self.named.as_deref().filter(|_| has_majority)
     }
 
-    /// The address of each node but the leader, and whether it is online.
+    /// The address of each node but the master, and whether it is online.
     pub(super) fn replicas(&self) -> impl Iterator<Item = (&str, bool)> {
-        self.all_but(self.leader.as_ref())
+        self.all_but(self.named.as_ref())
     }
 
     /// The address of each node but this one, and whether it is online.
@@ -111,12 +111,12 @@ impl Announcer {
     }
 
     pub(super) async fn run(&mut self) -> Infallible {
-        let Some(mut leader) = self.group.as_ref().map(|group| group.leader.subscribe()) else {
+        let Some(mut master) = self.group.as_ref().map(|group| group.master.subscribe()) else {
             return pending().await;
         };
         loop {
             self.announce();
-            let _ = timeout(POLL_INTERVAL, leader.changed()).await;
+            let _ = timeout(POLL_INTERVAL, master.changed()).await;
         }
     }
 
@@ -124,7 +124,7 @@ impl Announcer {
     pub(super) fn announce(&mut self) {
         let Some(group) = &self.group else { return };
         let (name, roles) = (&group.name, Roles::of(group));
-        let old = self.known.leader.as_deref().map(words);
+        let old = self.known.named.as_deref().map(words);
         let Some(new) = roles.master().map(words) else {
             if let Some(old) = old.filter(|_| !self.is_down) {
                 self.publish("+sdown", format!("master {name} {old}"));
@@ -133,7 +133,7 @@ impl Announcer {
             return;
         };
         if old.as_ref() != Some(&new) {
-            // A node that has just started knows no earlier leader, but its subscribers may.
+            // A node that has just started knows no earlier master, but its subscribers may.
             let old = old.as_ref().unwrap_or(&new);
             self.publish("+switch-master", format!("{name} {old} {new}"));
         } else if self.is_down {
@@ -176,9 +176,9 @@ impl Announcer {
 
     fn publish(&self, channel: &str, text: String) {
         let message = Message {
-            is_sharded: false,
             channel: channel.into(),
             text: text.into(),
+            ..Message::default()
         };
         self.shards.channels.deliver(message, &Tickets::new());
     }

@@ -18,10 +18,6 @@ use super::table::{Header, STRIPES, Table};
 /// A log is not compacted for less garbage than this.
 pub(super) const SLACK: usize = 8 << 20;
 
-/// A server has no peer that could distinguish a move from a restore.
-const COPIED: &str = "the data directory is a copy. If the original has run since it was copied, locks and tokens are granted \
-                      twice: stop this server, and run tenure serve --repair with --tokens-above on an empty directory";
-
 /// Serves a keyspace without a log, until `stop` closes.
 pub(super) fn in_memory(
     shards: Arc<Shards>,
@@ -48,7 +44,7 @@ pub(super) async fn open(
     stop: oneshot::Receiver<()>,
 ) -> Result<impl Future<Output = Result<(), ServerError>>, ServerError> {
     let stats = Arc::clone(&shards.stats);
-    let (table, log, next, rewrite) = spawn_blocking(move || {
+    let (table, mut appender) = spawn_blocking(move || {
         let (mut table, mut rewrite) = (Table::new(STRIPES), None);
         let (directory, database) = recovery::open(&path, |_, entry| {
             let Some(batch) = entry.batch() else {
@@ -71,11 +67,14 @@ pub(super) async fn open(
         table.header.time = table.header.time.max(database.time_now().unwrap_or(0));
         let next = index_after(database.last);
         let log = Log::start(directory, database, Some(table.rewrite_space()), stats)?;
-        if log.origin.is_copy() {
-            tracing::warn!("{COPIED}");
-            log.origin.adopt();
-        }
-        Ok((table, Arc::new(log), next, rewrite))
+        let is_copy = log.origin.is_copy() || log.origin.must_skip_tokens();
+        let appender = Appender {
+            log: Arc::new(log),
+            next,
+            rewrite,
+            is_copy,
+        };
+        Ok((table, appender))
     })
     .await
     .map_err(ServerError::task)??;
@@ -84,15 +83,16 @@ pub(super) async fn open(
         slack: SLACK,
         resumes_rewrites: true,
     };
-    shards.open(0, shards.keyspace(table, Some(policy), Clock::system()));
+    let log = Arc::clone(&appender.log);
+    let mut keyspace = shards.keyspace(table, Some(policy), Clock::system());
+    if appender.is_copy {
+        tracing::warn!("{}", recovery::RESTORED);
+        keyspace.skip_lost_tokens();
+    }
+    shards.open(0, keyspace);
     shards.set_capacity(0, *log.capacity.borrow());
 
     Ok(async move {
-        let mut appender = Appender {
-            log: &log,
-            next,
-            rewrite,
-        };
         let close = async {
             let _ = stop.await;
             shards.with(0, super::keyspace::Keyspace::close);
@@ -142,14 +142,16 @@ fn before(index: u64) -> Option<Position> {
     index.checked_sub(1).map(at)
 }
 
-struct Appender<'l> {
-    log: &'l Log,
+struct Appender {
+    log: Arc<Log>,
     next: u64,
     /// The entry before the present rewrite.
     rewrite: Option<Position>,
+    /// The directory stays a copy until the first batch has committed, which skips tokens.
+    is_copy: bool,
 }
 
-impl Sink for Appender<'_> {
+impl Sink for Appender {
     fn reserve_space(&mut self, needed: usize) {
         self.log.reserve_space(needed);
     }
@@ -175,6 +177,16 @@ impl Sink for Appender<'_> {
                 state.purged = Some(position);
             }));
         }
-        appended.await
+        appended.await?;
+        if std::mem::take(&mut self.is_copy) {
+            let origin = self.log.origin.clone();
+            let adopt = move || {
+                origin.adopt();
+                // After a failure, the next start skips tokens once more.
+                let _ = origin.set_must_skip_tokens(false);
+            };
+            spawn_blocking(adopt).await?;
+        }
+        Ok(())
     }
 }

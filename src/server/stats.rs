@@ -13,6 +13,11 @@ pub(super) struct Stats {
     pub(super) clients: Counter,
     pub(super) waiting: Counter,
     pub(super) commands: Counter,
+    /// This node's own clients that have used locks, and their commands that do.
+    pub(super) lock_users: Counter,
+    pub(super) lock_commands: Counter,
+    /// When the certificate for clients expires, in seconds since 1970. 0 if that is not known.
+    pub(super) certificate_expiry: Counter,
     pub(super) granted: Counter,
     pub(super) expired: Counter,
     pub(super) stopped_scripts: Counter,
@@ -74,6 +79,10 @@ pub(super) struct Counter(AtomicU64);
 impl Counter {
     pub(super) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set(&self, value: u64) {
+        self.0.store(value, Ordering::Relaxed);
     }
 
     /// Returns the previous value.

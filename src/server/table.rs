@@ -24,6 +24,8 @@ mod copied;
 mod entry;
 mod locks;
 mod record;
+mod remains;
+mod tokens;
 
 pub(super) use self::batch::{BatchWriter, Header, Message, Receipt};
 pub(super) use self::copied::Copied;
@@ -32,3 +34,4 @@ pub(super) use self::locks::{BLOCKED, Cursor, Database, Db, SCRIPTS, STRIPES, Ta
 pub(super) use self::record::{
     EXPIRY_TOKEN, Element, Kind, MAX_TOKEN, NEVER, Record, millis_up, rank_of,
 };
+pub(super) use self::tokens::{TOKEN_MARGIN, above_lost_tokens};

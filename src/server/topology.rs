@@ -9,7 +9,7 @@ pub(super) struct Member {
     pub(super) address: String,
     pub(super) shards: Vec<usize>,
     pub(super) is_myself: bool,
-    /// A node of a group that is not its leader.
+    /// A node of a group that is not its master.
     pub(super) is_replica: bool,
     /// Reported, since cluster clients would otherwise wait for a connection to the node.
     pub(super) is_offline: bool,

@@ -5,17 +5,17 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, Signal, getrlimit, setrlimit};
 use tenure_test_support::secured::Certificates;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
 
-use super::group::Group;
+use super::group::{Group, PATIENT};
 use super::options::Launch;
 use super::scripts::eval;
 use super::{
@@ -153,13 +153,18 @@ fn the_arguments_of_unfinished_commands_count() {
     Capped::start(&[]).survives_many(16, &unfinished(300_000, 0));
 }
 
+/// Two such tests would need more descriptors than some machines allow.
+static CROWD: Mutex<()> = Mutex::new(());
+
 #[test]
 fn ten_thousand_clients_without_a_password_share_the_budget() {
+    let _alone = CROWD.lock();
     Capped::start(&["--password", "secret"]).survives_many(10_000, &unfinished(4, 16_000));
 }
 
 #[test]
 fn ten_thousand_names_of_clients_share_the_budget() {
+    let _alone = CROWD.lock();
     Capped::start(&[]).survives_many(10_000, &encoded(&format!("CLIENT SETNAME {}", value())));
 }
 
@@ -351,4 +356,94 @@ fn forty_clients_of_a_follower_that_read_nothing_stop_no_node() {
             wait_until_free(&group.metrics[node]);
         }
     });
+}
+
+/// The highest resident size that the server has had, in MiB.
+fn peak_resident(server: &Server) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.process.id()));
+    let status = status.expect("it runs");
+    let kib = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    kib.expect("a line")
+        .trim()
+        .parse::<u64>()
+        .expect("a number")
+        >> 10
+}
+
+#[test]
+fn unread_lists_of_all_keys_stay_within_the_budget_as_resident_memory() {
+    let group = Group::new().found_with(&["--client-memory", "48m", "--leader-timeout", "60s"]);
+    let [leader, follower, _] = group.roles();
+    let mut client = group.client(leader);
+    let prefix = "k".repeat(4000);
+    for hundred in 0..100 {
+        let pairs: Vec<_> = (0..100)
+            .map(|number| format!("{prefix}{hundred}-{number} v"))
+            .collect();
+        client.assert_ok(&format!("MSET {}", pairs.join(" ")));
+    }
+    for node in [leader, follower] {
+        group.wait_until_ready(node);
+        let before = peak_resident(group.server(node));
+        let drops = || group.metric(leader, DROPS) + group.metric(follower, DROPS);
+        let enough = drops() + 10.0;
+        let offenders = connect_many(group.server(node), 20, "KEYS *\r\n");
+        wait_until(|| drops() > enough && group.metric(node, MEMORY) > 40e6);
+        drop(offenders);
+        wait_until_free(&group.metrics[node]);
+        wait_until_free(&group.metrics[leader]);
+        assert!(matches!(group.ask(node, "KEYS *"), Array(names) if names.len() == 10_000));
+        let growth = peak_resident(group.server(node)) - before;
+        assert!(growth < 64, "{growth} MiB");
+    }
+}
+
+/// The node gets its table as a follower, and so on another thread than the one that rebuilds it.
+#[test]
+fn a_deposed_leader_rebuilds_its_table_in_the_memory_of_the_old_one() {
+    let mut group = Group::new().found_with(PATIENT);
+    let [first, second, third] = group.roles();
+    let mut client = group.client(first);
+    let value = "v".repeat(800);
+    for thousand in 0..100 {
+        let pairs: Vec<_> = (0..1000)
+            .map(|number| format!("{thousand}-{number} {value}"))
+            .collect();
+        client.assert_ok(&format!("MSET {}", pairs.join(" ")));
+    }
+    wait_until(|| group.ask(first, &group.command("TRANSFER", second)) == text("OK"));
+    let mut client = group.client(second);
+    client.assert_reply("INCR count", 1);
+    let before = peak_resident(group.server(second));
+    let signal =
+        |group: &Group, signal| [first, third].map(|node| group.server(node).signal(signal));
+    signal(&group, Signal::STOP);
+    client.send("INCR count");
+    wait_until(|| group.metric(second, "tenure_shards") < 1.0);
+    group.depose(second, |group| _ = signal(group, Signal::CONT));
+    assert_eq!(client.read(), Number(2));
+    wait_until(|| group.metric(second, "tenure_locks") > 100_000.0);
+    let growth = peak_resident(group.server(second)) - before;
+    assert!(growth < 40, "{growth} MiB for a table of 85 MiB");
+}
+
+#[test]
+fn a_list_of_keys_beyond_the_budget_is_refused() {
+    let server = Server::temporary(&["--in-memory", "--client-memory", "2m"]);
+    let mut client = server.client();
+    for number in 0..50 {
+        client.assert_ok(&format!("SET {number}{} v", value()));
+    }
+    let script = eval("return #redis.call('keys', '*')", "0");
+    for command in [
+        "KEYS *",
+        "SCAN 0 COUNT 1000",
+        "TENURE.LOCKS 0 COUNT 1000",
+        &script,
+    ] {
+        client.assert_error(command, "OOM the reply");
+    }
+    assert!(matches!(client.ask("KEYS 1*"), Array(names) if names.len() == 11));
 }

@@ -5,10 +5,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::options::{Launch, flags};
-use super::{PROGRAM, Server, eventually, wait_until};
+use super::{PROGRAM, Server, eventually, metric, own_address, wait_until};
 
 const TLS: [&str; 4] = ["--tls-cert", "live/cert.pem", "--tls-key", "live/key.pem"];
 const REFUSED: &str = "the former certificate stays in use";
@@ -99,6 +99,36 @@ fn a_bad_pair_is_logged_once_and_the_former_one_serves_until_it_is_mended() {
     let log = launch.log();
     assert_eq!(log.matches(REFUSED).count(), 3, "{log}");
     assert!(!log.contains("hunter2"), "{log}");
+}
+
+#[test]
+fn an_expired_certificate_gets_a_warning_and_shows_in_the_metrics() {
+    let metrics = own_address();
+    let mut launch = launch().flags(&["--metrics", &metrics]);
+    fs::rename(launch.path("old"), launch.path("live")).expect("renamed");
+    let _server = launch.start();
+    let days_left = || {
+        let expiry = metric(&metrics, "tenure_certificate_expiry_timestamp_seconds");
+        (expiry - UNIX_EPOCH.elapsed().expect("a time").as_secs_f64()) / 86_400.0
+    };
+    assert!((1.9..=2.0).contains(&days_left()));
+    assert!(!launch.log().contains("has expired"));
+    let expired = Command::new("openssl")
+        .args("x509 -in cert.pem -signkey key.pem -days 0".split(' '))
+        .current_dir(launch.path("live"))
+        .output();
+    fs::write(
+        launch.path("live/cert.pem"),
+        expired.expect("it is installed").stdout,
+    )
+    .expect("written");
+    wait_until(|| {
+        launch
+            .log()
+            .lines()
+            .any(|line| line.contains("WARN") && line.contains("has expired"))
+    });
+    assert!(days_left() < 0.0);
 }
 
 /// A second reading would block for ever, and the shutdown with it.

@@ -11,7 +11,7 @@ use super::{Array, Client, Nil, Number, Reply, http_get, is_error, text, wait_un
 
 /// Counts to the next number in each of these ways, with reads between. Every reply shows how often
 /// the command has run.
-fn count(client: &mut Client, name: &str, way: usize, last: i64) -> Option<i64> {
+pub(super) fn count(client: &mut Client, name: &str, way: usize, last: i64) -> Option<i64> {
     let (next, incr, get) = (last + 1, format!("INCR {name}"), format!("GET {name}"));
     let (replies, expected): (Vec<Reply>, _) = match way {
         0 => (vec![client.ask(&incr)], vec![Number(next)]),

@@ -21,6 +21,9 @@ use super::{
 
 pub(super) const SECRET: &str = "0123456789abcdef";
 
+/// With these options, no node gives up on its clients because the machine is busy.
+pub(super) const PATIENT: &[&str] = &["--leader-timeout", "60s"];
+
 /// The first three nodes found it.
 pub(super) struct Group {
     directory: TempDir,
@@ -120,6 +123,19 @@ impl Group {
         let serves =
             |node: &usize| self.nodes[*node].is_some() && self.metric(*node, "tenure_shards") > 0.0;
         eventually(|| (0..5).find(serves))
+    }
+
+    /// Pauses the leader until one of the other founders serves, and returns that one. `meanwhile`
+    /// runs first.
+    pub(super) fn depose(&mut self, leader: usize, meanwhile: impl FnOnce(&mut Self)) -> usize {
+        let paused = self.take(leader);
+        paused.signal(Signal::STOP);
+        meanwhile(self);
+        let successor = self.leader();
+        paused.signal(Signal::CONT);
+        self.nodes[leader] = Some(paused);
+        wait_until(|| self.status(leader, "role") == "follower");
+        successor
     }
 
     /// The leader, and the other two founders.
@@ -598,4 +614,24 @@ fn a_subscriber_is_disconnected_if_its_node_has_missed_messages() {
         );
     }
     panic!("the leader has kept all entries for the follower");
+}
+
+#[test]
+fn a_member_is_found_by_another_name_of_its_address() {
+    let mut group = Group::new();
+    let port = own_address().rsplit_once(':').expect("a port").1.to_owned();
+    group.addresses[2] = format!("127.0.0.1:{port}");
+    let mut group = group.found();
+    group.take(2).end();
+    fs::remove_dir_all(group.data(2)).expect("removed");
+    group.start(2, &[]);
+    let ask = |words: String| group.ask(0, &format!("TENURE.GROUP {words}"));
+    assert_error_has(&ask(format!("ADD localhost:{port}")), "has lost its data");
+    assert_error_has(
+        &ask(format!("REPLACE 127.0.0.1:1 127.0.0.1:{port}")),
+        "no member has",
+    );
+    wait_until(|| ask(format!("REPLACE localhost:{port} 127.0.0.1:{port}")) == text("OK"));
+    group.wait_until_ready(2);
+    wait_until(|| ask(format!("TRANSFER localhost:{port}")) == text("OK"));
 }

@@ -5,8 +5,10 @@ mod buffers;
 mod certificates;
 #[cfg(feature = "cluster")]
 mod cluster;
+mod deposed;
 #[cfg(target_os = "linux")]
 mod disks;
+mod dismissal;
 mod embedded;
 #[cfg(feature = "cluster")]
 mod failover;
@@ -472,6 +474,30 @@ fn locks_can_be_shared() {
     }
     client.assert_reply("DEL pool", 1);
     client.assert_reply("DBSIZE", 0);
+}
+
+#[test]
+fn all_holders_of_a_semaphore_agree_on_its_permits() {
+    let server = Server::in_memory();
+    let [mut client, mut one, mut three] = [(); 3].map(|()| server.client());
+    client.assert_ok("SET pool first");
+    one.send("TENURE.LOCK pool a PX 600000 PERMITS 1 WAIT 30000");
+    client.wait_for_waiters(1);
+    three.send("TENURE.LOCK pool b PX 600000 PERMITS 3 WAIT 30000");
+    client.wait_for_waiters(2);
+    client.assert_reply("DEL pool", 1);
+    assert!(matches!(one.read(), Number(_)));
+    client.assert_reply("TENURE.TOKEN pool b", Nil);
+    assert_error_has(
+        &client.ask("TENURE.LOCK pool c PX 100 PERMITS 3 WAIT 100"),
+        "to 1, not 3",
+    );
+    client.assert_reply("TENURE.UNLOCK pool a", 1);
+    assert!(matches!(three.read(), Number(_)));
+    assert_error_has(
+        &client.ask("TENURE.LOCK pool c PX 100 PERMITS 2"),
+        "to 3, not 2",
+    );
 }
 
 #[test]

@@ -10,18 +10,20 @@ use rustix::process::Signal;
 
 use super::group::Group;
 use super::options::flags;
-use super::upgrade::{V0_1, released};
+use super::upgrade::{V0_1, V0_2, released};
 use super::{Nil, Number, PROGRAM, Server, assert_error_has, http_get, wait_until};
 
 const RESTORES: &str = "tenure_failures_total{task=\"restore\"}";
 
 /// How a backup comes back.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Backup {
     /// As new files.
     Files,
     /// As new files, where they differ from the present ones.
     ChangedFiles,
+    /// Into the present files.
+    InPlace,
     /// As a snapshot of the disk does: nothing in the directory shows it.
     Snapshot,
 }
@@ -45,20 +47,29 @@ fn back_up(group: &Group, node: usize) -> PathBuf {
 }
 
 fn restore(group: &Group, node: usize, backup: &Path, kind: Backup) {
-    if kind == Backup::ChangedFiles {
+    restore_directory(&group.data(node), backup, kind);
+}
+
+fn restore_directory(data: &Path, backup: &Path, kind: Backup) {
+    if kind == Backup::InPlace {
+        if !backup.join("log/entries.db-wal").exists() {
+            let _ = fs::remove_file(data.join("log/entries.db-wal"));
+        }
+        return copy(&backup.join("."), data);
+    } else if kind == Backup::ChangedFiles {
         for file in fs::read_dir(backup.join("log")).expect("a directory") {
             let file = file.expect("an entry");
-            let present = group.data(node).join("log").join(file.file_name());
+            let present = data.join("log").join(file.file_name());
             if fs::read(&present).ok() != fs::read(file.path()).ok() {
                 fs::rename(file.path(), present).expect("renamed");
             }
         }
         return;
     }
-    fs::remove_dir_all(group.data(node)).expect("removed");
-    copy(backup, &group.data(node));
+    fs::remove_dir_all(data).expect("removed");
+    copy(backup, data);
     if kind == Backup::Snapshot {
-        let _ = fs::remove_file(group.data(node).join("log/origin"));
+        let _ = fs::remove_file(data.join("log/origin"));
     }
 }
 
@@ -341,6 +352,119 @@ fn a_group_moves_to_new_disks_as_a_whole_or_if_the_operator_vouches_for_the_copi
 }
 
 #[test]
+fn a_node_that_is_restored_in_place_elects_no_leader_with_a_lagging_one() {
+    let mut group = Group::founded();
+    settle(&group, &[0, 1, 2]);
+    let roles = group.roles();
+    group.take(roles[2]).kill();
+    a_restored_and_a_lagging_node_elect_no_leader(group, roles, Backup::InPlace, |_| {});
+}
+
+/// I2. In the second case, the third node has been down since before the backup.
+#[test]
+fn a_group_repeats_no_token_however_often_it_is_restored() {
+    for (copies, kind) in [(3, Backup::Files), (2, Backup::Files), (3, Backup::InPlace)] {
+        let mut group = Group::founded();
+        group.assert_ok(0, "SET kept me");
+        settle(&group, &[0, 1, 2]);
+        (0..3).for_each(|node| group.take(node).kill());
+        let backups: Vec<_> = (0..copies).map(|node| back_up(&group, node)).collect();
+        (0..copies).for_each(|node| group.start(node, &[]));
+        let mut last = lock(&group, 0);
+        for _ in 1..copies {
+            (0..copies).for_each(|node| group.take(node).kill());
+            for (node, backup) in backups.iter().enumerate() {
+                restore(&group, node, backup, kind);
+            }
+            (0..3).for_each(|node| group.start(node, &[]));
+            let token = lock(&group, 2);
+            assert!(
+                token > last,
+                "{copies} copies, {kind:?}: {token} after {last}"
+            );
+            last = token;
+            group.assert_reply(0, "GET kept", "me");
+        }
+        // Later leaders skip no more.
+        (0..3).for_each(|node| group.wait_until_ready(node));
+        wait_until(|| (0..3).all(|node| !group.data(node).join("log/skip").exists()));
+        let last = group.client(0).token("TENURE.LOCK before a PX 100");
+        group.restart(group.leader(), &[]);
+        group.assert_reply(0, "TENURE.LOCK after a PX 100", last + 1);
+    }
+}
+
+/// I2.
+#[test]
+fn a_single_server_repeats_no_token_however_often_it_is_restored() {
+    let cases: [(_, _, fn(Server)); 4] = [
+        (released(V0_2), Backup::Files, Server::kill),
+        (PROGRAM.to_owned(), Backup::Files, Server::end),
+        (PROGRAM.to_owned(), Backup::InPlace, Server::kill),
+        (PROGRAM.to_owned(), Backup::InPlace, Server::end),
+    ];
+    for (program, kind, stop) in cases {
+        let directory = tempfile::tempdir().expect("a directory");
+        let [data, backup] = ["data", "backup"].map(|name| directory.path().join(name));
+        let mut server = Server::start_by(Command::new(&program), &data, &[]);
+        server.client().assert_ok("SET kept me");
+        // File times have the resolution of the kernel's tick.
+        sleep(Duration::from_millis(50));
+        copy(&data, &backup);
+        let mut last = 0;
+        for _ in 0..3 {
+            let token = server.client().token("TENURE.LOCK job a PX 3600000");
+            assert!(token > last, "{program}, {kind:?}: {token} after {last}");
+            last = token;
+            stop(server);
+            restore_directory(&data, &backup, kind);
+            server = Server::start(&data, &[]);
+            server.client().assert_reply("GET kept", "me");
+        }
+    }
+}
+
+#[test]
+fn the_repair_of_a_copy_skips_tokens_and_confirms_none_of_its_locks() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [data, backup] = ["data", "backup"].map(|name| directory.path().join(name));
+    let server = Server::start(&data, &[]);
+    server.client().assert_ok("SET released me");
+    copy(&data, &backup);
+    let last = server.client().token("TENURE.LOCK job a PX 1000");
+    server.end();
+    flags(&["--data", backup.to_str().expect("text"), "--repair", "1s"]).exits(0, "are copies");
+    let server = Server::start(&backup, &[]);
+    let mut client = server.client();
+    client.assert_reply("TENURE.RENEW released me PX 1000", 0);
+    assert!(
+        client.token("TENURE.LOCK job b PX 1000 WAIT 30000") > last,
+        "I2"
+    );
+}
+
+#[test]
+fn neither_a_crash_nor_new_permissions_after_a_shutdown_pass_for_a_restore() {
+    let data = tempfile::tempdir().expect("a directory");
+    for token in 1..=4 {
+        let server = Server::start(data.path(), &[]);
+        server
+            .client()
+            .assert_reply(&format!("TENURE.LOCK job{token} a PX 100"), token);
+        if token == 2 {
+            server.end();
+            let changed = Command::new("chmod")
+                .args(["-R", "g+r"])
+                .arg(data.path())
+                .status();
+            assert!(changed.expect("chmod is there").success());
+        } else {
+            server.kill();
+        }
+    }
+}
+
+#[test]
 fn a_single_server_warns_once_that_its_directory_is_a_copy() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name| directory.path().join(name);
@@ -390,4 +514,22 @@ fn a_copy_from_before_the_group_has_grown_does_not_serve_by_itself() {
     group.start(0, &options);
     assert_no_service(&group, &[0]);
     assert!(group.status(0, "waiting").contains("another group"));
+}
+
+/// As Kubernetes does for `fsGroup`.
+#[test]
+fn a_majority_serves_after_a_crash_although_the_permissions_of_its_files_have_changed() {
+    let mut group = Group::founded();
+    let token = lock(&group, 0);
+    settle(&group, &[0, 1, 2]);
+    (0..3).for_each(|node| group.take(node).kill());
+    for node in 0..2 {
+        let changed = Command::new("chmod")
+            .args(["-R", "g+rw"])
+            .arg(group.data(node))
+            .status();
+        assert!(changed.expect("chmod is there").success());
+        group.start(node, &[]);
+    }
+    assert_held(&group, 0, token);
 }

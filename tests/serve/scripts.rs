@@ -2,7 +2,7 @@
 //! Real time.
 
 use super::transactions::transact;
-use super::{Array, Client, Nil, Number, Reply, Server, Text, is_error, text};
+use super::{Array, Client, Nil, Number, Reply, Server, Text, is_error, text, wait_until};
 
 /// `EVAL` of a script. The test's client splits commands at spaces.
 pub(super) fn eval(script: &str, rest: &str) -> String {
@@ -151,6 +151,101 @@ fn neither_a_pipeline_nor_a_transaction_of_slow_scripts_blocks_other_clients() {
     );
     other.ask("SET go 1");
     assert!((1..200).any(|_| slow.read() == Number(1)));
+}
+
+/// The time is counted in the slow scripts that end meanwhile.
+#[test]
+fn a_large_renewal_overtakes_the_slow_scripts_of_many_clients() {
+    let server = Server::temporary(&["--script-time-limit=1s"]);
+    let mut holder = server.client();
+    holder.assert_ok("SET job me PX 600000");
+    let _slow = [(); 10].map(|()| {
+        let mut client = server.client();
+        (0..5).for_each(|_| client.send(&eval("while true do end", "0")));
+        client
+    });
+    let renewal = eval(
+        "redis.call('pexpire', KEYS[1], 600000) \
+         return tonumber(string.match(redis.call('info', 'stats'), 'stopped_scripts:(%d+)'))",
+        &format!(
+            "1 job {}",
+            ["an-argument-that-is-as-long-as-a-holder's-name"; 100].join(" ")
+        ),
+    );
+    let mut stopped = 0;
+    wait_until(|| {
+        let before = std::mem::replace(&mut stopped, holder.token(&renewal));
+        assert!(stopped <= before + 2, "from {before} to {stopped}");
+        stopped >= 4
+    });
+}
+
+#[test]
+fn a_script_that_is_preempted_has_its_effects_once() {
+    let server = Server::temporary(&["--script-time-limit=60s"]);
+    let mut subscriber = server.client();
+    subscriber.ask("SUBSCRIBE news");
+    let script = "local count = redis.call('incr', 'count') redis.call('publish', 'news', count) \
+                  for i = 1, 1e7 do end return count";
+    let mut clients = [(); 4].map(|()| server.client());
+    for client in &mut clients {
+        client.send(&eval(script, "0"));
+    }
+    let replies = clients.each_mut().map(Client::read);
+    for count in 1..=4 {
+        assert!(replies.contains(&Number(count)), "{replies:?}");
+        assert_eq!(
+            subscriber.read(),
+            Array(["message", "news", &count.to_string()].map(text).into())
+        );
+    }
+    let token = clients[0].token("TENURE.TOKEN count 4");
+    assert!(token > 4, "each run that was undone has used a token");
+    assert_eq!(clients[0].field("INFO", "tenure_stopped_scripts"), "0");
+}
+
+#[test]
+fn a_transaction_that_is_preempted_has_its_effects_once_also_in_the_log() {
+    let data = tempfile::tempdir().expect("a directory");
+    let server = Server::start(data.path(), &["--script-time-limit=60s"]);
+    let mut subscriber = server.client();
+    subscriber.ask("SUBSCRIBE news");
+    let quick = eval("return redis.call('incr', 'count')", "0");
+    let slow = eval("redis.call('incr', 'count') for i = 1, 1e7 do end", "0");
+    let commands = [
+        "INCR count",
+        &quick,
+        "INCR count",
+        "PUBLISH news once",
+        "SELECT 1",
+        &slow,
+    ];
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                let reply = transact(&mut server.client(), &commands);
+                assert!(matches!(reply, Array(replies) if replies.len() == commands.len()));
+            });
+        }
+    });
+    let mut client = server.client();
+    client.assert_reply("PUBLISH news end", 1);
+    for news in ["once", "once", "once", "once", "end"] {
+        assert_eq!(
+            subscriber.read(),
+            Array(["message", "news", news].map(text).into())
+        );
+    }
+    assert!(
+        client.token("TENURE.TOKEN count 12") > 16,
+        "each run that was undone has used tokens"
+    );
+    let before = contents(&mut client);
+    server.kill();
+    assert_eq!(
+        contents(&mut Server::start(data.path(), &[]).client()),
+        before
+    );
 }
 
 #[test]

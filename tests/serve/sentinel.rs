@@ -3,11 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
 
 use super::embedded::group_builders;
-use super::group::Group;
+use super::group::{Group, PATIENT};
 use super::{
-    Array, Client, Nil, Number, Reply, Server, Text, eventually, own_address, text, wait_until,
+    Array, Client, Nil, Number, Reply, Server, Text, encoded, eventually, is_error, own_address,
+    text, wait_until,
 };
 
 const ADDRESS: &str = "SENTINEL get-master-addr-by-name test";
@@ -267,6 +272,61 @@ fn a_failover_at_a_follower_moves_the_leadership_with_its_locks() {
     wait_until(|| client.ask(ADDRESS) == address(&group, new));
     assert_eq!(client.field("INFO", "role"), "slave");
     client.assert_reply("GET lock", "mine");
+}
+
+/// A client of the node that holds a lock, once pings have reported it to the other nodes.
+fn holder_at(group: &Group, node: usize) -> Client {
+    let mut holder = group.client(node);
+    holder.assert_ok("SET lock mine NX");
+    sleep(Duration::from_secs(2));
+    holder
+}
+
+#[test]
+fn the_master_stays_through_changes_of_the_leader_until_its_clients_have_gone() {
+    let mut group = Group::new().found_with(PATIENT);
+    let [master, ..] = settled(&group);
+    let mut holder = holder_at(&group, master);
+    let second = group.depose(master, |_| {});
+    let third = 3 - master - second;
+    wait_until(|| group.ask(second, &group.command("TRANSFER", third)) == text("OK"));
+    holder.assert_reply("GET lock", "mine");
+    for node in 0..3 {
+        group.assert_reply(node, ADDRESS, address(&group, master));
+        let role = group.client(node).field("INFO", "role");
+        assert_eq!(role == "master", node == master);
+    }
+    drop(holder);
+    for node in 0..3 {
+        wait_until(|| group.ask(node, ADDRESS) == address(&group, group.leader()));
+    }
+}
+
+#[test]
+fn a_master_with_clients_is_replaced_if_it_hangs_or_is_killed() {
+    // A killed one is not waited for.
+    for (signal, timeout) in [(Signal::STOP, "3s"), (Signal::KILL, "10m")] {
+        let mut group = Group::new().found_with(&["--leader-timeout", timeout]);
+        let [master, one, other] = settled(&group);
+        let _holder = holder_at(&group, master);
+        let failed = group.take(master);
+        failed.signal(signal);
+        for node in [one, other] {
+            wait_until(|| group.ask(node, ADDRESS) == address(&group, group.leader()));
+        }
+    }
+}
+
+#[test]
+fn only_the_probe_of_redisson_finds_no_wait() {
+    let server = Server::in_memory();
+    let mut client = server.client();
+    client
+        .write(&(encoded("WAIT 0 0") + &encoded("WAITAOF 0 0 0")))
+        .expect("it is connected");
+    assert!(is_error(&client.read(), "ERR unknown command 'WAIT'"));
+    assert!(is_error(&client.read(), "ERR unknown command 'WAITAOF'"));
+    client.assert_reply("WAIT 0 0", 0);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::{Nil, Number, PROGRAM, metric, text};
 
 /// The first release with groups.
 pub(super) const V0_1: &str = "475c954";
-const V0_2: &str = "8bd0bbba";
+pub(super) const V0_2: &str = "8bd0bbba";
 
 /// The path of `tenure` of a release. It is in the directory `TENURE_TEST_RELEASED`, or else is
 /// built from the history.

@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 use super::arguments::upper;
 use super::error::CommandError;
 use super::subscriptions::Subscriptions;
-use crate::server::clients::{Activity, Profile};
+use crate::server::budget::Account;
+use crate::server::clients::{Activity, Profile, Usage};
 use crate::server::group::Request;
 use crate::server::keyspace::{Access, LockError, Tickets, View, Wait, Want, Watch, max_changes};
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
 use crate::server::resp::{self, Replies};
+use crate::server::scheduler::Share;
 
 pub(super) type CommandResult = Result<(), CommandError>;
 /// Writes the reply, or returns an error, which replaces any partial reply.
@@ -37,7 +39,7 @@ pub(super) const SUBSCRIBER: Flags = 1 << 6;
 pub(super) const CHANNELS: Flags = 1 << 7;
 
 /// `MGET` and `EXEC` stop at a reply of this size, however large the budget of clients is.
-pub(super) const MAX_REPLY: usize = 64 << 20;
+const MAX_REPLY: usize = 64 << 20;
 pub(super) const REPLY_TOO_LARGE: &str =
     "OOM the reply takes more than 64 MiB, or half of client-memory: split the request";
 
@@ -94,6 +96,17 @@ impl Command {
 
     pub(super) fn uses_locks(&self) -> bool {
         self.keys != Keys::None && !self.has(CHANNELS) || self.has(USES_LOCKS)
+    }
+
+    /// Whether the undo of a script takes back all that it does.
+    pub(super) fn can_be_undone(&self) -> bool {
+        self.uses_locks() || !self.has(NO_SCRIPT)
+    }
+
+    /// Whether operators, monitors and the clients of Sentinel use it.
+    fn is_about_nodes(&self) -> bool {
+        let names = ["SENTINEL", "TENURE.GROUP", "INFO", "ROLE"];
+        self.keys == Keys::None && names.iter().any(|name| self.name.starts_with(name))
     }
 
     pub(super) fn may_run_lua(&self) -> bool {
@@ -226,7 +239,11 @@ impl<'a> Call<'a> {
 
     /// Fails if the reply that begins at `start` has grown too large.
     pub(super) fn check_reply(&self, start: usize) -> CommandResult {
-        if self.replies.bytes.len() - start > self.max_reply() {
+        self.check_reply_size(self.replies.bytes.len() - start)
+    }
+
+    pub(super) fn check_reply_size(&self, size: usize) -> CommandResult {
+        if size > self.max_reply() {
             return Err(CommandError::at_limit(
                 self.node,
                 Limit::Reply,
@@ -234,6 +251,14 @@ impl<'a> Call<'a> {
             ));
         }
         Ok(())
+    }
+
+    /// A second account of the client, for a reply that a task builds.
+    pub(super) fn account_for_reply(&self) -> Account {
+        let profile = &self.client.profile;
+        let inbox = Arc::clone(&profile.inbox);
+        // No client has this ID.
+        Account::new(Arc::clone(&self.node.budget), !profile.id, inbox)
     }
 
     /// Fails for an application, if the server has an operator's password.
@@ -328,7 +353,11 @@ pub(crate) struct Client {
     /// Another node has commands of this client that are not answered yet. No command may run here
     /// before they are.
     pub(crate) is_forwarding: bool,
-    pub(super) last_command: Option<&'static Command>,
+    /// The present command begins the [probe](super::info::WAIT_PROBE) of Redisson.
+    pub(crate) is_probing: bool,
+    pub(crate) share: Share,
+    pub(crate) usage: Usage,
+    last_command: Option<&'static Command>,
     pub(super) transaction: Transaction,
 }
 
@@ -336,6 +365,9 @@ impl Client {
     pub(crate) fn new(profile: Arc<Profile>, node: &Node) -> Self {
         Self {
             subscriptions: Subscriptions::new(&node.shards, &profile),
+            share: Share::new(Arc::clone(&node.scheduler)),
+            usage: Usage::new(&node.stats, &profile.origin),
+            is_probing: false,
             profile,
             db: 0,
             authenticated: !node.config.credentials.are_required(),
@@ -352,8 +384,14 @@ impl Client {
         self.transaction.memory() + self.profile.labels.lock().memory()
     }
 
-    pub(crate) fn may_have_run_lua(&self) -> bool {
-        self.last_command.is_some_and(Command::may_run_lua)
+    /// Records a command of the client.
+    pub(super) fn note(&mut self, command: &'static Command) {
+        self.last_command = Some(command);
+        if command.is_about_nodes() {
+            self.usage.note_inspection();
+        } else if command.uses_locks() {
+            self.usage.note_locks();
+        }
     }
 
     /// Shows the state of the connection in `CLIENT LIST`.
@@ -413,6 +451,8 @@ pub(crate) enum Next {
     Retry,
     /// The command has not run, since the open batch is full. Try it again in a moment.
     Pause,
+    /// The command has had no effect. Try it again in the client's turn for scripts.
+    Queue,
 }
 
 /// A client in the queue of a lock or of a list.

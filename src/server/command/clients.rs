@@ -50,6 +50,14 @@ pub(super) fn setinfo(call: &mut Call<'_>) -> CommandResult {
         b"LIB-VER" => labels.version = value,
         _ => {}
     }
+    // Lettuce asks only the first sentinel that completes its handshake, whatever that answers.
+    let group = call.node.router.group();
+    if group.is_some_and(|group| group.cut_off_for().is_some())
+        && labels.library.to_ascii_lowercase().starts_with("lettuce")
+    {
+        call.next = Next::Close;
+        return Ok(());
+    }
     call.replies.ok();
     Ok(())
 }
@@ -117,6 +125,7 @@ pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
     let mut lines = String::new();
     for client in clients {
         let _ = write!(lines, "{client}");
+        call.check_reply_size(lines.len())?;
     }
     call.replies.verbatim(&lines);
     Ok(())

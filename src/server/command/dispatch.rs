@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use super::call::{CHANNELS, Call, Client, Command, NO_AUTH, Next, SUBSCRIBER, USES_LOCKS};
+use tokio::time::Instant;
+
+use super::call::{CHANNELS, Call, Client, Command, Keys, NO_AUTH, Next, SUBSCRIBER, USES_LOCKS};
 use super::error::{CommandError, unserved};
 use super::forward;
 use super::table::COMMANDS;
 use crate::server::keyspace::{Access, LOG_BEHIND};
 use crate::server::node::Node;
 use crate::server::resp::Replies;
+use crate::server::scheduler::Work;
 
 /// Answers a request of a client.
 pub(crate) fn dispatch(
@@ -28,12 +31,12 @@ pub(crate) fn dispatch(
         else {
             return Next::Retry;
         };
-        client.last_command = Some(command);
+        client.note(command);
         node.stats.commands.add(1);
         return forward::command(client, replies.is_resp3, words);
     }
     let next = try_dispatch(node, access, client, words, replies);
-    if !matches!(next, Ok(Next::Pause)) {
+    if !matches!(next, Ok(Next::Pause | Next::Queue)) {
         node.stats.commands.add(1);
     }
     next.unwrap_or_else(|CommandError(text)| {
@@ -67,7 +70,8 @@ fn try_dispatch(
     if !client.authenticated && !command.has(NO_AUTH) {
         return Err(transaction.reject(name, "NOAUTH Authentication required.".into()));
     }
-    client.last_command = Some(command);
+    client.note(command);
+    let transaction = &mut client.transaction;
     if !replies.is_resp3 && !client.subscriptions.is_empty() && !command.has(SUBSCRIBER) {
         let command = command.name.to_lowercase();
         let text = format!(
@@ -119,18 +123,52 @@ fn try_dispatch(
         replies.simple("QUEUED");
         return Ok(Next::Continue);
     }
-    let call = Call {
-        node,
-        access,
-        shard,
-        client,
-        table: COMMANDS,
-        command,
-        args,
-        replies,
-        is_queued: false,
-        deadline: None,
-        next: Next::Continue,
+    let mut execute = |client: &mut Client| {
+        let call = Call {
+            node,
+            access,
+            shard,
+            client,
+            table: COMMANDS,
+            command,
+            args,
+            replies,
+            is_queued: false,
+            deadline: None,
+            next: Next::Continue,
+        };
+        call.execute()
     };
-    Ok(call.execute())
+    Ok(if command.may_run_lua() {
+        schedule(client, command, execute)
+    } else {
+        execute(client)
+    })
+}
+
+/// Runs a command that may take long, if it is the client's turn.
+fn schedule(
+    client: &mut Client,
+    command: &Command,
+    execute: impl FnOnce(&mut Client) -> Next,
+) -> Next {
+    let transaction = &client.transaction;
+    let can_be_undone = transaction.is_open && !transaction.has(|command| !command.can_be_undone());
+    let work = if command.keys == Keys::Counted || can_be_undone {
+        Work::Script
+    } else if transaction.has(Command::may_run_lua) {
+        Work::Uninterruptible
+    } else {
+        Work::Other
+    };
+    let start = Instant::now();
+    if !client.share.begin(work, start) {
+        return Next::Queue;
+    }
+    let next = execute(client);
+    let now = Instant::now();
+    client
+        .share
+        .end(work, now - start, matches!(next, Next::Queue), now);
+    next
 }

@@ -3,9 +3,57 @@
 
 use std::time::Instant;
 
-use super::call::{Client, Forward, Next};
+use super::call::{Client, Forward, Next, Transaction, Waiting};
 use crate::server::group::{Request, Watching};
 use crate::server::resp::Replies;
+
+/// About the bytes that the protocol adds to a word.
+const WORD_OVERHEAD: usize = 11;
+
+/// What a leader does about a command of its own client, if the command's batch is lost.
+#[derive(Debug)]
+pub(crate) enum Repetition {
+    Forward(Forward),
+    /// Replies nil to an `EXEC` whose watches have ended with the keyspace.
+    Abort {
+        is_resp3: bool,
+    },
+    /// Disconnects the client, since a transaction has changed the state of its connection.
+    Close,
+}
+
+impl Repetition {
+    /// Call it before the command runs. `None` if its reply holds whatever becomes of the batch.
+    pub(crate) fn of(client: &Client, is_resp3: bool, words: &[&[u8]]) -> Option<Self> {
+        let name = words.first()?;
+        let open = &client.transaction;
+        if !open.is_open {
+            return (!is(name, "WATCH")).then(|| Self::Forward(single(client, is_resp3, words)));
+        } else if !is(name, "EXEC") {
+            return None;
+        }
+        Some(
+            if open.has(|command| matches!(command.name, "SELECT" | "HELLO" | "AUTH")) {
+                Self::Close
+            } else if open.is_dirty || !open.watches.is_empty() {
+                Self::Abort { is_resp3 }
+            } else {
+                Self::Forward(transaction(client, is_resp3, open))
+            },
+        )
+    }
+
+    pub(crate) fn memory(&self) -> usize {
+        match self {
+            Self::Forward(forward) => forward.request.bytes.capacity(),
+            Self::Abort { .. } | Self::Close => 0,
+        }
+    }
+}
+
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
+}
 
 fn request(
     client: &Client,
@@ -14,6 +62,10 @@ fn request(
     watching: Watching,
 ) -> Request {
     let mut encoded = Replies::default();
+    let words = commands.iter().flat_map(|words| words.iter());
+    encoded
+        .bytes
+        .reserve_exact(words.map(|word| word.as_ref().len() + WORD_OVERHEAD).sum());
     for words in commands {
         encoded.bulks(words.iter());
     }
@@ -31,40 +83,47 @@ fn request(
     }
 }
 
-/// A command outside of a transaction.
-pub(crate) fn command(client: &mut Client, is_resp3: bool, words: &[&[u8]]) -> Next {
-    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+fn single(client: &Client, is_resp3: bool, words: &[&[u8]]) -> Forward {
     let may_wait = ["BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH"]
         .iter()
         .any(|name| is(words[0], name))
-        || is(words[0], "TENURE.LOCK") && words[3..].iter().any(|word| is(word, "WAIT"));
-    let mut request = if is(words[0], "WATCH")
+        || is(words[0], "TENURE.LOCK") && words.iter().skip(3).any(|word| is(word, "WAIT"));
+    let mut request = request(client, is_resp3, &[words], Watching::Unrelated);
+    request.has_receipt = !is(words[0], "TENURE.GROUP") && !is(words[0], "SENTINEL");
+    request.waits_since = may_wait.then(Instant::now);
+    Forward {
+        request,
+        is_transaction: false,
+    }
+}
+
+/// A command outside of a transaction.
+pub(super) fn command(client: &mut Client, is_resp3: bool, words: &[&[u8]]) -> Next {
+    let forward = if is(words[0], "WATCH")
         && !std::mem::replace(&mut client.transaction.is_watching_remotely, true)
     {
         // The leader may still have the watches of a transaction that was discarded here.
-        request(
-            client,
-            is_resp3,
-            &[&[&b"UNWATCH"[..]], words],
-            Watching::Begins,
-        )
+        let commands = [&[&b"UNWATCH"[..]], words];
+        Forward {
+            request: request(client, is_resp3, &commands, Watching::Begins),
+            is_transaction: false,
+        }
     } else {
-        request(client, is_resp3, &[words], Watching::Unrelated)
+        single(client, is_resp3, words)
     };
-    request.has_receipt = !is(words[0], "TENURE.GROUP") && !is(words[0], "SENTINEL");
-    request.waits_since = may_wait.then(Instant::now);
-    Next::Forward(Box::new(Forward {
-        request,
-        is_transaction: false,
-    }))
+    Next::Forward(Box::new(forward))
 }
 
-pub(super) fn transaction<'q>(
-    client: &Client,
-    is_resp3: bool,
-    queue: impl Iterator<Item = &'q [Vec<u8>]>,
-    is_watching: bool,
-) -> Next {
+/// The rest of a wait.
+pub(crate) fn wait(client: &Client, is_resp3: bool, waiting: &Waiting) -> Forward {
+    let words: Vec<&[u8]> = waiting.words.iter().map(Vec::as_slice).collect();
+    let mut forward = single(client, is_resp3, &words);
+    forward.request.waits_since = Some(waiting.since);
+    forward
+}
+
+pub(super) fn transaction(client: &Client, is_resp3: bool, transaction: &Transaction) -> Forward {
+    let is_watching = transaction.is_watching_remotely;
     let [unwatch, multi, exec] =
         ["UNWATCH", "MULTI", "EXEC"].map(|name| [name.as_bytes().to_vec()]);
     let mut commands: Vec<&[Vec<u8>]> = if is_watching {
@@ -72,7 +131,7 @@ pub(super) fn transaction<'q>(
     } else {
         vec![&unwatch, &multi]
     };
-    for words in queue {
+    for (_, words) in &transaction.queue {
         commands.push(words);
     }
     commands.push(&exec);
@@ -82,8 +141,8 @@ pub(super) fn transaction<'q>(
         Watching::Unrelated
     };
     let request = request(client, is_resp3, &commands, watching);
-    Next::Forward(Box::new(Forward {
+    Forward {
         request,
         is_transaction: true,
-    }))
+    }
 }

@@ -78,7 +78,7 @@ pub(super) fn transfer(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// Runs an operator's command, and replies when it is done.
-fn operate<F: Future<Output = Result<(), String>> + Send + 'static>(
+pub(super) fn operate<F: Future<Output = Result<(), String>> + Send + 'static>(
     call: &mut Call<'_>,
     work: impl FnOnce(Arc<Group>) -> F,
 ) -> CommandResult {

@@ -24,7 +24,7 @@ pub(super) fn mode(node: &Node) -> &'static str {
 pub(super) enum Replication {
     /// With the addresses of its replicas that are online.
     Master(Vec<String>),
-    /// With the address of the leader, if it is in contact with one.
+    /// With the address of the master, if it is in contact with one.
     Replica(Option<String>),
 }
 
@@ -36,8 +36,8 @@ impl Replication {
         let Some(roles) = node.router.group().map(|group| Roles::of(group)) else {
             return Self::Master(vec![]);
         };
-        if !roles.is_leader() {
-            return Self::Replica(roles.leader.filter(|leader| roles.members[leader]));
+        if !roles.is_master() {
+            return Self::Replica(roles.named.filter(|master| roles.members[master]));
         }
         // While a group of one grows, `WAIT` replies 0. Redisson would fail each lock if it saw a
         // replica then.
@@ -62,9 +62,9 @@ impl Replication {
                     }
                 }
             }
-            Self::Replica(leader) => {
-                let (host, port) = leader.as_deref().map_or(UNKNOWN, host_and_port);
-                let link = if leader.is_some() { "up" } else { "down" };
+            Self::Replica(master) => {
+                let (host, port) = master.as_deref().map_or(UNKNOWN, host_and_port);
+                let link = if master.is_some() { "up" } else { "down" };
                 let fields: [(_, &dyn Display); 6] = [
                     ("role", &"slave"),
                     ("master_host", &host),
@@ -226,9 +226,9 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
                 replies.bulks([host, &port.to_string(), "0"].iter());
             }
         }
-        Replication::Replica(leader) => {
-            let (host, port) = leader.as_deref().map_or(UNKNOWN, host_and_port);
-            let (state, offset) = leader
+        Replication::Replica(master) => {
+            let (host, port) = master.as_deref().map_or(UNKNOWN, host_and_port);
+            let (state, offset) = master
                 .as_ref()
                 .map_or(("connect", -1), |_| ("connected", 0));
             replies.array(5);
@@ -242,9 +242,22 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
+/// The two commands by which Redisson finds out whether a server has `WAIT`.
+///
+/// If it has, Redisson sends each script of a lock in a batch with `WAIT`, and repeats a batch
+/// whose reply is lost. A repeated release then adds a second permit to a semaphore. Without
+/// `WAIT`, it sends these scripts once. Here `WAIT` adds no safety, so this probe is told that
+/// there is none.
+pub(crate) const WAIT_PROBE: &[u8] =
+    b"*3\r\n$4\r\nWAIT\r\n$1\r\n0\r\n$1\r\n0\r\n*4\r\n$7\r\nWAITAOF\r\n";
+const NO_WAIT: &str = "ERR unknown command 'WAIT': each reply waits for a majority already";
+
 /// `WAIT replicas timeout`. A write has reached a majority before its reply. So there is nothing to
 /// wait for, and the reply is the number of other nodes in a majority.
 pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
+    if call.client.is_probing {
+        return Err(NO_WAIT.into());
+    }
     integer(call.args[0])?;
     if integer(call.args[1]).map_err(|_| "ERR timeout is not an integer or out of range")? < 0 {
         return Err("ERR timeout is negative".into());

@@ -52,6 +52,14 @@ pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
         call.replies.number(token.cast_signed());
         return Ok(());
     }
+    if let Kind::Permit(wanted) = mode
+        && let Some(Kind::Permit(held)) = view.kind(name)
+        && held != wanted
+    {
+        return Err(CommandError(format!(
+            "ERR the holders of this semaphore have set its permits to {held}, not {wanted}: give the same number, or wait until all have released it"
+        )));
+    }
     match view.grant(name, value, Some(ttl), mode) {
         Ok(token) => {
             call.replies.number(token.cast_signed());

@@ -13,6 +13,7 @@ use crate::server::table::Message;
 
 const NO_COUNT: &str =
     "ERR a node of a cluster knows its own subscribers only: use a group to count all";
+const TOO_MANY_NAMES: &str = "OOM the names of the channels take more than 32 MiB: give a pattern";
 
 /// The command's prefix says in which space it works.
 fn space(call: &Call<'_>) -> Space {
@@ -49,7 +50,10 @@ fn confirm(call: &mut Call<'_>, name: Option<&[u8]>) {
 
 pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
     check_local(call)?;
+    call.client.usage.note_subscription();
     if let Some(error) = call.node.router.group().and_then(|group| group.isolation()) {
+        // Libraries that subscribe again by themselves overlook the error.
+        call.client.profile.inbox.dismiss();
         return Err(CommandError(error));
     }
     let (space, limit) = (space(call), call.node.config.max_memory);
@@ -96,6 +100,7 @@ pub(super) fn publish(call: &mut Call<'_>) -> CommandResult {
         is_sharded: space == Space::ShardChannels,
         channel: channel.to_vec(),
         text: call.args[1].to_vec(),
+        is_of_script: call.access.is_in_script(),
     };
     let mut tickets = Tickets::new();
     if call.node.router.group().is_some() {
@@ -133,7 +138,10 @@ fn ask(
         .shards
         .channels
         .answer(&query)
-        .ok_or_else(|| CommandError::at_limit(call.node, Limit::Pattern, SLOW_PATTERN))?;
+        .map_err(|limit| match limit {
+            Limit::Pattern => CommandError::at_limit(call.node, limit, SLOW_PATTERN),
+            _ => CommandError::at_limit(call.node, limit, TOO_MANY_NAMES),
+        })?;
     let Some(group) = call
         .node
         .router
@@ -145,12 +153,20 @@ fn ask(
         return Ok(());
     };
     let receivers = matches!(query, Query::Receivers(..)).then(|| counts.values().sum());
+    let mut account = call.account_for_reply();
+    account.set(
+        counts
+            .keys()
+            .map(|name| size_of::<(Vec<u8>, usize)>() + name.len())
+            .sum(),
+    );
     let task = Box::pin(async move {
         for (name, count) in group::subscribers(&group, query).await {
             *counts.entry(name).or_default() += count;
         }
         let mut replies = Replies::default();
         reply(counts, &mut replies);
+        drop(account);
         (replies, tickets)
     });
     call.next = match receivers {

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use tokio::task::yield_now;
+
 use super::arguments::{integer, upper};
-use super::call::{Call, CommandResult, MAX_REPLY, Next, REPLY_TOO_LARGE, SCRIPT_TIMEOUT};
+use super::call::{Call, CommandResult, Next, SCRIPT_TIMEOUT};
 use super::collections;
 use super::error::{CommandError, SLOW_PATTERN, SYNTAX};
 use super::keys::type_of;
+use crate::server::budget::{Account, trim};
 use crate::server::glob::Budget;
 use crate::server::keyspace::{Keyspace, Tickets};
 use crate::server::node::{CLOSED, Node};
@@ -19,6 +22,11 @@ use crate::server::table::{Cursor, Entry, Kind};
 /// at.
 const STEP: usize = 1000;
 const MAX_COUNT: usize = 10 * STEP;
+/// `KEYS` builds a reply up to this size at once. It measures a larger one first.
+const SMALL_REPLY: usize = 16 << 10;
+
+const TOO_LARGE: &str =
+    "OOM the reply takes more than client-memory: use a pattern, or SCAN with a small COUNT";
 
 /// The results of a command so far, encoded as replies.
 #[derive(Default)]
@@ -30,6 +38,11 @@ struct Search {
     error: Option<(Limit, &'static str)>,
     found: Replies,
     count: usize,
+    /// The bytes of the results. Beyond `room` they are only measured, and beyond `limit` the
+    /// search fails.
+    size: usize,
+    room: usize,
+    limit: usize,
 }
 
 impl Search {
@@ -37,6 +50,8 @@ impl Search {
         Self {
             pattern: pattern.map(<[u8]>::to_vec),
             deadline: call.deadline,
+            room: call.node.budget.limit,
+            limit: call.node.budget.limit,
             ..Self::default()
         }
     }
@@ -58,8 +73,28 @@ impl Search {
     }
 
     fn add(&mut self, word: &[u8]) {
-        self.found.bulk(word);
+        self.add_with(|found| found.bulk(word));
+    }
+
+    fn add_with(&mut self, write: impl FnOnce(&mut Replies)) {
+        let before = self.found.bytes.len();
+        write(&mut self.found);
         self.count += 1;
+        self.size += self.found.bytes.len() - before;
+        if self.size > self.room {
+            self.found.bytes.clear();
+        }
+        if self.size > self.limit {
+            self.error = Some((Limit::Reply, TOO_LARGE));
+        }
+    }
+
+    /// Begins again, with a buffer of that size.
+    fn restart(&mut self, size: usize) {
+        self.found.bytes = Vec::with_capacity(size);
+        self.count = 0;
+        self.size = 0;
+        self.room = self.limit;
     }
 
     /// Adds the next names that match. False if the scan is over.
@@ -77,7 +112,7 @@ impl Search {
             return Err(CommandError::at_limit(node, limit, text));
         }
         replies.array(self.count);
-        replies.bytes.extend(self.found.bytes);
+        replies.append(self.found.bytes);
         Ok(())
     }
 
@@ -98,8 +133,14 @@ pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
         Search::new(call, Some(call.args[0])),
     );
     if !call.is_queued {
-        let shards = call.access.served().collect();
-        call.next = Next::Await(Box::pin(walk(Arc::clone(call.node), shards, start, search)));
+        let walk = Walk {
+            node: Arc::clone(call.node),
+            shards: call.access.served().collect(),
+            start,
+            search,
+            account: call.account_for_reply(),
+        };
+        call.next = Next::Await(Box::pin(walk.reply()));
         return Ok(());
     }
     for keyspace in call.access.keyspaces() {
@@ -109,41 +150,83 @@ pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
     search.reply(call.node, call.replies)
 }
 
-/// `shards` has the number and the writer of each keyspace.
-async fn walk(
+/// A `KEYS` that runs in steps.
+struct Walk {
     node: Arc<Node>,
+    /// The number and the writer of each keyspace.
     shards: Vec<(usize, u64)>,
     start: Cursor,
-    mut search: Search,
-) -> (Replies, Tickets) {
-    let (mut replies, mut tickets) = (Replies::default(), Tickets::new());
-    for (number, writer) in shards {
-        let mut cursor = start;
-        loop {
-            {
-                let access = node.shards.access();
-                let keyspace = access
-                    .keyspace(number)
-                    .ok()
-                    .filter(|keyspace| keyspace.writer == writer);
-                let Some(has_more) =
-                    keyspace.map(|keyspace| search.add_next_names(&keyspace, &mut cursor))
-                else {
-                    replies.error(CLOSED);
-                    return (replies, Tickets::new());
-                };
-                if !has_more {
-                    tickets.extend(access.finish().0);
-                    break;
-                }
-            }
-            tokio::task::yield_now().await;
+    search: Search,
+    account: Account,
+}
+
+impl Walk {
+    async fn reply(mut self) -> (Replies, Tickets) {
+        let mut replies = Replies::default();
+        let Some(tickets) = self.find().await else {
+            replies.error(CLOSED);
+            return (replies, Tickets::new());
+        };
+        if let Err(CommandError(text)) = self.search.reply(&self.node, &mut replies) {
+            replies.error(&text);
         }
+        (replies, tickets)
     }
-    if let Err(CommandError(text)) = search.reply(&node, &mut replies) {
-        replies.error(&text);
+
+    /// `None` if a keyspace has closed.
+    async fn find(&mut self) -> Option<Tickets> {
+        self.search.room = SMALL_REPLY;
+        let tickets = self.pass().await?;
+        if self.search.size <= SMALL_REPLY || self.search.error.is_some() {
+            return Some(tickets);
+        }
+        // This may drop other clients, or this one. The task ends with its connection.
+        let size = self.search.size + SMALL_REPLY;
+        self.account.set(size);
+        while self.node.budget.is_exceeded() {
+            yield_now().await;
+        }
+        self.search.restart(size);
+        self.pass().await
     }
-    (replies, tickets)
+
+    async fn pass(&mut self) -> Option<Tickets> {
+        let mut tickets = Tickets::new();
+        for (number, writer) in self.shards.clone() {
+            let mut cursor = self.start;
+            while self.step(number, writer, &mut cursor, &mut tickets)? {
+                yield_now().await;
+            }
+        }
+        Some(tickets)
+    }
+
+    /// False after the last names of that keyspace.
+    fn step(
+        &mut self,
+        number: usize,
+        writer: u64,
+        cursor: &mut Cursor,
+        tickets: &mut Tickets,
+    ) -> Option<bool> {
+        let access = self.node.shards.access();
+        let keyspace = access
+            .keyspace(number)
+            .ok()
+            .filter(|keyspace| keyspace.writer == writer)?;
+        let reserved = self.search.found.bytes.capacity();
+        let has_more = self.search.add_next_names(&keyspace, cursor);
+        drop(keyspace);
+        let found = &mut self.search.found.bytes;
+        if found.capacity() > reserved {
+            trim(found);
+            self.account.set(found.capacity());
+        }
+        if !has_more {
+            tickets.extend(access.finish().0);
+        }
+        Some(has_more)
+    }
 }
 
 fn cursor(word: &[u8]) -> Result<u64, CommandError> {
@@ -268,32 +351,32 @@ pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
     );
     let (mut search, db) = (Search::new(call, options.pattern), call.client.db.into());
     let mut describe = |keyspace: &Keyspace, name: &[u8], entry: Option<&Entry>| {
-        if search.found.bytes.len() > 4 * MAX_REPLY || !search.matches(name) {
+        if !search.matches(name) {
             return;
         }
         let holders: Vec<_> = entry
             .into_iter()
             .flat_map(|entry| keyspace.unexpired(entry))
             .collect();
-        search.count += 1;
-        let found = &mut search.found;
-        found.array(4);
-        found.bulk(name);
-        found.text(match entry.map(Entry::kind) {
-            None => "none",
-            Some(Kind::Exclusive) => "exclusive",
-            Some(Kind::Shared) => "shared",
-            Some(Kind::Permit(_)) => "permit",
-            Some(kind) => type_of(kind),
+        search.add_with(|found| {
+            found.array(4);
+            found.bulk(name);
+            found.text(match entry.map(Entry::kind) {
+                None => "none",
+                Some(Kind::Exclusive) => "exclusive",
+                Some(Kind::Shared) => "shared",
+                Some(Kind::Permit(_)) => "permit",
+                Some(kind) => type_of(kind),
+            });
+            found.count(keyspace.waiting(db, name));
+            found.array(holders.len());
+            for (holder, remaining) in holders {
+                found.array(3);
+                found.bulk(holder.member());
+                found.number(holder.token().cast_signed());
+                found.number(remaining.unwrap_or(-1));
+            }
         });
-        found.count(keyspace.waiting(db, name));
-        found.array(holders.len());
-        for (holder, remaining) in holders {
-            found.array(3);
-            found.bulk(holder.member());
-            found.number(holder.token().cast_signed());
-            found.number(remaining.unwrap_or(-1));
-        }
     };
     for keyspace in call.access.keyspaces().filter(|_| cursor == 0) {
         keyspace
@@ -304,12 +387,5 @@ pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
     let next = page(call, cursor, options.count, |keyspace, entry| {
         describe(keyspace, entry.name(), Some(entry));
     });
-    if search.found.bytes.len() > 4 * MAX_REPLY {
-        return Err(CommandError::at_limit(
-            call.node,
-            Limit::Reply,
-            REPLY_TOO_LARGE,
-        ));
-    }
     search.reply_page(next, call)
 }

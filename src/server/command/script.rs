@@ -3,11 +3,12 @@
 //! - If a script returns or raises an error, its effects stay, in one batch, as in Redis.
 //! - If it reaches a limit, or is refused for lack of memory or disk space or during a recovery,
 //!   its effects are undone.
+//! - If it is preempted, they are undone too, and it runs again in its turn (`scheduler.rs`).
 //!
 //! The interpreter has compiled scripts in a cache. Those of `SCRIPT LOAD` are in the table too, so
 //! that a client which loads them once still finds them after a restart or a failover.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::arguments::{integer, is_flush_mode};
 use super::call::{Call, Command, CommandResult, NO_SCRIPT, Next, SCRIPT_TIMEOUT, WRITE};
@@ -105,7 +106,13 @@ fn run(
     };
     let start = replies.bytes.len();
     let outcome = interpreter.run(sha, keys, args, &mut script, &mut replies);
-    if outcome == Outcome::Stopped && !script.is_refused {
+    if outcome == Outcome::Preempted {
+        access.end_script(false);
+        replies.bytes.truncate(start);
+        (call.client.db, *call.replies) = (db, replies);
+        call.next = Next::Queue;
+        return Ok(());
+    } else if outcome == Outcome::Stopped && !script.is_refused {
         // The reply is an error of the interpreter, and has nothing of the script.
         let why = String::from_utf8_lossy(replies.bytes[start + 1..].trim_ascii_end());
         call.node.stats.refusals.add(Limit::Script, why);
@@ -137,6 +144,10 @@ struct Script<'s, 'c> {
 }
 
 impl Host for Script<'_, '_> {
+    fn quantum(&self) -> Option<Duration> {
+        self.call.client.share.quantum
+    }
+
     fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str> {
         let before = replies.bytes.len();
         if let Err(CommandError(text)) = self.execute(words, replies) {

@@ -1,4 +1,4 @@
-//! `SENTINEL`: the queries by which clients find the leader of a group. The name of the master is
+//! `SENTINEL`: the queries by which clients find the master of a group. The name of the master is
 //! that of the group.
 
 use std::fmt::Display;
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::call::{Call, CommandResult, Next};
 use super::error::CommandError;
-use crate::server::group::Group;
+use crate::server::group::{Group, fail_over};
 use crate::server::keyspace::Tickets;
 use crate::server::resp::Replies;
 use crate::server::sentinel::Roles;
@@ -18,7 +18,8 @@ use crate::server::topology::{host_and_port, node_id};
 /// It begins like the error of a Redis that is not a sentinel.
 const NO_GROUP: &str = "ERR unknown command 'SENTINEL': this server is not a node of a group, so connect without Sentinel";
 /// Not nil: go-redis would pass that on to the application, where it means a missing key.
-const NO_LEADER: &str = "CLUSTERDOWN this node is in contact with no leader: ask another one";
+const NO_LEADER: &str =
+    "CLUSTERDOWN this node is in contact with no leader, or no master: ask another one";
 
 /// How long a query waits for the end of an election. Clients give up on a sentinel after 2 or 3 s.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);
@@ -33,22 +34,22 @@ fn named<'a>(call: &Call<'a>) -> Result<&'a Arc<Group>, CommandError> {
     group.ok_or_else(|| "ERR No such master with that name".into())
 }
 
-/// Writes the reply at once, or after a short wait if there is no leader.
+/// Writes the reply at once, or after a short wait if there is no master.
 fn answer(
     call: &mut Call<'_>,
     group: &Arc<Group>,
     write: impl FnOnce(&Group, &Roles, &mut Replies) + Send + 'static,
 ) -> CommandResult {
     let roles = Roles::of(group);
-    if roles.leader.is_some() || call.is_queued {
+    if roles.named.is_some() || call.is_queued {
         write(group, &roles, call.replies);
         return Ok(());
     }
     let (group, mut replies) = (Arc::clone(group), Replies::default());
     replies.is_resp3 = call.replies.is_resp3;
     call.next = Next::Await(Box::pin(async move {
-        let mut leader = group.leader.subscribe();
-        let _ = timeout(ELECTION_WAIT, leader.wait_for(Option::is_some)).await;
+        let mut master = group.master.subscribe();
+        let _ = timeout(ELECTION_WAIT, master.wait_for(Option::is_some)).await;
         write(&group, &Roles::of(&group), &mut replies);
         (replies, Tickets::new())
     }));
@@ -160,13 +161,23 @@ pub(super) fn replicas(call: &mut Call<'_>) -> CommandResult {
     })
 }
 
+/// It needs no master: while that hangs, clients have to learn that they should not ask it.
 pub(super) fn sentinels(call: &mut Call<'_>) -> CommandResult {
-    answer_with_master(call, |_, roles, _, replies| {
+    let write = |group: &Group, roles: &Roles, replies: &mut Replies| {
+        if !group.reaches_leader() || roles.online() < roles.quorum {
+            return replies.error(NO_LEADER);
+        }
         replies.array(roles.sentinels().count());
         for sentinel in roles.sentinels() {
             describe(&node_id(sentinel.0), sentinel, "sentinel", &[], replies);
         }
-    })
+    };
+    let group = named(call)?;
+    if !group.reaches_leader() {
+        return answer(call, group, write);
+    }
+    write(group, &Roles::of(group), call.replies);
+    Ok(())
 }
 
 pub(super) fn myid(call: &mut Call<'_>) -> CommandResult {
@@ -188,9 +199,8 @@ pub(super) fn check_quorum(call: &mut Call<'_>) -> CommandResult {
     })
 }
 
-/// `FAILOVER name` is `TENURE.GROUP TRANSFER`.
+/// `FAILOVER name`.
 pub(super) fn failover(call: &mut Call<'_>) -> CommandResult {
     named(call)?;
-    call.args = &call.args[..1];
-    super::group::transfer(call)
+    super::group::operate(call, fail_over)
 }

@@ -7,7 +7,8 @@
 //! | aborted: a command was rejected | checked and dropped | is an error |
 //!
 //! `EXEC` is one access to the shards. So no other command runs meanwhile, no lock expires between
-//! the check of the watches and a command, and its effects are in one batch.
+//! the check of the watches and a command, and its effects are in one batch. The scheduler may
+//! preempt it like a script.
 
 use std::mem::take;
 use std::time::Instant;
@@ -18,6 +19,7 @@ use super::forward;
 use crate::server::keyspace::{Access, LOG_BEHIND, LockError, View, max_batch};
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
+use crate::server::router::Route;
 
 /// The approximate memory for a word, beside its bytes.
 const OVERHEAD: usize = 64;
@@ -29,6 +31,11 @@ impl Transaction {
     /// Whether the command waits for `EXEC`.
     pub(super) fn defers(&self, command: &Command) -> bool {
         self.is_open && !command.has(NO_QUEUE)
+    }
+
+    /// Whether such a command is queued.
+    pub(super) fn has(&self, is_wanted: impl Fn(&Command) -> bool) -> bool {
+        self.queue.iter().any(|(command, _)| is_wanted(command))
     }
 
     pub(super) fn enqueue(
@@ -129,8 +136,7 @@ pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
-    let (node, access, table) = (call.node, call.access, call.table);
-    let limit = call.replies.bytes.len() + call.max_reply();
+    let (node, access) = (call.node, call.access);
     let (client, replies) = (&mut *call.client, &mut *call.replies);
     if !client.transaction.is_open {
         return Err("ERR EXEC without MULTI".into());
@@ -163,18 +169,41 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         return Ok(());
     }
     if !is_served || transaction.is_watching_remotely {
-        let queue = transaction.queue.iter().map(|(_, words)| &words[..]);
-        call.next = forward::transaction(
-            client,
-            replies.is_resp3,
-            queue,
-            transaction.is_watching_remotely,
-        );
+        let forward = forward::transaction(client, replies.is_resp3, &transaction);
+        call.next = Next::Forward(Box::new(forward));
         return Ok(());
     }
-    let deadline = Instant::now() + node.config.script_time.saturating_mul(SCRIPT_LIMITS);
+    let (db, start) = (client.db, replies.bytes.len());
+    if client.share.quantum.is_some() {
+        access.begin_trial();
+    }
+    let has_ended = run_queue(call, &transaction, route);
+    access.end_trial(has_ended);
+    if !has_ended {
+        call.replies.bytes.truncate(start);
+        call.client.db = db;
+        call.client.transaction = transaction;
+        call.next = Next::Queue;
+    }
+    Ok(())
+}
+
+/// False if it is preempted.
+fn run_queue(call: &mut Call<'_>, transaction: &Transaction, route: Option<Route>) -> bool {
+    let (node, access, table) = (call.node, call.access, call.table);
+    let limit = call.replies.bytes.len() + call.max_reply();
+    let (client, replies) = (&mut *call.client, &mut *call.replies);
+    let start = Instant::now();
+    let deadline = start + node.config.script_time.saturating_mul(SCRIPT_LIMITS);
     replies.array(transaction.queue.len());
     for (command, words) in &transaction.queue {
+        if client
+            .share
+            .quantum
+            .is_some_and(|quantum| start.elapsed() > quantum)
+        {
+            return false;
+        }
         let refusal = if replies.bytes.len() > limit {
             Some(REPLY_TOO_LARGE)
         } else if route.is_some_and(|route| {
@@ -193,7 +222,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         }
         let args: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();
         let shard = route.map_or(0, |route| route.shard);
-        Call {
+        let queued = Call {
             node,
             access,
             shard,
@@ -205,10 +234,12 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
             is_queued: true,
             deadline: None,
             next: Next::Continue,
+        };
+        if matches!(queued.execute(), Next::Queue) {
+            return false;
         }
-        .execute();
     }
-    Ok(())
+    true
 }
 
 /// Whether all keys that are watched here are as they were. One whose shard has gone counts as

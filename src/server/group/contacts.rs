@@ -10,9 +10,19 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::master::Naming;
 use super::pipes::Pipes;
 use super::rejoin::LogEnd;
 use super::timing::Delays;
+
+/// A control message. A ping and its answer have the time of the ping, by its sender's clock.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Control {
+    Ping(Duration),
+    /// Its appendix is a [`Service`](super::master::Service).
+    Pong(Duration, Report),
+    Naming(Naming),
+}
 
 /// A node's answer to a ping.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -37,6 +47,8 @@ pub(super) struct Contact {
     pub(super) version: Option<String>,
     pub(super) pipes: Option<Arc<Pipes>>,
     pub(super) report: Option<Report>,
+    /// Its answers show that it takes a [`Naming`].
+    knows_masters: bool,
     /// When the connection was opened, and when the node has last answered a ping on it.
     opened: Option<Instant>,
     pub(super) answered: Option<Instant>,
@@ -78,9 +90,12 @@ impl Contacts {
             .send_modify(|online| _ = online.insert(node, contact));
     }
 
-    pub(super) fn remove(&self, node: u64) {
+    /// Returns for how long the node has been silent.
+    pub(super) fn remove(&self, node: u64) -> Duration {
+        let answered = self.get(node).and_then(|contact| contact.answered);
         self.lost.lock().insert(node, Instant::now());
         self.online.send_modify(|online| _ = online.remove(&node));
+        answered.map_or(Duration::ZERO, |answered| answered.elapsed())
     }
 
     pub(super) fn offline_for(&self, node: u64) -> Duration {
@@ -94,15 +109,41 @@ impl Contacts {
             .elapsed()
     }
 
-    pub(super) fn note_answer(&self, node: u64, round_trip: Duration, report: Option<Report>) {
+    pub(super) fn note_answer(
+        &self,
+        node: u64,
+        round_trip: Duration,
+        report: Option<Report>,
+        knows_masters: bool,
+    ) {
         self.online.send_if_modified(|contacts| {
             if let Some(contact) = contacts.get_mut(&node) {
                 (contact.report, contact.answered) = (report, Some(Instant::now()));
+                contact.knows_masters = knows_masters;
                 contact.round_trips.insert(0, round_trip);
                 contact.round_trips.truncate(5);
             }
             false
         });
+    }
+
+    /// False if a node is online that always names the leader as the master.
+    pub(super) fn all_know_masters(&self) -> bool {
+        let contacts = self.online.borrow();
+        contacts
+            .values()
+            .all(|contact| contact.knows_masters || contact.answered.is_none())
+    }
+
+    /// Sends a control message to the nodes that are online.
+    pub(super) fn broadcast(&self, message: &[u8]) {
+        let contacts = self.online.borrow();
+        for pipes in contacts
+            .values()
+            .filter_map(|contact| contact.pipes.as_ref())
+        {
+            pipes.send_control(message);
+        }
     }
 
     pub(super) fn get(&self, node: u64) -> Option<Contact> {

@@ -10,13 +10,17 @@
 //!   the log has none, it counts as not sent.
 //! - If the log does not decide that in time, the request may have run: the client is disconnected.
 //!
+//! A request does not go to the next leader if its client has stopped sending: the client may have
+//! repeated it elsewhere. A node that shuts down sends no more requests, and withdraws those that
+//! wait for a lock. It closes their pipe, and so learns from the log whether they were granted.
+//!
 //! A leader without pipes takes a connection for each client, and logs no replies.
 
 use std::collections::VecDeque;
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
@@ -46,14 +50,31 @@ const MAX_CLOSINGS: u32 = 3;
 const NO_LEADER: &str = "it is not the leader any more, and no other has taken over";
 const UNFINISHED: &str = "ERR the leader has failed, and the change may be unfinished: look at TENURE.GROUP STATUS, and repeat it";
 
+const LEAVING: &str = "TRYAGAIN this node is shutting down: use another one";
+
+/// The outcome of a request.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    Reply(Frame),
+    /// It has not run, since no leader has taken it. With the error reply.
+    Refusal(String),
+}
+
+/// The state that a forwarder shares with its relay. One task uses both.
+#[derive(Debug, Default)]
+struct Shared {
+    buffered: AtomicUsize,
+    is_input_over: AtomicBool,
+}
+
 /// It works only while it is polled, so a client that does not read holds up its pipe. Dropping it
 /// ends a wait at the leader.
 pub(crate) struct Forwarder {
     requests: mpsc::UnboundedSender<Request>,
-    answers: mpsc::UnboundedReceiver<Frame>,
+    answers: mpsc::UnboundedReceiver<Answer>,
     /// `None` once an outcome is unknown.
     relay: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    buffered: Arc<AtomicUsize>,
+    shared: Arc<Shared>,
 }
 
 impl Forwarder {
@@ -61,14 +82,14 @@ impl Forwarder {
     pub(crate) fn new(group: Arc<Group>, client: &str) -> Self {
         let ((requests, incoming), (outgoing, answers)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-        let buffered = Arc::<AtomicUsize>::default();
+        let shared = Arc::<Shared>::default();
         let mut relay = Relay {
             leader: group.leader.subscribe(),
             group,
             client: client.into(),
             incoming,
             outgoing,
-            buffered: Arc::clone(&buffered),
+            shared: Arc::clone(&shared),
             queue: VecDeque::new(),
             attempts: Attempts::default(),
         };
@@ -84,7 +105,7 @@ impl Forwarder {
             requests,
             answers,
             relay: Some(Box::pin(relay)),
-            buffered,
+            shared,
         }
     }
 
@@ -93,8 +114,13 @@ impl Forwarder {
         let _ = self.requests.send(request);
     }
 
+    /// Records that the client has closed its connection, or half of it.
+    pub(crate) fn end_input(&self) {
+        self.shared.is_input_over.store(true, Ordering::Relaxed);
+    }
+
     /// The answers come in the order of the requests. `None` if the outcome of the next is unknown.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame>> {
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Answer>> {
         if self.answers.is_empty() {
             self.relay
                 .take_if(|relay| relay.as_mut().poll(context).is_ready());
@@ -107,7 +133,7 @@ impl Forwarder {
 
     /// The bytes of its buffers. While it is not polled, its pipe may fill up too.
     pub(crate) fn memory(&self, is_polled: bool) -> usize {
-        self.buffered.load(Ordering::Relaxed) + if is_polled { 0 } else { WINDOW }
+        self.shared.buffered.load(Ordering::Relaxed) + if is_polled { 0 } else { WINDOW }
     }
 }
 
@@ -122,8 +148,8 @@ struct Relay {
     leader: watch::Receiver<Option<Leader>>,
     client: Box<str>,
     incoming: mpsc::UnboundedReceiver<Request>,
-    outgoing: mpsc::UnboundedSender<Frame>,
-    buffered: Arc<AtomicUsize>,
+    outgoing: mpsc::UnboundedSender<Answer>,
+    shared: Arc<Shared>,
     /// The requests without an answer.
     queue: VecDeque<Request>,
     attempts: Attempts,
@@ -164,15 +190,22 @@ impl Relay {
                 self.refuse_all();
                 continue;
             }
+            let is_late = self.attempts.failed.is_some() || !group.reaches_leader();
             // Boxed, so that the rare steps do not enlarge the future of every client.
-            let route = within(since, || group.timing.leader(), Box::pin(self.connect())).await;
-            let Some(route) = route else {
+            let connect = within(since, || group.timing.leader(), Box::pin(self.connect()));
+            let route = tokio::select! {
+                biased;
+                () = left(&group) => None,
+                route = connect => route,
+            };
+            let is_given_up = is_late && self.shared.is_input_over.load(Ordering::Relaxed);
+            let Some(route) = route.filter(|_| !is_given_up) else {
                 self.refuse_all();
                 continue;
             };
             let (term, start) = (route.leader.term, Instant::now());
             self.relay(route).await?;
-            self.buffered.store(0, Ordering::Relaxed);
+            self.shared.buffered.store(0, Ordering::Relaxed);
             if self.queue.is_empty() {
                 continue;
             }
@@ -192,13 +225,22 @@ impl Relay {
     fn refuse_all(&mut self) {
         self.queue
             .extend(std::iter::from_fn(|| self.incoming.try_recv().ok()));
-        let error = self.group.unavailable(self.attempts.cause.as_ref());
-        while !self.queue.is_empty() {
-            self.answer_here(|replies| replies.error(&error));
+        let error = if *self.group.has_left.borrow() {
+            LEAVING.to_owned()
+        } else {
+            self.group.unavailable(self.attempts.cause.as_ref())
+        };
+        while let Some(request) = self.queue.front() {
+            if request.is_in_doubt {
+                self.answer_here();
+            } else {
+                self.pass_on(Answer::Refusal(error.clone()));
+            }
         }
     }
 
-    fn answer_here(&mut self, write: impl FnOnce(&mut Replies)) {
+    /// Answers a request that is in doubt, or an `EXEC` whose watches are lost.
+    fn answer_here(&mut self) {
         let Some(request) = self.queue.front() else {
             return;
         };
@@ -207,7 +249,7 @@ impl Relay {
         if request.is_in_doubt {
             replies.error(UNFINISHED);
         } else {
-            write(&mut replies);
+            replies.nil_array();
         }
         let reply = replies.bytes[..].into();
         self.answer(Frame {
@@ -218,9 +260,13 @@ impl Relay {
     }
 
     fn answer(&mut self, frame: Frame) {
+        self.pass_on(Answer::Reply(frame));
+    }
+
+    fn pass_on(&mut self, answer: Answer) {
         self.queue.pop_front();
         self.attempts = Attempts::default();
-        let _ = self.outgoing.send(frame);
+        let _ = self.outgoing.send(answer);
     }
 
     async fn connect(&mut self) -> Route {
@@ -254,19 +300,20 @@ impl Relay {
             (tokio::io::split(route.stream), Upstream::new(session));
         let mut replaced = replaced(&group, leader, session).boxed();
         let (mut is_flushed, mut has_waited) = (true, false);
+        let mut left = left(&group).boxed();
+        let mut has_left = false;
         let ended = loop {
-            if self
-                .leader
-                .borrow()
-                .as_ref()
-                .is_some_and(|current| current.is(leader))
-            {
+            has_left |= *group.has_left.borrow();
+            if !has_left && self.is_led_by(leader) {
                 self.send_queued(&mut upstream);
             } else if upstream.is_idle() {
                 return Ok(());
+            } else if has_left && self.queue[0].waits_since.is_some() {
+                break Some(io::ErrorKind::UnexpectedEof.into());
             }
             is_flushed &= upstream.output.is_empty();
-            self.buffered
+            self.shared
+                .buffered
                 .store(upstream.prepare_read(), Ordering::Relaxed);
             tokio::select! {
                 // The end of an idle pipe is seen before a request is sent into it.
@@ -284,6 +331,7 @@ impl Relay {
                 // After an error, the answers that have arrived are still read.
                 _ = flush(&mut writer, &mut upstream.output), if !is_flushed => is_flushed = true,
                 _ = self.leader.changed() => {}
+                () = &mut left, if !has_left => has_left = true,
                 is_settled = &mut replaced => {
                     let has_receipts = self.queue.iter().take(upstream.unanswered()).all(|request| request.has_receipt);
                     if !is_settled || has_receipts || std::mem::replace(&mut has_waited, true) {
@@ -326,18 +374,32 @@ impl Relay {
         Ok(())
     }
 
+    fn is_led_by(&self, leader: &Leader) -> bool {
+        let current = self.leader.borrow();
+        current.as_ref().is_some_and(|current| current.is(leader))
+    }
+
     fn send_queued(&mut self, upstream: &mut Upstream<'_>) {
         while let Some(request) = self.queue.get(upstream.unanswered()) {
             let lacks_watches = request.watching == Watching::Needed && !upstream.has_watches;
             if !lacks_watches && !request.is_in_doubt {
                 upstream.send(request);
             } else if upstream.is_idle() {
-                self.answer_here(Replies::nil_array);
+                self.answer_here();
             } else {
                 return;
             }
         }
     }
+}
+
+/// Returns when this node shuts down, and has handed over.
+async fn left(group: &Group) {
+    let _ = group
+        .has_left
+        .subscribe()
+        .wait_for(|has_left| *has_left)
+        .await;
 }
 
 async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> {

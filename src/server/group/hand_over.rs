@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::Instant as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::members::catch_up;
+use super::members::{catch_up, members_at};
 use super::node::Group;
 use super::timing::within;
 use crate::server::stats::Task;
@@ -77,7 +77,7 @@ fn is_linked_to_majority(group: &Group, node: u64) -> bool {
 }
 
 /// The best voter of those that have answered lately: by its connections, its disk space and its
-/// log. `None` unless this node is the leader.
+/// log. Among equals it is the master, unless that has to yield. `None` unless this node leads.
 fn successor(group: &Group) -> Option<u64> {
     let metrics = group.metrics();
     let (matched, heard) = (metrics.replication?, metrics.heartbeat?);
@@ -93,12 +93,14 @@ fn successor(group: &Group) -> Option<u64> {
         group.links.low_on_disk.lock().clone(),
         *group.transfer_target.borrow(),
     );
+    let naming = group.masters.lock().naming;
     voters.max_by_key(|voter| {
         (
             Some(*voter) == transfer_target,
             is_linked_to_majority(group, *voter),
             !low.contains(voter),
             matched.get(voter).copied(),
+            naming.map(|naming| (naming.node == *voter) != naming.must_yield),
             Reverse(silence(voter)),
         )
     })
@@ -133,18 +135,26 @@ pub(super) async fn hand_over(group: &Group) {
     }
 }
 
+/// As [`transfer`] to the best successor. The master follows as soon as its clients pause.
+pub(crate) async fn fail_over(group: Arc<Group>) -> Result<(), String> {
+    let naming = group.masters.lock().naming;
+    let serving = *group.serving.borrow();
+    if let (Some(naming), Some(serving)) = (naming, serving) {
+        group.name_master(serving.term, naming.node, true);
+    }
+    transfer(group, None).await
+}
+
 /// Makes this node hand over to the one with that address, or to the best successor.
 pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<(), String> {
     let node = match &to {
         None => successor(&group).ok_or("no other voter is online")?,
         Some(address) => {
-            let members = group.members();
-            let is_there = |node: &u64| {
-                members
-                    .get_node(node)
-                    .is_some_and(|member| member.addr == *address)
-            };
-            let voter = members.voter_ids().find(is_there);
+            let there = members_at(&group, address).await;
+            let voter = group
+                .members()
+                .voter_ids()
+                .find(|voter| there.contains(voter));
             voter.ok_or_else(|| {
                 format!("no voter has the address {address}: TENURE.GROUP STATUS lists them")
             })?

@@ -13,8 +13,10 @@
 //! 4. When the rejoin is over, it begins a run that supersedes the lost ones.
 //! 5. A node in no group stores the first founder that it hears of, and then founds no group
 //!    itself.
-//! 5. A node in no group stores the first founder that it hears of, and then founds no group
-//!    itself.
+//! 6. If most nodes are copies, they may all lack the latest tokens. A copy then votes only after
+//!    it has greeted every voter. So a copy, and each node that it greets, stores that it has to
+//!    skip those tokens if it leads. It drops that when a batch of the present leader has
+//!    committed: that leader has skipped them, or was elected without the copy.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::io;
@@ -65,6 +67,9 @@ pub(super) struct History {
     store: Store,
     stats: Arc<Stats>,
     state: Mutex<State>,
+    /// As the file that says so. The mutex is held while that file is changed.
+    must_skip_tokens: AtomicBool,
+    storing_skip: tokio::sync::Mutex<()>,
     /// Notified when `known` has to be stored.
     known_changed: Notify,
     /// The node has greeted the members that it could reach after its start.
@@ -90,8 +95,17 @@ struct State {
 
 impl History {
     /// Begins a run. Blocks.
-    pub(super) fn open(node: u64, store: Store, runs: Runs, counters: Arc<Stats>) -> Self {
-        let is_copy = store.log.origin.is_copy();
+    pub(super) fn open(
+        node: u64,
+        store: Store,
+        runs: Runs,
+        counters: Arc<Stats>,
+    ) -> io::Result<Self> {
+        let origin = &store.log.origin;
+        let is_copy = origin.is_copy();
+        if is_copy {
+            origin.set_must_skip_tokens(true)?;
+        }
         let mut state = State {
             rejoin: (is_copy || runs.is_behind).then(Rejoin::default),
             runs,
@@ -107,6 +121,8 @@ impl History {
         state.store_runs(&store);
         let history = Self {
             node,
+            must_skip_tokens: origin.must_skip_tokens().into(),
+            storing_skip: tokio::sync::Mutex::default(),
             store,
             stats: counters,
             state: Mutex::new(state),
@@ -116,7 +132,20 @@ impl History {
         if let Some(obstacle) = history.obstacle() {
             tracing::warn!("{obstacle}");
         }
-        history
+        Ok(history)
+    }
+
+    pub(super) fn must_skip_tokens(&self) -> bool {
+        self.must_skip_tokens.load(Ordering::Acquire)
+    }
+
+    pub(super) async fn set_must_skip_tokens(&self, must_skip: bool) -> io::Result<()> {
+        let _storing = self.storing_skip.lock().await;
+        if self.must_skip_tokens.swap(must_skip, Ordering::AcqRel) == must_skip {
+            return Ok(());
+        }
+        let origin = self.store.log.origin.clone();
+        spawn_blocking(move || origin.set_must_skip_tokens(must_skip)).await?
     }
 
     /// Locks the state, and updates the progress of the present run.
@@ -176,12 +205,10 @@ impl History {
             return Ok(());
         };
         self.merge_gossip(&peer.known);
-        if peer
-            .account
-            .as_ref()
-            .is_some_and(|account| account.standing == Standing::Behind)
-        {
-            self.warn_of(peer.node);
+        match peer.account.as_ref().map(|account| account.standing) {
+            Some(Standing::Behind) => self.warn_of(peer.node),
+            Some(Standing::Copied) => self.set_must_skip_tokens(true).await?,
+            Some(Standing::Sure) | None => {}
         }
         let mut state = self.state();
         // The peer may be behind, and not have seen this node's greeting yet.

@@ -13,6 +13,7 @@ use super::node::{Group, Serving};
 use super::timing::within;
 use super::types::Batch;
 use crate::server::keyspace::{Clock, Keyspace, Policy, Sink, serve};
+use crate::server::recovery::RESTORED;
 use crate::server::standalone::SLACK;
 use crate::server::stats::Task;
 
@@ -57,13 +58,17 @@ impl Sink for Proposer<'_> {
         let (size, start, timing) = (batch.len(), Instant::now(), &self.group.timing);
         *self.group.committing.lock() = Some(start);
         scopeguard::defer!(*self.group.committing.lock() = None);
+        let proposal = &self.group.machine.proposal;
+        proposal.begin(self.term, &batch);
         let committed = within(start, || timing.commit(size), self.propose(batch)).await;
         committed.ok_or_else(|| {
             io::Error::other(format!(
                 "no majority has stored a batch for {:.0?}",
                 start.elapsed()
             ))
-        })?
+        })??;
+        proposal.end();
+        Ok(())
     }
 
     async fn confirm(&mut self) -> io::Result<()> {
@@ -144,12 +149,16 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
             slack: SLACK,
             resumes_rewrites: true,
         };
-        let Some(keyspace) = group
+        let Some(mut keyspace) = group
             .machine
             .lend(|table| shards.keyspace(table, Some(policy), Clock::system()))
         else {
             return Ok(false);
         };
+        if group.history.must_skip_tokens() {
+            tracing::warn!("{RESTORED}");
+            keyspace.skip_lost_tokens();
+        }
         let writer = keyspace.writer;
         shards.open(0, keyspace);
         shards.set_capacity(0, group.capacity());

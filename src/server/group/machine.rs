@@ -21,9 +21,11 @@ use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMe
 use openraft::{EntryPayload, RaftSnapshotBuilder, Snapshot, StoredMembership};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::yield_now;
 
 use super::outcomes::Outcomes;
+use super::proposal::Proposal;
+use super::rejoin::{LogEnd, log_end};
 use super::store::{READ_SIZE, Store};
 use super::types::{Batch, Types, from_snapshot, to_snapshot};
 use crate::server::keyspace::{Channels, Keyspace};
@@ -35,9 +37,10 @@ pub(super) struct Machine {
     state: Arc<Mutex<State>>,
     channels: Arc<Channels>,
     pub(super) outcomes: Arc<Outcomes>,
-    /// The entries before this one were here at the start. Their messages are older than any
-    /// subscription.
-    first_new: u64,
+    pub(super) proposal: Arc<Proposal>,
+    /// The end of the log at the start. The messages up to it are older than any subscription. An
+    /// index would not do: a later leader may replace these entries by new ones.
+    last_old: LogEnd,
     /// Notified when a rewrite has been applied, so that the log before it can be purged.
     pub(super) rewritten: Arc<Notify>,
 }
@@ -51,13 +54,18 @@ struct State {
     /// one.
     rewrite: Option<SnapshotMetaOf<Types>>,
     base: SnapshotMetaOf<Types>,
+    /// The Raft term of the last batch that was applied.
+    batch_term: u64,
 }
 
 #[derive(Debug)]
 enum TableState {
     Here(Table),
-    Lent { writer: u64 },
-    Missing,
+    Lent {
+        writer: u64,
+    },
+    /// With an empty table that has the memory of the last one.
+    Missing(Option<Table>),
 }
 
 fn next_index(snapshot: &SnapshotMetaOf<Types>) -> u64 {
@@ -65,19 +73,21 @@ fn next_index(snapshot: &SnapshotMetaOf<Types>) -> u64 {
 }
 
 impl Machine {
-    pub(super) fn new(store: Store, channels: Arc<Channels>, first_new: u64) -> io::Result<Self> {
+    pub(super) fn new(store: Store, channels: Arc<Channels>) -> io::Result<Self> {
         let base = to_snapshot(store.log.state().base)?;
         let state = State {
             table: TableState::Here(Table::new(STRIPES)),
             applied: base.clone(),
             rewrite: None,
             base,
+            batch_term: 0,
         };
         Ok(Self {
+            last_old: log_end(store.last()),
             store,
             channels,
             outcomes: Arc::new(Outcomes::new()),
-            first_new,
+            proposal: Arc::default(),
             state: Arc::new(Mutex::new(state)),
             rewritten: Arc::default(),
         })
@@ -86,7 +96,8 @@ impl Machine {
     /// Makes a keyspace of the table, unless that is missing.
     pub(super) fn lend(&self, open: impl FnOnce(Table) -> Keyspace) -> Option<Keyspace> {
         let mut state = self.state.lock();
-        let TableState::Here(table) = std::mem::replace(&mut state.table, TableState::Missing)
+        let TableState::Here(table) =
+            std::mem::replace(&mut state.table, TableState::Missing(None))
         else {
             return None;
         };
@@ -98,13 +109,21 @@ impl Machine {
     }
 
     pub(super) fn take_back(&self, keyspace: Keyspace) {
-        let ((table, is_settled), mut state) = (keyspace.end(), self.state.lock());
+        if let Some(verdict) = keyspace.abandon() {
+            self.proposal.hand_in(verdict);
+        }
+        let ((mut table, is_settled), mut state) = (keyspace.end(), self.state.lock());
         if is_settled && matches!(state.table, TableState::Lent { .. }) {
             state.table = TableState::Here(table);
         } else {
-            state.table = TableState::Missing;
-            spawn_blocking(move || drop(table));
+            table.recycle();
+            state.table = TableState::Missing(Some(table));
         }
+    }
+
+    /// Whether the last batch that was applied is of that Raft term.
+    pub(super) fn has_batch_of(&self, term: u64) -> bool {
+        self.state.lock().batch_term == term
     }
 
     /// The number of locks, their memory and their databases, if the table is here.
@@ -115,7 +134,7 @@ impl Machine {
                 table.memory(),
                 table.databases().collect(),
             ),
-            TableState::Lent { .. } | TableState::Missing => (0, 0, vec![]),
+            TableState::Lent { .. } | TableState::Missing(_) => (0, 0, vec![]),
         }
     }
 
@@ -125,13 +144,18 @@ impl Machine {
         loop {
             let end = {
                 let mut state = self.state.lock();
-                if !matches!(state.table, TableState::Missing) {
+                let base = next_index(&state.base);
+                let TableState::Missing(recycled) = &mut state.table else {
                     return Ok(());
-                }
-                if next < next_index(&state.base) {
-                    (table, next) = (Table::new(STRIPES), next_index(&state.base));
+                };
+                if let Some(recycled) = recycled.take() {
+                    (table, next) = (recycled, base);
+                } else if next < base {
+                    table.recycle();
+                    next = base;
                 }
                 if next == next_index(&state.applied) {
+                    table.discard_remains();
                     state.table = TableState::Here(table);
                     return Ok(());
                 }
@@ -154,9 +178,15 @@ impl State {
     fn apply(&mut self, batch: &[u8]) -> io::Result<bool> {
         let (header, _) = Header::read(batch)?;
         match &mut self.table {
-            TableState::Here(table) => table.apply(batch)?,
+            TableState::Here(table) => {
+                table.apply(batch)?;
+                if header.ends_rewrite {
+                    table.discard_remains();
+                }
+            }
             TableState::Lent { writer } if *writer == header.writer => {}
-            other => *other = TableState::Missing,
+            TableState::Lent { .. } => self.table = TableState::Missing(None),
+            TableState::Missing(_) => {}
         }
         if header.begins_rewrite {
             self.rewrite = Some(self.applied.clone());
@@ -189,10 +219,11 @@ impl RaftStateMachine<Types> for Machine {
                 match entry.payload {
                     EntryPayload::Normal(Batch(batch)) if !batch.is_empty() => {
                         size += batch.len();
+                        state.batch_term = term;
                         if state.apply(&batch)? {
                             self.rewritten.notify_one();
                         }
-                        if entry.log_id.index >= self.first_new {
+                        if Some((term, entry.log_id.index)) > self.last_old {
                             self.channels.deliver_batch(&batch);
                         }
                         applied = Batch(batch);
@@ -206,6 +237,7 @@ impl RaftStateMachine<Types> for Machine {
                 state.applied.last_log_id = Some(entry.log_id);
                 applied
             };
+            self.proposal.apply(term, &batch.0);
             self.outcomes.apply(term, &batch.0);
             if let Some(responder) = responder {
                 responder.send(());
@@ -236,11 +268,9 @@ impl RaftStateMachine<Types> for Machine {
             let mut state = self.state.lock();
             (state.applied, state.base, state.rewrite) = (snapshot.clone(), snapshot.clone(), None);
             match &mut state.table {
-                TableState::Here(table) => {
-                    let old = std::mem::replace(table, Table::new(STRIPES));
-                    spawn_blocking(move || drop(old));
-                }
-                other => *other = TableState::Missing,
+                TableState::Here(table) => table.recycle(),
+                TableState::Lent { .. } => state.table = TableState::Missing(None),
+                TableState::Missing(_) => {}
             }
             self.store.log.reserve_space(0);
             self.store
@@ -248,6 +278,7 @@ impl RaftStateMachine<Types> for Machine {
                 .update(|state| state.base = from_snapshot(snapshot))
         };
         let term = snapshot.last_log_id.map_or(0, |last| last.leader_id.term);
+        self.proposal.skip();
         self.outcomes.skip_to(term);
         saved.await
     }

@@ -43,31 +43,51 @@ fn unfinished(cause: impl std::fmt::Display) -> String {
     format!("the change may be unfinished: look at TENURE.GROUP STATUS, and repeat it: {cause}")
 }
 
+/// The members with that address. If there is none, those with another name for it.
+pub(super) async fn members_at(group: &Group, address: &str) -> BTreeSet<u64> {
+    let members = group.members();
+    let exact = members.nodes().filter(|(_, at)| at.addr == address);
+    let mut found: BTreeSet<_> = exact.map(|(node, _)| *node).collect();
+    if !found.is_empty() {
+        return found;
+    }
+    let resolver = &group.dialer.resolver;
+    let wanted = resolver.resolve(address).await.unwrap_or_default();
+    for (node, at) in members.nodes() {
+        let sockets = resolver.resolve(&at.addr).await.unwrap_or_default();
+        if sockets.iter().any(|socket| wanted.contains(socket)) {
+            found.insert(*node);
+        }
+    }
+    found
+}
+
+/// The voter that has this address, and answers there.
+async fn voter_at(group: &Group, address: &str) -> Option<u64> {
+    let node = group.dialer.describe(address).await.ok()?.node;
+    let members = group.members();
+    let is_voter = members.voter_ids().any(|voter| voter == node);
+    (is_voter && members.get_node(&node)?.addr == address).then_some(node)
+}
+
 async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
     let members = group.members();
-    let at = |address: &String| {
-        members
-            .nodes()
-            .filter(|(_, member)| member.addr == *address)
-            .map(|(node, _)| *node)
-            .collect::<BTreeSet<_>>()
-    };
-    let mut removed = change.remove.as_ref().map(at).unwrap_or_default();
-    let is_voter = |node: &u64| members.voter_ids().any(|voter| voter == *node);
-    let voter = change
-        .add
-        .as_ref()
-        .filter(|address| at(address).iter().any(is_voter));
-    if let Some(new) = voter.filter(|new| change.remove.as_ref().is_some_and(|old| old != *new)) {
-        // Either this change is repeated, or it would shrink the group.
-        return removed.is_empty().then_some(()).ok_or_else(|| {
-            format!("{new} is a member already: use TENURE.GROUP REMOVE to shrink the group")
-        });
-    }
-    if let Some(address) = change.remove.as_ref().filter(|_| removed.is_empty()) {
-        return Err(format!(
-            "no member has the address {address}: TENURE.GROUP STATUS lists them"
-        ));
+    let mut removed = BTreeSet::new();
+    if let Some(old) = &change.remove {
+        removed = members_at(group, old).await;
+        if let Some(new) = &change.add
+            && let Some(voter) = voter_at(group, new).await
+            && !removed.contains(&voter)
+        {
+            // Either this change is repeated, or it would shrink the group.
+            return removed.is_empty().then_some(()).ok_or_else(|| {
+                format!("{new} is a member already: use TENURE.GROUP REMOVE to shrink the group")
+            });
+        } else if removed.is_empty() {
+            return Err(format!(
+                "no member has the address {old}: TENURE.GROUP STATUS lists them"
+            ));
+        }
     }
     let mut voters: BTreeMap<_, _> = members
         .voter_ids()
@@ -88,7 +108,8 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
                 "{address} is a node of another group: start it with an empty directory"
             ));
         }
-        if at(address)
+        if members_at(group, address)
+            .await
             .iter()
             .any(|node| *node != peer.node && !removed.contains(node))
         {

@@ -10,31 +10,33 @@ use bytes::BytesMut;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::StoredMembershipOf;
-use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
+use openraft::{Raft, RaftMetrics};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::contacts::Contacts;
+use super::contacts::{Contacts, Control};
 use super::history::History;
 use super::link::Links;
 use super::machine::Machine;
+use super::master::Masters;
 use super::outcomes::Outcomes;
 use super::pipes::{Pipe, Pipes};
 use super::rejoin::log_end;
 use super::store::Store;
 use super::timing::Timing;
 use super::types::{Types, position};
-use super::wire::Dialer;
+use super::wire::{Dialer, encode};
 use crate::server::keyspace::{Capacity, Shards};
 use crate::server::log::Log;
 use crate::server::table::Usage;
 use crate::server::topology::{Member, Topology};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+const CATCHING_UP: &str = "LOADING this node is catching up";
 const REMOVED: &str = "this node was removed from the group: stop it, and delete its directory";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,8 +95,15 @@ pub(crate) struct Group {
     /// When this node has last granted a pre-vote.
     pub(super) pre_voted: Mutex<Option<Instant>>,
     pub(super) may_campaign: AtomicBool,
-    /// This node has had no leader for longer than a command waits.
-    pub(super) is_isolated: AtomicBool,
+    /// The [master](super::master). `None` while clients can be sent to none.
+    pub(crate) master: watch::Sender<Option<u64>>,
+    pub(super) masters: Mutex<Masters>,
+    /// Notified when `masters` has changed.
+    pub(super) has_news: Notify,
+    /// For how long this node has reached no leader, once that is longer than a failover takes.
+    pub(super) cut_off_for: Mutex<Option<Duration>>,
+    /// This node has lacked entries for as long, so its subscribers get no messages in time.
+    pub(super) is_far_behind: AtomicBool,
     /// The number of entries that a leader has said are committed.
     pub(super) committed: AtomicU64,
     /// Whether this node has all entries but those of the last seconds.
@@ -107,6 +116,8 @@ pub(crate) struct Group {
     /// The node to which an operator has asked this one to hand over.
     pub(super) transfer_target: watch::Sender<Option<u64>>,
     pub(super) is_leaving: watch::Sender<bool>,
+    /// The node shuts down, and has handed over. It forwards no more commands.
+    pub(crate) has_left: watch::Sender<bool>,
     /// Held during a change of the members.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// Why this node is in no group.
@@ -199,68 +210,6 @@ impl Group {
         self.log.capacity.borrow().is_low()
     }
 
-    /// Keeps `leader` up to date, until `openraft` stops. Returns the cause.
-    pub(super) async fn follow_leader(&self) -> String {
-        let mut changes = self.raft.server_metrics();
-        let (mut elected, mut progress) = ((0, Instant::now()), Progress::default());
-        let mut led = Instant::now();
-        loop {
-            let has_stopped = matches!(timeout(POLL_INTERVAL, changes.changed()).await, Ok(Err(_)));
-            let metrics = self.metrics();
-            if let Err(error) = &metrics.running_state {
-                return error.to_string();
-            } else if has_stopped {
-                return "Raft has stopped".to_owned();
-            }
-            if metrics.state == ServerState::Leader && elected.0 != metrics.current_term {
-                elected = (metrics.current_term, Instant::now());
-            }
-            let applied = metrics.last_applied.map_or(0, |applied| applied.index + 1);
-            let reached = progress.update(applied, self.committed.load(Ordering::Relaxed));
-            let is_up_to_date = reached.is_some_and(|reached| {
-                reached.elapsed() < self.timing.contact() + self.timing.of(0, 3)
-            });
-            self.is_up_to_date.store(is_up_to_date, Ordering::Relaxed);
-            let members = &metrics.membership_config;
-            let silence = match metrics.state {
-                ServerState::Leader if self.history.obstacle().is_some() => None,
-                ServerState::Leader if members.voter_ids().eq([self.node]) => Some(Duration::ZERO),
-                ServerState::Leader => Some(
-                    metrics
-                        .last_quorum_acked
-                        .map_or(elected.1.elapsed(), |acked| acked.elapsed()),
-                ),
-                _ => self.heard.lock().map(|(_, at)| at.elapsed()),
-            };
-            let leader = metrics
-                .current_leader
-                .filter(|_| silence.is_some_and(|silence| silence < self.timing.contact()));
-            let leader = leader.and_then(|node| {
-                Some(Leader {
-                    node,
-                    term: metrics.current_term,
-                    address: members.get_node(&node)?.addr.clone(),
-                })
-            });
-            if leader.is_some() {
-                led = Instant::now();
-            }
-            let is_isolated = led.elapsed() > self.timing.failover();
-            self.is_isolated.store(is_isolated, Ordering::Relaxed);
-            if is_isolated {
-                // This node gets no messages. Its subscribers can have them at another node.
-                self.shards.channels.close_all();
-            }
-            if *self.leader.borrow() != leader {
-                let address = leader
-                    .as_ref()
-                    .map_or("not known", |leader| &leader.address);
-                tracing::info!(term = metrics.current_term, "the leader is {address}");
-                self.leader.send_replace(leader);
-            }
-        }
-    }
-
     /// Whether this node is the leader, and a command would succeed.
     pub(super) fn is_ready_leader(&self) -> bool {
         let limit = self.timing.ready();
@@ -289,9 +238,40 @@ impl Group {
         if !is_ready || self.is_removed() || *self.is_leaving.borrow() {
             return Some(self.unavailable(None));
         }
-        let is_behind = leader != Some(self.node) && !self.is_up_to_date.load(Ordering::Relaxed)
-            || self.history.obstacle().is_some();
-        is_behind.then(|| "LOADING this node is catching up".to_owned())
+        let is_behind = self.lacks_entries() || self.history.obstacle().is_some();
+        is_behind.then(|| CATCHING_UP.to_owned())
+    }
+
+    /// Whether this node follows a leader, and is more than a few seconds behind it.
+    pub(super) fn lacks_entries(&self) -> bool {
+        self.follows() && !self.is_up_to_date.load(Ordering::Relaxed)
+    }
+
+    /// Whether another node is the leader.
+    pub(crate) fn follows(&self) -> bool {
+        let leader = self.leader.borrow();
+        leader
+            .as_ref()
+            .is_some_and(|leader| leader.node != self.node)
+    }
+
+    /// Whether this node is fit to be the master.
+    pub(super) fn can_serve(&self) -> bool {
+        self.reaches_leader() && !self.is_far_behind() && !*self.has_left.borrow()
+    }
+
+    /// Whether this node is the master, even if it can't serve.
+    pub(crate) fn is_named_master(&self) -> bool {
+        let naming = self.masters.lock().naming;
+        naming.is_some_and(|naming| naming.node == self.node)
+    }
+
+    /// Names the master as the leader of that Raft term, and tells the other nodes.
+    pub(super) fn name_master(&self, term: u64, node: u64, must_yield: bool) {
+        let naming = self.masters.lock().name(term, node, must_yield);
+        if let Some(naming) = naming {
+            self.contacts.broadcast(&encode(&Control::Naming(naming)));
+        }
     }
 
     /// Whether this node is the leader, or can forward to it.
@@ -300,11 +280,22 @@ impl Group {
         leader.is_some_and(|node| node == self.node || self.contacts.is_online(node))
     }
 
+    /// For how long this node has reached no leader, if that is longer than a failover takes.
+    pub(crate) fn cut_off_for(&self) -> Option<Duration> {
+        let time = *self.cut_off_for.lock();
+        time.filter(|_| !self.reaches_leader())
+    }
+
+    pub(crate) fn is_far_behind(&self) -> bool {
+        self.is_far_behind.load(Ordering::Relaxed) && self.lacks_entries()
+    }
+
     /// The error for a new subscriber, if this node gets no messages.
     pub(crate) fn isolation(&self) -> Option<String> {
-        self.is_isolated
-            .load(Ordering::Relaxed)
-            .then(|| self.unavailable(None))
+        if self.cut_off_for().is_some() {
+            return Some(self.unavailable(None));
+        }
+        self.is_far_behind().then(|| CATCHING_UP.to_owned())
     }
 
     /// Why this node takes no part in a group, if there is a reason.
@@ -330,23 +321,21 @@ impl Group {
         format!("CLUSTERDOWN {cause}")
     }
 
-    /// For cluster clients: the leader has all slots, and the other nodes are its replicas.
+    /// For clients: the master has all slots, and the other nodes are its replicas.
     pub(crate) fn topology(&self) -> Topology {
-        let (metrics, leader) = (
-            self.metrics(),
-            self.leader.borrow().as_ref().map(|leader| leader.node),
-        );
+        let metrics = self.metrics();
+        let master = *self.master.borrow();
         let members = metrics.membership_config.nodes().map(|(node, at)| Member {
             address: at.addr.clone(),
-            shards: if Some(*node) == leader {
+            shards: if Some(*node) == master {
                 vec![0]
             } else {
                 vec![]
             },
             is_myself: *node == self.node,
-            is_replica: Some(*node) != leader,
+            is_replica: Some(*node) != master,
             is_offline: *node != self.node
-                && Some(*node) != leader
+                && Some(*node) != master
                 && !self.contacts.is_online(*node),
         });
         Topology {
@@ -362,31 +351,6 @@ impl Group {
     /// The number, the memory and the databases of the locks that this node has as a follower.
     pub(crate) fn held(&self) -> (usize, usize, Vec<Usage>) {
         self.machine.held()
-    }
-}
-
-/// How far a follower is behind, in time. Under load it always lacks the latest entries.
-#[derive(Default)]
-struct Progress {
-    /// A number of committed entries that the follower has yet to apply, and when it learned that
-    /// number.
-    target: Option<(u64, Instant)>,
-    /// The follower has applied all entries that were known to be committed at this time.
-    reached: Option<Instant>,
-}
-
-impl Progress {
-    /// Returns `reached`.
-    fn update(&mut self, applied: u64, committed: u64) -> Option<Instant> {
-        let present = (committed > 0).then(|| (committed, Instant::now()));
-        for target in [self.target.take(), present].into_iter().flatten() {
-            if applied < target.0 {
-                self.target = Some(target);
-                break;
-            }
-            self.reached = Some(target.1);
-        }
-        self.reached
     }
 }
 

@@ -10,31 +10,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, duplex};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::call::Call;
-use super::contacts::Report;
+use super::contacts::{Control, Report};
+use super::master::Service;
 use super::node::Group;
 use super::pipes::{Event, Pipes, WINDOW};
 use super::rejoin::log_end;
 use super::types::position;
-use super::wire::{Stream, decode, encode, receive_bytes, send};
+use super::wire::{Stream, decode_with_appendix, encode, receive_bytes, send};
 use crate::server::keyspace::{Query, Space};
 use crate::server::stats::Task;
 
 /// The pauses after a refused connection, which is cheap, and after any other failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(300);
-
-/// A control message. Each has the time of the ping, by its sender's clock.
-#[derive(Serialize, Deserialize)]
-enum Control {
-    Ping(Duration),
-    Pong(Duration, Report),
-}
 
 /// Keeps a connection to each present member. Never returns.
 pub(super) async fn connect_to_members(group: Arc<Group>) {
@@ -102,6 +95,9 @@ async fn keep_connected(group: Arc<Group>, node: u64) {
             Err(error) => error,
         };
         let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
+        if is_refused {
+            group.masters.lock().forget(node);
+        }
         group.links.note_failure(node, &error);
         sleep(if is_refused {
             RETRY_INTERVAL
@@ -120,7 +116,10 @@ async fn stay_connected(
 ) -> io::Error {
     let pipes = version.is_some().then(Arc::<Pipes>::default);
     group.contacts.add(node, version, pipes.clone());
-    scopeguard::defer!(group.contacts.remove(node));
+    scopeguard::defer! {
+        let silence = group.contacts.remove(node);
+        group.shards.channels.expect_resubscriptions(silence);
+    }
     match pipes {
         Some(pipes) => carry(group, node, &pipes, stream, true).await,
         None => ping_by_calls(group, node, stream).await,
@@ -135,28 +134,29 @@ pub(super) async fn carry(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     has_dialed: bool,
 ) -> io::Error {
-    let (start, send_control) = (Instant::now(), |control| {
-        pipes.send_control(&encode(&control));
-    });
+    let start = Instant::now();
     let on_event = |event| match event {
         Event::Opened(pipe, purpose) => _ = group.opened.send((pipe, purpose)),
-        Event::Control(bytes) => match decode(&bytes) {
-            Ok(Control::Ping(sent)) => send_control(Control::Pong(sent, report(group, node))),
-            Ok(Control::Pong(sent, report)) if has_dialed => {
-                measure(
-                    group,
-                    node,
-                    start.elapsed().saturating_sub(sent),
-                    Some(report),
-                );
+        Event::Control(bytes) => match decode_with_appendix(&bytes) {
+            Ok((Control::Ping(sent), _)) => {
+                let pong = Control::Pong(sent, report(group, node));
+                pipes.send_control(&encode(&(pong, service(group))));
+            }
+            Ok((Control::Pong(sent, report), service)) if has_dialed => {
+                let round_trip = start.elapsed().saturating_sub(sent);
+                measure(group, node, round_trip, Some(report), service);
+            }
+            Ok((Control::Naming(naming), _)) => {
+                group.masters.lock().merge(Some(naming));
+                group.has_news.notify_one();
             }
             // A later version may have more control messages.
-            Ok(Control::Pong(..)) | Err(_) => {}
+            Ok((Control::Pong(..), _)) | Err(_) => {}
         },
     };
     let ping = async {
         loop {
-            send_control(Control::Ping(start.elapsed()));
+            pipes.send_control(&encode(&Control::Ping(start.elapsed())));
             // The accepting side pings only as a heartbeat, since its pongs may be delayed by large
             // requests.
             sleep(group.timing.ping() * if has_dialed { 1 } else { 3 }).await;
@@ -178,7 +178,7 @@ async fn ping_by_calls(group: &Group, node: u64, mut stream: Stream) -> io::Erro
             receive_bytes(&mut stream).await
         };
         match timeout(group.timing.contact(), exchange).await {
-            Ok(Ok(_)) => measure(group, node, start.elapsed(), None),
+            Ok(Ok(_)) => measure(group, node, start.elapsed(), None, None),
             Ok(Err(error)) => return error,
             Err(elapsed) => return elapsed.into(),
         }
@@ -186,10 +186,32 @@ async fn ping_by_calls(group: &Group, node: u64, mut stream: Stream) -> io::Erro
     }
 }
 
-fn measure(group: &Group, node: u64, round_trip: Duration, report: Option<Report>) {
-    group.contacts.note_answer(node, round_trip, report);
+fn measure(
+    group: &Group,
+    node: u64,
+    round_trip: Duration,
+    report: Option<Report>,
+    service: Option<Service>,
+) {
+    group
+        .contacts
+        .note_answer(node, round_trip, report, service.is_some());
+    if let Some(service) = service {
+        group.masters.lock().note(node, service);
+    }
+    group.has_news.notify_one();
     if let Some(delays) = group.contacts.delays() {
         group.timing.set(delays);
+    }
+}
+
+fn service(group: &Group) -> Service {
+    let stats = &group.shards.stats;
+    let mut masters = group.masters.lock();
+    Service {
+        naming: masters.naming,
+        can_serve: group.can_serve(),
+        load: masters.own_load(stats.lock_users.get(), stats.lock_commands.get()),
     }
 }
 

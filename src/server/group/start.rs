@@ -28,12 +28,13 @@ use super::store::Store;
 use super::thread::RaftThread;
 use super::timing::Timing;
 use super::tls;
+use super::view::keep_view;
 use super::wire::{Dialer, Settings};
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
 use crate::server::keyspace::{Capacity, Shards, random};
 use crate::server::lifecycle::Lifecycle;
-use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Write, index_after};
+use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Write};
 use crate::server::recovery;
 use crate::server::standalone::close_log;
 
@@ -107,16 +108,15 @@ pub(crate) async fn open(
     .map_err(ServerError::task)??;
     let (node, last) = identify(&options, &log, last).await?;
     let store = Store::new(Arc::clone(&log), last);
-    let machine = Machine::new(
-        store.clone(),
-        Arc::clone(&shards.channels),
-        index_after(last),
-    )?;
+    let machine = Machine::new(store.clone(), Arc::clone(&shards.channels))?;
+    if last.is_some() {
+        shards.channels.expect_resubscriptions(Duration::ZERO);
+    }
     let history = {
         let (store, stats) = (store.clone(), Arc::clone(&shards.stats));
-        spawn_blocking(move || Arc::new(History::open(node, store, runs, stats)))
+        spawn_blocking(move || History::open(node, store, runs, stats))
     };
-    let history = history.await.map_err(ServerError::task)?;
+    let history = Arc::new(history.await.map_err(ServerError::task)??);
     let timing = Arc::new(Timing::new(options.timeouts, Arc::clone(&log)));
     let dialer = Dialer {
         tls: keys.1,
@@ -172,7 +172,12 @@ pub(crate) async fn open(
         is_up_to_date: false.into(),
         pre_voted: parking_lot::Mutex::default(),
         may_campaign: false.into(),
-        is_isolated: false.into(),
+        master: watch::Sender::default(),
+        masters: parking_lot::Mutex::default(),
+        has_news: tokio::sync::Notify::new(),
+        cut_off_for: parking_lot::Mutex::default(),
+        is_far_behind: false.into(),
+        has_left: watch::Sender::default(),
         serving: watch::Sender::default(),
         committing: parking_lot::Mutex::default(),
         is_refusing: false.into(),
@@ -253,7 +258,7 @@ async fn run(
     background.spawn_on(connect_to_members(Arc::clone(&group)), &thread.runtime);
     background.spawn_on(campaign_when_due(Arc::clone(&group)), &thread.runtime);
     let shared = Arc::clone(&group);
-    watcher.spawn_on(async move { shared.follow_leader().await }, &thread.runtime);
+    watcher.spawn_on(async move { keep_view(&shared).await }, &thread.runtime);
     let failure = tokio::select! {
         led = lead_until_stopped(&group, left, stop) => led.err().map(|error| error.to_string()),
         Some(failure) = watcher.join_next() => Some(failure.unwrap_or_else(|error| error.to_string())),
@@ -274,13 +279,14 @@ async fn run(
     }))
 }
 
-/// After the hand-over, the node forwards its last clients' commands.
+/// After the hand-over, the node waits for the outcomes of its clients' last commands.
 async fn lead_until_stopped(
     group: &Group,
     left: oneshot::Sender<()>,
     stop: oneshot::Receiver<()>,
 ) -> io::Result<()> {
     lead_when_elected(group).await?;
+    group.has_left.send_replace(true);
     drop(left);
     let _ = stop.await;
     Ok(())

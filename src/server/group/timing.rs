@@ -117,10 +117,15 @@ impl Timing {
         self.options.leader + self.of(8, 8)
     }
 
-    /// As [`leader`](Self::leader), but long enough for two elections. Clients are not disconnected
-    /// earlier.
+    /// As [`leader`](Self::leader), but long enough for two elections.
     pub(super) fn failover(&self) -> Duration {
         self.options.leader.max(3 * self.options.election) + self.of(8, 8)
+    }
+
+    /// The time without a leader after which a node lets its clients go. It is a little shorter
+    /// than [`failover`](Self::failover), so that the first command that is refused finds it over.
+    pub(super) fn isolation(&self) -> Duration {
+        self.failover() * 9 / 10
     }
 
     /// The time for another node to store `size` bytes, at half a megabit a second.

@@ -87,9 +87,9 @@ impl<'s> Upstream<'s> {
             // An idle client keeps nothing of a large request or reply.
             (self.input, self.output) = Default::default();
         }
-        let missing = frame_size(&self.input).map_or(0, |size| size - self.input.len());
-        self.input
-            .reserve(missing.clamp(256, self.input.len().max(16 << 10)));
+        // The budget counts all of a large frame before its bytes arrive.
+        let missing = frame_size(&self.input).map(|size| size - self.input.len());
+        self.input.reserve(missing.unwrap_or(256));
         self.input.capacity() + self.output.capacity()
     }
 

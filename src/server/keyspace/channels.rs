@@ -18,11 +18,13 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
+use std::time::{Duration, Instant};
 
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::recent::Recent;
 use super::ticket::Tickets;
 use crate::server::budget;
 use crate::server::glob::Budget;
@@ -31,6 +33,8 @@ use crate::server::table::Message;
 
 /// A subscriber that is further behind is disconnected.
 const MAX_INBOX: usize = 32 << 20;
+/// The bytes of names in the answer to a query.
+const MAX_NAMES: usize = 32 << 20;
 
 /// The three kinds of subscriptions have separate namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +99,7 @@ pub(crate) struct Inbox {
     budget: Option<Arc<budget::Budget>>,
     has_messages: AtomicBool,
     is_closed: AtomicBool,
+    is_dismissed: AtomicBool,
     /// The limit at which it was closed, and why. The connection reports it when it ends.
     pub(crate) refusal: OnceLock<(Limit, String)>,
     waker: AtomicWaker,
@@ -177,6 +182,18 @@ impl Inbox {
         self.waker.wake();
     }
 
+    /// Asks the connection to close, when no reply is lost by that.
+    pub(crate) fn dismiss(&self) {
+        self.is_dismissed.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    /// Whether the connection was dismissed since the last call.
+    pub(crate) fn take_dismissal(&self) -> bool {
+        self.is_dismissed.load(Ordering::Acquire)
+            && self.is_dismissed.swap(false, Ordering::Acquire)
+    }
+
     pub(crate) fn register(&self, waker: &Waker) {
         self.waker.register(waker);
     }
@@ -238,19 +255,40 @@ impl budget::Closable for Inbox {
 type Names = HashMap<Arc<[u8]>, BTreeMap<u64, Arc<Inbox>>>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Channels(Mutex<[Names; 3]>);
+pub(crate) struct Channels {
+    spaces: Mutex<[Names; 3]>,
+    /// Taken after `spaces`.
+    recent: Mutex<Recent>,
+}
 
 impl Channels {
     pub(crate) fn subscribe(&self, space: Space, name: &[u8], client: u64, inbox: &Arc<Inbox>) {
-        let names = &mut self.0.lock()[space as usize];
+        let names = &mut self.spaces.lock()[space as usize];
         names
             .entry(name.into())
             .or_default()
             .insert(client, Arc::clone(inbox));
+        if space == Space::Patterns {
+            return;
+        }
+        let recent = self.recent.lock();
+        for message in recent.missed(space == Space::ShardChannels, name, Instant::now()) {
+            let delivery = Delivery {
+                message: Arc::new(message.clone()),
+                pattern: None,
+                tickets: Tickets::new(),
+            };
+            inbox.push(delivery, true);
+        }
+    }
+
+    /// Records that subscribers may come here, and have got no messages for the time `silence`.
+    pub(crate) fn expect_resubscriptions(&self, silence: Duration) {
+        self.recent.lock().open_gap(silence, Instant::now());
     }
 
     pub(crate) fn unsubscribe(&self, space: Space, name: &[u8], client: u64) {
-        let names = &mut self.0.lock()[space as usize];
+        let names = &mut self.spaces.lock()[space as usize];
         if let Some(subscribers) = names.get_mut(name) {
             subscribers.remove(&client);
             if subscribers.is_empty() {
@@ -261,11 +299,11 @@ impl Channels {
 
     /// The number of names with subscribers in each space.
     pub(crate) fn sizes(&self) -> [usize; 3] {
-        self.0.lock().each_ref().map(Names::len)
+        self.spaces.lock().each_ref().map(Names::len)
     }
 
     pub(crate) fn deliver(&self, message: Message, tickets: &Tickets) {
-        let (spaces, message) = (self.0.lock(), Arc::new(message));
+        let (spaces, message) = (self.spaces.lock(), Arc::new(message));
         let mut is_stored = false;
         let receivers = receivers(&spaces, Space::of(&message), &message.channel);
         for (pattern, inbox) in receivers.filter(|(_, inbox)| !inbox.is_closed()) {
@@ -280,46 +318,59 @@ impl Channels {
 
     /// Disconnects all subscribers. So they learn that they have missed messages.
     pub(crate) fn close_all(&self) {
-        let spaces = self.0.lock();
-        spaces
-            .iter()
-            .flat_map(Names::values)
+        self.for_each_subscriber(Inbox::close);
+    }
+
+    pub(crate) fn dismiss_all(&self) {
+        self.for_each_subscriber(Inbox::dismiss);
+    }
+
+    fn for_each_subscriber(&self, act: fn(&Inbox)) {
+        let spaces = self.spaces.lock();
+        let names = spaces.iter().flat_map(Names::values);
+        names
             .flat_map(BTreeMap::values)
-            .for_each(|inbox| inbox.close());
+            .for_each(|inbox| act(inbox));
     }
 
     /// Delivers the messages of a committed batch.
     pub(crate) fn deliver_batch(&self, batch: &[u8]) {
-        if self.sizes() != [0; 3] {
-            Message::all_of(batch).for_each(|message| self.deliver(message, &Tickets::new()));
+        for message in Message::all_of(batch) {
+            // In this order, a client that subscribes between the two steps does not miss it.
+            if message.is_of_script {
+                self.recent.lock().add(message.clone(), Instant::now());
+            }
+            self.deliver(message, &Tickets::new());
         }
     }
 
     pub(crate) fn receivers(&self, space: Space, channel: &[u8]) -> usize {
-        receivers(&self.0.lock(), space, channel).count()
+        receivers(&self.spaces.lock(), space, channel).count()
     }
 
-    /// `None` if the query's pattern takes too long to match.
-    pub(crate) fn answer(&self, query: &Query) -> Option<Counts> {
+    /// Fails if the query's pattern takes too long to match, or matches too much.
+    pub(crate) fn answer(&self, query: &Query) -> Result<Counts, Limit> {
         match query {
             Query::Named(space, names) => {
-                let known = &self.0.lock()[*space as usize];
+                let known = &self.spaces.lock()[*space as usize];
                 let counts = names
                     .iter()
                     .filter_map(|name| Some((name.clone(), known.get(&name[..])?.len())));
-                Some(counts.collect())
+                Ok(counts.collect())
             }
             Query::Matching(space, pattern) => {
                 let (mut counts, mut budget) = (Counts::new(), Budget::new());
-                for (name, subscribers) in &self.0.lock()[*space as usize] {
-                    if budget.matches(pattern, name)? {
+                let mut room = MAX_NAMES;
+                for (name, subscribers) in &self.spaces.lock()[*space as usize] {
+                    if budget.matches(pattern, name).ok_or(Limit::Pattern)? {
+                        room = room.checked_sub(name.len()).ok_or(Limit::Reply)?;
                         counts.insert(name.to_vec(), subscribers.len());
                     }
                 }
-                Some(counts)
+                Ok(counts)
             }
             Query::Receivers(space, channel) => {
-                Some([(vec![], self.receivers(*space, channel))].into())
+                Ok([(vec![], self.receivers(*space, channel))].into())
             }
         }
     }

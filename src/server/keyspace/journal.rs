@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 use super::capacity::Capacity;
-use super::ticket::{Commits, Ticket};
+use super::ticket::{Commits, Ticket, Verdict};
 use crate::server::table::{BatchWriter, Copied, Cursor, Header, Table};
 
 /// A rewrite adds this many bytes to a batch, or as many as clients have added if that is more.
@@ -188,6 +188,10 @@ impl Journal {
             ends_rewrite: header.ends_rewrite,
             rewrite_space: table.rewrite_space(),
         })
+    }
+
+    pub(super) fn abandon(&self) -> Verdict {
+        self.commits.abandon(self.open)
     }
 
     pub(super) fn committed(&mut self, number: u64) {

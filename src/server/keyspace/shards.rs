@@ -15,6 +15,7 @@ use super::error::LockError;
 use super::journal::Policy;
 use super::state::{Clock, Keyspace};
 use super::ticket::Tickets;
+use super::undo::Savepoint;
 use crate::server::stats::Stats;
 use crate::server::table::{Message, Table};
 
@@ -29,10 +30,10 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
-    pub(crate) fn new(max_memory: usize) -> Self {
+    pub(crate) fn new(max_memory: usize, stats: Arc<Stats>) -> Self {
         Self {
             by_shard: Mutex::default(),
-            stats: Arc::default(),
+            stats,
             channels: Arc::default(),
             max_memory,
         }
@@ -85,6 +86,7 @@ impl Shards {
             messages: RefCell::default(),
             published: Cell::default(),
             script: Cell::default(),
+            trial: RefCell::default(),
         }
     }
 }
@@ -108,6 +110,8 @@ pub(crate) struct Access<'s> {
     /// The bytes that the scripts of this command or transaction have published, in a group too.
     pub(crate) published: Cell<usize>,
     script: Cell<Option<Script>>,
+    /// While a whole transaction can be undone: its savepoints so far, each with its shard.
+    trial: RefCell<Option<Vec<(usize, Savepoint)>>>,
 }
 
 /// The running script.
@@ -137,16 +141,25 @@ impl Access<'_> {
         }
         if let Some(script) = self.script.get() {
             keyspace.savepoint().has_reserve = script.has_written;
+        } else if self.trial.borrow().is_some() {
+            keyspace.savepoint();
         }
         Ok(keyspace)
     }
 
     /// From now on, changes and messages can be undone.
     pub(crate) fn begin_script(&self) {
+        if self.trial.borrow().is_some() {
+            self.end_savepoints(true);
+        }
         self.script.set(Some(Script {
             messages: self.messages.borrow().len(),
             has_written: false,
         }));
+    }
+
+    pub(crate) fn is_in_script(&self) -> bool {
+        self.script.get().is_some()
     }
 
     /// Lets the script use the reserves of memory and disk, so that it is not refused half-way.
@@ -171,8 +184,37 @@ impl Access<'_> {
         if let Some(script) = self.script.take().filter(|_| !is_kept) {
             self.messages.borrow_mut().truncate(script.messages);
         }
-        self.used()
-            .for_each(|mut keyspace| keyspace.end_savepoint(is_kept));
+        self.end_savepoints(is_kept);
+    }
+
+    /// Ends the open savepoints. Changes that are kept during a trial stay undoable.
+    fn end_savepoints(&self, is_kept: bool) {
+        for &number in self.used.borrow().iter() {
+            let mut keyspace = self.used_keyspace(number);
+            match (keyspace.take_savepoint(), &mut *self.trial.borrow_mut()) {
+                (Some(savepoint), Some(trial)) if is_kept => trial.push((number, savepoint)),
+                (Some(savepoint), _) => keyspace.end_savepoint(savepoint, is_kept),
+                (None, _) => {}
+            }
+        }
+    }
+
+    /// From now on, all commands and scripts can be undone together. Call it before any of them.
+    pub(crate) fn begin_trial(&self) {
+        self.trial.replace(Some(vec![]));
+    }
+
+    pub(crate) fn end_trial(&self, is_kept: bool) {
+        if self.trial.borrow().is_none() {
+            return;
+        }
+        self.end_savepoints(true);
+        for (number, savepoint) in self.trial.take().into_iter().flatten().rev() {
+            self.used_keyspace(number).end_savepoint(savepoint, is_kept);
+        }
+        if !is_kept {
+            self.messages.take();
+        }
     }
 
     /// Sends a message to the subscribers of this node. They get it when all that this command has
@@ -183,7 +225,12 @@ impl Access<'_> {
 
     fn used(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
         let numbers = self.used.borrow().clone().into_iter();
-        numbers.filter_map(|number| Some(self.by_shard[number].as_ref()?.borrow_mut()))
+        numbers.map(|number| self.used_keyspace(number))
+    }
+
+    fn used_keyspace(&self, number: usize) -> RefMut<'_, Keyspace> {
+        let cell = self.by_shard[number].as_ref();
+        cell.expect("it stays during an access").borrow_mut()
     }
 
     /// The keyspaces that are served.
@@ -236,5 +283,6 @@ impl Drop for Access<'_> {
         if self.script.get().is_some() {
             self.end_script(false);
         }
+        self.end_trial(false);
     }
 }

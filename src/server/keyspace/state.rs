@@ -2,21 +2,21 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::sync::Notify;
 
 use super::capacity::Capacity;
 use super::error::LockError;
 use super::journal::{Closed, Journal, Policy};
-use super::ticket::Ticket;
+use super::ticket::{Ticket, Verdict};
 use super::undo::{Savepoint, Undo};
 use super::waiters::{QueueKey, Waiters};
 use super::watch::Watches;
 use crate::server::stats::Stats;
 use crate::server::table::{
     BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, Message, NEVER, Receipt, Record, SCRIPTS, Table,
-    millis_up,
+    above_lost_tokens, millis_up,
 };
 
 /// While locks with a TTL are held, the time is committed this often, in milliseconds. Else a
@@ -153,8 +153,13 @@ impl Keyspace {
         keyspace
     }
 
-    /// Returns the table, and whether it equals the one that the log gives. Replies that still wait
-    /// for a commit are lost.
+    /// Gives up the open batch. Call it just before [`end`](Self::end), if the fate of the batch in
+    /// flight can still be found out.
+    pub(crate) fn abandon(&self) -> Option<Verdict> {
+        self.journal.as_ref().map(Journal::abandon)
+    }
+
+    /// Returns the table, and whether it equals the one that the log gives.
     pub(crate) fn end(mut self) -> (Table, bool) {
         let is_settled = self.journal.as_ref().is_none_or(Journal::is_settled);
         (
@@ -294,11 +299,16 @@ impl Keyspace {
         self.savepoint.as_ref()?.refusal()
     }
 
-    pub(super) fn end_savepoint(&mut self, is_kept: bool) {
-        match self.savepoint.take() {
-            Some(savepoint) if is_kept => savepoint.keep(),
-            Some(savepoint) => savepoint.undo(&mut self.table, self.journal.as_mut()),
-            None => {}
+    pub(super) fn take_savepoint(&mut self) -> Option<Savepoint> {
+        self.savepoint.take()
+    }
+
+    /// Keeps the changes of a savepoint, or undoes them. Later ones have to be undone first.
+    pub(super) fn end_savepoint(&mut self, savepoint: Savepoint, is_kept: bool) {
+        if is_kept {
+            savepoint.keep();
+        } else {
+            savepoint.undo(&mut self.table, self.journal.as_mut());
         }
     }
 
@@ -441,6 +451,13 @@ impl Keyspace {
             self.journal.as_mut().map(Journal::change);
         }
         Ok(())
+    }
+
+    /// Skips the tokens that a restored log may have lost. Every later reply waits until that has
+    /// committed.
+    pub(crate) fn skip_lost_tokens(&mut self) {
+        self.last_token = above_lost_tokens(self.last_token, SystemTime::now());
+        self.journal.as_mut().map(Journal::change);
     }
 
     /// Adds a record, or replaces the one with its token.

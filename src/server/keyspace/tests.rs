@@ -31,7 +31,10 @@ impl Fixture {
     }
 
     fn with_policy(policy: Policy) -> Self {
-        let (shards, millis) = (Shards::new(usize::MAX), Arc::new(AtomicU64::new(0)));
+        let (shards, millis) = (
+            Shards::new(usize::MAX, Arc::default()),
+            Arc::new(AtomicU64::new(0)),
+        );
         let time = Arc::clone(&millis);
         let clock = Clock(Box::new(move || {
             Duration::from_millis(time.load(Ordering::Relaxed))
@@ -166,10 +169,12 @@ fn records(table: &Table) -> BTreeMap<(u64, u64, Vec<u8>), (u64, Record)> {
     all.collect()
 }
 
-fn poll(tickets: &mut Tickets) -> Poll<bool> {
-    tickets.first_mut().map_or(Poll::Ready(true), |ticket| {
-        ticket.poll(&Context::from_waker(Waker::noop()))
-    })
+fn poll(tickets: &mut Tickets) -> Poll<Fate> {
+    tickets
+        .first_mut()
+        .map_or(Poll::Ready(Fate::Committed), |ticket| {
+            ticket.poll(&Context::from_waker(Waker::noop()))
+        })
 }
 
 proptest! {
@@ -283,6 +288,7 @@ fn a_subscriber_gets_a_message_only_after_the_release_before_it_has_committed() 
     fixture.commit(|_| ());
     let access = fixture.shards.access();
     access.publish(Message {
+        is_of_script: false,
         is_sharded: false,
         channel: b"news".to_vec(),
         text: vec![],
@@ -292,7 +298,7 @@ fn a_subscriber_gets_a_message_only_after_the_release_before_it_has_committed() 
     let mut delivery = inbox.take().pop().expect("a message");
     assert_eq!(poll(&mut delivery.tickets), Poll::Pending);
     fixture.commit(|_| ());
-    assert_eq!(poll(&mut delivery.tickets), Poll::Ready(true));
+    assert_eq!(poll(&mut delivery.tickets), Poll::Ready(Fate::Committed));
 }
 
 #[test]
@@ -307,13 +313,17 @@ fn a_refusal_waits_for_the_grant_that_it_has_seen_and_is_lost_with_it() {
     fixture.commit(|fixture| later = fixture.lock(b"other", b"a", 10).1);
     assert_eq!(
         [poll(&mut granted), poll(&mut refused), poll(&mut later)],
-        [Poll::Ready(true), Poll::Ready(true), Poll::Pending]
+        [
+            Poll::Ready(Fate::Committed),
+            Poll::Ready(Fate::Committed),
+            Poll::Pending
+        ]
     );
     assert!(
         !fixture.shards.take(0).expect("it is open").end().1,
         "the table has more than the log"
     );
-    assert_eq!(poll(&mut later), Poll::Ready(false));
+    assert_eq!(poll(&mut later), Poll::Ready(Fate::Unknown));
 }
 
 #[test]
@@ -323,7 +333,10 @@ fn in_a_group_a_read_waits_for_a_confirmation_that_begins_after_it() {
     fixture.commit(|fixture| read = fixture.run(0, |view| view.exists(b"job")).1);
     assert_eq!(poll(&mut read), Poll::Pending);
     fixture.commit(|_| ());
-    assert_eq!((poll(&mut read), fixture.log.len()), (Poll::Ready(true), 0));
+    assert_eq!(
+        (poll(&mut read), fixture.log.len()),
+        (Poll::Ready(Fate::Committed), 0)
+    );
 }
 
 #[test]

@@ -2,6 +2,9 @@
 //!
 //! Batches commit in the order of their numbers. One mutex orders a ticket's poll and a commit:
 //! either the poll sees the commit, or the commit finds the waker.
+//!
+//! When a keyspace ends, the fate of its other batches is unknown, unless the caller takes a
+//! [`Verdict`]. Then the open batch is lost, and the tickets of the one in flight wait on.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -12,6 +15,16 @@ use smallvec::SmallVec;
 /// One for each shard that a command has used.
 pub(crate) type Tickets = SmallVec<[Ticket; 1]>;
 
+/// What has become of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Committed,
+    /// It never commits, so its commands have had no effect.
+    Lost,
+    /// This node will not find out.
+    Unknown,
+}
+
 /// How far the batches of one keyspace have committed.
 #[derive(Debug, Default)]
 pub(super) struct Commits(Mutex<Progress>);
@@ -19,9 +32,24 @@ pub(super) struct Commits(Mutex<Progress>);
 #[derive(Debug, Default)]
 struct Progress {
     committed: u64,
-    has_ended: bool,
+    /// The batches from this one on were never sent.
+    first_lost: Option<u64>,
+    /// The fate of the batches between those two, once no commit is reported any more.
+    rest: Option<Fate>,
     /// Each with the number of the batch that it waits for.
     wakers: Vec<(u64, Waker)>,
+}
+
+impl Progress {
+    fn fate(&self, batch: u64) -> Option<Fate> {
+        if batch <= self.committed {
+            Some(Fate::Committed)
+        } else if self.first_lost.is_some_and(|first| batch >= first) {
+            Some(Fate::Lost)
+        } else {
+            self.rest
+        }
+    }
 }
 
 impl Commits {
@@ -29,27 +57,57 @@ impl Commits {
         self.update(|progress| progress.committed = batch);
     }
 
-    /// No further batch will be reported.
+    /// No further batch will be reported, except by a verdict.
     pub(super) fn end(&self) {
-        self.update(|progress| progress.has_ended = true);
+        self.update(|progress| {
+            if progress.first_lost.is_none() {
+                progress.rest = Some(Fate::Unknown);
+            }
+        });
+    }
+
+    /// Gives up the batch `open`, and leaves the one before it to the caller.
+    pub(super) fn abandon(self: &Arc<Self>, open: u64) -> Verdict {
+        self.update(|progress| progress.first_lost = Some(open));
+        Verdict {
+            commits: Arc::clone(self),
+            fate: Fate::Unknown,
+        }
     }
 
     fn update(&self, change: impl FnOnce(&mut Progress)) {
         let mut progress = self.0.lock();
         change(&mut progress);
-        let last = if progress.has_ended {
-            u64::MAX
-        } else {
-            progress.committed
-        };
-        let due: Vec<_> = progress
-            .wakers
-            .extract_if(.., |(batch, _)| *batch <= last)
+        let mut wakers = std::mem::take(&mut progress.wakers);
+        let due: Vec<_> = wakers
+            .extract_if(.., |(batch, _)| progress.fate(*batch).is_some())
             .collect();
+        progress.wakers = wakers;
         drop(progress);
         for (_, waker) in due {
             waker.wake();
         }
+    }
+}
+
+/// The duty to report the fate of the batch that was in flight when its keyspace ended. Dropping
+/// it reports [`Fate::Unknown`].
+#[derive(Debug)]
+pub(crate) struct Verdict {
+    commits: Arc<Commits>,
+    fate: Fate,
+}
+
+impl Verdict {
+    pub(crate) fn report(mut self, fate: Fate) {
+        self.fate = fate;
+    }
+}
+
+impl Drop for Verdict {
+    fn drop(&mut self) {
+        self.commits
+            .update(|progress| progress.rest = Some(self.fate));
     }
 }
 
@@ -80,13 +138,11 @@ impl Ticket {
         self.batch == other.batch && Arc::ptr_eq(&self.commits, &other.commits)
     }
 
-    /// True when the batch has committed. False if its outcome will not be known. Only one task may
-    /// poll a ticket.
-    pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<bool> {
+    /// Only one task may poll a ticket.
+    pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<Fate> {
         let mut progress = self.commits.0.lock();
-        let has_committed = progress.committed >= self.batch;
-        if has_committed || progress.has_ended {
-            return Poll::Ready(has_committed);
+        if let Some(fate) = progress.fate(self.batch) {
+            return Poll::Ready(fate);
         }
         if !std::mem::replace(&mut self.is_registered, true) {
             progress.wakers.push((self.batch, context.waker().clone()));

@@ -41,7 +41,7 @@ impl Keyspace {
             .entry(db, name)
             .is_none_or(|entry| match (entry.kind(), kind) {
                 (Kind::Shared, Kind::Shared) => true,
-                (Kind::Permit(_), Kind::Permit(of)) => entry.count() < of as usize,
+                (Kind::Permit(held), Kind::Permit(of)) => held == of && entry.count() < of as usize,
                 _ => false,
             });
         if !fits {

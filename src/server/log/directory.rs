@@ -146,7 +146,7 @@ pub(super) fn create_file(path: &Path) -> io::Result<File> {
         .map_err(about(path))
 }
 
-fn sync_directory(path: &Path) -> io::Result<()> {
+pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     if cfg!(unix) {
         File::open(path)
             .and_then(|directory| directory.sync_all())

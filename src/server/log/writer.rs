@@ -76,6 +76,8 @@ impl Log {
         if let Some(needed) = needed {
             gauges.set_needed(needed);
         }
+        let origin = Origin::of(&folder);
+        origin.open()?;
         let mut writer = Writer {
             disk: Disk::open(database, sender, Arc::clone(&gauges), Arc::clone(&stats))?,
             shared: Arc::clone(&shared),
@@ -85,9 +87,10 @@ impl Log {
             .name("tenure-log".to_owned())
             .spawn(move || {
                 let _directory = directory;
-                writer
-                    .run(&queue)
-                    .and_then(|()| writer.disk.database.close())
+                writer.run(&queue)?;
+                writer.disk.database.close()?;
+                origin.close();
+                Ok(())
             })?;
         Ok(Self {
             requests,

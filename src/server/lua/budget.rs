@@ -49,6 +49,7 @@ pub(super) const COMPILATION_STOPPED: &str = "it needed more than";
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Stop {
     Time,
+    Quantum,
     Memory,
     Reply,
     Host(&'static str),
@@ -61,6 +62,8 @@ pub(super) struct Budget {
     stop: Cell<Option<Stop>>,
     /// The time limit of this run.
     time: Cell<Duration>,
+    /// The time after which it is preempted.
+    pub(super) quantum: Cell<Option<Duration>>,
     started: Cell<Instant>,
     /// The time limit cannot be reached before this much wall time has passed.
     safe_until: Cell<Duration>,
@@ -81,6 +84,7 @@ impl Budget {
             hook,
             stop: Cell::new(None),
             time: Cell::new(limits.time),
+            quantum: Cell::new(None),
             started: Cell::new(Instant::now()),
             safe_until: Cell::default(),
             cpu_started: Cell::new(None),
@@ -157,7 +161,12 @@ impl Budget {
         let Some(left) = self.time.get().checked_sub(spent) else {
             return Err(self.stop(Stop::Time));
         };
-        self.safe_until.set(elapsed.saturating_add(left));
+        let quantum = self.quantum.get().unwrap_or(Duration::MAX);
+        let Some(left_of_quantum) = quantum.checked_sub(spent) else {
+            return Err(self.stop(Stop::Quantum));
+        };
+        self.safe_until
+            .set(elapsed.saturating_add(left.min(left_of_quantum)));
         Ok(())
     }
 
@@ -218,7 +227,7 @@ impl Budget {
     pub(super) fn explain_run(&self, stop: Stop) -> String {
         let (reason, advice) = match stop {
             Stop::Host(text) => return text.to_owned(),
-            Stop::Time => (
+            Stop::Time | Stop::Quantum => (
                 format!("it ran for more than {:?}", self.time.get()),
                 "Make it do less, or raise --script-time-limit",
             ),

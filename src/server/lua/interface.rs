@@ -54,6 +54,11 @@ pub(crate) trait Host {
     ///
     /// `Err` stops the script like a limit, with that error reply.
     fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str>;
+
+    /// The CPU time after which the run is [preempted](Outcome::Preempted).
+    fn quantum(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// How a run has ended. In each case it has appended one reply.
@@ -64,4 +69,6 @@ pub(crate) enum Outcome {
     Failed,
     /// A limit or the host has stopped the script. The caller has to undo its effects.
     Stopped,
+    /// As `Stopped`, at the end of its quantum. It may succeed with a longer one.
+    Preempted,
 }

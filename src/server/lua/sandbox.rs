@@ -121,14 +121,20 @@ impl Sandbox {
         replies: &mut Replies,
     ) -> Outcome {
         let start = replies.bytes.len();
+        self.run.budget.quantum.set(host.quantum());
         let result = RUN.set(&self.run, || {
             HOST.set(host, || self.run_to_reply(script, sha, inputs, replies))
         });
+        self.run.budget.quantum.set(None);
         let outcome = result.unwrap_or_else(|error| {
             replies.bytes.truncate(start);
             replies.bytes.shrink_to(2 * start + MAX_GARBAGE);
-            replies.error(&self.run.budget.explain_run(self.stop_for(&error)));
-            Outcome::Stopped
+            let stop = self.stop_for(&error);
+            replies.error(&self.run.budget.explain_run(stop));
+            match stop {
+                Stop::Quantum => Outcome::Preempted,
+                _ => Outcome::Stopped,
+            }
         });
         self.clean_up();
         if let Some(panic) = self.run.panic.take() {

@@ -110,7 +110,11 @@ struct Connection<'n, S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     fn take_turn(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let was_dismissed = self.session.dismissal.is_on();
         self.session.begin_turn(context);
+        if self.session.dismissal.is_on() != was_dismissed {
+            self.timer = None;
+        }
         if !self.session.is_dropped() {
             let polled = self.poll(context);
             self.session.charge();
@@ -131,7 +135,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let (session, mut has_read) = (&mut self.session, false);
         loop {
-            session.advance(context);
+            session.advance(context, self.is_reading);
             if session.is_dropped() {
                 return Poll::Pending;
             }
@@ -175,6 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let limit = match () {
             () if output.is_held() => None,
             () if output.is_full() => Some(UNREAD_TIMEOUT),
+            () if self.session.dismissal.is_on() => self.session.time_to_close(),
             () => self.idle_timeout.filter(|_| self.session.may_time_out()),
         };
         let Some(limit) = limit else {

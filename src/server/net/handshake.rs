@@ -24,7 +24,11 @@ pub(super) async fn handshake(
     peer: SocketAddr,
 ) -> io::Result<TlsStream<Counted>> {
     let inbox = Arc::<Inbox>::default();
-    let mut account = Account::new(&node.budget, random(), Arc::<Inbox>::clone(&inbox));
+    let mut account = Account::new(
+        Arc::clone(&node.budget),
+        random(),
+        Arc::<Inbox>::clone(&inbox),
+    );
     let mut accept = tls.accept(Counted { stream, read: 0 });
     poll_fn(|context| {
         inbox.register(context.waker());

@@ -105,11 +105,14 @@ enum Accepted {
 
 impl Listeners {
     /// Also returns the TCP address.
-    pub(crate) async fn bind(config: &Config) -> Result<(Self, SocketAddr), ServerError> {
+    pub(crate) async fn bind(
+        config: &Config,
+        stats: &Arc<Stats>,
+    ) -> Result<(Self, SocketAddr), ServerError> {
         let tls = config
             .tls
             .as_ref()
-            .map(|(certificate, key)| tls::acceptor(certificate, key))
+            .map(|(certificate, key)| tls::acceptor(certificate, key, stats))
             .transpose()?;
         let (tcp, address) = bind("listen", config.listen).await?;
         #[cfg(unix)]

@@ -120,7 +120,9 @@ fn text(node: &Node) -> String {
         ("tenure_fsync_seconds", "The time that a write to the data directory takes, with its sync.", &stats.sync_time),
     ];
     let mut text = String::new();
-    let gauges = gauges.into_iter().chain(node.router.group().into_iter().flat_map(|group| group::gauges(group)));
+    let expiry = Some(stats.certificate_expiry.get()).filter(|expiry| *expiry > 0);
+    let certificate = expiry.map(|expiry| ("tenure_certificate_expiry_timestamp_seconds", "When the certificate for clients expires.", expiry));
+    let gauges = gauges.into_iter().chain(certificate).chain(node.router.group().into_iter().flat_map(|group| group::gauges(group)));
     for ((name, help, value), kind) in gauges.map(|gauge| (gauge, "gauge")).chain(counters.map(|counter| (counter, "counter"))) {
         describe(&mut text, name, kind, help);
         let _ = writeln!(text, "{name} {value}");

@@ -2,9 +2,9 @@
 //! leader.
 //!
 //! A command does not wait for the commit of the one before it. So its result depends on its time
-//! of arrival, also on a connection that many tasks share.
+//! of arrival, also on a connection that many tasks share. But it does not overtake one whose
+//! batch may still be lost: until that is decided, it runs only in the same keyspace.
 
-use std::collections::VecDeque;
 use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,23 +12,24 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
-use tokio::time::{Sleep, sleep, sleep_until};
+use tokio::time::{Sleep, sleep};
 
+use super::forwarding::Forwarding;
 use super::input::Input;
-use super::output::Output;
+use super::output::{Loss, Output};
 use super::remote::Remote;
-use crate::server::budget::{Account, trim};
+use crate::server::budget::Account;
 use crate::server::clients::{Origin, Profile};
-use crate::server::command::{Client, Forward, Next, Task, Waiting, dispatch, forward};
+use crate::server::command::{
+    Client, Forward, Next, Repetition, Task, WAIT_PROBE, Waiting, dispatch, forward_wait,
+};
+use crate::server::dismissal::Dismissal;
 use crate::server::frames::{FRAME_HEAD, write_frame_head};
-use crate::server::group::Forwarder;
-use crate::server::keyspace::{Delivery, Inbox, LockError, Served, Tickets};
+use crate::server::group::Answer;
+use crate::server::keyspace::{Access, Delivery, Inbox, LockError, Served, Tickets};
 use crate::server::node::{CLOSED, Node};
 use crate::server::refusals::Limit;
 use crate::server::resp::{Malformed, Parsed, Replies, unquote};
-
-/// The requests, and their bytes, that a client may have on their way to the leader.
-const MAX_FORWARDED: (usize, usize) = (256, 1 << 20);
 
 /// After running commands for this long, a connection lets the other tasks of its thread run.
 const TIME_SLICE: Duration = Duration::from_millis(5);
@@ -45,15 +46,17 @@ const DROPPED: &str = "OOM the buffers of all clients take too much memory, and 
 /// A command that the later ones wait for.
 enum Blocked {
     Wait(Box<Waiting>, Option<Pin<Box<Sleep>>>),
-    Task(Task),
+    Task(Task, Option<Box<Repetition>>),
 }
 
-/// A request that the leader has not answered.
-struct Forwarded {
-    size: usize,
-    may_wait: bool,
-    is_transaction: bool,
-    since: Instant,
+/// What has become of a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// It has to be tried again.
+    Postponed,
+    /// Its reply waits for something, or it has none.
+    Taken,
+    Answered,
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -66,20 +69,24 @@ pub(super) struct Session<'n> {
     blocked: Option<Blocked>,
     /// The memory of the words of the blocked command, if there is one.
     blocked_words: usize,
-    forwarder: Option<Forwarder>,
-    forwarded: VecDeque<Forwarded>,
-    /// The next command has to wait: for the leader's answers, or for the commit of a large batch.
+    forwarding: Forwarding,
+    /// The writer ID of the keyspace that was open at the last command.
+    writer: Option<u64>,
+    /// The next command has to wait: for the leader's answers, for a commit, or for the client's
+    /// turn for scripts.
     awaits_answers: bool,
     awaits_commit: bool,
+    awaits_turn: bool,
     /// The connection has used up its time slice, or the budget is overdrawn. This lasts until its
     /// next turn.
     pub(super) must_yield: bool,
-    /// The next command waits for the throttle, or until the open batch has capacity.
+    /// The next command waits until the open batch has capacity.
     pause: Option<Pin<Box<Sleep>>>,
     /// No more commands run. The connection closes after the last reply.
     pub(super) is_closing: bool,
+    pub(super) dismissal: Dismissal,
     /// The last field, so that the memory is free before the budget has it back.
-    account: Account<'n>,
+    account: Account,
 }
 
 impl<'n> Session<'n> {
@@ -94,7 +101,11 @@ impl<'n> Session<'n> {
         let id = node.stats.connections.add(1) + 1;
         let inbox = Inbox::new(Arc::clone(&node.budget));
         let profile = Arc::new(Profile::new(id, origin, inbox));
-        let account = Account::new(&node.budget, id, Arc::<Inbox>::clone(&profile.inbox));
+        let account = Account::new(
+            Arc::clone(&node.budget),
+            id,
+            Arc::<Inbox>::clone(&profile.inbox),
+        );
         if !is_peer {
             node.clients.add(&profile);
         }
@@ -108,8 +119,10 @@ impl<'n> Session<'n> {
             output: Output::new(node),
             blocked: None,
             blocked_words: 0,
-            forwarder: None,
-            forwarded: VecDeque::new(),
+            forwarding: Forwarding::default(),
+            writer: None,
+            awaits_turn: false,
+            dismissal: Dismissal::default(),
             awaits_answers: false,
             awaits_commit: false,
             must_yield: false,
@@ -124,6 +137,16 @@ impl<'n> Session<'n> {
         self.client.profile.inbox.register(context.waker());
         (self.output.is_tight, self.must_yield) = (false, false);
         self.apply_back_pressure();
+        if let Some(group) = self.node.router.group() {
+            self.dismissal.review(group, &self.client);
+        }
+    }
+
+    /// For a dismissed client that has all its replies: the time after which it is disconnected,
+    /// unless it sends another command.
+    pub(super) fn time_to_close(&self) -> Option<Duration> {
+        let is_answered = self.is_idle() && self.output.is_empty();
+        is_answered.then(|| self.dismissal.quiet_time(&self.client))
     }
 
     /// Within a turn, back-pressure only rises. Otherwise the turn could end with work left, and
@@ -138,7 +161,7 @@ impl<'n> Session<'n> {
         let blocked = match &self.blocked {
             None => 0,
             Some(Blocked::Wait(waiting, _)) => self.blocked_words + waiting.memory,
-            Some(Blocked::Task(_)) => self.blocked_words,
+            Some(Blocked::Task(..)) => self.blocked_words,
         };
         let buffers = self.input.memory() + self.output.memory();
         let client = self.client.memory() + self.client.profile.inbox.take_charge();
@@ -149,19 +172,11 @@ impl<'n> Session<'n> {
     /// The memory of the requests that are on their way to the leader, and of their answers, at
     /// either node.
     fn forwarding_memory(&self) -> usize {
-        let is_polled = self.forwarded.is_empty() || !self.output.is_full();
-        let forwarder = self
-            .forwarder
-            .as_ref()
-            .map_or(0, |forwarder| forwarder.memory(is_polled));
         let remote = self
             .remote
             .as_ref()
             .map_or(0, |remote| remote.memory(self.can_read()));
-        self.forwarded_size()
-            + self.forwarded.capacity() * size_of::<Forwarded>()
-            + forwarder
-            + remote
+        self.forwarding.memory(!self.output.is_full()) + remote
     }
 
     /// Call it after each addition to the output. A few bytes of requests can make any amount of
@@ -184,7 +199,7 @@ impl<'n> Session<'n> {
     pub(super) fn explain_drop(&mut self) -> bool {
         let is_answered = self.output.is_empty()
             && self.blocked.is_none()
-            && self.forwarded.is_empty()
+            && self.forwarding.is_empty()
             && !self.is_closing;
         if is_answered {
             self.reject(None, DROPPED);
@@ -195,8 +210,8 @@ impl<'n> Session<'n> {
     /// Whether all commands that are complete have their replies.
     pub(super) fn is_idle(&self) -> bool {
         self.blocked.is_none()
-            && self.forwarded.is_empty()
-            && (self.is_closing || !self.input.may_be_complete())
+            && self.forwarding.is_empty()
+            && (self.is_closing || self.dismissal.is_overdue() || !self.input.may_be_complete())
     }
 
     /// Whether the idle timeout applies.
@@ -205,11 +220,7 @@ impl<'n> Session<'n> {
     }
 
     fn is_waiting(&self) -> bool {
-        matches!(self.blocked, Some(Blocked::Wait(..)))
-            || self
-                .forwarded
-                .front()
-                .is_some_and(|request| request.may_wait)
+        matches!(self.blocked, Some(Blocked::Wait(..))) || self.forwarding.may_wait()
     }
 
     /// Whether the connection reads more input. During a wait it has to, or the client's disconnect
@@ -219,14 +230,15 @@ impl<'n> Session<'n> {
     }
 
     /// Ends a wait for another client, if this one has gone, or has sent too much meanwhile, or the
-    /// server shuts down.
+    /// server shuts down. A client that has gone may have sent its commands again elsewhere, so
+    /// those that were put off do not run.
     pub(super) fn check_wait(&mut self, is_reading: bool) {
-        if !self.is_waiting() {
-            return;
-        }
         if !is_reading {
-            self.close();
-        } else if self.input.is_overflowing() {
+            self.forwarding.end_input();
+            if self.is_waiting() || self.awaits_turn || self.forwarding.is_repeating() {
+                self.close();
+            }
+        } else if self.is_waiting() && self.input.is_overflowing() {
             let why = "closed a connection that has sent too much while it waited: wait on a connection of its own";
             self.report(Limit::Request, why);
             self.close();
@@ -247,7 +259,7 @@ impl<'n> Session<'n> {
         if let Some(limit) = limit {
             self.report(limit, error);
         }
-        self.reply(Tickets::new(), |replies| replies.error(error));
+        self.reply(Tickets::new(), None, |replies| replies.error(error));
         self.is_closing = true;
     }
 
@@ -271,38 +283,59 @@ impl<'n> Session<'n> {
         if let Some(Blocked::Wait(mut waiting, _)) = self.blocked.take() {
             self.end_wait(&mut waiting);
         }
-        (self.forwarder, self.is_closing) = (None, true);
-        self.forwarded.clear();
+        self.client.share.leave();
+        self.forwarding = Forwarding::default();
+        self.is_closing = true;
     }
 
     /// Does all that can be done without the socket.
-    pub(super) fn advance(&mut self, context: &mut Context<'_>) {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, is_reading: bool) {
         if self.client.profile.inbox.is_closed() {
             if !self.is_dropped() {
-                self.proceed(Next::Abort);
+                self.proceed(Next::Abort, None);
             }
             return;
         }
         loop {
             while !self.is_closing
+                && !self.dismissal.is_overdue()
                 && !self.output.is_full()
+                && !self.forwarding.is_repeating()
                 && let Some(delivery) = self.client.profile.inbox.pop()
             {
                 self.write_message(delivery);
                 self.charge_growth();
             }
-            if !self.output.poll_commits(context) {
-                self.close();
+            match self
+                .output
+                .poll_commits(context, is_reading && self.can_forward())
+            {
+                Ok(()) => {}
+                Err(Loss::Commands(commands)) => self.forwarding.repeat(commands),
+                Err(Loss::Replies) => self.close(),
             }
             self.pause
                 .take_if(|pause| pause.as_mut().poll(context).is_ready());
             let has_answers = self.poll_blocked(context) | self.poll_forwarded(context);
+            self.poll_turn(context);
             let has_run = self.execute();
             if !has_run && !has_answers {
                 return;
             }
             self.client
                 .report(self.output.replies.is_resp3, self.is_waiting());
+        }
+    }
+
+    /// A client that can't use its turn gives it up, since all later ones would wait.
+    fn poll_turn(&mut self, context: &mut Context<'_>) {
+        self.awaits_turn = self.client.share.poll_turn(context).is_pending();
+        if self.client.share.is_queued()
+            && !self.awaits_turn
+            && !self.must_yield
+            && !self.may_execute()
+        {
+            self.client.share.leave();
         }
     }
 
@@ -316,35 +349,23 @@ impl<'n> Session<'n> {
 
     fn may_execute(&mut self) -> bool {
         self.awaits_commit &= self.output.is_held();
-        self.awaits_answers &= !self.forwarded.is_empty();
-        let is_forwarding_much = self.forwarded.back().is_some_and(|last| {
-            last.is_transaction
-                || self.forwarded.len() >= MAX_FORWARDED.0
-                || self.forwarded_size() >= MAX_FORWARDED.1
-        });
+        self.awaits_answers &= !self.forwarding.is_empty();
         let must_wait = self.blocked.is_some()
             || self.awaits_commit
             || self.must_yield
             || self.pause.is_some()
             || self.awaits_answers
-            || is_forwarding_much;
-        !must_wait && !self.is_closing && !self.output.is_full()
+            || self.awaits_turn
+            || self.forwarding.is_full();
+        !must_wait && !self.is_closing && !self.dismissal.is_overdue() && !self.output.is_full()
     }
 
-    fn forwarded_size(&self) -> usize {
-        self.forwarded.iter().map(|request| request.size).sum()
-    }
-
-    /// Runs the commands that are complete. True if there was one, or a pause has begun.
+    /// Runs the commands that are complete. True if there was one, or a wait has begun.
     fn execute(&mut self) -> bool {
         if !self.input.may_be_complete() || !self.may_execute() {
             return false;
         }
         let since = Instant::now();
-        if let Some(end) = self.node.throttle.pause(since, self.input.bytes.len()) {
-            self.pause = Some(Box::pin(sleep_until(end.into())));
-            return true;
-        }
         let (input, mut parser) = self.input.take();
         let (mut done, mut unheld) = (0, 0);
         self.output.replies.bytes.reserve(256);
@@ -365,15 +386,16 @@ impl<'n> Session<'n> {
                     let ranges = parser.arguments.iter();
                     let words: SmallVec<[&[u8]; 8]> =
                         ranges.map(|range| &command[range.clone()]).collect();
-                    unheld += u64::from(self.run(&words, since));
-                    self.charge_growth();
-                    if !self.awaits_answers && self.pause.is_none() {
+                    self.client.is_probing = input[done..].starts_with(WAIT_PROBE);
+                    let progress = self.run(&words, since);
+                    unheld += u64::from(progress == Progress::Answered);
+                    if progress != Progress::Postponed {
                         done += length;
                         parser.reset();
-                        self.check_time(since);
                     }
+                    self.must_yield |= since.elapsed() > TIME_SLICE;
                 }
-                Err(_) if !self.forwarded.is_empty() => self.awaits_answers = true,
+                Err(_) if !self.forwarding.is_empty() => self.awaits_answers = true,
                 Err(malformed) => self.reject_malformed(malformed),
             }
         }
@@ -382,30 +404,18 @@ impl<'n> Session<'n> {
         }
         let used = if self.is_closing { input.len() } else { done };
         self.input.put_back(input, used, parser);
-        done > 0 || self.pause.is_some()
+        done > 0 || self.pause.is_some() || self.client.share.is_queued()
     }
 
-    /// Ends the time slice that has begun at `since`, if it is used up.
-    fn check_time(&mut self, since: Instant) {
-        let now = Instant::now();
-        let is_used_up = now - since > TIME_SLICE;
-        self.must_yield |= is_used_up;
-        if is_used_up && self.client.may_have_run_lua() {
-            let turn = self.node.throttle.charge(since, now);
-            self.pause = turn.map(|turn| Box::pin(sleep_until(turn.into())));
-        }
-    }
-
-    /// True if the command has a reply that waits for nothing.
-    fn run(&mut self, words: &[&[u8]], since: Instant) -> bool {
+    fn run(&mut self, words: &[&[u8]], since: Instant) -> Progress {
         if self
             .remote
             .as_mut()
             .is_some_and(|remote| remote.take_line(words, &mut self.client))
         {
-            return false;
+            return Progress::Taken;
         }
-        self.client.is_forwarding = !self.forwarded.is_empty();
+        self.client.is_forwarding = !self.forwarding.is_empty();
         let access = self.node.shards.access();
         if self
             .remote
@@ -413,8 +423,14 @@ impl<'n> Session<'n> {
             .is_some_and(|remote| !remote.begin(&access))
         {
             self.refuse_remote();
-            return false;
+            return Progress::Taken;
+        } else if !self.may_run_in(&access) {
+            return Progress::Postponed;
         }
+        let is_resp3 = self.output.replies.is_resp3;
+        let mut repetition = self
+            .writer
+            .and_then(|_| Repetition::of(&self.client, is_resp3, words));
         // The messages that were published before this command come before its reply.
         for delivery in self.client.profile.inbox.take() {
             self.write_message(delivery);
@@ -431,10 +447,17 @@ impl<'n> Session<'n> {
         if let Some(remote) = &mut self.remote {
             remote.end(&access, &next, self.client.db, self.output.replies.is_resp3);
         }
+        self.charge_growth();
         let (tickets, is_congested) = access.finish();
-        self.awaits_commit = is_congested;
-        let is_unheld = has_reply && !self.output.hold(at, tickets, since);
-        self.proceed(next);
+        let progress = match next {
+            Next::Retry | Next::Pause | Next::Queue => Progress::Postponed,
+            _ if has_reply && !self.output.hold(at, tickets, since, repetition.take()) => {
+                Progress::Answered
+            }
+            _ => Progress::Taken,
+        };
+        self.awaits_commit = is_congested || self.output.keeps_much();
+        self.proceed(next, repetition);
         if self.blocked.is_some() {
             let (copies, overhead) = BLOCKED_WORD;
             self.blocked_words = words
@@ -442,12 +465,35 @@ impl<'n> Session<'n> {
                 .map(|word| copies * word.len() + overhead)
                 .sum();
         }
-        is_unheld
+        progress
     }
 
-    fn proceed(&mut self, next: Next) {
+    /// Whether this is a client of a group's node itself.
+    fn can_forward(&self) -> bool {
+        self.remote.is_none() && self.node.router.group().is_some()
+    }
+
+    /// Checks what may have changed while the connection waited for the mutex of the shards.
+    fn may_run_in(&mut self, access: &Access<'_>) -> bool {
+        if self.can_forward() {
+            let writer = access.inspect().next().map(|keyspace| keyspace.writer);
+            if writer != self.writer && self.output.is_held() {
+                self.awaits_commit = true;
+                return false;
+            }
+            self.writer = writer;
+        }
+        self.must_yield |= self.node.budget.is_overdrawn();
+        !self.must_yield
+    }
+
+    fn proceed(&mut self, next: Next, repetition: Option<Repetition>) {
+        self.awaits_turn = matches!(next, Next::Queue);
+        if !self.awaits_turn {
+            self.client.share.leave();
+        }
         match next {
-            Next::Continue => {}
+            Next::Continue | Next::Queue => {}
             Next::Close => self.is_closing = true,
             Next::Abort => {
                 self.output = Output::new(self.node);
@@ -464,35 +510,33 @@ impl<'n> Session<'n> {
                     .map(|timeout| Box::pin(sleep(timeout.saturating_sub(waited))));
                 self.blocked = Some(Blocked::Wait(waiting, timer));
             }
-            Next::Await(task) | Next::Publish(task, _) => self.blocked = Some(Blocked::Task(task)),
+            Next::Await(task) | Next::Publish(task, _) => {
+                self.blocked = Some(Blocked::Task(task, repetition.map(Box::new)));
+            }
             Next::Forward(forward) => self.forward(*forward),
             Next::Retry => self.awaits_answers = true,
             Next::Pause => self.pause = Some(Box::pin(sleep(RETRY_INTERVAL))),
         }
     }
 
-    fn forward(
-        &mut self,
-        Forward {
-            mut request,
-            is_transaction,
-        }: Forward,
-    ) {
-        let Some(group) = self.node.router.group().filter(|_| self.remote.is_none()) else {
+    fn forward(&mut self, forward: Forward) {
+        if !self.can_forward() {
             return self.refuse_remote();
-        };
-        trim(&mut request.bytes);
-        self.forwarded.push_back(Forwarded {
-            size: request.bytes.capacity(),
-            may_wait: request.waits_since.is_some(),
-            is_transaction,
-            since: Instant::now(),
-        });
-        self.forwarder
-            .get_or_insert_with(|| {
-                Forwarder::new(Arc::clone(group), self.client.profile.addresses()[0])
-            })
-            .send(request);
+        }
+        self.forwarding.push(forward);
+        self.send_forwarded();
+    }
+
+    fn send_forwarded(&mut self) {
+        if let Some(group) = self
+            .node
+            .router
+            .group()
+            .filter(|_| !self.output.is_provisional())
+        {
+            self.forwarding
+                .send(group, self.client.profile.addresses()[0]);
+        }
     }
 
     /// Ends the session of another node's client with the empty frame.
@@ -528,53 +572,78 @@ impl<'n> Session<'n> {
         replies.bytes.len() > at
     }
 
-    fn reply(&mut self, tickets: Tickets, write: impl FnOnce(&mut Replies)) {
+    fn reply(
+        &mut self,
+        tickets: Tickets,
+        repetition: Option<Repetition>,
+        write: impl FnOnce(&mut Replies),
+    ) {
         let at = self.begin_reply();
         write(&mut self.output.replies);
         self.end_reply(at);
-        self.output.hold(at, tickets, Instant::now());
+        self.output.hold(at, tickets, Instant::now(), repetition);
+        self.charge_growth();
     }
 
     /// True if an answer has come. While the output is full, the answers stay with the leader.
     fn poll_forwarded(&mut self, context: &mut Context<'_>) -> bool {
-        let before = self.forwarded.len();
+        self.send_forwarded();
+        let mut has_answers = false;
         while !self.output.is_full()
             && !self.must_yield
-            && let (Some(forwarder), Some(first)) = (&mut self.forwarder, self.forwarded.front())
+            && let Poll::Ready(answered) = self.forwarding.poll(context)
         {
-            match forwarder.poll(context) {
-                Poll::Pending => break,
-                Poll::Ready(None) => self.close(),
-                Poll::Ready(Some(answer)) => {
-                    if !first.may_wait {
-                        self.node
-                            .stats
-                            .request_time
-                            .record(first.since.elapsed(), 1);
+            has_answers = true;
+            let Some((command, answer)) = answered else {
+                self.close();
+                break;
+            };
+            if !command.may_wait {
+                self.node
+                    .stats
+                    .request_time
+                    .record(command.since.elapsed(), 1);
+            }
+            match answer {
+                Answer::Reply(frame) => {
+                    if command.sequel.is_none() {
+                        self.client.db = frame.db;
+                        self.output.replies.is_resp3 = frame.is_resp3;
                     }
-                    self.forwarded.pop_front();
-                    self.output.replies.bytes.extend_from_slice(&answer.reply);
-                    (self.client.db, self.output.replies.is_resp3) = (answer.db, answer.is_resp3);
-                    self.charge_growth();
+                    self.output.replies.append(frame.reply);
+                }
+                Answer::Refusal(error) => {
+                    let group = self.node.router.group();
+                    if group
+                        .is_some_and(|group| self.dismissal.refuses_by_close(group, &self.client))
+                    {
+                        self.close();
+                        break;
+                    }
+                    self.output.replies.error(&error);
                 }
             }
+            self.output
+                .replies
+                .append(command.sequel.unwrap_or_default());
+            self.charge_growth();
         }
-        if self.forwarded.is_empty() {
-            self.forwarded.shrink_to(4);
-        }
-        self.forwarded.len() < before
+        has_answers
     }
 
     /// True if the blocked command has ended.
     fn poll_blocked(&mut self, context: &mut Context<'_>) -> bool {
         let served = match &mut self.blocked {
             None => return false,
-            Some(Blocked::Task(task)) => {
+            // Earlier commands are being repeated.
+            Some(_) if !self.forwarding.is_empty() => return false,
+            Some(Blocked::Task(task, repetition)) => {
                 let Poll::Ready((reply, tickets)) = task.as_mut().poll(context) else {
                     return false;
                 };
+                let repetition = repetition.take().map(|boxed| *boxed);
                 self.blocked = None;
-                self.reply(tickets, |replies| replies.bytes.extend(reply.bytes));
+                self.reply(tickets, repetition, |replies| replies.append(reply.bytes));
                 return true;
             }
             Some(Blocked::Wait(waiting, timer)) => {
@@ -604,7 +673,7 @@ impl<'n> Session<'n> {
             }
             None => match self.end_wait(&mut waiting) {
                 Some(served) => self.answer_wait(&waiting, served),
-                None => self.reply(Tickets::new(), |replies| replies.error(CLOSED)),
+                None => self.reply(Tickets::new(), None, |replies| replies.error(CLOSED)),
             },
         }
         true
@@ -630,8 +699,13 @@ impl<'n> Session<'n> {
     }
 
     fn answer_wait(&mut self, waiting: &Waiting, served: Served) {
+        let is_resp3 = self.output.replies.is_resp3;
+        let rest = self
+            .can_forward()
+            .then(|| forward_wait(&self.client, is_resp3, waiting));
         self.reply(
             served.ticket.into_iter().collect(),
+            rest.map(Repetition::Forward),
             |replies| match served.outcome {
                 Ok(grant) => grant.write(replies),
                 Err(LockError::Held) if waiting.is_for_item => replies.nil_array(),
@@ -644,14 +718,13 @@ impl<'n> Session<'n> {
     /// The keyspace has closed. In a group, the client goes on waiting at the next leader.
     fn wait_elsewhere(&mut self, waiting: &Waiting) {
         if self.node.router.group().is_none() {
-            return self.reply(Tickets::new(), |replies| replies.error(CLOSED));
+            return self.reply(Tickets::new(), None, |replies| replies.error(CLOSED));
         }
-        let words: Vec<&[u8]> = waiting.words.iter().map(Vec::as_slice).collect();
-        let mut next = forward(&mut self.client, self.output.replies.is_resp3, &words);
-        if let Next::Forward(forward) = &mut next {
-            forward.request.waits_since = Some(waiting.since);
-        }
-        self.proceed(next);
+        self.forward(forward_wait(
+            &self.client,
+            self.output.replies.is_resp3,
+            waiting,
+        ));
     }
 }
 

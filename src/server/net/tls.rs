@@ -19,16 +19,24 @@ use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ServerConfig, crypto};
 
+use super::validity::Validity;
 use crate::server::error::{ErrorKind, ServerError};
+use crate::server::stats::Stats;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the certificate chain and the private key, and reloads them for as long as the acceptor
 /// exists.
-pub(super) fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, ServerError> {
+pub(super) fn acceptor(
+    certificate: &Path,
+    key: &Path,
+    stats: &Arc<Stats>,
+) -> Result<TlsAcceptor, ServerError> {
     let files = Files([certificate.into(), key.into()]);
     let contents = files.read();
-    let mut config = files.configure(&contents)?;
+    let (mut config, mut validity) = files.configure(&contents)?;
+    validity.check(certificate);
+    stats.certificate_expiry.set(validity.expiry());
     // A pipe can be read only once.
     if files.0.iter().all(|path| path.is_file()) {
         // The program may change its working directory.
@@ -39,7 +47,7 @@ pub(super) fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, Se
         );
         let (sender, receiver) = watch::channel(config.cert_resolver);
         config.cert_resolver = Arc::new(Latest(receiver));
-        tokio::spawn(reload(files, contents, sender));
+        tokio::spawn(reload(files, contents, validity, sender, Arc::clone(stats)));
     }
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
@@ -47,7 +55,9 @@ pub(super) fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, Se
 /// Fails where [`acceptor`] would.
 pub(crate) fn check_tls(certificate: &Path, key: &Path) -> Result<(), ServerError> {
     let files = Files([certificate.into(), key.into()]);
-    files.configure(&files.read()).map(drop)
+    let (_, mut validity) = files.configure(&files.read())?;
+    validity.check(certificate);
+    Ok(())
 }
 
 /// The certificate that was loaded last.
@@ -65,7 +75,9 @@ impl ResolvesServerCert for Latest {
 async fn reload(
     files: Files,
     mut checked: Contents,
+    mut validity: Validity,
     latest: watch::Sender<Arc<dyn ResolvesServerCert>>,
+    stats: Arc<Stats>,
 ) {
     let mut previous = checked.clone();
     while timeout(POLL_INTERVAL, latest.closed()).await.is_err() {
@@ -77,7 +89,9 @@ async fn reload(
         // whole one.
         if contents == previous && contents != checked {
             match files.configure(&contents) {
-                Ok(config) => {
+                Ok((config, dates)) => {
+                    validity = dates;
+                    stats.certificate_expiry.set(validity.expiry());
                     latest.send_replace(config.cert_resolver);
                     tracing::info!("reloaded the certificate {}", files.0[0].display());
                 }
@@ -87,6 +101,7 @@ async fn reload(
             }
             checked.clone_from(&contents);
         }
+        validity.check(&files.0[0]);
         previous = contents;
     }
 }
@@ -105,7 +120,10 @@ impl Files {
         self.0.each_ref().map(read)
     }
 
-    fn configure(&self, [chain, private]: &Contents) -> Result<ServerConfig, ServerError> {
+    fn configure(
+        &self,
+        [chain, private]: &Contents,
+    ) -> Result<(ServerConfig, Validity), ServerError> {
         let [certificate, key] = &self.0;
         let invalid = |option, path: &Path, cause: String| {
             ServerError::new(ErrorKind::Tls, format!("{}: {cause}", path.display())).about(option)
@@ -128,11 +146,13 @@ impl Files {
             reason = "the other provider takes a C compiler and minutes to build"
         )]
         let provider = Arc::new(crypto::ring::default_provider());
+        let validity = Validity::of(&chain);
         ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| ServerError::new(ErrorKind::Tls, error.to_string()))?
             .with_no_client_auth()
             .with_single_cert(chain, private)
+            .map(|config| (config, validity))
             .map_err(|error| {
                 let cause = format!("can't be used with the key {}: {error}", key.display());
                 invalid("tls-cert", certificate, cause)

@@ -14,9 +14,10 @@
 //! 4. Delete all records of a name: name.
 //! 5. Publish, with database 1 for a shard channel and else 0: length of the channel (4), channel,
 //!    message. With database 2 it is a receipt: all bits set (4), session (8), first frame (8), end
-//!    of the frames (8), frames.
+//!    of the frames (8), frames. With database 3 and no bytes, it says that a script has published
+//!    the next message.
 //!
-//! A receipt has the form of a damaged message, which versions without receipts skip. Numbers are
+//! Those two have the form of a damaged message, which versions without them skip. Numbers are
 //! little-endian. The storage of a batch adds the checksum.
 
 use std::fmt;
@@ -34,6 +35,7 @@ const CLEAR: u8 = 3;
 const DELETE: u8 = 4;
 const PUBLISH: u8 = 5;
 const RECEIPT: (u64, [u8; 4]) = (2, [u8::MAX; 4]);
+const OF_SCRIPT: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -62,23 +64,27 @@ pub(crate) enum Effect<'b> {
 }
 
 /// A message for the subscribers of a channel.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Message {
     pub(crate) is_sharded: bool,
     pub(crate) channel: Vec<u8>,
     pub(crate) text: Vec<u8>,
+    pub(crate) is_of_script: bool,
 }
 
 impl Message {
     /// The messages of a batch, as far as it can be read.
     pub(crate) fn all_of(batch: &[u8]) -> impl Iterator<Item = Self> {
-        published(batch).filter_map(|(db, mut body)| {
+        let mut last_db = 0;
+        published(batch).filter_map(move |(db, mut body)| {
+            let is_of_script = std::mem::replace(&mut last_db, db) == OF_SCRIPT;
             let length = u32::from_le_bytes(take(&mut body).ok()?) as usize;
             let (channel, text) = body.split_at_checked(length)?;
             Some(Self {
                 is_sharded: db == 1,
                 channel: channel.to_vec(),
                 text: text.to_vec(),
+                is_of_script,
             })
         })
     }
@@ -240,6 +246,9 @@ impl BatchWriter {
     }
 
     pub(crate) fn publish(&mut self, message: &Message) {
+        if message.is_of_script {
+            self.effect(PUBLISH, OF_SCRIPT, &[]);
+        }
         let length = (message.channel.len() as u32).to_le_bytes();
         self.effect(
             PUBLISH,

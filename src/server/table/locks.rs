@@ -11,6 +11,7 @@ use super::batch::{BatchWriter, Damaged, Effect, Header};
 use super::copied::Copied;
 use super::entry::Entry;
 use super::record::{NEVER, Record};
+use super::remains::Remains;
 
 /// The number of a database. Clients select those below [`BLOCKED`].
 pub(crate) type Db = u64;
@@ -45,6 +46,7 @@ pub(crate) struct Table {
     rewritten: usize,
     /// `Some` while the batches that were applied end within a rewrite.
     pub(crate) copied: Option<Copied>,
+    remains: Option<Remains>,
 }
 
 #[derive(Debug)]
@@ -179,7 +181,37 @@ impl Table {
             logged: 0,
             rewritten: 0,
             copied: None,
+            remains: None,
         }
+    }
+
+    /// Empties the table. Its memory is freed as [`apply`](Self::apply) needs it.
+    pub(crate) fn recycle(&mut self) {
+        self.discard_remains();
+        let old = std::mem::replace(self, Self::new(self.stripes));
+        let entries = old.databases.into_values().flat_map(|database| {
+            let mut deadlines = database.deadlines.into_iter();
+            let entries = database.stripes.into_iter().flatten();
+            entries.inspect(move |_| _ = deadlines.next())
+        });
+        self.remains = Some(Remains::new(entries));
+    }
+
+    /// Frees the rest of a [recycled](Self::recycle) table, on another thread.
+    pub(crate) fn discard_remains(&mut self) {
+        if let Some(remains) = self.remains.take() {
+            // Without a thread, they are dropped here.
+            let _ = std::thread::Builder::new().spawn(move || drop(remains));
+        }
+    }
+
+    fn make_room(&mut self) {
+        let records = self
+            .databases
+            .values()
+            .map(|database| database.totals.records);
+        self.remains
+            .take_if(|remains| !remains.make_room(records.sum()));
     }
 
     /// The holders of a name, expired ones included.
@@ -442,6 +474,7 @@ impl Table {
             self.copied = Some(Copied::new());
         }
         while !effects.is_empty() {
+            self.make_room();
             match Effect::read(&mut effects)? {
                 (db, _) if db >= 2 * BLOCKED => return Err(Damaged),
                 (db, Effect::Put(record)) => {

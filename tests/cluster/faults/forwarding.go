@@ -29,6 +29,38 @@ func atMostOnce(r *run) {
 	r.withLedgers(kill, pause, partition, kill, pause, partition)
 }
 
+// depositions pauses and partitions leaders until another node leads. The clients of all nodes stay connected.
+func depositions(r *run) {
+	r.delaySyncs(10 * time.Millisecond)
+	var ledgers []*load.Ledger
+	for _, node := range r.Nodes {
+		ledgers = append(ledgers, load.StartLedger(node))
+	}
+	for round := range 6 {
+		began := lab.Now()
+		for _, ledger := range ledgers {
+			r.Await("all clients to be served", func() bool { return ledger.IsServedSince(began) })
+		}
+		leader := r.Leader()
+		others := r.Except(leader)
+		end := r.Heal
+		if round%2 == 0 {
+			leader.Pause()
+			end = leader.Resume
+		} else {
+			r.isolate(leader)
+		}
+		r.Await("an election", func() bool { return others[0].Role() == "leader" || others[1].Role() == "leader" })
+		end()
+		r.restore()
+	}
+	for _, ledger := range ledgers {
+		commands, refusals := ledger.Close()
+		r.note("%d commands, %d refused", commands, refusals)
+	}
+	r.delaySyncs(0)
+}
+
 // resets breaks the connections between a follower and a leader that stays.
 func resets(r *run) {
 	// The loss of packets before the reset leaves requests, replies or nothing under way.

@@ -46,6 +46,7 @@ var faults = []fault{
 	{"thin-link-snapshot", thinLinkSnapshot, "group"},
 
 	{"at-most-once", atMostOnce, "group"},
+	{"depositions", depositions, "group"},
 	{"resets", resets, "group"},
 	{"steady-resets", steadyResets, "group"},
 	{"crowded-hand-over", crowdedHandOver, "group"},

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Verifies the protocols of clusters and their servers: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a
-# shard that moves between servers, shard_move.pml that of node::cluster, leader.pml, restore.pml and forwarding.pml those of
-# a group, claim.pml that of node::LogReplica, coordinator.pml and entries.pml those of a coordinating node.
+# shard that moves between servers, shard_move.pml that of node::cluster, leader.pml, restore.pml, forwarding.pml and
+# proposal.pml those of a group, claim.pml that of node::LogReplica, coordinator.pml and entries.pml those of a coordinating node.
 # Then breaks one step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
 # Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name. JOBS=n runs so
 # many at once, each with up to 2.5 GB; the default is 2.
@@ -89,6 +89,15 @@ check fails M_waiter_of_a_closed_pipe_is_served -DWAITER_STAYS
 check fails M_snapshot_skips_a_receipt -DNO_GAP
 check fails M_old_pipes_stay_open -DSTAYS_OPEN
 check fails M_sent_again_before_the_log_tells -DNO_WAIT
+
+model=proposal
+check holds proposal
+check fails M_proposal_is_lost_when_its_keyspace_ends -DLOST_AT_END
+check fails M_proposal_is_lost_before_the_log_tells -DNO_WAIT
+check fails M_proposal_is_taken_for_any_batch -DANY_BATCH
+check fails M_proposal_is_skipped_by_a_snapshot -DNO_GAP
+check fails M_proposal_includes_the_open_batch -DOPEN_TOO
+check fails M_proposal_is_overtaken -DOVERTAKES
 
 model=claim
 check holds claims

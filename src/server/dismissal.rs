@@ -1,0 +1,153 @@
+//! Lets the clients of a group's node go when it can't serve them: it is cut off, or shuts down.
+//!
+//! Clients look for another node only when their connection closes. But a command that crosses the
+//! close has an unknown outcome for its client. So a *dismissed* connection first gets all its
+//! replies, and closes at a moment when it is quiet. A command that has not run is refused:
+//!
+//! - by the close, if the client's library will send it again. Some applications stop renewing a
+//!   lock after one error.
+//! - by an error otherwise, which says that it can be repeated.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::{Duration, Instant};
+
+use tokio::time::{sleep, timeout};
+
+use super::command::Client;
+use super::group::Group;
+use super::node::Node;
+use super::sentinel::Roles;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const DRAIN_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a node that shuts down waits for its clients to go, and then for another master.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const MASTER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A master that had clients then stays for this time, with its port closed. Redisson asks for the
+/// master once a second. If the node were back earlier, Redisson would use it again, and then leave
+/// it in the middle of a command.
+const ABSENCE: Duration = Duration::from_millis(2500);
+
+/// A dismissed connection closes once it has been idle for `QUIET`. After `PATIENCE`, it runs no
+/// more commands.
+const QUIET: Duration = Duration::from_millis(100);
+const PATIENCE: Duration = Duration::from_secs(1);
+/// For this time, a node that is cut off refuses commands by a close. Then all other nodes may be
+/// down too, and clients should report that.
+const SILENT_REFUSALS: Duration = Duration::from_secs(20);
+
+/// The libraries that send unanswered commands again on their next connection, as they name
+/// themselves in `CLIENT SETINFO`.
+const RESENDING_LIBRARIES: [&str; 4] = ["go-redis", "ioredis", "lettuce", "redis-py"];
+
+fn resends(client: &Client) -> bool {
+    let library = client.profile.labels.lock().library.to_ascii_lowercase();
+    RESENDING_LIBRARIES
+        .iter()
+        .any(|name| library.starts_with(name))
+}
+
+/// Whether one connection is dismissed.
+#[derive(Debug, Default)]
+pub(super) struct Dismissal {
+    since: Option<Instant>,
+    is_overdue: bool,
+}
+
+impl Dismissal {
+    pub(super) fn is_on(&self) -> bool {
+        self.since.is_some()
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        self.is_overdue
+    }
+
+    /// Call it at each poll of the connection. A dismissal ends if the node recovers first.
+    pub(super) fn review(&mut self, group: &Group, client: &Client) {
+        if !client.profile.inbox.take_dismissal() && !self.is_on() {
+            return;
+        }
+        // At a shutdown, the subscribers of Sentinel's events stay for the next master's name.
+        let must_go = if *group.has_left.borrow() {
+            client.usage.has_used_locks()
+        } else {
+            group.isolation().is_some() && !client.usage.is_monitor()
+        };
+        self.since = must_go.then(|| self.since.unwrap_or_else(Instant::now));
+        self.is_overdue = self.since.is_some_and(|since| since.elapsed() > PATIENCE);
+    }
+
+    /// For how long the connection has to be idle before it closes.
+    pub(super) fn quiet_time(&self, client: &Client) -> Duration {
+        if self.is_overdue || client.usage.has_used_locks() && resends(client) {
+            Duration::ZERO
+        } else {
+            QUIET
+        }
+    }
+
+    /// Call it for a command that no leader has taken. It dismisses the connection, if another node
+    /// may do better. True if the command gets no error.
+    pub(super) fn refuses_by_close(&mut self, group: &Group, client: &Client) -> bool {
+        let is_recent = match group.cut_off_for() {
+            _ if *group.has_left.borrow() => true,
+            Some(time) => time < SILENT_REFUSALS,
+            None => return false,
+        };
+        self.since.get_or_insert_with(Instant::now);
+        is_recent && resends(client)
+    }
+}
+
+/// Dismisses the clients whenever the node is cut off, and the subscribers when it falls behind.
+pub(super) async fn dismiss_when_unfit(node: &Node) -> Infallible {
+    let Some(group) = node.router.group() else {
+        return pending().await;
+    };
+    let mut was_cut_off = false;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let is_cut_off = group.cut_off_for().is_some();
+        if is_cut_off && !was_cut_off {
+            tracing::warn!("this node reaches no leader, so it lets its clients go");
+            dismiss_all(node);
+        } else if group.isolation().is_some() {
+            node.shards.channels.dismiss_all();
+        }
+        was_cut_off = is_cut_off;
+    }
+}
+
+fn dismiss_all(node: &Node) {
+    for client in node.clients.all() {
+        client.inbox.dismiss();
+    }
+}
+
+/// For a node that has handed over: returns when its users of locks have gone, and it is not the
+/// master any more. The other nodes have to stay connected meanwhile.
+pub(super) async fn drain(node: &Node, group: &Group) {
+    let has_no_users = || node.stats.lock_users.get() == 0;
+    let is_in_use = group.is_named_master() && !has_no_users();
+    dismiss_all(node);
+    wait_until(DRAIN_TIMEOUT, has_no_users).await;
+    let is_replaced = || {
+        let roles = Roles::of(group);
+        !group.follows() || roles.named.is_some() && !roles.is_master()
+    };
+    wait_until(MASTER_TIMEOUT, is_replaced).await;
+    if is_in_use {
+        wait_until(ABSENCE, || !group.follows()).await;
+    }
+}
+
+async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
+    let done = async {
+        while !is_done() {
+            sleep(DRAIN_INTERVAL).await;
+        }
+    };
+    let _ = timeout(limit, done).await;
+}

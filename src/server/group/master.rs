@@ -1,0 +1,133 @@
+//! Chooses the *master*: the node to which the clients of Sentinel and Redis Cluster are sent.
+//!
+//! When such a client hears of another master, it closes its connections, and loses the replies
+//! that are on their way. So the master does not follow the leader while it has clients: it
+//! forwards their commands. All nodes have to name the same one, since clients ask them in turn.
+//!
+//! Only a leader makes a [`Naming`], and each node keeps the latest that it hears of. The leader
+//! names itself if the master:
+//!
+//! - has no client that has used locks;
+//! - has ended, or is no member any more;
+//! - has been unable to serve for so long that it lets its clients go;
+//! - was asked to yield, and its clients have paused.
+//!
+//! Nodes of earlier versions always name the leader, so all do while one of those is online. No
+//! lock depends on any of this: every node takes every command.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// Clients have paused if they have sent no command for this time.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Later namings are greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Naming {
+    /// The Raft term of the leader that has made it.
+    term: u64,
+    serial: u64,
+    pub(super) node: u64,
+    /// An operator has asked for another master.
+    pub(super) must_yield: bool,
+}
+
+/// What the clients of a node do with locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Load {
+    Nothing,
+    Paused,
+    Busy,
+}
+
+/// The appendix of a node's answer to a ping.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Service {
+    pub(super) naming: Option<Naming>,
+    pub(super) can_serve: bool,
+    pub(super) load: Load,
+}
+
+/// The last report of another node. It stays while that node is offline.
+#[derive(Debug)]
+struct Reported {
+    service: Service,
+    /// When it has last been able to serve.
+    served: Instant,
+}
+
+/// What one node knows about the master.
+#[derive(Debug, Default)]
+pub(super) struct Masters {
+    pub(super) naming: Option<Naming>,
+    reports: HashMap<u64, Reported>,
+    /// The count of this node's own commands with locks, and when it has last changed.
+    used: Option<(u64, Instant)>,
+}
+
+impl Masters {
+    pub(super) fn merge(&mut self, naming: Option<Naming>) {
+        self.naming = self.naming.max(naming);
+    }
+
+    pub(super) fn note(&mut self, node: u64, service: Service) {
+        self.merge(service.naming);
+        let served = match self.reports.get(&node) {
+            Some(before) if !service.can_serve => before.served,
+            _ => Instant::now(),
+        };
+        self.reports.insert(node, Reported { service, served });
+    }
+
+    /// The node's process has ended, and its clients' connections with it.
+    pub(super) fn forget(&mut self, node: u64) {
+        self.reports.remove(&node);
+    }
+
+    pub(super) fn can_serve(&self, node: u64) -> bool {
+        let report = self.reports.get(&node);
+        report.is_some_and(|report| report.service.can_serve)
+    }
+
+    /// The load of this node, which has so many users of locks, and has had so many commands.
+    pub(super) fn own_load(&mut self, users: u64, commands: u64) -> Load {
+        let unchanged = self.used.filter(|(count, _)| *count == commands);
+        let since = unchanged.map_or_else(Instant::now, |(_, since)| since);
+        self.used = Some((commands, since));
+        if users == 0 {
+            Load::Nothing
+        } else if since.elapsed() > PAUSE {
+            Load::Paused
+        } else {
+            Load::Busy
+        }
+    }
+
+    /// Whether the node of that naming stays the master, although another one leads.
+    pub(super) fn stays(&self, naming: Naming, patience: Duration) -> bool {
+        let Some(report) = self.reports.get(&naming.node) else {
+            return false;
+        };
+        let is_needed = match report.service.load {
+            Load::Nothing => false,
+            Load::Paused => !naming.must_yield,
+            Load::Busy => true,
+        };
+        is_needed && report.served.elapsed() < patience
+    }
+
+    /// Makes a naming as the leader of that Raft term. `None` if a later leader has made one.
+    pub(super) fn name(&mut self, term: u64, node: u64, must_yield: bool) -> Option<Naming> {
+        let naming = Naming {
+            term,
+            serial: self.naming.map_or(0, |last| last.serial + 1),
+            node,
+            must_yield,
+        };
+        self.merge(Some(naming));
+        self.naming.filter(|latest| *latest == naming)
+    }
+}

@@ -1,0 +1,92 @@
+//! The clients of a group's node that is cut off, or shuts down. Real time.
+
+use super::group::{Group, PATIENT};
+use super::scripts::eval;
+use super::{Array, Client, Nil, is_error, text, wait_until};
+
+/// A client whose library sends unanswered commands again.
+fn ioredis(group: &Group, node: usize) -> Client {
+    let mut client = group.client(node);
+    client.assert_ok("CLIENT SETINFO lib-name ioredis");
+    client
+}
+
+#[test]
+fn a_node_that_is_cut_off_lets_all_clients_go_but_monitors() {
+    for role in 0..2 {
+        let mut group = Group::founded();
+        let alone = group.roles()[role];
+        group.wait_until_ready(alone);
+        let [mut holder, mut idle, mut monitor] = [(); 3].map(|()| group.client(alone));
+        holder.assert_ok("SET job me PX 30000");
+        idle.assert_reply("PING", "PONG");
+        monitor.ask("ROLE");
+        for node in (0..3).filter(|node| *node != alone) {
+            group.take(node).kill();
+        }
+        assert!(holder.is_closed() && idle.is_closed());
+
+        let mut resending = ioredis(&group, alone);
+        resending.send("PEXPIRE job 30000");
+        let mut other = group.client(alone);
+        other.assert_error("PEXPIRE job 30000", "CLUSTERDOWN");
+        assert!(resending.is_closed() && other.is_closed());
+        let mut subscriber = group.client(alone);
+        subscriber.ask("INFO");
+        subscriber.assert_error("SUBSCRIBE news", "CLUSTERDOWN");
+        assert!(subscriber.is_closed());
+        let mut lettuce = group.client(alone);
+        lettuce.send("CLIENT SETINFO lib-name Lettuce(spring-data-redis)");
+        assert!(lettuce.is_closed());
+        assert_eq!(monitor.field("INFO", "role"), "slave");
+        monitor.assert_error("SENTINEL GET-MASTER-ADDR-BY-NAME test", "CLUSTERDOWN");
+    }
+}
+
+#[test]
+fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
+    let mut group = Group::new().found_with(PATIENT);
+    group.assert_ok(0, "SET job holder");
+    for role in 0..2 {
+        (0..3).for_each(|node| group.wait_until_ready(node));
+        let roles = group.roles();
+        let leaving = roles[role];
+        let (mut plain, mut resending) = (group.client(leaving), ioredis(&group, leaving));
+        plain.send("TENURE.LOCK job a PX 600000 WAIT 600000");
+        resending.send("TENURE.LOCK job b PX 600000 WAIT 600000");
+        wait_until(|| group.metric(group.leader(), "tenure_waiting") > 1.0);
+        group.restart(leaving, PATIENT);
+        assert!(is_error(&plain.read(), "TRYAGAIN"));
+        assert!(plain.is_closed() && resending.is_closed());
+    }
+    group.assert_reply(0, "DEL job", 1);
+    group.assert_reply(0, "GET job", Nil);
+}
+
+#[test]
+fn a_subscriber_that_moves_gets_the_messages_that_scripts_have_published_meanwhile() {
+    let mut group = Group::new().found_with(PATIENT);
+    (0..3).for_each(|node| group.wait_until_ready(node));
+    let [leader, leaving, _] = group.roles();
+    let mut subscriber = group.client(leaving);
+    subscriber.ask("SUBSCRIBE job");
+    wait_until(|| group.metric(leader, "tenure_voters_online") > 2.0);
+    group.take(leaving).end();
+    assert!(subscriber.is_closed());
+    wait_until(|| group.metric(leader, "tenure_voters_online") < 3.0);
+    group.ask(leader, "PUBLISH job plain");
+    group.ask(
+        leader,
+        &eval("redis.call('publish', 'job', 'released')", "0"),
+    );
+
+    let mut subscriber = group.client(leader);
+    subscriber.ask("SUBSCRIBE job");
+    group.ask(leader, "PUBLISH job later");
+    for expected in ["released", "later"] {
+        assert_eq!(
+            subscriber.read(),
+            Array(["message", "job", expected].map(text).into())
+        );
+    }
+}
