@@ -115,6 +115,7 @@ pub mod manual {
     page!(transactions, "../docs/transactions.md");
     page!(verification, "../docs/verification.md");
 
+    page!(clients, "../docs/server/clients.md");
     page!(clusters, "../docs/server/clusters.md");
     page!(configuration, "../docs/server/configuration.md");
     page!(groups, "../docs/server/groups.md");

@@ -7,6 +7,8 @@
 #   redis-py, redlock-npm, redlock-py, redis-lock      the libraries' own lock tests, unchanged
 #   node-redis           the usual recipe
 #   manual               the recipes for clients in the manual, as they are written
+#   outages              those for a group, while its leader is killed, hangs or is cut off, and through rollouts; needs root
+#   repeats              Redisson under Sentinel runs nothing twice in 20 depositions, restarts and kills each; needs root
 #   large                Redisson with thousands of readers and values, on one server and through a follower
 #   failovers            Redisson keeps its master in a healthy group, and no lock is stuck after five kills of the leader
 #   histories            clients of two libraries compete, and their answers are checked
@@ -28,6 +30,7 @@ if [ -z "${TENURE_CLIENTS_APART:-}" ]; then
     fi
     # Later builds may put another program in its place.
     cp "$TENURE_BIN" "$work/tenure"
+    bash .ci/need nft
     bash tests/clients/install.sh "$work"
     export TENURE_CLIENTS_APART="$work"
     apart=(unshare --net)
@@ -71,7 +74,7 @@ suite() { # name directory pattern-of-the-count command...
     local name=$1 directory=$2 count=$3 log="$work/suite-$1.log"
     shift 3
     is_chosen "$name" || return 0
-    if (cd "$work/$directory" && timeout 300 "$@") >"$log" 2>&1 && grep -qE "$count" "$log"; then
+    if (cd "$work/$directory" && timeout 900 "$@") >"$log" 2>&1 && grep -qE "$count" "$log"; then
         echo "PASS $name: $(grep -E "$count" "$log" | tail -1 | sed 's/^[ =]*//; s/[ =]*$//')"
     else
         echo "FAIL $name"
@@ -87,6 +90,8 @@ suite redlock-npm redlock-npm '[0-9]+ passing' npx mocha --exit test.js
 suite redlock-py redlock-py '[0-9]+ passed' env PYTHONPATH=. "$python" -m pytest -q tests
 suite node-redis programs '[0-9]+ passed' node node-redis.js
 suite manual . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/run.py" "$work"
+suite outages . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/outages.py" "$work"
+suite repeats . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/repeats.py" "$work"
 suite large . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/large.py" "$work" server group
 suite failovers . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/failovers.py" "$work"
 suite histories programs 'operations' bash history/run.sh "$python" 5

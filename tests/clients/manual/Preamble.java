@@ -12,7 +12,6 @@ import org.redisson.config.Config;
 public class Preamble {
     static RedissonClient old;
     static RedissonClient server;
-    static String password = System.getenv("TENURE_PASSWORD");
 
     static RedissonClient connect(int port) {
         var config = new Config();
@@ -59,23 +58,6 @@ public class Preamble {
         RECIPE(both)
     }
 
-    static void hold(RedissonClient redisson) {
-        var lock = redisson.getLock("report");
-        lock.lock();
-        System.out.println("held " + redisson.getKeys().countExists("report"));
-        lock.unlock();
-    }
-
-    static void sentinel() {
-        RECIPE(sentinel)
-        hold(redisson);
-    }
-
-    static void replicated() {
-        RECIPE(replicated)
-        hold(redisson);
-    }
-
     static void fenced(RedissonClient client, String name) {
         var lock = client.getFencedLock(name);
         writeReport(lock.lockAndGetToken());
@@ -84,11 +66,8 @@ public class Preamble {
 
     public static void main(String[] steps) {
         try {
-            // Only the group has a password.
-            if (password == null) {
-                old = connect(6380);
-                server = connect(7379);
-            }
+            old = connect(6380);
+            server = connect(7379);
             for (var step : steps) {
                 var words = step.split(" ");
                 switch (words[0]) {
@@ -96,8 +75,6 @@ public class Preamble {
                     case "token" -> token(server);
                     case "overtaken" -> overtaken();
                     case "both" -> both(server);
-                    case "sentinel" -> sentinel();
-                    case "replicated" -> replicated();
                     case "old" -> fenced(old, words[1]);
                     case "new" -> fenced(server, words[1]);
                     default -> throw new IllegalArgumentException(step);

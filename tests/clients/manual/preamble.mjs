@@ -2,8 +2,7 @@
 import Redis from "ioredis";
 import Redlock, { ExecutionError } from "redlock";
 
-const password = process.env.TENURE_PASSWORD;
-const observer = new Redis(Number(process.argv[3]), { password });
+const observer = new Redis(Number(process.argv[3]));
 
 async function writeReport() {
   console.log("held", await observer.exists("report"));
@@ -13,9 +12,6 @@ const recipes = {
   async point() {
     RECIPE(point)
   },
-  async group() {
-    RECIPE(group)
-  },
   // The mistake that the manual warns of.
   async eachNode() {
     const redlock = new Redlock([7401, 7402, 7403].map((port) => new Redis(port)), { retryCount: 2 });
@@ -24,10 +20,6 @@ const recipes = {
     } catch (error) {
       console.log(error instanceof ExecutionError ? "no quorum" : error);
     }
-  },
-  async sentinel() {
-    RECIPE(sentinel)
-    await new Redlock([locks]).using(["report"], 30000, writeReport);
   },
   async cluster() {
     RECIPE(cluster)

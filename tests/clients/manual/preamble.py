@@ -1,6 +1,5 @@
 """What the manual's Python recipes take for granted. Usage: preamble.py RECIPE"""
 
-import os
 import sqlite3
 import sys
 
@@ -63,21 +62,6 @@ def cluster():
     for name in "abcdefgh":
         with locks.lock(name, timeout=30):
             print(locks.exists(name), end="")
-
-
-def hold(locks):
-    with locks.lock("report", timeout=30):
-        print("held", locks.exists("report"))
-
-
-def group():
-    password = os.environ["TENURE_PASSWORD"]
-    RECIPE(any_node)
-    hold(locks)
-    RECIPE(sentinel)
-    hold(locks)
-    RECIPE(as_cluster)
-    hold(locks)
 
 
 def copy():

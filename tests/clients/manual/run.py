@@ -2,98 +2,21 @@
 
 Usage: python3 run.py WORK     the directory that `install.sh` has filled, with the program `tenure`
 
-A preamble has the imports and the names that a recipe takes for granted. Its line `RECIPE(name)` is replaced by a block of the
-manual. A recipe that no test uses is a failure. The servers listen at the ports that the manual names.
+A recipe that no test uses is a failure. The servers listen at the ports that the manual names. `outages.py` runs the recipes
+for a group.
 """
 
-import os
 import re
 import socket
 import subprocess
 import sys
-import textwrap
 import traceback
 from contextlib import contextmanager
-from pathlib import Path
-from unittest.mock import patch
 
 from console import Shell, ask, eventually, wait_for
-from pages import Manual
+from recipes import CLUSTER, MANUAL, NODES, REPLACE_COUNTER, WORK, java, node, php, python, ruby, rust
 
-WORK = Path(sys.argv[1]).resolve()
-MANUAL = Manual()
-SERVER, REDIS, NODES, ETCD = 7379, 6380, [7401, 7402, 7403], [2379, 2380]
-
-POINT = ("docs/server/README.md", "Point your client at it")
-TOKEN = ("docs/server/README.md", "Use the token")
-COPY = ("docs/server/migration.md", "Copy the counters")
-BOTH = ("docs/server/migration.md", "Take both locks")
-REPLACE_COUNTER = ("docs/server/migration.md", "Replace a counter by tokens")
-CLUSTER = ("docs/server/clusters.md", "Start")
-REDLOCK = ("docs/server/groups.md", "Redlock")
-ANY_NODE = ("docs/server/groups.md", "Any node")
-SENTINEL = ("docs/server/groups.md", "Sentinel")
-REPLICATED = ("docs/server/groups.md", "Replicated servers")
-AS_CLUSTER = ("docs/server/groups.md", "As a cluster")
-
-
-def program(preamble, language, path, command, **sections):
-    """Writes the preamble with its recipes to a path in WORK. Returns a function that runs it, and returns its lines."""
-
-    def recipe(marker):
-        return textwrap.indent(MANUAL.find(*sections[marker[2]], language), marker[1])
-
-    text = (Path(__file__).parent / preamble).read_text()
-    (WORK / path).parent.mkdir(exist_ok=True)
-    (WORK / path).write_text(re.sub(r"^([ \t]*)RECIPE\((\w+)\);?\n", recipe, text, flags=re.M))
-
-    def run(*arguments):
-        words = [*command.split(), *map(str, arguments)]
-        ended = subprocess.run(words, cwd=WORK / Path(path).parts[0], capture_output=True, text=True, timeout=120)
-        assert ended.returncode == 0, f"{words}:\n{ended.stdout}{ended.stderr}"
-        return ended.stdout.splitlines()
-
-    return run
-
-
-python = program(
-    "preamble.py",
-    "python",
-    "python/recipes.py",
-    "venv/bin/python recipes.py",
-    point=POINT,
-    token=TOKEN,
-    cluster=CLUSTER,
-    copy=COPY,
-    any_node=ANY_NODE,
-    sentinel=SENTINEL,
-    as_cluster=AS_CLUSTER,
-)
-node = program(
-    "preamble.mjs",
-    "js",
-    "node/recipes.mjs",
-    "node recipes.mjs",
-    point=POINT,
-    group=REDLOCK,
-    cluster=CLUSTER,
-    sentinel=SENTINEL,
-)
-java = program(
-    "Preamble.java",
-    "java",
-    "java/Preamble.java",
-    "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp lib/* Preamble.java",
-    point=POINT,
-    token=TOKEN,
-    both=BOTH,
-    sentinel=SENTINEL,
-    replicated=REPLICATED,
-)
-go = program("preamble.go", "go", "go/recipes/main.go", "go run -buildvcs=false ./recipes", sentinel=SENTINEL)
-ruby = program("preamble.rb", "ruby", "programs/recipes.rb", "ruby recipes.rb", point=POINT)
-php = program("preamble.php", "php", "php/recipes.php", "php recipes.php", point=POINT)
-rust = program("preamble.rs", "text", "rslock/src/main.rs", "cargo run --quiet --offline --target-dir .", point=POINT)
+SERVER, REDIS, ETCD = 7379, 6380, [2379, 2380]
 
 
 def expect(found, expected):
@@ -133,7 +56,7 @@ def a_holder_gets_its_own_token_and_never_that_of_the_next():
         expect(last, "ended")
 
 
-def a_group_fails_over_and_serves_cluster_clients_and_redlock():
+def a_group_fails_over_and_is_one_server_to_its_clients():
     with Shell(WORK) as shell:
         session = MANUAL.find("docs/server/groups.md", "Start", "console")
         start = session.index("$ redis-cli")
@@ -144,20 +67,7 @@ def a_group_fails_over_and_serves_cluster_clients_and_redlock():
         wait_for(*NODES)
         for kind in ["Redis", "RedisCluster"]:
             expect_rising(python("token", kind, NODES[1]), 8)
-        expect(node("group", NODES[0]), ["held 1"])
-        expect(ask(NODES[0], "EXISTS", "report"), "0")
         expect(node("eachNode", NODES[0]), ["no quorum"])
-
-
-def each_way_to_connect_to_a_group_works_with_a_password():
-    password = "a-password-of-the-test"
-    with patch.dict(os.environ, TENURE_PASSWORD=password, REDISCLI_AUTH=password), Shell(WORK) as shell:
-        session = MANUAL.find("docs/server/groups.md", "Start", "console")
-        shell.type(session[: session.index("$ redis-cli")], [])
-        wait_for(*NODES)
-        held = python("group") + java("sentinel", "replicated") + go() + node("sentinel", NODES[0])
-        expect(held, ["held 1"] * 7)
-        expect(ask(NODES[0], "EXISTS", "report"), "0")
 
 
 def a_cluster_serves_its_clients():
@@ -211,8 +121,7 @@ TESTS = [
     the_first_session_prints_what_it_shows,
     each_language_holds_its_lock_and_releases_it,
     a_holder_gets_its_own_token_and_never_that_of_the_next,
-    a_group_fails_over_and_serves_cluster_clients_and_redlock,
-    each_way_to_connect_to_a_group_works_with_a_password,
+    a_group_fails_over_and_is_one_server_to_its_clients,
     a_cluster_serves_its_clients,
     tokens_rise_through_a_migration_with_downtime,
     tokens_rise_through_a_migration_without_downtime,

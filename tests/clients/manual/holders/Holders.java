@@ -1,0 +1,137 @@
+import io.lettuce.core.resource.ClientResources;
+import io.lettuce.core.resource.NettyCustomizer;
+import io.netty.channel.Channel;
+import io.netty.channel.ChannelDuplexHandler;
+import io.netty.channel.ChannelHandlerContext;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Consumer;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.provider.redis.spring.RedisLockProvider;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
+import org.redisson.Redisson;
+import org.redisson.api.RedissonClient;
+import org.redisson.client.RedisException;
+import org.redisson.config.Config;
+import org.redisson.config.ConstantDelay;
+import org.redisson.config.ReadMode;
+import org.springframework.data.redis.connection.RedisSentinelConfiguration;
+import org.springframework.data.redis.connection.lettuce.LettuceClientConfiguration;
+import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
+import org.springframework.integration.redis.util.RedisLockRegistry;
+import org.springframework.scheduling.concurrent.ConcurrentTaskScheduler;
+
+/** The Java recipes for a group, with the libraries' own renewals. `outages.py` describes what they do. */
+public class Holders {
+    static final Duration TTL = Duration.ofSeconds(30);
+    static final String password = System.getenv("TENURE_PASSWORD");
+
+    final String name;
+    final AtomicInteger inside = new AtomicInteger();
+
+    Holders(String name) {
+        this.name = name;
+    }
+
+    static void pause(long millis) {
+        LockSupport.parkNanos(millis * 1_000_000);
+    }
+
+    void writeReport() {
+        System.out.println(inside.getAndIncrement() > 0 ? "twice " + name : name);
+        pause(100);
+        inside.decrementAndGet();
+    }
+
+    void hold(Consumer<String> acquire) {
+        new Thread(() -> {
+            for (int number = 0; number < 5; number++, pause(3_000)) {
+                acquire.accept("held-" + name + "-" + number);
+            }
+        }).start();
+    }
+
+    void repeat(Runnable turn) {
+        new Thread(() -> {
+            for (; ; pause(50)) {
+                try {
+                    turn.run();
+                } catch (RuntimeException error) {
+                    System.err.println(name + " " + error);
+                    pause(500);
+                }
+            }
+        }).start();
+    }
+
+    void useRedisson(RedissonClient redisson) {
+        hold(held -> redisson.getLock(held).lock());
+        var lock = redisson.getLock("turns-" + name);
+        for (int thread = 0; thread < 2; thread++) {
+            repeat(() -> {
+                RECIPE(unknown)
+            });
+        }
+    }
+
+    void useSpring(LettuceConnectionFactory connections) {
+        var renewing = new RedisLockRegistry(connections, "locks", TTL.toMillis());
+        renewing.setRenewalTaskScheduler(new ConcurrentTaskScheduler(Executors.newScheduledThreadPool(1)));
+        hold(held -> renewing.obtain(held).lock());
+        for (int thread = 0; thread < 2; thread++) {
+            var lock = new RedisLockRegistry(connections, "locks", TTL.toMillis()).obtain("turns-" + name);
+            repeat(() -> {
+                lock.lock();
+                writeReport();
+                lock.unlock();
+            });
+        }
+    }
+
+    static LockConfiguration shedLock(String name) {
+        return new LockConfiguration(Instant.now(), name, TTL, Duration.ZERO);
+    }
+
+    void useShedLock(LettuceConnectionFactory connections) {
+        var provider = new RedisLockProvider(connections);
+        var renewing = new KeepAliveLockProvider(provider, Executors.newScheduledThreadPool(1));
+        hold(held -> renewing.lock(shedLock(held)).orElseThrow());
+        for (int thread = 0; thread < 2; thread++) {
+            repeat(() -> provider.lock(shedLock("turns-" + name)).ifPresent(lock -> {
+                writeReport();
+                lock.unlock();
+            }));
+        }
+    }
+
+    static void sentinel() {
+        RECIPE(sentinel)
+        new Holders("redisson").useRedisson(redisson);
+    }
+
+    static void replicated() {
+        RECIPE(replicated)
+        new Holders("replicated").useRedisson(redisson);
+    }
+
+    static void spring() {
+        RECIPE(spring)
+        new Holders("spring").useSpring(connections);
+        new Holders("shedlock").useShedLock(connections);
+        var defaults = new LettuceConnectionFactory(sentinels);
+        defaults.afterPropertiesSet();
+        new Holders("spring-defaults").useSpring(defaults);
+        new Holders("shedlock-defaults").useShedLock(defaults);
+    }
+
+    public static void main(String[] arguments) {
+        sentinel();
+        replicated();
+        spring();
+    }
+}
