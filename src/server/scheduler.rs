@@ -6,10 +6,10 @@
 //! 1. As long as no script is slow, each runs at once and to its end.
 //! 2. A slow one is followed by a *rest*, in which other commands run and commit.
 //! 3. During a rest, or while clients queue, a new script gets a short *quantum*. If that is not
-//!    enough, the script is undone, and queues for a turn with a quantum eight times as long.
-//! 4. Turns are in the order in which they would end if all queued scripts ran side by side
-//!    (Demers, Keshav and Shenker, "Analysis and Simulation of a Fair Queueing Algorithm", 1989).
-//!    So short ones go first, and long ones are not starved. A script that is alone has no quantum.
+//!    enough, the script is undone, and queues for a turn with a quantum four times as long. If
+//!    such a script has been slow before, the quantum is at least twice that time.
+//! 4. The oldest script has a turn. Then much shorter ones go first, for as long as that turn took.
+//!    So neither kind is starved. A script that is alone has no quantum.
 //!
 //! A renewal then waits for one slow script at most, however many clients repeat theirs. A
 //! transaction counts as one script. If it changes the state of its connection, it can't be undone:
@@ -17,9 +17,9 @@
 //!
 //! A run begins and ends under the mutex of the shards, so each sees the rest of the one before.
 //! The queue's mutex is taken under that one. A client stores its waker under the queue's mutex,
-//! and the client that leaves the queue wakes the first of the others.
+//! and each change of the queue wakes the client whose turn is next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -30,20 +30,25 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// A run is slow if it takes longer. Scripts of lock libraries take microseconds.
 const FIRST_QUANTUM: Duration = Duration::from_millis(20);
-const GROWTH: u32 = 8;
+const GROWTH: u32 = 4;
 /// A rest is as long as the runs before it, up to this.
 const MAX_REST: Duration = Duration::from_millis(500);
+/// The number of slow scripts whose times are remembered.
+const MAX_KNOWN: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Scheduler(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// By the virtual time at which their turns end, and then by their arrival.
-    waiting: BTreeMap<(Duration, u64), Option<Waker>>,
-    /// The time that each queued script would have had so far.
-    virtual_time: Duration,
+    /// By their arrival.
+    waiting: BTreeMap<u64, (Place, Option<Waker>)>,
+    by_quantum: BTreeSet<Place>,
+    /// Short scripts may overtake the oldest one, until a turn of theirs ends after this time.
+    overtaking_end: Option<Instant>,
     arrivals: u64,
+    /// The times of slow runs that came to their end, by the fingerprints of their scripts.
+    known: BTreeMap<u64, Duration>,
     rest_end: Option<Instant>,
     /// The first quanta of new scripts lengthen a rest, but not beyond this.
     latest_rest_end: Option<Instant>,
@@ -54,8 +59,35 @@ impl Queue {
         self.rest_end.is_some_and(|end| now < end)
     }
 
-    fn is_first(&self, place: Place) -> bool {
-        self.waiting.keys().next() == Some(&place.key())
+    fn oldest(&self) -> Option<Place> {
+        self.waiting.values().next().map(|(place, _)| *place)
+    }
+
+    /// The place whose turn is next.
+    fn next(&self) -> Option<Place> {
+        let oldest = self.oldest()?;
+        let shortest = *self.by_quantum.first()?;
+        let overtakes =
+            self.overtaking_end.is_some() && shortest.quantum <= oldest.quantum / GROWTH;
+        Some(if overtakes { shortest } else { oldest })
+    }
+
+    /// Accounts for a run without a quantum, or in the turn of that place.
+    fn charge(&mut self, place: Option<Place>, spent: Duration, now: Instant) {
+        if place == self.oldest() {
+            self.overtaking_end = self.overtaking_end.max(Some(now + spent));
+        } else if place.is_some() {
+            self.overtaking_end.take_if(|end| *end < now);
+        }
+    }
+
+    fn remember(&mut self, fingerprint: u64, spent: Duration) {
+        if self.known.len() == MAX_KNOWN {
+            self.known.clear();
+        }
+        // One stall of the machine must not put a renewal behind the longest scripts.
+        let known = self.known.entry(fingerprint).or_insert(spent);
+        *known = spent.min(*known * GROWTH);
     }
 
     fn add_rest(&mut self, spent: Duration, is_trial: bool, now: Instant) {
@@ -80,19 +112,22 @@ pub(super) enum Work {
     Other,
 }
 
-/// A client's place in the queue.
+/// A run that has ended.
 #[derive(Clone, Copy, Debug)]
-struct Place {
-    /// The virtual time at which the command first queued.
-    since: Duration,
-    quantum: Duration,
-    arrival: u64,
+pub(super) struct Run {
+    pub(super) work: Work,
+    /// The same for scripts that are likely to take the same time.
+    pub(super) fingerprint: u64,
+    pub(super) spent: Duration,
+    pub(super) is_preempted: bool,
 }
 
-impl Place {
-    fn key(self) -> (Duration, u64) {
-        (self.since.saturating_add(self.quantum), self.arrival)
-    }
+/// A client's place in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    quantum: Duration,
+    /// It stays the same when the command queues again.
+    arrival: u64,
 }
 
 /// One client's use of the scheduler.
@@ -127,7 +162,7 @@ impl Share {
         let queue = self.scheduler.0.lock();
         let is_resting = queue.is_resting(now);
         let quantum = match self.place {
-            Some(place) if is_resting || !queue.is_first(place) => return false,
+            Some(place) if is_resting || queue.next() != Some(place) => return false,
             Some(place) => (queue.waiting.len() > 1).then_some(place.quantum),
             None if !is_resting && queue.waiting.is_empty() => None,
             None if work == Work::Uninterruptible || self.overrun.is_some() => {
@@ -141,49 +176,70 @@ impl Share {
         true
     }
 
-    /// Ends a run that took `spent`. If it was preempted, the client queues.
-    pub(super) fn end(&mut self, work: Work, spent: Duration, is_preempted: bool, now: Instant) {
-        let is_slow = spent >= FIRST_QUANTUM;
-        if is_slow || self.is_queued() {
-            let mut queue = self.scheduler.0.lock();
-            queue.add_rest(spent, !self.is_queued(), now);
-            let sharers = queue.waiting.len() + usize::from(!self.is_queued());
-            queue.virtual_time += spent / sharers as u32;
-        }
+    /// Ends a run. If it was preempted, the client queues.
+    pub(super) fn end(&mut self, run: Run, now: Instant) {
         let quantum = self.quantum.take();
+        let is_slow = run.spent >= FIRST_QUANTUM;
         // A compilation, or a single command, does not stop at the quantum.
-        let has_overrun =
-            work != Work::Script || !is_preempted && quantum.is_some_and(|quantum| spent > quantum);
-        self.overrun = (is_slow && has_overrun).then_some(spent);
-        match quantum.filter(|_| is_preempted) {
-            Some(quantum) => self.enqueue(quantum.saturating_mul(GROWTH)),
-            None => self.leave(),
+        let is_beyond = !run.is_preempted && quantum.is_some_and(|quantum| run.spent > quantum);
+        self.overrun = (is_slow && (run.work != Work::Script || is_beyond)).then_some(run.spent);
+        if !is_slow && !run.is_preempted && !self.is_queued() {
+            return;
+        }
+        let mut queue = self.scheduler.0.lock();
+        queue.charge(self.place, run.spent, now);
+        // A short script may be waiting behind many runs that are undone.
+        let is_wasted_turn = run.is_preempted && self.is_queued();
+        let rest = if is_wasted_turn {
+            run.spent / GROWTH
+        } else {
+            run.spent
+        };
+        queue.add_rest(rest, !self.is_queued(), now);
+        if let Some(quantum) = quantum.filter(|_| run.is_preempted) {
+            let known = queue
+                .known
+                .get(&run.fingerprint)
+                .copied()
+                .unwrap_or_default();
+            drop(queue);
+            self.enqueue(quantum.saturating_mul(GROWTH).max(2 * known));
+        } else {
+            queue.remember(run.fingerprint, run.spent);
+            drop(queue);
+            self.leave();
         }
     }
 
     fn enqueue(&mut self, quantum: Duration) {
-        let since = self.place.map(|place| place.since);
-        self.leave();
-        let mut queue = self.scheduler.0.lock();
-        queue.arrivals += 1;
-        let place = Place {
-            since: since.unwrap_or(queue.virtual_time),
-            quantum,
-            arrival: queue.arrivals,
-        };
-        queue.waiting.insert(place.key(), None);
-        self.place = Some(place);
+        self.change_place(Some(quantum));
     }
 
     /// Gives up the client's place, if it has one.
     pub(super) fn leave(&mut self) {
-        let Some(place) = self.place.take() else {
-            return;
-        };
+        if self.is_queued() {
+            self.change_place(None);
+        }
+    }
+
+    fn change_place(&mut self, quantum: Option<Duration>) {
         self.timer = None;
         let mut queue = self.scheduler.0.lock();
-        queue.waiting.remove(&place.key());
-        let next = queue.waiting.values_mut().next().and_then(Option::take);
+        queue.arrivals += 1;
+        let mut arrival = queue.arrivals;
+        if let Some(old) = self.place {
+            arrival = old.arrival;
+            queue.waiting.remove(&arrival);
+            queue.by_quantum.remove(&old);
+        }
+        self.place = quantum.map(|quantum| Place { quantum, arrival });
+        if let Some(new) = self.place {
+            queue.waiting.insert(arrival, (new, None));
+            queue.by_quantum.insert(new);
+        }
+        let next = queue
+            .next()
+            .and_then(|next| queue.waiting.get_mut(&next.arrival)?.1.take());
         drop(queue);
         if let Some(waker) = next {
             waker.wake();
@@ -199,8 +255,8 @@ impl Share {
         let mut queue = self.scheduler.0.lock();
         queue
             .waiting
-            .insert(place.key(), Some(context.waker().clone()));
-        if !queue.is_first(place) {
+            .insert(place.arrival, (place, Some(context.waker().clone())));
+        if queue.next() != Some(place) {
             return Poll::Pending;
         }
         let Some(rest_end) = queue.rest_end.filter(|end| Instant::now() < *end) else {
@@ -242,9 +298,15 @@ mod tests {
                 if !share.begin(work, now) {
                     continue;
                 }
-                let spent = share.quantum.unwrap_or(LONG).min(costs[client]);
+                let spent = share.quantum.unwrap_or(Duration::MAX).min(costs[client]);
                 now += spent;
-                share.end(work, spent, spent < costs[client], now);
+                let run = Run {
+                    work,
+                    fingerprint: costs[client].as_micros() as u64,
+                    spent,
+                    is_preempted: spent < costs[client],
+                };
+                share.end(run, now);
                 if !share.is_queued() {
                     times[client].push(now - std::mem::replace(&mut sent[client], now));
                 }
@@ -255,8 +317,10 @@ mod tests {
 
     #[test]
     fn a_short_script_waits_for_one_long_one_and_no_long_one_starves() {
-        for millis in [1, 100] {
-            let mut costs = vec![LONG; 10];
+        // With a step, each long script is another one.
+        for (millis, step) in [(1, 0), (100, 0), (1000, 0), (1, 1), (50, 1)] {
+            let long = (0..10).map(|client| LONG + Duration::from_micros(client * step));
+            let mut costs: Vec<_> = long.collect();
             costs.push(Duration::from_millis(millis));
             let times = simulate(Work::Script, &costs);
             assert!(
@@ -285,7 +349,13 @@ mod tests {
             let mut share = Share::new(Arc::clone(&scheduler));
             assert!(share.begin(Work::Script, now));
             now += 5 * FIRST_QUANTUM;
-            share.end(Work::Script, 5 * FIRST_QUANTUM, is_preempted, now);
+            let run = Run {
+                work: Work::Script,
+                fingerprint: 0,
+                spent: 5 * FIRST_QUANTUM,
+                is_preempted,
+            };
+            share.end(run, now);
             (share, now)
         };
         run_new(false);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::call::{CHANNELS, Call, Client, Command, Keys, NO_AUTH, Next, SUBSCRIBER, USES_LOCKS};
 use super::error::{CommandError, unserved};
@@ -11,7 +12,7 @@ use super::table::COMMANDS;
 use crate::server::keyspace::{Access, LOG_BEHIND};
 use crate::server::node::Node;
 use crate::server::resp::Replies;
-use crate::server::scheduler::Work;
+use crate::server::scheduler::{Run, Work};
 
 /// Answers a request of a client.
 pub(crate) fn dispatch(
@@ -140,7 +141,7 @@ fn try_dispatch(
         call.execute()
     };
     Ok(if command.may_run_lua() {
-        schedule(client, command, execute)
+        schedule(client, command, words, execute)
     } else {
         execute(client)
     })
@@ -150,6 +151,7 @@ fn try_dispatch(
 fn schedule(
     client: &mut Client,
     command: &Command,
+    words: &[&[u8]],
     execute: impl FnOnce(&mut Client) -> Next,
 ) -> Next {
     let transaction = &client.transaction;
@@ -161,14 +163,32 @@ fn schedule(
     } else {
         Work::Other
     };
+    let mut scripts = transaction
+        .queue
+        .iter()
+        .filter(|(command, _)| command.may_run_lua());
+    let fingerprint = match scripts.next() {
+        Some((_, first)) => fingerprint(first, transaction.queued_bytes),
+        None => fingerprint(words, words.len() + transaction.queued_bytes),
+    };
     let start = Instant::now();
     if !client.share.begin(work, start) {
         return Next::Queue;
     }
     let next = execute(client);
     let now = Instant::now();
-    client
-        .share
-        .end(work, now - start, matches!(next, Next::Queue), now);
+    let run = Run {
+        work,
+        fingerprint,
+        spent: now - start,
+        is_preempted: matches!(next, Next::Queue),
+    };
+    client.share.end(run, now);
     next
+}
+
+/// A hash of a command's script, and of the magnitude of its input.
+fn fingerprint(words: &[impl AsRef<[u8]>], size: usize) -> u64 {
+    let script = words.get(1).map_or(&[][..], AsRef::as_ref);
+    xxh3_64(script) ^ u64::from(size.leading_zeros())
 }

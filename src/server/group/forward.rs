@@ -49,7 +49,7 @@ const MAX_CLOSINGS: u32 = 3;
 
 const NO_LEADER: &str = "it is not the leader any more, and no other has taken over";
 const UNFINISHED: &str = "ERR the leader has failed, and the change may be unfinished: look at TENURE.GROUP STATUS, and repeat it";
-
+const CLOSES: &str = "it closes the client's session, as for a limit of memory: see its log";
 const LEAVING: &str = "TRYAGAIN this node is shutting down: use another one";
 
 /// The outcome of a request.
@@ -356,7 +356,7 @@ impl Relay {
             {
                 self.attempts.closings += u32::from(!pipes.is_closed());
                 if self.attempts.closings >= MAX_CLOSINGS {
-                    return Err(unknown(&"it closes the client's session"));
+                    return Err(unknown(&CLOSES));
                 }
                 let settled = Box::pin(settle(&group, leader, session));
                 let settled = within(Instant::now(), || 2 * group.timing.failover(), settled).await;

@@ -76,7 +76,7 @@ pub(super) struct Session<'n> {
     /// turn for scripts.
     awaits_answers: bool,
     awaits_commit: bool,
-    awaits_turn: bool,
+    awaits_scheduler: bool,
     /// The connection has used up its time slice, or the budget is overdrawn. This lasts until its
     /// next turn.
     pub(super) must_yield: bool,
@@ -121,7 +121,7 @@ impl<'n> Session<'n> {
             blocked_words: 0,
             forwarding: Forwarding::default(),
             writer: None,
-            awaits_turn: false,
+            awaits_scheduler: false,
             dismissal: Dismissal::default(),
             awaits_answers: false,
             awaits_commit: false,
@@ -235,7 +235,7 @@ impl<'n> Session<'n> {
     pub(super) fn check_wait(&mut self, is_reading: bool) {
         if !is_reading {
             self.forwarding.end_input();
-            if self.is_waiting() || self.awaits_turn || self.forwarding.is_repeating() {
+            if self.is_waiting() || self.awaits_scheduler || self.forwarding.is_repeating() {
                 self.close();
             }
         } else if self.is_waiting() && self.input.is_overflowing() {
@@ -317,7 +317,7 @@ impl<'n> Session<'n> {
             self.pause
                 .take_if(|pause| pause.as_mut().poll(context).is_ready());
             let has_answers = self.poll_blocked(context) | self.poll_forwarded(context);
-            self.poll_turn(context);
+            self.poll_scheduler(context);
             let has_run = self.execute();
             if !has_run && !has_answers {
                 return;
@@ -327,11 +327,11 @@ impl<'n> Session<'n> {
         }
     }
 
-    /// A client that can't use its turn gives it up, since all later ones would wait.
-    fn poll_turn(&mut self, context: &mut Context<'_>) {
-        self.awaits_turn = self.client.share.poll_turn(context).is_pending();
+    /// A client that can't use its turn for scripts gives it up, since all later ones would wait.
+    fn poll_scheduler(&mut self, context: &mut Context<'_>) {
+        self.awaits_scheduler = self.client.share.poll_turn(context).is_pending();
         if self.client.share.is_queued()
-            && !self.awaits_turn
+            && !self.awaits_scheduler
             && !self.must_yield
             && !self.may_execute()
         {
@@ -355,7 +355,7 @@ impl<'n> Session<'n> {
             || self.must_yield
             || self.pause.is_some()
             || self.awaits_answers
-            || self.awaits_turn
+            || self.awaits_scheduler
             || self.forwarding.is_full();
         !must_wait && !self.is_closing && !self.dismissal.is_overdue() && !self.output.is_full()
     }
@@ -488,8 +488,8 @@ impl<'n> Session<'n> {
     }
 
     fn proceed(&mut self, next: Next, repetition: Option<Repetition>) {
-        self.awaits_turn = matches!(next, Next::Queue);
-        if !self.awaits_turn {
+        self.awaits_scheduler = matches!(next, Next::Queue);
+        if !self.awaits_scheduler {
             self.client.share.leave();
         }
         match next {
