@@ -41,7 +41,7 @@ const SILENT_REFUSALS: Duration = Duration::from_secs(20);
 /// themselves in `CLIENT SETINFO`.
 const RESENDING_LIBRARIES: [&str; 4] = ["go-redis", "ioredis", "lettuce", "redis-py"];
 
-fn resends(client: &Client) -> bool {
+pub(super) fn resends(client: &Client) -> bool {
     let library = client.profile.labels.lock().library.to_ascii_lowercase();
     RESENDING_LIBRARIES
         .iter()

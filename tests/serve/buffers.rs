@@ -374,7 +374,7 @@ fn peak_resident(server: &Server) -> u64 {
 
 #[test]
 fn unread_lists_of_all_keys_stay_within_the_budget_as_resident_memory() {
-    let group = Group::new().found_with(&["--client-memory", "48m", "--leader-timeout", "60s"]);
+    let group = Group::new().found_with(&["--client-memory", "48m", "--leader-timeout", "10m"]);
     let [leader, follower, _] = group.roles();
     let mut client = group.client(leader);
     let prefix = "k".repeat(4000);

@@ -43,6 +43,19 @@ fn a_node_that_is_cut_off_lets_all_clients_go_but_monitors() {
     }
 }
 
+/// The client gives up after 30 s, and so before the leader timeout.
+#[test]
+fn a_master_without_a_majority_refuses_commands_before_its_clients_time_out() {
+    let mut group = Group::new().found_with(&["--leader-timeout", "35s"]);
+    let [master, one, other] = group.roles();
+    let mut client = group.client(master);
+    wait_until(|| client.field("INFO", "role") == "master");
+    group.take(one).kill();
+    group.take(other).kill();
+    wait_until(|| group.metric(master, "tenure_shards") < 1.0);
+    client.assert_error("DEL job", "CLUSTERDOWN");
+}
+
 #[test]
 fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
     let mut group = Group::new().found_with(PATIENT);

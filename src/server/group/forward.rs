@@ -78,8 +78,9 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// `client` is the client's address, for the leader's log messages.
-    pub(crate) fn new(group: Arc<Group>, client: &str) -> Self {
+    /// `client` is the client's address, for the leader's log messages. If it `resends` unanswered
+    /// commands by itself, it needs no early refusal.
+    pub(crate) fn new(group: Arc<Group>, client: &str, resends: bool) -> Self {
         let ((requests, incoming), (outgoing, answers)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let shared = Arc::<Shared>::default();
@@ -87,6 +88,7 @@ impl Forwarder {
             leader: group.leader.subscribe(),
             group,
             client: client.into(),
+            resends,
             incoming,
             outgoing,
             shared: Arc::clone(&shared),
@@ -147,6 +149,7 @@ struct Relay {
     group: Arc<Group>,
     leader: watch::Receiver<Option<Leader>>,
     client: Box<str>,
+    resends: bool,
     incoming: mpsc::UnboundedReceiver<Request>,
     outgoing: mpsc::UnboundedSender<Answer>,
     shared: Arc<Shared>,
@@ -196,7 +199,7 @@ impl Relay {
             let route = tokio::select! {
                 biased;
                 () = left(&group) => None,
-                route = connect => route,
+                route = connect => route.flatten(),
             };
             let is_given_up = is_late && self.shared.is_input_over.load(Ordering::Relaxed);
             let Some(route) = route.filter(|_| !is_given_up) else {
@@ -269,7 +272,8 @@ impl Relay {
         let _ = self.outgoing.send(answer);
     }
 
-    async fn connect(&mut self) -> Route {
+    /// `None` if the client had better not wait.
+    async fn connect(&mut self) -> Option<Route> {
         let group = Arc::clone(&self.group);
         loop {
             let leader = self.leader.borrow_and_update().clone();
@@ -282,11 +286,14 @@ impl Relay {
                 };
                 tokio::select! {
                     route = open => match route {
-                        Ok(route) => return route,
+                        Ok(route) => return Some(route),
                         Err(error) => self.attempts.cause = Some(error),
                     },
                     _ = self.leader.changed() => continue,
                 }
+            }
+            if !self.resends && group.is_stranded_master() {
+                return None;
             }
             let _ = timeout(RETRY_INTERVAL, self.leader.changed()).await;
         }

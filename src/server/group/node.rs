@@ -100,9 +100,9 @@ pub(crate) struct Group {
     pub(super) masters: Mutex<Masters>,
     /// Notified when `masters` has changed.
     pub(super) has_news: Notify,
-    /// For how long this node has reached no leader, once that is longer than a failover takes.
-    pub(super) cut_off_for: Mutex<Option<Duration>>,
-    /// This node has lacked entries for as long, so its subscribers get no messages in time.
+    /// For how long this node has reached no leader.
+    pub(super) cut_off_for: Mutex<Duration>,
+    /// This node has lacked entries for longer than a failover takes, and so lacks messages.
     pub(super) is_far_behind: AtomicBool,
     /// The number of entries that a leader has said are committed.
     pub(super) committed: AtomicU64,
@@ -283,7 +283,18 @@ impl Group {
     /// For how long this node has reached no leader, if that is longer than a failover takes.
     pub(crate) fn cut_off_for(&self) -> Option<Duration> {
         let time = *self.cut_off_for.lock();
-        time.filter(|_| !self.reaches_leader())
+        (time > self.timing.isolation() && !self.reaches_leader()).then_some(time)
+    }
+
+    /// Whether this node is the master and has just lost a majority. Its clients will soon time out
+    /// or move, and then not know that a command which waits here has not run.
+    pub(super) fn is_stranded_master(&self) -> bool {
+        let isolation = self.timing.isolation();
+        let time = *self.cut_off_for.lock();
+        let is_online = |voter: &u64| *voter == self.node || self.contacts.is_online(*voter);
+        (isolation / 6..3 * isolation).contains(&time)
+            && self.is_named_master()
+            && 2 * self.members().voter_ids().filter(is_online).count() <= self.voters()
     }
 
     pub(crate) fn is_far_behind(&self) -> bool {

@@ -166,18 +166,13 @@ impl View<'_> {
         // A pause of this process does not count: the leader's calls may be waiting in a socket.
         let step = self.reviewed.elapsed().min(3 * POLL_INTERVAL);
         self.reviewed = Instant::now();
-        let has_lasted = |time: &mut Duration, goes_on: bool| {
-            *time = if goes_on {
-                *time + step
-            } else {
-                Duration::ZERO
-            };
-            *time > group.timing.isolation()
-        };
-        let is_cut_off = has_lasted(&mut self.cut_off_for, !group.reaches_leader());
-        *group.cut_off_for.lock() = is_cut_off.then_some(self.cut_off_for);
-        let is_behind = has_lasted(&mut self.behind_for, group.lacks_entries());
-        group.is_far_behind.store(is_behind, Ordering::Relaxed);
+        let prolonged =
+            |time: Duration, goes_on: bool| if goes_on { time + step } else { Duration::ZERO };
+        self.cut_off_for = prolonged(self.cut_off_for, !group.reaches_leader());
+        *group.cut_off_for.lock() = self.cut_off_for;
+        self.behind_for = prolonged(self.behind_for, group.lacks_entries());
+        let is_far_behind = self.behind_for > group.timing.isolation();
+        group.is_far_behind.store(is_far_behind, Ordering::Relaxed);
     }
 }
 

@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use super::output::LostCommand;
 use crate::server::budget::trim;
-use crate::server::command::Forward;
+use crate::server::command::{Client, Forward};
+use crate::server::dismissal::resends;
 use crate::server::group::{Answer, Forwarder, Group, Request};
 
 /// The requests, and their bytes, that a client may have sent to the leader.
@@ -106,8 +107,8 @@ impl Forwarding {
         }
     }
 
-    /// Sends the commands, as far as the limits allow. `client` is the client's address.
-    pub(super) fn send(&mut self, group: &Arc<Group>, client: &str) {
+    /// Sends the commands, as far as the limits allow.
+    pub(super) fn send(&mut self, group: &Arc<Group>, client: &Client) {
         while self.can_send()
             && let Some((request, unanswered)) = self.unsent.pop_front()
         {
@@ -117,7 +118,13 @@ impl Forwarding {
                 self.sent.reserve_exact(1);
             }
             self.sent.push_back(unanswered);
-            let new = || Forwarder::new(Arc::clone(group), client);
+            let new = || {
+                Forwarder::new(
+                    Arc::clone(group),
+                    client.profile.addresses()[0],
+                    resends(client),
+                )
+            };
             self.forwarder.get_or_insert_with(new).send(request);
         }
     }

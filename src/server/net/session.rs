@@ -534,8 +534,7 @@ impl<'n> Session<'n> {
             .group()
             .filter(|_| !self.output.is_provisional())
         {
-            self.forwarding
-                .send(group, self.client.profile.addresses()[0]);
+            self.forwarding.send(group, &self.client);
         }
     }
 
