@@ -191,6 +191,15 @@ impl ServerBuilder {
         self
     }
 
+    /// Raises the tokens to the microseconds since 2026 at each start and failover; off by default.
+    ///
+    /// Then no token repeats after a restore that the server can't notice, such as that of a whole
+    /// disk. Tokens have 14 digits or more.
+    pub fn clock_tokens(mut self, is_on: bool) -> Self {
+        self.config.clock_tokens = is_on;
+        self
+    }
+
     /// Checks the options, the certificates and keys, and the permission to write the data
     /// directory and the Unix socket.
     ///

@@ -32,6 +32,7 @@ pub(super) struct Config {
     /// Zero for none.
     pub(super) idle_timeout: Duration,
     pub(super) token_suffix: String,
+    pub(super) clock_tokens: bool,
 }
 
 impl Default for Config {
@@ -54,6 +55,7 @@ impl Default for Config {
             script_memory: 64 << 20,
             idle_timeout: Duration::ZERO,
             token_suffix: ":token".to_owned(),
+            clock_tokens: false,
         }
     }
 }

@@ -49,6 +49,7 @@ mod proposal;
 mod rejoin;
 mod resolver;
 mod sessions;
+mod skip;
 mod start;
 mod status;
 mod store;

@@ -53,8 +53,8 @@ impl Server {
         }
         .unzip();
         config.fit(backend.descriptors());
-        let (shards, (steps, lifecycle)) =
-            (Arc::new(Shards::new(config.max_memory, stats)), lifecycle());
+        let shards = Arc::new(Shards::new(config.max_memory, config.clock_tokens, stats));
+        let (steps, lifecycle) = lifecycle();
         let (placement, work) = backend
             .open(&mut config, local_addr, Arc::clone(&shards), lifecycle)
             .await?;

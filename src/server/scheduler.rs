@@ -17,7 +17,8 @@
 //!
 //! A run begins and ends under the mutex of the shards, so each sees the rest of the one before.
 //! The queue's mutex is taken under that one. A client stores its waker under the queue's mutex,
-//! and each change of the queue wakes the client whose turn is next.
+//! and each change of the queue wakes the client whose turn is next
+//! (`tests/model/clusters/scheduler.pml`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -290,7 +291,7 @@ mod tests {
         let mut shares: Vec<_> = costs.iter().map(share).collect();
         let origin = Instant::now();
         let mut now = origin;
-        let mut sent = vec![origin; costs.len()];
+        let mut arrived = vec![origin; costs.len()];
         let mut times = vec![vec![]; costs.len()];
         while now - origin < Duration::from_secs(600) {
             for (client, share) in shares.iter_mut().enumerate() {
@@ -308,7 +309,7 @@ mod tests {
                 };
                 share.end(run, now);
                 if !share.is_queued() {
-                    times[client].push(now - std::mem::replace(&mut sent[client], now));
+                    times[client].push(now - std::mem::replace(&mut arrived[client], now));
                 }
             }
         }

@@ -34,4 +34,4 @@ pub(super) use self::locks::{BLOCKED, Cursor, Database, Db, SCRIPTS, STRIPES, Ta
 pub(super) use self::record::{
     EXPIRY_TOKEN, Element, Kind, MAX_TOKEN, NEVER, Record, millis_up, rank_of,
 };
-pub(super) use self::tokens::{TOKEN_MARGIN, above_lost_tokens};
+pub(super) use self::tokens::{TOKEN_MARGIN, above_lost_tokens, token_of_time};

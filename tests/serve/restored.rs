@@ -394,6 +394,67 @@ fn a_group_repeats_no_token_however_often_it_is_restored() {
     }
 }
 
+/// I2. The leader can't tell whether the others have elected one of their own before the restore.
+#[test]
+fn a_leader_that_goes_on_in_its_term_with_copies_skips_tokens() {
+    let mut group = Group::founded();
+    for _ in 0..4 {
+        let [leader, followers @ ..] = group.roles();
+        let last = group.client(leader).token("TENURE.LOCK before a PX 1");
+        settle(&group, &[0, 1, 2]);
+        for node in followers {
+            group.take(node).kill();
+            let backup = back_up(&group, node);
+            restore(&group, node, &backup, Backup::Files);
+            fs::remove_dir_all(backup).expect("removed");
+        }
+        wait_until(|| group.metric(leader, "tenure_shards") < 1.0);
+        for node in followers {
+            group.start(node, &[]);
+        }
+        let next = group.ask(leader, "TENURE.LOCK after a PX 1");
+        assert!(
+            matches!(next, Number(next) if next > last + 1_000_000),
+            "{next:?} after {last}"
+        );
+        (0..3).for_each(|node| group.wait_until_ready(node));
+    }
+}
+
+/// I2.
+#[test]
+fn with_clock_tokens_a_group_repeats_no_token_after_a_restore_of_its_disks() {
+    let options = ["--clock-tokens"];
+    let mut group = Group::new().found_with(&options);
+    settle(&group, &[0, 1, 2]);
+    (0..3).for_each(|node| group.take(node).kill());
+    let backups = [0, 1, 2].map(|node| back_up(&group, node));
+    let mut last = 0;
+    for _ in 0..3 {
+        for (node, backup) in backups.iter().enumerate() {
+            restore(&group, node, backup, Backup::Snapshot);
+            group.start(node, &options);
+        }
+        let token = lock(&group, 0);
+        assert!(token > last, "{token} after {last}");
+        last = token;
+        (0..3).for_each(|node| group.take(node).kill());
+    }
+}
+
+/// I2.
+#[test]
+fn with_clock_tokens_a_single_server_repeats_no_token_whatever_it_has_lost() {
+    let mut last = 0;
+    for options in [&[][..], &["--clock-tokens"], &["--clock-tokens"]] {
+        let data = tempfile::tempdir().expect("a directory");
+        let server = Server::start(data.path(), options);
+        let token = server.client().token("TENURE.LOCK job a PX 3600000");
+        assert!(token > last, "{token} after {last}");
+        last = token;
+    }
+}
+
 /// I2.
 #[test]
 fn a_single_server_repeats_no_token_however_often_it_is_restored() {

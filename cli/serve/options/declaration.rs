@@ -68,6 +68,12 @@ pub(crate) struct Options {
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]
     pub(super) in_memory: bool,
+    /// Raise the tokens to the time at each start and failover, so that none repeats after the
+    /// restore of a whole disk. They then have 14 digits or more
+    #[arg(long, value_name = "BOOLEAN", env = "TENURE_CLOCK_TOKENS", action = clap::ArgAction::Set,
+          num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    #[serde(deserialize_with = "values::boolean")]
+    clock_tokens: bool,
     /// Repair a data directory whose files are damaged or missing, and exit. The next server grants
     /// no lock for this time: give the longest TTL that clients use
     #[arg(long, value_name = "LONGEST_TTL", value_parser = values::parse_duration)]
@@ -514,6 +520,7 @@ impl Options {
             .script_time_limit(self.script_time_limit.unwrap_or_default())
             .script_memory(self.script_memory)
             .idle_timeout(Duration::from_secs(self.idle_timeout))
+            .clock_tokens(self.clock_tokens)
             .token_suffix(&self.token_suffix);
         #[cfg(unix)]
         if let Some(path) = &self.unix_socket {

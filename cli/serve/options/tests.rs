@@ -61,6 +61,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("script-time-limit", "7ms", "script_time_limit: Some(7ms)", "8ms"),
     ("script-memory", "7m", "script_memory: 7340032", "8m"),
     ("idle-timeout", "7", "idle_timeout: 7", "8"),
+    ("clock-tokens", "true", "clock_tokens: true", "false"),
     ("token-suffix", "/t", r#"token_suffix: "/t""#, "/u"),
 ];
 

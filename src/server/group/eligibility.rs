@@ -60,13 +60,11 @@ async fn keep_reviewing(group: &Group) {
         note_members(group);
         let stands = group.history.review() && !*leaving.borrow_and_update();
         group.may_campaign.store(stands, Ordering::Relaxed);
-        let term = group.leader.borrow().as_ref().map(|leader| leader.term);
-        if group.history.must_skip_tokens()
-            && term.is_some_and(|term| group.machine.has_batch_of(term))
-        {
-            // After a failure, a later start skips tokens once more.
-            let _ = group.history.set_must_skip_tokens(false).await;
+        let now = Instant::now();
+        if group.history.skip.is_owed() && group.vouches_for_tokens() {
+            group.history.skip.note_vouched(now);
         }
+        group.history.skip.settle().await;
         let _ = timeout(REVIEW_INTERVAL, leaving.changed()).await;
     }
 }

@@ -13,10 +13,7 @@
 //! 4. When the rejoin is over, it begins a run that supersedes the lost ones.
 //! 5. A node in no group stores the first founder that it hears of, and then founds no group
 //!    itself.
-//! 6. If most nodes are copies, they may all lack the latest tokens. A copy then votes only after
-//!    it has greeted every voter. So a copy, and each node that it greets, stores that it has to
-//!    skip those tokens if it leads. It drops that when a batch of the present leader has
-//!    committed: that leader has skipped them, or was elected without the copy.
+//! 6. The greeting of a copy makes a node owe a [`Skip`].
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::io;
@@ -32,6 +29,7 @@ use tokio::time::{Instant, sleep};
 
 use super::call::Call;
 use super::rejoin::{Account, Answer, LogEnd, Rejoin, Standing, log_end};
+use super::skip::Skip;
 use super::store::Store;
 use crate::server::keyspace::random;
 use crate::server::log::{Known, Members, Progress, Runs, Write};
@@ -62,14 +60,18 @@ pub(super) struct Greeting {
     account: Option<Account>,
 }
 
+impl Greeting {
+    pub(super) fn has_account(&self) -> bool {
+        self.account.is_some()
+    }
+}
+
 pub(super) struct History {
     node: u64,
     store: Store,
     stats: Arc<Stats>,
     state: Mutex<State>,
-    /// As the file that says so. The mutex is held while that file is changed.
-    must_skip_tokens: AtomicBool,
-    storing_skip: tokio::sync::Mutex<()>,
+    pub(super) skip: Skip,
     /// Notified when `known` has to be stored.
     known_changed: Notify,
     /// The node has greeted the members that it could reach after its start.
@@ -103,9 +105,7 @@ impl History {
     ) -> io::Result<Self> {
         let origin = &store.log.origin;
         let is_copy = origin.is_copy();
-        if is_copy {
-            origin.set_must_skip_tokens(true)?;
-        }
+        let skip = Skip::open(origin.clone())?;
         let mut state = State {
             rejoin: (is_copy || runs.is_behind).then(Rejoin::default),
             runs,
@@ -121,8 +121,7 @@ impl History {
         state.store_runs(&store);
         let history = Self {
             node,
-            must_skip_tokens: origin.must_skip_tokens().into(),
-            storing_skip: tokio::sync::Mutex::default(),
+            skip,
             store,
             stats: counters,
             state: Mutex::new(state),
@@ -133,19 +132,6 @@ impl History {
             tracing::warn!("{obstacle}");
         }
         Ok(history)
-    }
-
-    pub(super) fn must_skip_tokens(&self) -> bool {
-        self.must_skip_tokens.load(Ordering::Acquire)
-    }
-
-    pub(super) async fn set_must_skip_tokens(&self, must_skip: bool) -> io::Result<()> {
-        let _storing = self.storing_skip.lock().await;
-        if self.must_skip_tokens.swap(must_skip, Ordering::AcqRel) == must_skip {
-            return Ok(());
-        }
-        let origin = self.store.log.origin.clone();
-        spawn_blocking(move || origin.set_must_skip_tokens(must_skip)).await?
     }
 
     /// Locks the state, and updates the progress of the present run.
@@ -193,10 +179,12 @@ impl History {
     }
 
     /// Handles a node's greeting at the start of a connection. Earlier versions send none.
+    /// `is_reply` if that node has handled this one's greeting, with its account.
     pub(super) async fn on_greeting(
         &self,
         founder: Option<u64>,
         greeting: Option<Greeting>,
+        is_reply: bool,
     ) -> io::Result<()> {
         self.pin(founder).await?;
         let Some(peer) =
@@ -207,7 +195,7 @@ impl History {
         self.merge_gossip(&peer.known);
         match peer.account.as_ref().map(|account| account.standing) {
             Some(Standing::Behind) => self.warn_of(peer.node),
-            Some(Standing::Copied) => self.set_must_skip_tokens(true).await?,
+            Some(Standing::Copied) => self.skip.owe().await?,
             Some(Standing::Sure) | None => {}
         }
         let mut state = self.state();
@@ -227,6 +215,9 @@ impl History {
                     known,
                 },
             );
+            if is_reply {
+                rejoin.note_greeted(peer.node);
+            }
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Serves the table while this node is the leader.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ReadPolicy;
@@ -68,6 +69,10 @@ impl Sink for Proposer<'_> {
             ))
         })??;
         proposal.end();
+        if size > 0 {
+            // Each batch has the last token.
+            self.group.is_skipping.store(false, Ordering::Relaxed);
+        }
         Ok(())
     }
 
@@ -155,7 +160,9 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
         else {
             return Ok(false);
         };
-        if group.history.must_skip_tokens() {
+        let must_skip = group.history.skip.is_owed();
+        group.is_skipping.store(must_skip, Ordering::Relaxed);
+        if must_skip {
             tracing::warn!("{RESTORED}");
             keyspace.skip_lost_tokens();
         }

@@ -54,8 +54,6 @@ struct State {
     /// one.
     rewrite: Option<SnapshotMetaOf<Types>>,
     base: SnapshotMetaOf<Types>,
-    /// The Raft term of the last batch that was applied.
-    batch_term: u64,
 }
 
 #[derive(Debug)]
@@ -80,7 +78,6 @@ impl Machine {
             applied: base.clone(),
             rewrite: None,
             base,
-            batch_term: 0,
         };
         Ok(Self {
             last_old: log_end(store.last()),
@@ -119,11 +116,6 @@ impl Machine {
             table.recycle();
             state.table = TableState::Missing(Some(table));
         }
-    }
-
-    /// Whether the last batch that was applied is of that Raft term.
-    pub(super) fn has_batch_of(&self, term: u64) -> bool {
-        self.state.lock().batch_term == term
     }
 
     /// The number of locks, their memory and their databases, if the table is here.
@@ -219,7 +211,6 @@ impl RaftStateMachine<Types> for Machine {
                 match entry.payload {
                     EntryPayload::Normal(Batch(batch)) if !batch.is_empty() => {
                         size += batch.len();
-                        state.batch_term = term;
                         if state.apply(&batch)? {
                             self.rewritten.notify_one();
                         }

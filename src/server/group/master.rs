@@ -49,6 +49,7 @@ pub(super) struct Service {
     pub(super) naming: Option<Naming>,
     pub(super) can_serve: bool,
     pub(super) load: Load,
+    pub(super) vouches_for_tokens: bool,
 }
 
 /// The last report of another node. It stays while that node is offline.

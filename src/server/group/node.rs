@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::BytesMut;
+use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::StoredMembershipOf;
@@ -108,6 +109,8 @@ pub(crate) struct Group {
     pub(super) committed: AtomicU64,
     /// Whether this node has all entries but those of the last seconds.
     pub(super) is_up_to_date: AtomicBool,
+    /// The keyspace has skipped tokens, and that has not committed. `serving` publishes it.
+    pub(super) is_skipping: AtomicBool,
     pub(super) serving: watch::Sender<Option<Serving>>,
     /// When the batch that is in flight was proposed.
     pub(super) committing: Mutex<Option<Instant>>,
@@ -219,6 +222,16 @@ impl Group {
                 .committing
                 .lock()
                 .is_none_or(|since| since.elapsed() < limit)
+    }
+
+    /// Whether this node leads, and the log has all tokens (`skip.rs`).
+    pub(super) fn vouches_for_tokens(&self) -> bool {
+        if self.serving.borrow().is_none() || self.is_skipping.load(Ordering::Relaxed) {
+            return false;
+        }
+        // After a pause of this process, `serving` is out of date.
+        let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
+        self.voters() == 1 || acked.is_some_and(|acked| acked.elapsed() < self.timing.contact())
     }
 
     /// Why clients should not be sent here. A node that lacks entries can't stand in for another

@@ -145,6 +145,12 @@ pub(super) async fn carry(
             Ok((Control::Pong(sent, report), service)) if has_dialed => {
                 let round_trip = start.elapsed().saturating_sub(sent);
                 measure(group, node, round_trip, Some(report), service);
+                if service.is_some_and(|service| service.vouches_for_tokens) {
+                    group
+                        .history
+                        .skip
+                        .note_vouched(start + sent.min(start.elapsed()));
+                }
             }
             Ok((Control::Naming(naming), _)) => {
                 group.masters.lock().merge(Some(naming));
@@ -207,11 +213,13 @@ fn measure(
 
 fn service(group: &Group) -> Service {
     let stats = &group.shards.stats;
+    let vouches_for_tokens = group.vouches_for_tokens();
     let mut masters = group.masters.lock();
     Service {
         naming: masters.naming,
         can_serve: group.can_serve(),
         load: masters.own_load(stats.lock_users.get(), stats.lock_commands.get()),
+        vouches_for_tokens,
     }
 }
 

@@ -14,7 +14,7 @@
 //!
 //! `tests/model/clusters/restore.pml` fails if one of these conditions is left out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -74,12 +74,18 @@ struct Floor {
 pub(super) struct Rejoin {
     /// The answers that have arrived since the rejoin began, by node.
     answers: BTreeMap<u64, Answer>,
+    /// The nodes that are known to have seen the standing of this one (`skip.rs`).
+    greeted: BTreeSet<u64>,
     floor: Option<Floor>,
 }
 
 impl Rejoin {
     pub(super) fn note(&mut self, node: u64, answer: Answer) {
         self.answers.insert(node, answer);
+    }
+
+    pub(super) fn note_greeted(&mut self, node: u64) {
+        self.greeted.insert(node);
     }
 
     fn accounts(&self) -> impl Iterator<Item = &Account> {
@@ -130,8 +136,12 @@ impl Rejoin {
                 .filter(|standing| *standing == Some(Standing::Sure))
                 .count();
             let mut all = others().chain([Some(own.standing)]);
-            2 * sure >= voters.len()
-                || all.all(|standing| standing.is_some_and(|standing| standing != Standing::Behind))
+            let is_none_behind =
+                all.all(|standing| standing.is_some_and(|standing| standing != Standing::Behind));
+            let are_all_greeted = voters
+                .iter()
+                .all(|voter| *voter == node || self.greeted.contains(voter));
+            2 * sure >= voters.len() || is_none_behind && are_all_greeted
         });
         // A copy that was made before the node joined has no members.
         if is_enough && (!sets.is_empty() || own.standing != Standing::Behind) {

@@ -170,6 +170,7 @@ pub(crate) async fn open(
         heard: parking_lot::Mutex::default(),
         committed: 0.into(),
         is_up_to_date: false.into(),
+        is_skipping: false.into(),
         pre_voted: parking_lot::Mutex::default(),
         may_campaign: false.into(),
         master: watch::Sender::default(),

@@ -27,15 +27,18 @@ pub(crate) struct Shards {
     pub(crate) stats: Arc<Stats>,
     pub(crate) channels: Arc<Channels>,
     max_memory: usize,
+    /// Whether each keyspace begins with tokens of at least the time.
+    clock_tokens: bool,
 }
 
 impl Shards {
-    pub(crate) fn new(max_memory: usize, stats: Arc<Stats>) -> Self {
+    pub(crate) fn new(max_memory: usize, clock_tokens: bool, stats: Arc<Stats>) -> Self {
         Self {
             by_shard: Mutex::default(),
             stats,
             channels: Arc::default(),
             max_memory,
+            clock_tokens,
         }
     }
 
@@ -51,7 +54,10 @@ impl Shards {
     }
 
     /// Serves a shard. [`serve`](super::serve) has to run for it.
-    pub(crate) fn open(&self, number: usize, keyspace: Keyspace) {
+    pub(crate) fn open(&self, number: usize, mut keyspace: Keyspace) {
+        if self.clock_tokens {
+            keyspace.raise_tokens_to_clock();
+        }
         let mut by_shard = self.by_shard.lock();
         let count = by_shard.len().max(number + 1);
         by_shard.resize_with(count, || None);

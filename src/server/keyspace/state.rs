@@ -16,7 +16,7 @@ use super::watch::Watches;
 use crate::server::stats::Stats;
 use crate::server::table::{
     BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, Message, NEVER, Receipt, Record, SCRIPTS, Table,
-    above_lost_tokens, millis_up,
+    above_lost_tokens, millis_up, token_of_time,
 };
 
 /// While locks with a TTL are held, the time is committed this often, in milliseconds. Else a
@@ -457,6 +457,12 @@ impl Keyspace {
     /// committed.
     pub(crate) fn skip_lost_tokens(&mut self) {
         self.last_token = above_lost_tokens(self.last_token, SystemTime::now());
+        self.journal.as_mut().map(Journal::change);
+    }
+
+    /// Raises the tokens to the time, in case the log was restored unnoticed.
+    pub(super) fn raise_tokens_to_clock(&mut self) {
+        self.last_token = self.last_token.max(token_of_time(SystemTime::now()));
         self.journal.as_mut().map(Journal::change);
     }
 

@@ -32,7 +32,7 @@ impl Fixture {
 
     fn with_policy(policy: Policy) -> Self {
         let (shards, millis) = (
-            Shards::new(usize::MAX, Arc::default()),
+            Shards::new(usize::MAX, false, Arc::default()),
             Arc::new(AtomicU64::new(0)),
         );
         let time = Arc::clone(&millis);

@@ -13,10 +13,15 @@ pub(crate) const TOKEN_MARGIN: u64 = 1_000_000_000_000;
 /// From 1970 to 2026.
 const CLOCK_ORIGIN: Duration = Duration::from_secs(1_767_225_600);
 
+/// The microseconds since 2026.
+pub(crate) fn token_of_time(now: SystemTime) -> u64 {
+    let elapsed = now.duration_since(UNIX_EPOCH + CLOCK_ORIGIN);
+    elapsed.unwrap_or_default().as_micros() as u64
+}
+
 /// A token above those of all servers that have gone on from a log which ends with `last`.
 pub(crate) fn above_lost_tokens(last: u64, now: SystemTime) -> u64 {
-    let elapsed = now.duration_since(UNIX_EPOCH + CLOCK_ORIGIN);
-    let clock = elapsed.unwrap_or_default().as_micros() as u64;
+    let clock = token_of_time(now);
     if last < clock {
         return clock;
     }

@@ -1,7 +1,5 @@
 #!/usr/bin/env bash
-# Verifies the protocols of clusters and their servers: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a
-# shard that moves between servers, shard_move.pml that of node::cluster, leader.pml, restore.pml, forwarding.pml and
-# proposal.pml those of a group, claim.pml that of node::LogReplica, coordinator.pml and entries.pml those of a coordinating node.
+# Verifies the protocols of clusters and their servers. tests/model/README.md lists the models.
 # Then breaks one step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
 # Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name. JOBS=n runs so
 # many at once, each with up to 2.5 GB; the default is 2.
@@ -147,6 +145,22 @@ check fails M_restored_node_follows_any_leader -DANY_LEADER
 check fails M_restored_node_votes_in_any_term -DANY_TERM
 check fails M_restored_node_votes_for_any_log -DANY_LOG
 check fails M_restored_node_is_sure_before_its_term_is -DEARLY_END
+
+model=skip
+check holds skip
+check fails M_skip_is_owed_by_copies_only -DONLY_COPIES
+check fails M_skip_is_announced_by_a_lost_reply -DANY_GREETING
+check fails M_skip_is_not_stored -DNOT_STORED
+check fails M_skip_counts_before_it_commits -DEARLY_VOUCH
+check fails M_skip_ends_by_an_old_answer -DOLD_VOUCH
+check fails M_skip_ends_by_an_old_batch -DOLD_BATCH
+
+model=scheduler
+check holds scheduler
+check fails M_scheduler_stores_a_waker_late -DLATE_WAKER
+check fails M_scheduler_is_left_silently -DSILENT_LEAVE
+check fails M_scheduler_requeues_silently -DSILENT_ENQUEUE
+check fails M_scheduler_is_reordered_silently -DSILENT_CHARGE
 
 model=leader
 check fails M_leader_replies_before_the_commit -DEARLY_REPLY
