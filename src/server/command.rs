@@ -25,6 +25,7 @@ mod introspection;
 mod keys;
 mod lists;
 mod lock;
+mod patience;
 mod pubsub;
 mod scan;
 mod script;

@@ -42,10 +42,9 @@ const SILENT_REFUSALS: Duration = Duration::from_secs(20);
 const RESENDING_LIBRARIES: [&str; 4] = ["go-redis", "ioredis", "lettuce", "redis-py"];
 
 pub(super) fn resends(client: &Client) -> bool {
-    let library = client.profile.labels.lock().library.to_ascii_lowercase();
     RESENDING_LIBRARIES
         .iter()
-        .any(|name| library.starts_with(name))
+        .any(|name| client.profile.has_library(name))
 }
 
 /// Whether one connection is dismissed.

@@ -6,6 +6,10 @@ use std::sync::Arc;
 use super::group::Group;
 use super::topology::{SLOTS, Topology, slot};
 
+/// The errors for a shard that is on its way between two nodes.
+pub(super) const MOVING: &str = "TRYAGAIN the shard is moving";
+pub(super) const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
+
 /// The cluster, as the router needs it. The feature `cluster` has the implementation.
 pub(super) trait Cluster: Debug + Send + Sync {
     fn shards(&self) -> usize;

@@ -8,6 +8,7 @@
 #   node-redis           the usual recipe
 #   manual               the recipes for clients in the manual, as they are written
 #   outages              those for a group, while its leader is killed, hangs or is cut off, and through rollouts; needs root
+#   cluster-outages      the same for a node of a cluster
 #   repeats              Redisson under Sentinel runs nothing twice in 20 depositions, restarts and kills each; needs root
 #   large                Redisson with thousands of readers and values, on one server and through a follower
 #   failovers            Redisson keeps its master in a healthy group, and no lock is stuck after five kills of the leader
@@ -90,7 +91,8 @@ suite redlock-npm redlock-npm '[0-9]+ passing' npx mocha --exit test.js
 suite redlock-py redlock-py '[0-9]+ passed' env PYTHONPATH=. "$python" -m pytest -q tests
 suite node-redis programs '[0-9]+ passed' node node-redis.js
 suite manual . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/run.py" "$work"
-suite outages . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/outages.py" "$work"
+suite outages . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/outages.py" "$work" group
+suite cluster-outages . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/outages.py" "$work" cluster
 suite repeats . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/repeats.py" "$work"
 suite large . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/large.py" "$work" server group
 suite failovers . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/failovers.py" "$work"

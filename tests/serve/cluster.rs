@@ -144,6 +144,27 @@ fn a_lock_that_ends_within_the_term_moves_with_its_shard() {
 }
 
 #[test]
+fn a_command_waits_for_a_shard_that_moves() {
+    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let start = || node(&name, &etcd.endpoint(), "--shards 1").start();
+    let first = start();
+    ask(&mut first.client(), "SET job a");
+    let second = start();
+    let mut client = second.client();
+    let ended = thread::spawn(|| first.end());
+    let began = Instant::now();
+    loop {
+        match client.ask("GET job") {
+            Error(why) if why.starts_with("MOVED") => assert!(began.elapsed().as_secs() < 60),
+            // A busy machine may take longer than the wait.
+            Error(why) => assert!((2..60).contains(&began.elapsed().as_secs()), "{why}"),
+            reply => break assert_eq!(reply, text("a")),
+        }
+    }
+    ended.join().expect("no panic");
+}
+
+#[test]
 fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
     let (etcd, name) = (Etcd::shared(), unique("cluster"));
     let store = etcd.endpoint().replace("http://", "etcd://");

@@ -52,6 +52,13 @@ fn locks_outlast_an_outage_of_the_store_and_a_shutdown_during_one_is_reported() 
     let tokens = take(&server);
     etcd.kill();
     wait_until(|| is_error(&server.client().ask("GET lock-0"), "CLUSTERDOWN"));
+    let mut client = server.client();
+    client.assert_ok("CLIENT SETINFO LIB-NAME Lettuce");
+    wait_until(|| is_error(&client.ask("CLUSTER NODES"), "CLUSTERDOWN"));
+    assert!(!is_error(
+        &server.client().ask("CLUSTER NODES"),
+        "CLUSTERDOWN"
+    ));
     etcd.restart();
     check(&server, &tokens);
 

@@ -23,6 +23,7 @@ use super::values::{self, Log};
 /// A duration is a number of seconds, or has a unit: 30s, 5m, 1h.
 #[derive(Clone, Debug, clap::Args, serde::Deserialize)]
 #[command(args_override_self = true)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
 pub(crate) struct Options {
     /// Read options from this file, in TOML
     #[arg(long, value_name = "FILE", env = "TENURE_CONFIG", action = clap::ArgAction::Append)]

@@ -81,8 +81,8 @@ impl router::Cluster for Member {
                 format!("{code} {requested} {host}:{port}")
             }
             (_, Some(outage)) => outage,
-            (Some(_), None) => "TRYAGAIN the shard is moving".to_owned(),
-            (None, None) => "CLUSTERDOWN Hash slot not served".to_owned(),
+            (Some(_), None) => router::MOVING.to_owned(),
+            (None, None) => router::NOT_SERVED.to_owned(),
         }
     }
 

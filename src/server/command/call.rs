@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::arguments::upper;
 use super::error::CommandError;
+use super::patience::Patience;
 use super::subscriptions::Subscriptions;
 use crate::server::budget::Account;
 use crate::server::clients::{Activity, Profile, Usage};
@@ -355,6 +356,7 @@ pub(crate) struct Client {
     pub(crate) is_forwarding: bool,
     /// The present command begins the [probe](super::info::WAIT_PROBE) of Redisson.
     pub(crate) is_probing: bool,
+    pub(super) patience: Patience,
     pub(crate) share: Share,
     pub(crate) usage: Usage,
     last_command: Option<&'static Command>,
@@ -368,6 +370,7 @@ impl Client {
             share: Share::new(Arc::clone(&node.scheduler)),
             usage: Usage::new(&node.stats, &profile.origin),
             is_probing: false,
+            patience: Patience::default(),
             profile,
             db: 0,
             authenticated: !node.config.credentials.are_required(),
@@ -449,7 +452,8 @@ pub(crate) enum Next {
     Forward(Box<Forward>),
     /// The command has not run. Try it again when those that were forwarded are answered.
     Retry,
-    /// The command has not run, since the open batch is full. Try it again in a moment.
+    /// The command has not run, since the open batch is full or its shard moves. Try it again in a
+    /// moment.
     Pause,
     /// The command has had no effect. Try it again in the client's turn for scripts.
     Queue,

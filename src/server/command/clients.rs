@@ -43,18 +43,17 @@ pub(super) fn id(call: &mut Call<'_>) -> CommandResult {
 
 /// Client libraries send it by themselves, so an invalid label is ignored.
 pub(super) fn setinfo(call: &mut Call<'_>) -> CommandResult {
-    let (labels, word) = (&mut *call.client.profile.labels.lock(), call.args[2]);
+    let profile = &call.client.profile;
+    let word = call.args[2];
     let value = label(&word[..word.len().min(MAX_LABEL)]).unwrap_or_default();
     match &*upper(call.args[1]) {
-        b"LIB-NAME" => labels.library = value,
-        b"LIB-VER" => labels.version = value,
+        b"LIB-NAME" => profile.labels.lock().library = value,
+        b"LIB-VER" => profile.labels.lock().version = value,
         _ => {}
     }
     // Lettuce asks only the first sentinel that completes its handshake, whatever that answers.
     let group = call.node.router.group();
-    if group.is_some_and(|group| group.cut_off_for().is_some())
-        && labels.library.to_ascii_lowercase().starts_with("lettuce")
-    {
+    if group.is_some_and(|group| group.cut_off_for().is_some()) && profile.has_library("lettuce") {
         call.next = Next::Close;
         return Ok(());
     }

@@ -3,6 +3,7 @@
 use super::call::{Call, CommandResult};
 use super::error::CommandError;
 use crate::server::resp::Replies;
+use crate::server::router::Placement;
 use crate::server::topology::{Member, SLOTS, Topology, host_and_port, node_id, slot};
 
 fn topology(call: &Call<'_>) -> Result<Topology, CommandError> {
@@ -143,6 +144,14 @@ fn describe(address: &str, role: &str, replies: &mut Replies) {
 }
 
 pub(super) fn nodes(call: &mut Call<'_>) -> CommandResult {
+    // Lettuce asks all nodes, and believes the longest list. A node that is cut off has that, since
+    // the others have dropped it. Other clients need the list to find those nodes.
+    if let Placement::Cluster(cluster) = &call.node.router.placement
+        && call.client.profile.has_library("lettuce")
+        && let Some(outage) = cluster.outage()
+    {
+        return Err(CommandError(outage));
+    }
     let topology = topology(call)?;
     let ranges = topology.ranges();
     let leader = ranges

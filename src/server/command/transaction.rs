@@ -16,7 +16,7 @@ use std::time::Instant;
 use super::call::{Call, Command, CommandResult, NO_QUEUE, Next, REPLY_TOO_LARGE, Transaction};
 use super::error::{CommandError, unserved};
 use super::forward;
-use crate::server::keyspace::{Access, LOG_BEHIND, LockError, View, max_batch};
+use crate::server::keyspace::{Access, LockError, View, max_batch};
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
 use crate::server::router::Route;
@@ -156,7 +156,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
             .map(drop)
             .map_err(|cause| unserved(node, cause, route))
     }) {
-        Some(Err(Some(error))) if error.0 == LOG_BEHIND => {
+        Some(Err(Some(error))) if client.patience.waits_after(&error) => {
             (client.transaction, call.next) = (transaction, Next::Pause);
             return Ok(());
         }

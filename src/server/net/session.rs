@@ -34,7 +34,7 @@ use crate::server::resp::{Malformed, Parsed, Replies, unquote};
 /// After running commands for this long, a connection lets the other tasks of its thread run.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 
-/// A command that has met a full batch is tried again after this time.
+/// A command that has met a full batch, or a shard that moves, is tried again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The memory of a blocked command's word: the number of copies, and the overhead in bytes.
@@ -80,7 +80,7 @@ pub(super) struct Session<'n> {
     /// The connection has used up its time slice, or the budget is overdrawn. This lasts until its
     /// next turn.
     pub(super) must_yield: bool,
-    /// The next command waits until the open batch has capacity.
+    /// The next command waits until the open batch has capacity, or its shard has moved.
     pause: Option<Pin<Box<Sleep>>>,
     /// No more commands run. The connection closes after the last reply.
     pub(super) is_closing: bool,

@@ -24,15 +24,27 @@ def ask(port, *words):
 
 def eventually(condition, what):
     deadline = time.monotonic() + TIMEOUT
-    while not condition():
+    while not (result := condition()):
         if time.monotonic() > deadline:
             raise TimeoutError(what)
         time.sleep(0.1)
+    return result
 
 
 def wait_for(*ports):
     for port in ports:
         eventually(lambda: re.match(r"\d|MOVED", ask(port, "EXISTS", "probe")), f"port {port} does not serve")
+
+
+def wait_for_shards(*ports):
+    """Until all nodes of a cluster agree that each has its share of the slots."""
+
+    def is_settled():
+        views = [re.findall(r"^740\d$", ask(port, "CLUSTER", "SLOTS"), re.M) for port in ports]
+        views.extend([] for port in ports if "cluster_state:ok" not in ask(port, "CLUSTER", "INFO"))
+        return len(set(views[0])) == len(ports) and all(view == views[0] for view in views)
+
+    eventually(is_settled, "the shards are not spread")
 
 
 def steps(text):

@@ -1,4 +1,4 @@
-"""The manual's group `demo` with a password, its faults, and programs that use it.
+"""The manual's group and cluster `demo` with a password, their faults, and programs that use them.
 
 It needs root and a network of its own. Each node runs with its port as its group ID, by which the firewall knows it.
 """
@@ -16,6 +16,7 @@ from recipes import NODES, WORK
 
 os.environ["TENURE_PASSWORD"] = os.environ["REDISCLI_AUTH"] = "a-password-of-the-test"
 PEERS = ",".join(f"127.0.0.1:{port}" for port in NODES)
+ETCD = 2379
 
 
 def nft(rules):
@@ -32,9 +33,12 @@ class Demo:
         # The mark of a connection is the node that has opened it.
         marks = "".join(f"ct state new meta skgid {port} ct mark set {port}; " for port in NODES)
         nft(f"table ip demo {{ chain cut {{ }}; chain out {{ type filter hook output priority 0; {marks}jump cut; }}; }}")
+        self.found()
+        return self
+
+    def found(self):
         for port in NODES:
             self.start(port)
-        return self
 
     def __exit__(self, *_):
         for port in list(self.processes):
@@ -44,11 +48,12 @@ class Demo:
             log.close()
         self.data.cleanup()
 
+    def options(self, port):
+        return f"--group demo --peers {PEERS} --data {self.data.name}/{port} --group-secret {self.secret}"
+
     def start(self, port):
-        options = f"--group demo --peers {PEERS} --listen {port} --data {self.data.name}/{port}"
         self.processes[port] = subprocess.Popen(
-            [WORK / "tenure", "serve", *options.split()],
-            env=os.environ | {"TENURE_GROUP_SECRET": self.secret},
+            [WORK / "tenure", "serve", "--listen", f"127.0.0.1:{port}", *self.options(port).split()],
             stdout=self.logs[port],
             stderr=subprocess.STDOUT,
             group=port,
@@ -84,6 +89,16 @@ class Demo:
         self.stop(port, signal.SIGTERM)
         self.start(port)
         wait_for(*NODES)
+
+
+class ClusterDemo(Demo):
+    def found(self):
+        self.logs[ETCD] = log = open(WORK / f"{self.name}-etcd.log", "w")
+        self.processes[ETCD] = subprocess.Popen(["etcd"], cwd=self.data.name, stdout=log, stderr=log)
+        super().found()
+
+    def options(self, _):
+        return f"--cluster demo --store etcd://127.0.0.1:{ETCD}"
 
 
 def leader_at(port):

@@ -1,26 +1,27 @@
-"""Runs the manual's recipes for a group while its leader is killed, hangs or is cut off, and through rollouts.
+"""Runs the manual's recipes while the node of their locks is killed, hangs or is cut off, and through rollouts.
 
-Usage: python3 outages.py WORK [FAULT...]
+Usage: python3 outages.py WORK group|cluster [FAULT...]
 
 With each recipe, a program of `holders` keeps five locks `held-NAME-N` with a TTL of 30 s. It takes them 3 s apart, so that a
 renewal is due early in the fault. Two threads take turns at another lock. The program prints NAME at each grant of that one, and
-`twice NAME` if both have it. The leader is also the master, and the first node of each list. Its fault lasts until each recipe has
-renewed its locks, and has had a grant.
+`twice NAME` if both have it. For a cluster, the variable TAG has the hash tag with which all locks begin.
+
+The victim is the first node of each list. In a group, it is the leader and the master. Its fault lasts until each recipe has renewed
+its locks, and has had a grant.
 """
 
+import itertools
+import os
 import sys
 import threading
 import time
 from contextlib import ExitStack, contextmanager
 
-from console import ask, eventually
-from demo import Demo, elect, master, running
+from console import ask, eventually, wait_for_shards
+from demo import ClusterDemo, Demo, elect, master, running
 from recipes import HOLDERS, NODES, WORK
 
-RECIPES = "redisson replicated spring shedlock go-redis ioredis redis-py any-node as-cluster".split()
-# Lettuce without the recipe's options stays at a node that hangs.
-DEFAULTS = ["spring-defaults", "shedlock-defaults"]
-LEADER, OBSERVER = NODES[0], NODES[2]
+VICTIM = NODES[0]
 TTL = 30
 # In a rollout, a waiter must not sleep through a release, and no grant may be left without its holder.
 LONGEST_IDLE = TTL / 2
@@ -37,11 +38,45 @@ def rolled_out(demo, _):
 FAULTS = {"killed": Demo.killed, "hanging": Demo.hanging, "cut-off": Demo.cut_off, "rolled-out": rolled_out}
 
 
-def held_locks(name):
+class Group(Demo):
+    recipes = "redisson replicated spring shedlock go-redis ioredis redis-py any-node as-cluster run".split()
+    # Lettuce without the recipe's options stays at a node that hangs.
+    defaults = ["spring-defaults", "shedlock-defaults"]
+    programs = HOLDERS.values()
+
+    def put_locks_at_victim(self):
+        os.environ["TAG"] = ""
+        elect(VICTIM)
+        eventually(lambda: master() == VICTIM, "the leader is not the master")
+
+    def observer(self, ports):
+        return ports[-1]
+
+
+class Cluster(ClusterDemo):
+    recipes = "redisson spring ioredis redis-py run".split()
+    defaults = []
+    programs = [program for language, program in HOLDERS.items() if language != "go"]
+
+    def put_locks_at_victim(self):
+        wait_for_shards(*NODES)
+        tags = (f"{{{number}}}" for number in itertools.count())
+        os.environ["TAG"] = next(tag for tag in tags if ask(VICTIM, "EXISTS", tag) == "0")
+
+    def observer(self, ports):
+        """Waits until one of the nodes serves the locks."""
+
+        def find():
+            return next((port for port in ports if ask(port, "EXISTS", os.environ["TAG"]) == "0"), None)
+
+        return eventually(find, "no node takes the shard over")
+
+
+def held_locks(observer, name):
     """For the token of each lock that a recipe holds, the earliest time of its last renewal."""
     while True:
         asked = time.monotonic()
-        cursor, *lines = ask(OBSERVER, "TENURE.LOCKS", 0, "MATCH", f"*held-{name}-?", "COUNT", 1000).split("\n")
+        cursor, *lines = ask(observer, "TENURE.LOCKS", 0, "MATCH", f"*held-{name}-?", "COUNT", 1000).split("\n")
         if cursor == "0":
             return {token: asked + int(left) / 1000 - TTL for token, left in zip(lines[4::6], lines[5::6])}
 
@@ -55,26 +90,28 @@ def record(process, grants, faults):
 
 
 def run(fault):
-    names = RECIPES + (DEFAULTS if fault != "hanging" else [])
-    grants, faults = {name: [] for name in RECIPES + DEFAULTS}, {}
-    with Demo(fault) as demo, open(WORK / f"{fault}.log", "w") as log, ExitStack() as programs:
-        elect(LEADER)
-        eventually(lambda: master() == LEADER, "the leader is not the master")
-        for program in HOLDERS:
+    kind = {"group": Group, "cluster": Cluster}[sys.argv[2]]
+    names = kind.recipes + (kind.defaults if fault != "hanging" else [])
+    grants, faults = {name: [] for name in kind.recipes + kind.defaults}, {}
+    with kind(f"{sys.argv[2]}-{fault}") as demo, open(WORK / f"{demo.name}.log", "w") as log, ExitStack() as programs:
+        demo.put_locks_at_victim()
+        for program in kind.programs:
             process = programs.enter_context(running(program.command, program.directory, log))
             threading.Thread(target=record, args=(process, grants, faults), daemon=True).start()
         for name in names:
-            eventually(lambda: grants[name] and len(held_locks(name)) == 5, f"{name} does not start: see {log.name}")
-        tokens = {name: set(held_locks(name)) for name in names}
-        elect(LEADER)
+            eventually(lambda: grants[name] and len(held_locks(VICTIM, name)) == 5, f"{name} does not start: see {log.name}")
+        tokens = {name: set(held_locks(VICTIM, name)) for name in names}
+        if kind is Group:
+            elect(VICTIM)
         began = time.monotonic()
-        with FAULTS[fault](demo, LEADER):
-            # An election adds its time to a TTL, which must not pass for a renewal.
+        with FAULTS[fault](demo, VICTIM):
+            observer = demo.observer(NODES if fault == "rolled-out" else NODES[1:])
+            # A failover adds its time to a TTL, which must not pass for a renewal.
             since, waiting = time.monotonic() + 3, set(names)
             while waiting and time.monotonic() < since + 2 * TTL:
                 time.sleep(1)
                 for name in sorted(waiting):
-                    renewed = held_locks(name)
+                    renewed = held_locks(observer, name)
                     if set(renewed) != tokens[name]:
                         faults[name] = "it has lost a lock"
                     if name in faults or min(*renewed.values(), grants[name][-1]) > since:
@@ -92,6 +129,6 @@ def run(fault):
 
 
 if __name__ == "__main__":
-    passed, failed = map(sum, zip(*map(run, sys.argv[2:] or FAULTS)))
+    passed, failed = map(sum, zip(*map(run, sys.argv[3:] or FAULTS)))
     print(f"{passed} passed, {failed} failed")
     sys.exit(1 if failed else 0)

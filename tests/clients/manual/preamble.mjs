@@ -21,10 +21,6 @@ const recipes = {
       console.log(error instanceof ExecutionError ? "no quorum" : error);
     }
   },
-  async cluster() {
-    RECIPE(cluster)
-    console.log(await locks.set("js", "me", "PX", 30000, "NX"));
-  },
 };
 
 await recipes[process.argv[2]]();

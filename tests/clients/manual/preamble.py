@@ -57,13 +57,6 @@ def token(kind, port):
         assert cursor.token() == last, "it has written with the next holder's token"
 
 
-def cluster():
-    RECIPE(cluster)
-    for name in "abcdefgh":
-        with locks.lock(name, timeout=30):
-            print(locks.exists(name), end="")
-
-
 def copy():
     RECIPE(copy)
 

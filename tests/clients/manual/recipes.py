@@ -22,6 +22,7 @@ COPY = ("docs/server/migration.md", "Copy the counters")
 BOTH = ("docs/server/migration.md", "Take both locks")
 REPLACE_COUNTER = ("docs/server/migration.md", "Replace a counter by tokens")
 CLUSTER = ("docs/server/clusters.md", "Start")
+CLUSTER_CLIENTS = ("docs/server/clusters.md", "Clients")
 REDLOCK = ("docs/server/clients.md", "Redlock")
 ANY_NODE = ("docs/server/clients.md", "Any node")
 SENTINEL = ("docs/server/clients.md", "Sentinel")
@@ -59,18 +60,17 @@ python = Program(
     "venv/bin/python recipes.py",
     point=POINT,
     token=TOKEN,
-    cluster=CLUSTER,
     copy=COPY,
 )
-node = Program("preamble.mjs", "js", "node/recipes.mjs", "node recipes.mjs", point=POINT, cluster=CLUSTER)
+node = Program("preamble.mjs", "js", "node/recipes.mjs", "node recipes.mjs", point=POINT)
 java = Program("Preamble.java", "java", "java/Preamble.java", f"{JAVA} Preamble.java", point=POINT, token=TOKEN, both=BOTH)
 ruby = Program("preamble.rb", "ruby", "programs/recipes.rb", "ruby recipes.rb", point=POINT)
 php = Program("preamble.php", "php", "php/recipes.php", "php recipes.php", point=POINT)
 rust = Program("preamble.rs", "text", "rslock/src/main.rs", "cargo run --quiet --offline --target-dir .", point=POINT)
 
 # Those of `outages.py`.
-HOLDERS = [
-    Program(
+HOLDERS = {
+    "java": Program(
         "holders/Holders.java",
         "java",
         "java/Holders.java",
@@ -79,10 +79,13 @@ HOLDERS = [
         replicated=REPLICATED,
         spring=SPRING,
         unknown=UNKNOWN,
+        cluster=CLUSTER_CLIENTS,
     ),
-    Program("holders/holders.go", "go", "go/holders/main.go", "go run -buildvcs=false ./holders", sentinel=SENTINEL),
-    Program("holders/holders.mjs", "js", "node/holders.mjs", "node holders.mjs", sentinel=SENTINEL, redlock=REDLOCK),
-    Program(
+    "go": Program("holders/holders.go", "go", "go/holders/main.go", "go run -buildvcs=false ./holders", sentinel=SENTINEL),
+    "js": Program(
+        "holders/holders.mjs", "js", "node/holders.mjs", "node holders.mjs", sentinel=SENTINEL, redlock=REDLOCK, cluster=CLUSTER_CLIENTS
+    ),
+    "python": Program(
         "holders/holders.py",
         "python",
         "python/holders.py",
@@ -90,7 +93,9 @@ HOLDERS = [
         sentinel=SENTINEL,
         any_node=ANY_NODE,
         as_cluster=AS_CLUSTER,
+        cluster=CLUSTER_CLIENTS,
     ),
-]
+    "shell": Program("holders/holders.sh", "sh", "programs/holders.sh", "bash holders.sh"),
+}
 # That of `repeats.py`.
 REPEATS = Program("Repeats.java", "java", "java/Repeats.java", f"{JAVA} Repeats.java", sentinel=SENTINEL, unknown=UNKNOWN)

@@ -3,17 +3,16 @@
 Usage: python3 run.py WORK     the directory that `install.sh` has filled, with the program `tenure`
 
 A recipe that no test uses is a failure. The servers listen at the ports that the manual names. `outages.py` runs the recipes
-for a group.
+for groups and clusters.
 """
 
-import re
 import socket
 import subprocess
 import sys
 import traceback
 from contextlib import contextmanager
 
-from console import Shell, ask, eventually, wait_for
+from console import Shell, ask, wait_for, wait_for_shards
 from recipes import CLUSTER, MANUAL, NODES, REPLACE_COUNTER, WORK, java, node, php, python, ruby, rust
 
 SERVER, REDIS, ETCD = 7379, 6380, [2379, 2380]
@@ -71,18 +70,10 @@ def a_group_fails_over_and_is_one_server_to_its_clients():
 
 
 def a_cluster_serves_its_clients():
-    def is_settled():
-        """All nodes agree that each has its share of the slots."""
-        views = [re.findall(r"^740\d$", ask(port, "CLUSTER", "SLOTS"), re.M) for port in NODES]
-        views.extend([] for port in NODES if "cluster_state:ok" not in ask(port, "CLUSTER", "INFO"))
-        return len(set(views[0])) == len(NODES) and all(view == views[0] for view in views)
-
     with Shell(WORK) as shell:
         shell.type(MANUAL.find(*CLUSTER, "console"), NODES)
-        eventually(is_settled, "the shards are not spread")
+        wait_for_shards(*NODES)
         ask(NODES[0], "-c", "DEL", "report")
-        expect(python("cluster"), ["1" * 8])
-        expect(node("cluster", NODES[0]), ["OK"])
         expect_rising(python("token", "RedisCluster", NODES[0]), 8)
 
 

@@ -1,3 +1,5 @@
+import io.lettuce.core.cluster.ClusterClientOptions;
+import io.lettuce.core.cluster.ClusterTopologyRefreshOptions;
 import io.lettuce.core.resource.ClientResources;
 import io.lettuce.core.resource.NettyCustomizer;
 import io.netty.channel.Channel;
@@ -5,6 +7,7 @@ import io.netty.channel.ChannelDuplexHandler;
 import io.netty.channel.ChannelHandlerContext;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.List;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
@@ -20,15 +23,17 @@ import org.redisson.client.RedisException;
 import org.redisson.config.Config;
 import org.redisson.config.ConstantDelay;
 import org.redisson.config.ReadMode;
+import org.springframework.data.redis.connection.RedisClusterConfiguration;
 import org.springframework.data.redis.connection.RedisSentinelConfiguration;
 import org.springframework.data.redis.connection.lettuce.LettuceClientConfiguration;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 import org.springframework.integration.redis.util.RedisLockRegistry;
 import org.springframework.scheduling.concurrent.ConcurrentTaskScheduler;
 
-/** The Java recipes for a group, with the libraries' own renewals. `outages.py` describes what they do. */
+/** The Java recipes, with the libraries' own renewals. `outages.py` describes what they do. */
 public class Holders {
     static final Duration TTL = Duration.ofSeconds(30);
+    static final String TAG = System.getenv("TAG");
     static final String password = System.getenv("TENURE_PASSWORD");
 
     final String name;
@@ -51,7 +56,7 @@ public class Holders {
     void hold(Consumer<String> acquire) {
         new Thread(() -> {
             for (int number = 0; number < 5; number++, pause(3_000)) {
-                acquire.accept("held-" + name + "-" + number);
+                acquire.accept(TAG + "held-" + name + "-" + number);
             }
         }).start();
     }
@@ -71,7 +76,7 @@ public class Holders {
 
     void useRedisson(RedissonClient redisson) {
         hold(held -> redisson.getLock(held).lock());
-        var lock = redisson.getLock("turns-" + name);
+        var lock = redisson.getLock(TAG + "turns-" + name);
         for (int thread = 0; thread < 2; thread++) {
             repeat(() -> {
                 RECIPE(unknown)
@@ -84,7 +89,7 @@ public class Holders {
         renewing.setRenewalTaskScheduler(new ConcurrentTaskScheduler(Executors.newScheduledThreadPool(1)));
         hold(held -> renewing.obtain(held).lock());
         for (int thread = 0; thread < 2; thread++) {
-            var lock = new RedisLockRegistry(connections, "locks", TTL.toMillis()).obtain("turns-" + name);
+            var lock = new RedisLockRegistry(connections, "locks", TTL.toMillis()).obtain(TAG + "turns-" + name);
             repeat(() -> {
                 lock.lock();
                 writeReport();
@@ -102,7 +107,7 @@ public class Holders {
         var renewing = new KeepAliveLockProvider(provider, Executors.newScheduledThreadPool(1));
         hold(held -> renewing.lock(shedLock(held)).orElseThrow());
         for (int thread = 0; thread < 2; thread++) {
-            repeat(() -> provider.lock(shedLock("turns-" + name)).ifPresent(lock -> {
+            repeat(() -> provider.lock(shedLock(TAG + "turns-" + name)).ifPresent(lock -> {
                 writeReport();
                 lock.unlock();
             }));
@@ -129,9 +134,19 @@ public class Holders {
         new Holders("shedlock-defaults").useShedLock(defaults);
     }
 
+    static void cluster() {
+        RECIPE(cluster)
+        new Holders("redisson").useRedisson(redisson);
+        new Holders("spring").useSpring(connections);
+    }
+
     public static void main(String[] arguments) {
-        sentinel();
-        replicated();
-        spring();
+        if (TAG.isEmpty()) {
+            sentinel();
+            replicated();
+            spring();
+        } else {
+            cluster();
+        }
     }
 }

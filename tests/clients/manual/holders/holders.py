@@ -1,4 +1,4 @@
-"""The Python recipes for a group. `outages.py` describes what they do."""
+"""The Python recipes. `outages.py` describes what they do."""
 
 import os
 import sys
@@ -8,6 +8,7 @@ import time
 import redis
 
 password = os.environ["TENURE_PASSWORD"]
+TAG = os.environ["TAG"]
 
 
 def repeat(name, pause, step):
@@ -27,12 +28,12 @@ def use(name, locks):
     inside = set()
 
     def hold(number):
-        held = locks.lock(f"held-{name}-{number}", timeout=30, thread_local=False)
+        held = locks.lock(f"{TAG}held-{name}-{number}", timeout=30, thread_local=False)
         held.acquire()
         repeat(name, 10, held.reacquire)
 
     def take_a_turn():
-        with locks.lock(f"turns-{name}", timeout=30):
+        with locks.lock(f"{TAG}turns-{name}", timeout=30):
             inside.add(threading.get_ident())
             time.sleep(0.1)
             os.write(1, f"{'twice ' if len(inside) > 1 else ''}{name}\n".encode())
@@ -44,10 +45,14 @@ def use(name, locks):
         repeat(name, 0.05, take_a_turn)
 
 
-RECIPE(sentinel)
-use("redis-py", locks)
-RECIPE(any_node)
-use("any-node", locks)
-RECIPE(as_cluster)
-use("as-cluster", locks)
+if TAG:
+    RECIPE(cluster)
+    use("redis-py", locks)
+else:
+    RECIPE(sentinel)
+    use("redis-py", locks)
+    RECIPE(any_node)
+    use("any-node", locks)
+    RECIPE(as_cluster)
+    use("as-cluster", locks)
 sys.stdin.read()
