@@ -146,12 +146,6 @@ pub(super) struct Activity {
 }
 
 impl Profile {
-    /// Whether the client has named this library in `CLIENT SETINFO`. The name is in lower case.
-    pub(super) fn has_library(&self, name: &str) -> bool {
-        let library = self.labels.lock().library.to_ascii_lowercase();
-        library.starts_with(name)
-    }
-
     pub(super) fn new(id: u64, origin: Origin, inbox: Inbox) -> Self {
         Self {
             id,
@@ -161,6 +155,12 @@ impl Profile {
             labels: Mutex::default(),
             activity: Mutex::default(),
         }
+    }
+
+    /// Whether the client has named this library in `CLIENT SETINFO`. The name is in lower case.
+    pub(super) fn has_library(&self, name: &str) -> bool {
+        let library = self.labels.lock().library.to_ascii_lowercase();
+        library.starts_with(name)
     }
 
     /// The client's address, and the one at which it has connected.

@@ -7,6 +7,9 @@
 //! - by the close, if the client's library will send it again. Some applications stop renewing a
 //!   lock after one error.
 //! - by an error otherwise, which says that it can be repeated.
+//!
+//! A close within a transaction would make a client send the rest elsewhere, without its `MULTI`.
+//! One within a pipeline makes some send all of it again. So those run to their end, or get errors.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -30,9 +33,10 @@ const MASTER_TIMEOUT: Duration = Duration::from_secs(1);
 const ABSENCE: Duration = Duration::from_millis(2500);
 
 /// A dismissed connection closes once it has been idle for `QUIET`. After `PATIENCE`, it runs no
-/// more commands.
+/// more commands, but a transaction or pipeline may go on until `MAX_PATIENCE`.
 const QUIET: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(1);
+const MAX_PATIENCE: Duration = Duration::from_secs(4);
 /// For this time, a node that is cut off refuses commands by a close. Then all other nodes may be
 /// down too, and clients should report that.
 const SILENT_REFUSALS: Duration = Duration::from_secs(20);
@@ -40,9 +44,17 @@ const SILENT_REFUSALS: Duration = Duration::from_secs(20);
 /// The libraries that send unanswered commands again on their next connection, as they name
 /// themselves in `CLIENT SETINFO`.
 const RESENDING_LIBRARIES: [&str; 4] = ["go-redis", "ioredis", "lettuce", "redis-py"];
+/// These also send the answered commands of a pipeline again.
+const PIPELINE_RESENDING_LIBRARIES: [&str; 2] = ["go-redis", "redis-py"];
 
 pub(super) fn resends(client: &Client) -> bool {
     RESENDING_LIBRARIES
+        .iter()
+        .any(|name| client.profile.has_library(name))
+}
+
+fn resends_pipelines(client: &Client) -> bool {
+    PIPELINE_RESENDING_LIBRARIES
         .iter()
         .any(|name| client.profile.has_library(name))
 }
@@ -52,6 +64,8 @@ pub(super) fn resends(client: &Client) -> bool {
 pub(super) struct Dismissal {
     since: Option<Instant>,
     is_overdue: bool,
+    /// The number of commands that have begun since the client last had all its replies.
+    pub(super) pipelined: u64,
 }
 
 impl Dismissal {
@@ -75,12 +89,21 @@ impl Dismissal {
             group.isolation().is_some() && !client.usage.is_monitor()
         };
         self.since = must_go.then(|| self.since.unwrap_or_else(Instant::now));
-        self.is_overdue = self.since.is_some_and(|since| since.elapsed() > PATIENCE);
+        let is_unfinished =
+            client.is_in_transaction() || self.pipelined > 0 && resends_pipelines(client);
+        let patience = if is_unfinished {
+            MAX_PATIENCE
+        } else {
+            PATIENCE
+        };
+        self.is_overdue = self.since.is_some_and(|since| since.elapsed() > patience);
     }
 
     /// For how long the connection has to be idle before it closes.
     pub(super) fn quiet_time(&self, client: &Client) -> Duration {
-        if self.is_overdue || client.usage.has_used_locks() && resends(client) {
+        if client.is_in_transaction() && !self.is_overdue {
+            MAX_PATIENCE
+        } else if self.is_overdue || client.usage.has_used_locks() && resends(client) {
             Duration::ZERO
         } else {
             QUIET
@@ -89,14 +112,20 @@ impl Dismissal {
 
     /// Call it for a command that no leader has taken. It dismisses the connection, if another node
     /// may do better. True if the command gets no error.
-    pub(super) fn refuses_by_close(&mut self, group: &Group, client: &Client) -> bool {
+    pub(super) fn refuses_by_close(
+        &mut self,
+        group: &Group,
+        client: &Client,
+        is_exec: bool,
+    ) -> bool {
         let is_recent = match group.cut_off_for() {
             _ if *group.has_left.borrow() => true,
             Some(time) => time < SILENT_REFUSALS,
             None => return false,
         };
         self.since.get_or_insert_with(Instant::now);
-        is_recent && resends(client)
+        let is_part = is_exec || self.pipelined > 1 && resends_pipelines(client);
+        is_recent && resends(client) && !is_part
     }
 }
 

@@ -96,7 +96,9 @@ pub(super) struct Announcer {
     shards: Arc<Shards>,
     /// The last roles that had a master.
     known: Roles,
-    /// That master was announced as down.
+    /// The first node that was named. Clients may be told of it between two polls, unannounced.
+    first: Option<String>,
+    /// The last master was announced as down.
     is_down: bool,
 }
 
@@ -106,6 +108,7 @@ impl Announcer {
             group: group.cloned(),
             shards: Arc::clone(shards),
             known: Roles::default(),
+            first: None,
             is_down: false,
         }
     }
@@ -124,15 +127,24 @@ impl Announcer {
     pub(super) fn announce(&mut self) {
         let Some(group) = &self.group else { return };
         let (name, roles) = (&group.name, Roles::of(group));
-        let old = self.known.named.as_deref().map(words);
+        if self.first.is_none() {
+            self.first.clone_from(&roles.named);
+        }
+        let old = self
+            .known
+            .named
+            .as_deref()
+            .or(self.first.as_deref())
+            .map(words);
         let Some(new) = roles.master().map(words) else {
-            if let Some(old) = old.filter(|_| !self.is_down) {
+            let is_connecting = self.known.named.is_none() && roles.named.is_some();
+            if let Some(old) = old.filter(|_| !self.is_down && !is_connecting) {
                 self.publish("+sdown", format!("master {name} {old}"));
                 self.is_down = true;
             }
             return;
         };
-        if old.as_ref() != Some(&new) {
+        if self.known.named != roles.named {
             // A node that has just started knows no earlier master, but its subscribers may.
             let old = old.as_ref().unwrap_or(&new);
             self.publish("+switch-master", format!("{name} {old} {new}"));

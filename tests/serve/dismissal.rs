@@ -1,8 +1,10 @@
 //! The clients of a group's node that is cut off, or shuts down. Real time.
 
+use std::thread;
+
 use super::group::{Group, PATIENT};
 use super::scripts::eval;
-use super::{Array, Client, Nil, is_error, text, wait_until};
+use super::{Array, Client, Nil, Number, is_error, text, wait_until};
 
 /// A client whose library sends unanswered commands again.
 fn ioredis(group: &Group, node: usize) -> Client {
@@ -28,6 +30,9 @@ fn a_node_that_is_cut_off_lets_all_clients_go_but_monitors() {
 
         let mut resending = ioredis(&group, alone);
         resending.send("PEXPIRE job 30000");
+        let mut in_transaction = ioredis(&group, alone);
+        in_transaction.pipeline(["MULTI", "DEL job"]);
+        in_transaction.assert_error("EXEC", "CLUSTERDOWN");
         let mut other = group.client(alone);
         other.assert_error("PEXPIRE job 30000", "CLUSTERDOWN");
         assert!(resending.is_closed() && other.is_closed());
@@ -74,6 +79,35 @@ fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
     }
     group.assert_reply(0, "DEL job", 1);
     group.assert_reply(0, "GET job", Nil);
+}
+
+#[test]
+fn a_node_that_shuts_down_tears_no_transaction_or_pipeline() {
+    let mut group = Group::new().found_with(PATIENT);
+    (0..3).for_each(|node| group.wait_until_ready(node));
+    let leader = group.leader();
+    let mut in_transaction = ioredis(&group, leader);
+    in_transaction.pipeline(["DEL a", "MULTI", "INCR a"]);
+    let mut redis_py = group.client(leader);
+    redis_py.assert_ok("CLIENT SETINFO lib-name redis-py");
+    thread::scope(|scope| {
+        let replies = scope.spawn(|| redis_py.pipeline(["INCR c", "BLPOP none 600"]));
+        wait_until(|| group.metric(leader, "tenure_waiting") > 0.0);
+        let mut idle = group.client(leader);
+        idle.ask("GET a");
+        let server = group.take(leader);
+        scope.spawn(|| server.end());
+        assert!(idle.is_closed());
+        in_transaction.assert_reply("INCR b", "QUEUED");
+        let outcome = in_transaction.ask("EXEC");
+        assert!(
+            outcome == Array(vec![Number(1), Number(1)]) || is_error(&outcome, "TRYAGAIN"),
+            "{outcome:?}"
+        );
+        assert!(in_transaction.is_closed());
+        let replies = replies.join().expect("each command has a reply");
+        assert!(is_error(&replies[1], "TRYAGAIN"), "{replies:?}");
+    });
 }
 
 #[test]

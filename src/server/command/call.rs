@@ -382,6 +382,10 @@ impl Client {
         }
     }
 
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_open
+    }
+
     /// The memory of its transaction and its labels. Subscriptions count as locks do.
     pub(crate) fn memory(&self) -> usize {
         self.transaction.memory() + self.profile.labels.lock().memory()

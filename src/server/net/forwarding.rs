@@ -18,7 +18,7 @@ const MAX_BYTES: usize = 1 << 20;
 /// A command that the leader has not answered.
 pub(super) struct Unanswered {
     size: usize,
-    is_transaction: bool,
+    pub(super) is_transaction: bool,
     pub(super) may_wait: bool,
     pub(super) since: Instant,
     /// For a command whose batch was lost here: the replies that follow its own.

@@ -320,6 +320,9 @@ impl<'n> Session<'n> {
             self.poll_scheduler(context);
             let has_run = self.execute();
             if !has_run && !has_answers {
+                if self.is_idle() && !self.output.is_held() {
+                    self.dismissal.pipelined = 0;
+                }
                 return;
             }
             self.client
@@ -390,6 +393,7 @@ impl<'n> Session<'n> {
                     let progress = self.run(&words, since);
                     unheld += u64::from(progress == Progress::Answered);
                     if progress != Progress::Postponed {
+                        self.dismissal.pipelined += 1;
                         done += length;
                         parser.reset();
                     }
@@ -613,9 +617,10 @@ impl<'n> Session<'n> {
                 }
                 Answer::Refusal(error) => {
                     let group = self.node.router.group();
-                    if group
-                        .is_some_and(|group| self.dismissal.refuses_by_close(group, &self.client))
-                    {
+                    if group.is_some_and(|group| {
+                        self.dismissal
+                            .refuses_by_close(group, &self.client, command.is_transaction)
+                    }) {
                         self.close();
                         break;
                     }

@@ -12,6 +12,7 @@ its locks, and has had a grant.
 
 import itertools
 import os
+import signal
 import sys
 import threading
 import time
@@ -35,12 +36,21 @@ def rolled_out(demo, _):
     yield
 
 
-FAULTS = {"killed": Demo.killed, "hanging": Demo.hanging, "cut-off": Demo.cut_off, "rolled-out": rolled_out}
+@contextmanager
+def reset(demo, port):
+    """A node that is killed with unread commands resets its connections. A renewal is among those."""
+    demo.processes[port].send_signal(signal.SIGSTOP)
+    time.sleep(3.5)
+    with demo.killed(port):
+        yield
+
+
+FAULTS = {"killed": Demo.killed, "reset": reset, "hanging": Demo.hanging, "cut-off": Demo.cut_off, "rolled-out": rolled_out}
 
 
 class Group(Demo):
     recipes = "redisson replicated spring shedlock go-redis ioredis redis-py any-node as-cluster run".split()
-    # Lettuce without the recipe's options stays at a node that hangs.
+    # Lettuce without the recipe's options stays at a node that hangs, and may fail a renewal at a kill.
     defaults = ["spring-defaults", "shedlock-defaults"]
     programs = HOLDERS.values()
 
@@ -91,7 +101,7 @@ def record(process, grants, faults):
 
 def run(fault):
     kind = {"group": Group, "cluster": Cluster}[sys.argv[2]]
-    names = kind.recipes + (kind.defaults if fault != "hanging" else [])
+    names = kind.recipes + (kind.defaults if fault in ("cut-off", "rolled-out") else [])
     grants, faults = {name: [] for name in kind.recipes + kind.defaults}, {}
     with kind(f"{sys.argv[2]}-{fault}") as demo, open(WORK / f"{demo.name}.log", "w") as log, ExitStack() as programs:
         demo.put_locks_at_victim()
