@@ -104,7 +104,10 @@ public class Holders {
 
     void useShedLock(LettuceConnectionFactory connections) {
         var provider = new RedisLockProvider(connections);
-        var renewing = new KeepAliveLockProvider(provider, Executors.newScheduledThreadPool(1));
+        // A reset fails only the first command of a connection, so the renewals have their own.
+        var own = new LettuceConnectionFactory(connections.getSentinelConfiguration(), connections.getClientConfiguration());
+        own.afterPropertiesSet();
+        var renewing = new KeepAliveLockProvider(new RedisLockProvider(own), Executors.newScheduledThreadPool(1));
         hold(held -> renewing.lock(shedLock(held)).orElseThrow());
         for (int thread = 0; thread < 2; thread++) {
             repeat(() -> provider.lock(shedLock(TAG + "turns-" + name)).ifPresent(lock -> {
