@@ -10,8 +10,8 @@
 //! 4. A leader *vouches* for its tokens while it serves, once any skip has committed.
 //! 5. A node owes no more if a leader has vouched since the last such greeting.
 //!
-//! A leader stops serving when it has heard no majority for the contact timeout. Rule 4 assumes that
-//! the others can't elect a leader, grant locks, and start from copies within that time.
+//! A leader stops serving when it has heard no majority for the contact timeout. Rule 4 assumes
+//! that the others can't elect a leader, grant locks, and start from copies within that time.
 //! `tests/model/clusters/skip.pml` fails if one of these rules is weakened.
 
 use std::io;
