@@ -436,9 +436,9 @@ impl Unheard {
             || self.sees_waiter(op)
             || self.may_be_given_back(op, acquire);
         let unseen = if unseen && self.may_lose(op, acquire) {
-            // Before it was seen to wait, and after that.
-            let again =
-                self.sees_waiter(op) && op.hi.saturating_sub(op.lo) >= 2 * shortest(acquire);
+            // Before a list or a refusal showed that it waits, and after that.
+            let again = (refuses || self.sees_waiter(op))
+                && op.hi.saturating_sub(op.lo) >= 2 * shortest(acquire);
             1 + usize::from(again)
         } else {
             0

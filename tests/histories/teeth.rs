@@ -879,6 +879,20 @@ fn a_waiter_that_is_held_up_is_overtaken_twice() {
 }
 
 #[test]
+fn a_waiter_may_lose_a_lease_before_it_causes_a_refusal_and_another_after_that() {
+    let waiter = share(3, 3, 70, 10, 80).queued(4);
+    let writer = grant(2, 5, 22, 7, 32).queued(6);
+    let refused = acquire(5, 24, 25, held(2, 7, 8)).mode(Mode::IntentionShared);
+    let before = given(MODES, [first(), writer.mode(Mode::IntentionExclusive)]);
+    // Only the waiter explains the refusal.
+    before.refuses([&refused]);
+    let seen = before.and([waiter, refused]);
+    seen.accepts([share(4, 50, 51, 9, 60)]);
+    // It has had no token in between, so it was overtaken.
+    seen.refuses([share(4, 50, 51, 8, 60)]);
+}
+
+#[test]
 fn an_entry_takes_its_limit_and_its_ttl_with_it() {
     let outer = given(REENTRANT, [entry(1, 30, 31)]);
     let limited = entry(3, 10, 31).asking(|request| request.limit = 4 * MS);
