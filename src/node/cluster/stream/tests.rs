@@ -99,6 +99,8 @@ proptest! {
         *sum = checksum(index as u64 + 1, summed).to_le_bytes();
         match replay_of(&records, &successor) {
             Ok(journal) => prop_assert_eq!(journal.lead(0..2, 2), Ok(())),
+            // With other flags, the stream has no base.
+            Err(StoreError::RolledBack) => prop_assert_eq!((index, at), (0, 1)),
             Err(error) => prop_assert!(matches!(error, StoreError::Refused(_))),
         }
     }
