@@ -293,6 +293,8 @@ impl<L: Layout> Drop for LockedKey<'_, L> {
         // Still set only if a panic has interrupted the change.
         if self.is_changing {
             note_due(self.thread, self.key, self.hash);
+        } else if !self.thread.lease_ends.is_empty() && !std::thread::panicking() {
+            self.finish_events();
         }
     }
 }

@@ -51,6 +51,25 @@ fn every_change_of_a_plain_lease_is_told_in_order() {
 }
 
 #[test]
+fn each_key_whose_lease_a_snapshot_ends_is_reclaimed_once() {
+    // So many that some share a bucket.
+    const KEYS: u64 = 500;
+    let (manager, clock) = manual();
+    for key in 0..KEYS {
+        let _ = share(&manager, &key.to_string(), key, ms(10)).detach();
+    }
+    let mut events = manager.events(2_000);
+    clock.advance(ms(10));
+    assert!(manager.snapshot().is_empty());
+    let told = kinds_and_owners(&mut events);
+    for key in 0..KEYS {
+        let of_key = told.iter().filter(|&&(_, owner)| owner == key);
+        let kinds: Vec<_> = of_key.map(|&(kind, _)| kind).collect();
+        assert_eq!(kinds, [EventKind::Expired, EventKind::Reclaimed], "{key}");
+    }
+}
+
+#[test]
 fn changes_of_other_leases_are_told_too() {
     use EventKind::{Expired, GivenUp, Granted, Reclaimed, Released, Renewed};
     let (manager, clock) = manual();

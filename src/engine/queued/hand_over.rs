@@ -62,8 +62,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 }
                 locked.stripe.wants_authority |= wants.is_some_and(Shortage::is_for_keeper);
             } else {
-                let last = locked.thread.last_end.take();
-                locked.emit_if_idle(last);
+                locked.finish_events();
             }
         });
         // A slot that a lease of this key has left, and that none of its waiters needs, goes to the
@@ -81,12 +80,14 @@ impl<L: Layout> LockedKey<'_, L> {
             return;
         }
         queued.drop_timer();
-        let last = queued.queue.last.filter(|_| self.thread.observed);
+        if queued.thread.observed && queued.thread.last_end.is_none() {
+            queued.thread.last_end = queued.queue.last;
+        }
         self.base.table.take_mark(self.thread, self.key, self.hash);
         // The queue goes after its mark: a mark without a queue would stay for ever.
         failpoint!("queue/emptied");
         self.stripe.remove(self.key);
-        self.emit_if_idle(last);
+        self.finish_events();
     }
 }
 

@@ -8,10 +8,10 @@
 use super::{LockedKey, QueueHandler};
 use crate::engine::observe::{Change, Scanned};
 use crate::engine::thread_state::{self, ThreadState};
-use crate::engine::{MAX_AT_LEAST, after_op};
+use crate::engine::{Base, MAX_AT_LEAST, after_op};
 use crate::events::EventKind;
-use crate::queue::{Acquired, PlainRequest};
-use crate::table::{Checks, Contents, Given, Handle, Layout, Stamp};
+use crate::queue::{Acquired, PlainRequest, Stripe};
+use crate::table::{Checks, Given, Handle, Layout, Stamp};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -145,22 +145,36 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
-    /// Emits that a key without a queue is no longer in use, if that is so. `last` is its last
-    /// lease that has ended, which is known while the engine is observed.
-    pub(super) fn emit_if_idle(&mut self, last: Option<Contents>) {
-        if let Some(last) = last
-            && self.is_free_in_table()
-        {
-            self.base
-                .events()
-                .emit(self.thread, &Change::of_plain(EventKind::Reclaimed, last));
+    /// Emits the ends of leases so far, and `Reclaimed` if the key is no longer in use. This runs
+    /// before the key's lock is free: afterwards the events of another thread could come first.
+    #[inline(always)]
+    pub(super) fn finish_events(&mut self) {
+        if self.thread.observed {
+            finish_events(
+                self.base,
+                self.thread,
+                &mut self.stripe,
+                (self.key, self.hash),
+            );
         }
     }
+}
 
-    fn is_free_in_table(&mut self) -> bool {
-        self.base
-            .table
-            .find(self.thread, self.key, self.hash)
-            .is_err()
+#[cold]
+fn finish_events<L: Layout>(
+    base: &Base<L>,
+    thread: &mut ThreadState,
+    stripe: &mut Stripe,
+    (key, hash): (Key, u64),
+) {
+    base.events().emit_ends(thread);
+    let Some(last) = thread.last_end.take() else {
+        return;
+    };
+    if let Some(queue) = stripe.get_open(key) {
+        queue.last = Some(last);
+    } else if base.table.find(thread, key, hash).is_err() {
+        let reclaimed = Change::of_plain(EventKind::Reclaimed, last);
+        base.events().emit(thread, &reclaimed);
     }
 }

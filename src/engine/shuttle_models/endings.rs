@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::error::{ReleaseError, RenewError};
+use crate::events::EventKind;
 
 const SHORT: Duration = Duration::from_millis(4);
 
@@ -48,6 +49,30 @@ fn shuttle_a_renewal_and_an_expiry_agree() {
             Err(other) => panic!("{other:?}"),
         }
         assert_eq!(world.locks.stats().expired, 1);
+    });
+}
+
+/// An acquisition ends an expired lease, and its own lease is revoked before it returns.
+///
+/// Has found: the key's lock is freed before the events of an end are complete.
+#[test]
+fn shuttle_a_key_is_reclaimed_once_after_each_use() {
+    check(|| {
+        let world = World::new();
+        let mut events = world.locks.events(16);
+        let expired = world.locks.try_acquire(KEY, 1, SHORT).expect("free");
+        let _ = expired.detach();
+        world.clock.advance(SHORT);
+        let revoker = world.spawn(|world| world.locks.revoke(KEY));
+        drop(world.locks.try_acquire(KEY, 2, LONG).expect("it is over"));
+        let _ = join(revoker);
+        let mut is_used = false;
+        while let Some(event) = events.try_next() {
+            let kind = event.expect("within capacity").kind;
+            assert!(is_used || kind == EventKind::Granted, "{kind:?}");
+            is_used = kind != EventKind::Reclaimed;
+        }
+        assert!(!is_used);
     });
 }
 
