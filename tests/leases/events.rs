@@ -56,7 +56,7 @@ fn each_key_whose_lease_a_snapshot_ends_is_reclaimed_once() {
     const KEYS: u64 = 500;
     let (manager, clock) = manual();
     for key in 0..KEYS {
-        let _ = share(&manager, &key.to_string(), key, ms(10)).detach();
+        let _ = share(&manager, key.to_string(), key, ms(10)).detach();
     }
     let mut events = manager.events(2_000);
     clock.advance(ms(10));
