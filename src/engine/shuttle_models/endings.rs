@@ -66,13 +66,14 @@ fn shuttle_a_key_is_reclaimed_once_after_each_use() {
         let revoker = world.spawn(|world| world.locks.revoke(KEY));
         drop(world.locks.try_acquire(KEY, 2, LONG).expect("it is over"));
         let _ = join(revoker);
-        let mut is_used = false;
+        let (mut is_used, mut grants) = (false, 0);
         while let Some(event) = events.try_next() {
             let kind = event.expect("within capacity").kind;
             assert!(is_used || kind == EventKind::Granted, "{kind:?}");
             is_used = kind != EventKind::Reclaimed;
+            grants += u32::from(kind == EventKind::Granted);
         }
-        assert!(!is_used);
+        assert_eq!((is_used, grants), (false, 2));
     });
 }
 
