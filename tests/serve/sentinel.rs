@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::thread::sleep;
+use std::sync::mpsc::{self, TryRecvError};
+use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -300,6 +301,33 @@ fn the_master_stays_through_changes_of_the_leader_until_its_clients_have_gone() 
     for node in 0..3 {
         wait_until(|| group.ask(node, ADDRESS) == address(&group, group.leader()));
     }
+}
+
+#[test]
+fn a_master_that_has_to_yield_does_not_take_its_own_stall_for_a_pause_of_its_clients() {
+    let group = Group::new().found_with(PATIENT);
+    let [master, follower, _] = settled(&group);
+    let mut holder = group.client(master);
+    let (stop, stopped) = mpsc::channel::<()>();
+    let busy = spawn(move || {
+        while stopped.try_recv() == Err(TryRecvError::Empty) {
+            holder.assert_ok("SET lock mine PX 30000");
+        }
+    });
+    // Pings report the client meanwhile.
+    sleep(Duration::from_secs(2));
+    group.assert_ok(follower, "SENTINEL FAILOVER test");
+    wait_until(|| group.leader() != master);
+    // After each stall, a ping and the client's next command race.
+    for _ in 0..4 {
+        group.server(master).signal(Signal::STOP);
+        sleep(Duration::from_millis(1_500));
+        group.server(master).signal(Signal::CONT);
+        sleep(Duration::from_millis(500));
+    }
+    wait_until(|| group.ask(group.leader(), ADDRESS) == address(&group, master));
+    drop(stop);
+    busy.join().expect("it has got every reply");
 }
 
 #[test]

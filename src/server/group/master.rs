@@ -23,6 +23,9 @@ use tokio::time::Instant;
 
 /// Clients have paused if they have sent no command for this time.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Of the time between two pings, only so much counts. If this node has hung or was cut off, its
+/// clients have not paused: they wait for replies.
+const MAX_STEP: Duration = Duration::from_millis(250);
 
 /// Later namings are greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -60,13 +63,21 @@ struct Reported {
     served: Instant,
 }
 
+/// The commands with locks of this node's own clients, at the last ping.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    at: Instant,
+    commands: u64,
+    /// For how long the node was able to serve, and has had none.
+    idle: Duration,
+}
+
 /// What one node knows about the master.
 #[derive(Debug, Default)]
 pub(super) struct Masters {
     pub(super) naming: Option<Naming>,
     reports: HashMap<u64, Reported>,
-    /// The count of this node's own commands with locks, and when it has last changed.
-    used: Option<(u64, Instant)>,
+    sample: Option<Sample>,
 }
 
 impl Masters {
@@ -94,13 +105,18 @@ impl Masters {
     }
 
     /// The load of this node, which has so many users of locks, and has had so many commands.
-    pub(super) fn own_load(&mut self, users: u64, commands: u64) -> Load {
-        let unchanged = self.used.filter(|(count, _)| *count == commands);
-        let since = unchanged.map_or_else(Instant::now, |(_, since)| since);
-        self.used = Some((commands, since));
+    pub(super) fn own_load(&mut self, users: u64, commands: u64, can_serve: bool) -> Load {
+        let at = Instant::now();
+        let idle = match self.sample {
+            Some(last) if can_serve && last.commands == commands => {
+                last.idle + (at - last.at).min(MAX_STEP)
+            }
+            _ => Duration::ZERO,
+        };
+        self.sample = Some(Sample { at, commands, idle });
         if users == 0 {
             Load::Nothing
-        } else if since.elapsed() > PAUSE {
+        } else if idle > PAUSE {
             Load::Paused
         } else {
             Load::Busy

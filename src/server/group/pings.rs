@@ -214,11 +214,12 @@ fn measure(
 fn service(group: &Group) -> Service {
     let stats = &group.shards.stats;
     let vouches_for_tokens = group.vouches_for_tokens();
+    let can_serve = group.can_serve();
     let mut masters = group.masters.lock();
     Service {
         naming: masters.naming,
-        can_serve: group.can_serve(),
-        load: masters.own_load(stats.lock_users.get(), stats.lock_commands.get()),
+        can_serve,
+        load: masters.own_load(stats.lock_users.get(), stats.lock_commands.get(), can_serve),
         vouches_for_tokens,
     }
 }
