@@ -290,8 +290,13 @@ fn a_leader_without_a_majority_answers_nothing_and_forgets_what_did_not_commit()
     writer.ask("SET kept a");
     group.take(one).kill();
     group.take(other).kill();
-    writer.send("SET doubtful a");
-    reader.send("GET kept");
+    let last = group.entry(leader, "last_entry");
+    writer
+        .write("SET doubtful a\r\nGET kept\r\n")
+        .expect("it is connected");
+    wait_until(|| group.entry(leader, "last_entry") > last);
+    // A command after the batch that is in doubt has surely not run.
+    reader.assert_error("GET kept", "CLUSTERDOWN");
     assert!(writer.is_closed() && reader.is_closed());
 
     let paused = group.take(leader);
